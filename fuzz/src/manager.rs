@@ -39,9 +39,9 @@ async fn start() -> Manager {
     config.listen.etcd = Some(config.listen.http.clone());
     let running = server::start(env.clone(), config, Knobs::default()).await;
     let running = running.expect("a manager starts");
-    let mut fleets = running.handle.subscribe_fleet();
-    let has_broker = fleets
-        .wait_for(|fleet| !fleet.streams.brokers.is_empty())
+    let mut states = running.handle.subscribe_cluster();
+    let has_broker = states
+        .wait_for(|cluster| !cluster.streams.brokers.is_empty())
         .await
         .is_ok();
     assert!(has_broker);

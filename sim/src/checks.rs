@@ -71,10 +71,10 @@ pub fn fail_convergence(cluster: &Cluster, after: &str) {
 /// Compares what the members have in memory. The hash of the state covers only what is stored.
 pub fn compare_fleets(cluster: &Cluster) {
     let names = cluster.member_names();
-    let fleet_of = |name: &String| Some((name.clone(), cluster.handle(name)?.fleet()));
-    let fleets: Vec<_> = names.iter().filter_map(fleet_of).collect();
-    for pair in fleets.windows(2) {
-        let [one, other] = [&pair[0], &pair[1]].map(|(name, fleet)| (name.as_str(), &**fleet));
+    let fleet_of = |name: &String| Some((name.clone(), cluster.handle(name)?.cluster()));
+    let states: Vec<_> = names.iter().filter_map(fleet_of).collect();
+    for pair in states.windows(2) {
+        let [one, other] = [&pair[0], &pair[1]].map(|(name, state)| (name.as_str(), &**state));
         if let Some(difference) = crate::oracle::fleet::compare(one, other) {
             cluster.recorder.fail(difference);
         }

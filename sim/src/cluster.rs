@@ -221,8 +221,8 @@ impl Cluster {
                 };
                 let tell = |running: &server::Running| {
                     if let Some(observer) = observer {
-                        let fleets = running.handle.subscribe_fleet();
-                        drop(madsim::task::spawn(observer.follow(place.clone(), fleets)));
+                        let states = running.handle.subscribe_cluster();
+                        drop(madsim::task::spawn(observer.follow(place.clone(), states)));
                     }
                     if let Some(groups) = groups {
                         let (handle, on_node) = (running.handle.clone(), running.groups.clone());
@@ -464,9 +464,13 @@ impl Cluster {
     pub fn is_manager_joining(&self) -> bool {
         let handle = self.leader().and_then(|name| self.handle(&name));
         handle.is_some_and(|handle| {
-            let (fleet, status) = (handle.fleet(), handle.status());
+            let (state, status) = (handle.cluster(), handle.status());
             let is_in = |name: &String| status.members.iter().any(|one| one.member.name == *name);
-            let mut admitted = fleet.tokens.values().flat_map(|token| &token.admitted);
+            let mut admitted = state
+                .access
+                .tokens
+                .values()
+                .flat_map(|token| &token.admitted);
             admitted.any(|one| !is_in(&one.name))
         })
     }

@@ -87,7 +87,7 @@ pub(crate) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
 pub fn is_counting() -> bool {
     let before = count();
     // Any function of the node will do that is not generic and too long to be inlined here.
-    drop(fleet::token_hash(""));
+    drop(access::token_hash(""));
     count() > before
 }
 

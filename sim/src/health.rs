@@ -184,13 +184,13 @@ pub(crate) async fn expect_healthy(cluster: &Cluster) {
 
 /// Whether the scenario leaves something broken for good, and this condition says so.
 fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
-    let Some(fleet) = cluster.leader().and_then(|name| cluster.handle(&name)) else {
+    let Some(state) = cluster.leader().and_then(|name| cluster.handle(&name)) else {
         return false;
     };
-    let (members, fleet) = (fleet.status().members, fleet.fleet());
+    let (members, state) = (state.status().members, state.cluster());
     match condition.kind.info().subject {
         // Most replicas of a partition were lost with their managers.
-        Subject::Topics => fleet.streams.partitions.values().any(|partition| {
+        Subject::Topics => state.streams.partitions.values().any(|partition| {
             let is_member = |id: &&_| {
                 members
                     .iter()
@@ -200,10 +200,13 @@ fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
             partition.topic == condition.object && 2 * left <= partition.voters.len()
         }),
         // The checks of services judge whether it should have a task.
-        Subject::Services => fleet.service(&condition.object).is_some_and(|service| {
-            let mut tasks = fleet.view.tasks.of_service(service.id);
-            !tasks.any(|task| task.is_available())
-        }),
+        Subject::Services => state
+            .fleet
+            .service(&condition.object)
+            .is_some_and(|service| {
+                let mut tasks = state.fleet.view.tasks.of_service(service.id);
+                !tasks.any(|task| task.is_available())
+            }),
         _ => false,
     }
 }

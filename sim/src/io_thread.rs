@@ -54,7 +54,7 @@ pub const SLEEP_COST_MIN: Duration = Duration::from_micros(50);
 const SLEEP_BEFORE_MAX_NS: u64 = 2_000_000;
 /// Maximum number of jobs waiting for one thread: a few for each partition. The queue has no bound
 /// in production, so more means that a caller lacks one.
-const QUEUE_LEN_MAX: usize = 4 * fleet::streams::PARTITIONS_MAX;
+const QUEUE_LEN_MAX: usize = 4 * topics::PARTITIONS_MAX;
 
 /// A job, and the channel to report that it has run.
 type Entry = (Job, oneshot::Sender<()>);

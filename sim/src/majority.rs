@@ -173,16 +173,16 @@ async fn start_service(cluster: &Cluster, core: &[String]) -> bool {
         let Some(handle) = cluster.handle(&core[core.len() - 1]) else {
             return false;
         };
-        let fleet = handle.fleet();
-        let Some(service) = fleet.service(SERVICE) else {
+        let state = handle.cluster();
+        let Some(service) = state.fleet.service(SERVICE) else {
             // After an error it is sent again.
             handle.command(&command, None).await.ok();
             return false;
         };
-        let mut tasks = fleet.view.tasks.of_service(service.id);
-        let mut workers = fleet.view.workers.values();
+        let mut tasks = state.fleet.view.tasks.of_service(service.id);
+        let mut workers = state.fleet.view.workers.values();
         let is_drained =
-            workers.all(|one| one.availability != scheduler::model::Availability::Active);
+            workers.all(|one| one.availability != service::status::Availability::Active);
         is_drained || tasks.any(|task| task.is_available())
     })
     .await;

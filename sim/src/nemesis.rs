@@ -434,7 +434,7 @@ impl Faults {
         let leader_of = |topic| self.streams.as_ref()?.leader_of(topic);
         Nodes {
             partition_leader: leader_of(Topic::Replicated.name()),
-            coordinator: leader_of(fleet::streams::OFFSETS),
+            coordinator: leader_of(topics::OFFSETS),
             running_managers: cluster.running_managers(),
             removed_managers,
             leader: cluster.leader(),

@@ -22,7 +22,6 @@ use crate::report::Report;
 use crate::trace::Level;
 use base::types::{GroupId, NodeId};
 use bytes::Buf;
-use fleet::streams::Partition;
 use madsim::runtime::Handle;
 use madsim::task::JoinHandle;
 use madsim::time;
@@ -33,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use stream_log::batch::Header;
+use topics::Partition;
 use workloads::check;
 use workloads::streams::admin::Admin;
 use workloads::streams::client::Client;
@@ -398,8 +398,8 @@ impl StreamClients {
         let leader = self.cluster.leader();
         let handle = leader.and_then(|leader| self.cluster.handle(&leader));
         handle.is_some_and(|handle| {
-            let fleet = handle.fleet();
-            fleet
+            let state = handle.cluster();
+            state
                 .events
                 .values()
                 .any(|event| event.kind == "offsets.lost")
@@ -409,12 +409,12 @@ impl StreamClients {
     /// The Raft group of a partition, and its replicas.
     fn group_of(&self, place: &TopicPartition) -> Option<(GroupId, Partition)> {
         let leader = self.cluster.leader()?;
-        let fleet = self.cluster.handle(&leader)?.fleet();
-        let topic = fleet.streams.topics.get(&place.topic)?;
+        let state = self.cluster.handle(&leader)?.cluster();
+        let topic = state.streams.topics.get(&place.topic)?;
         let group = topic
             .partitions
             .get(usize::try_from(place.partition).ok()?)?;
-        let partition = fleet.streams.partitions.get(group)?;
+        let partition = state.streams.partitions.get(group)?;
         Some((*group, partition.clone()))
     }
 

@@ -5,11 +5,13 @@
 //! [`Churn`] draws one change at a time and tracks the expected final state. It does not know how a
 //! cluster works. Pure: random numbers are an argument.
 
-use fleet::{Command, Fleet, PutCondition};
+use fleet::{Command, PutCondition};
 use rand::Rng;
-use scheduler::model::{Availability, Status};
+use scheduler::model::Status;
 use service::Spec;
 use service::spec::{Health, HealthCheck, Order};
+use service::status::Availability;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of services.
@@ -284,10 +286,10 @@ impl Churn {
     }
 
     /// Describes how `fleet` differs from the expected state. All of `workers` must exist.
-    pub fn differences(&self, fleet: &Fleet, workers: &[String]) -> Vec<String> {
+    pub fn differences(&self, cluster: &ClusterState, workers: &[String]) -> Vec<String> {
         let mut wrong = Vec::new();
         for name in workers {
-            let worker = fleet.worker(name);
+            let worker = cluster.fleet.worker(name);
             let is_well = worker.is_some_and(|worker| {
                 worker.status == Status::Ready
                     && worker.availability == Availability::Active
@@ -300,7 +302,7 @@ impl Churn {
             }
         }
         for (name, wanted) in &self.wanted {
-            let Some(service) = fleet.service(name) else {
+            let Some(service) = cluster.fleet.service(name) else {
                 wrong.push(format!("service {name} does not exist"));
                 continue;
             };
@@ -321,7 +323,7 @@ impl Churn {
         let left = self
             .removed_services
             .iter()
-            .filter(|name| fleet.service(name).is_some());
+            .filter(|name| cluster.fleet.service(name).is_some());
         wrong.extend(left.map(|name| format!("service {name} was removed but still exists")));
         wrong
     }
@@ -348,14 +350,14 @@ fn label(name: String, value: Option<&str>) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base::records::EntryContext;
     use base::types::Term;
-    use fleet::apply::EntryContext;
     use rand::SeedableRng;
     use rand_chacha::ChaCha8Rng;
 
     /// Applies the first `many` changes of `seed` to a fleet, except those that `is_lost` selects.
-    fn after(seed: u64, many: u64, is_lost: impl Fn(&Command) -> bool) -> (Churn, Fleet) {
-        let (mut churn, mut fleet) = (Churn::default(), Fleet::default());
+    fn after(seed: u64, many: u64, is_lost: impl Fn(&Command) -> bool) -> (Churn, ClusterState) {
+        let (mut churn, mut cluster) = (Churn::default(), ClusterState::default());
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for index in 1..=many {
             let step = churn.next(&["w1".to_owned()], &mut rng);
@@ -370,19 +372,19 @@ mod tests {
                 term: Term(1),
                 time_ms: index,
             };
-            let taken = fleet.apply(&command, at).is_ok();
+            let taken = cluster.apply(&(*command).clone().into(), at).is_ok();
             // This fleet has no workers.
             let of_worker = matches!(*command, Command::WorkerSet { .. });
             assert!(taken || step.may_be_refused || of_worker, "{command:?}");
         }
-        (churn, fleet)
+        (churn, cluster)
     }
 
     #[test]
     fn applied_changes_give_the_expected_state() {
         for seed in 0..50 {
-            let (churn, fleet) = after(seed, 40, |_| false);
-            let mut differences = churn.differences(&fleet, &[]);
+            let (churn, cluster) = after(seed, 40, |_| false);
+            let mut differences = churn.differences(&cluster, &[]);
             // Only a leader's pass deletes a removed service, and there is no leader here.
             differences.retain(|one| !one.ends_with("was removed but still exists"));
             assert!(differences.is_empty(), "seed {seed}: {differences:?}");
@@ -391,9 +393,9 @@ mod tests {
 
     #[test]
     fn lost_command_is_a_difference() {
-        let (churn, fleet) = after(1, 1, |_| true);
-        assert_eq!(churn.differences(&fleet, &[]).len(), 1);
-        let missing = churn.differences(&fleet, &["w1".to_owned()]);
+        let (churn, cluster) = after(1, 1, |_| true);
+        assert_eq!(churn.differences(&cluster, &[]).len(), 1);
+        let missing = churn.differences(&cluster, &["w1".to_owned()]);
         assert_eq!(missing.len(), 2, "{missing:?}");
     }
 

@@ -6,10 +6,11 @@
 
 use crate::check;
 use base::types::TaskId;
-use fleet::Fleet;
-use scheduler::model::{Availability, Phase, Service, Status};
+use scheduler::model::{Service, Status};
 use service::State;
 use service::spec::{Mode, Order};
+use service::status::{Availability, Phase};
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +82,7 @@ pub enum ObservedEvent {
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
     /// The newest state of the cluster.
-    pub newest: Arc<Fleet>,
+    pub newest: Arc<ClusterState>,
     /// States of services, recorded on each change.
     pub samples: Vec<ServiceSample>,
     /// Events.
@@ -130,17 +131,17 @@ impl ObservedEvent {
 
 impl Observations {
     /// Records `fleet`, which is newer than all before. Returns the previous state.
-    pub fn record(&mut self, at: Duration, fleet: &Arc<Fleet>) -> Arc<Fleet> {
-        self.record_changes(at, fleet);
-        std::mem::replace(&mut self.newest, Arc::clone(fleet))
+    pub fn record(&mut self, at: Duration, cluster: &Arc<ClusterState>) -> Arc<ClusterState> {
+        self.record_changes(at, cluster);
+        std::mem::replace(&mut self.newest, Arc::clone(cluster))
     }
 
     /// Records changes and events from the previous state to `fleet`.
-    fn record_changes(&mut self, at: Duration, fleet: &Fleet) {
-        let fullest = check::fleet::fullest_slot(fleet).map_or(0, |(_, tasks)| tasks);
+    fn record_changes(&mut self, at: Duration, cluster: &ClusterState) {
+        let fullest = check::fleet::fullest_slot(cluster).map_or(0, |(_, tasks)| tasks);
         self.slot_tasks = self.slot_tasks.max(fullest);
-        for (id, worker) in &fleet.view.workers {
-            let before = self.newest.view.workers.get(id);
+        for (id, worker) in &cluster.fleet.view.workers {
+            let before = self.newest.fleet.view.workers.get(id);
             if before.is_none_or(|before| before.status != worker.status) {
                 self.events.push(ObservedEvent::Worker {
                     at,
@@ -148,7 +149,7 @@ impl Observations {
                     status: worker.status,
                 });
             }
-            let mut tasks = fleet.view.tasks.values();
+            let mut tasks = cluster.fleet.view.tasks.values();
             let busy = tasks.any(|task| task.worker == Some(*id) && !task.state.is_end());
             if busy || worker.availability != Availability::Drain {
                 self.drained.remove(&worker.name);
@@ -157,10 +158,10 @@ impl Observations {
                 self.events.push(ObservedEvent::Drained { at, name });
             }
         }
-        for (id, task) in &fleet.view.tasks {
-            let before = self.newest.view.tasks.get(id);
+        for (id, task) in &cluster.fleet.view.tasks {
+            let before = self.newest.fleet.view.tasks.get(id);
             if task.state.is_end() && before.is_some_and(|before| !before.state.is_end()) {
-                let service = fleet.view.services.get(&task.service);
+                let service = cluster.fleet.view.services.get(&task.service);
                 self.events.push(ObservedEvent::Ended {
                     at,
                     task: *id,
@@ -170,8 +171,8 @@ impl Observations {
             }
         }
         let calm = |service: &&Service| !service.current.spec.labels.contains_key(UNSTABLE);
-        for service in fleet.view.services.values().filter(calm) {
-            let look = sample(at, fleet, service);
+        for service in cluster.fleet.view.services.values().filter(calm) {
+            let look = sample(at, cluster, service);
             let mut before = self.samples.iter().rev();
             let before = before.find(|before| before.service == look.service);
             if before.is_none_or(|before| {
@@ -184,13 +185,13 @@ impl Observations {
             }
             self.record_rollout(at, service);
         }
-        self.record_removed(at, fleet);
+        self.record_removed(at, cluster);
     }
 
     /// Records changes of a service's rollout.
     fn record_rollout(&mut self, at: Duration, service: &Service) {
         let (name, now) = (&service.current.spec.name, &service.rollout);
-        let before = self.newest.view.services.get(&service.id);
+        let before = self.newest.fleet.view.services.get(&service.id);
         let before = before.map(|before| &before.rollout);
         if before.is_some_and(|before| before.phase != now.phase) {
             self.events.push(ObservedEvent::Rollout {
@@ -213,10 +214,10 @@ impl Observations {
     }
 
     /// Records services that no longer exist: no task of them is wanted.
-    fn record_removed(&mut self, at: Duration, fleet: &Fleet) {
-        let services = self.newest.view.services.values();
+    fn record_removed(&mut self, at: Duration, cluster: &ClusterState) {
+        let services = self.newest.fleet.view.services.values();
         for name in services.map(|service| service.current.spec.name.as_str()) {
-            if fleet.service(name).is_none() {
+            if cluster.fleet.service(name).is_none() {
                 self.samples.push(ServiceSample {
                     at,
                     service: name.to_owned(),
@@ -234,11 +235,11 @@ impl Observations {
 }
 
 /// Number of wanted tasks: the specified number, or one for each ready and active worker.
-pub(crate) fn wanted(fleet: &Fleet, service: &Service) -> usize {
+pub(crate) fn wanted(cluster: &ClusterState, service: &Service) -> usize {
     match service.current.spec.mode {
         Mode::Replicated => service.current.spec.replicas as usize,
         Mode::Global => {
-            let workers = fleet.view.workers.values();
+            let workers = cluster.fleet.view.workers.values();
             let takes = workers.filter(|one| {
                 one.status == Status::Ready && one.availability == Availability::Active
             });
@@ -248,14 +249,14 @@ pub(crate) fn wanted(fleet: &Fleet, service: &Service) -> usize {
 }
 
 /// Samples a service.
-fn sample(at: Duration, fleet: &Fleet, service: &Service) -> ServiceSample {
+fn sample(at: Duration, cluster: &ClusterState, service: &Service) -> ServiceSample {
     let spec = &service.current.spec;
-    let mine = || fleet.view.tasks.of_service(service.id);
+    let mine = || cluster.fleet.view.tasks.of_service(service.id);
     let serving = || mine().filter(|task| task.is_available());
     let slots: BTreeSet<u64> = serving().map(|task| task.slot).collect();
     let wanted = match service.removing {
         true => 0,
-        false => wanted(fleet, service),
+        false => wanted(cluster, service),
     };
     let live = mine().filter(|task| task.is_live());
     ServiceSample {

@@ -9,11 +9,12 @@ use crate::concurrency;
 use crate::ledger::{DONE, KILLED, LEASE_ENDED, STOPPED, TaskProcess};
 use crate::samples::{ObservedEvent, ServiceSample, UNSTABLE, wanted};
 use crate::verdict::CheckResults;
-use fleet::Fleet;
-use scheduler::model::{Phase, Status};
+use scheduler::model::Status;
 use service::Spec;
 use service::State;
 use service::spec::{Amounts, Restart};
+use service::status::Phase;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -369,8 +370,8 @@ impl Evidence {
 }
 
 /// The specification of each service, by name.
-pub fn specs(fleet: &Fleet) -> BTreeMap<String, Arc<Spec>> {
-    let services = fleet.view.services.values();
+pub fn specs(cluster: &ClusterState) -> BTreeMap<String, Arc<Spec>> {
+    let services = cluster.fleet.view.services.values();
     let specs = services.map(|service| Arc::clone(&service.current.spec));
     specs.map(|spec| (spec.name.clone(), spec)).collect()
 }
@@ -457,37 +458,37 @@ fn wrong_completion(note: &ObservedEvent, runs: &[TaskProcess]) -> Option<String
 /// Describes everything that has not converged at `now`: services, unwanted or missing processes,
 /// and workers that run (not `is_off`) but are not ready. Restless services are ignored.
 pub fn not_converged(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     runs: &[TaskProcess],
     now: Duration,
     is_off: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let mut wrong = unconverged_services(fleet);
+    let mut wrong = unconverged_services(cluster);
     for run in runs.iter().filter(|run| run.ended.is_none()) {
-        let task = fleet.view.tasks.get(&run.task);
-        if task.is_none_or(|task| !task.is_live()) && !is_unstable(fleet, &run.service) {
+        let task = cluster.fleet.view.tasks.get(&run.task);
+        if task.is_none_or(|task| !task.is_live()) && !is_unstable(cluster, &run.service) {
             wrong.push(format!(
                 "task {} of {} runs on {} but is not wanted",
                 run.task, run.service, run.host
             ));
         }
     }
-    let tasks = fleet.view.tasks.values();
+    let tasks = cluster.fleet.view.tasks.values();
     for task in tasks.filter(|task| task.is_available()) {
         let mine = || runs.iter().filter(|run| run.task == task.id);
         let is_there = mine().any(|run| run.ended.is_none());
         let ended = mine().filter_map(|run| run.ended).max();
         let is_pausing = ended.is_some_and(|ended| now.saturating_sub(ended) < RESTART_DELAY_MAX);
-        let service = fleet.view.services.get(&task.service);
+        let service = cluster.fleet.view.services.get(&task.service);
         let name = service.map_or("", |service| service.current.spec.name.as_str());
-        if !(is_there || is_pausing && is_unstable(fleet, name)) {
+        if !(is_there || is_pausing && is_unstable(cluster, name)) {
             wrong.push(format!(
                 "task {} is reported as running but has no process",
                 task.id
             ));
         }
     }
-    for worker in fleet.view.workers.values() {
+    for worker in cluster.fleet.view.workers.values() {
         if worker.status != Status::Ready && !is_off(&worker.name) {
             let (name, status) = (&worker.name, worker.status);
             wrong.push(format!("worker {name} runs but its status is {status:?}"));
@@ -497,8 +498,10 @@ pub fn not_converged(
 }
 
 /// Describes the first process in `begun` that was started without a reason.
-pub fn needless_start(fleet: &Fleet, begun: &[TaskProcess]) -> Option<String> {
-    let run = begun.iter().find(|run| !is_unstable(fleet, &run.service))?;
+pub fn needless_start(cluster: &ClusterState, begun: &[TaskProcess]) -> Option<String> {
+    let run = begun
+        .iter()
+        .find(|run| !is_unstable(cluster, &run.service))?;
     Some(format!(
         "task {}.{} of {} was started on {} without a reason",
         run.task, run.attempt, run.service, run.host
@@ -506,21 +509,21 @@ pub fn needless_start(fleet: &Fleet, begun: &[TaskProcess]) -> Option<String> {
 }
 
 /// Whether tasks of this service restart all the time by design.
-fn is_unstable(fleet: &Fleet, service: &str) -> bool {
-    let service = fleet.service(service);
+fn is_unstable(cluster: &ClusterState, service: &str) -> bool {
+    let service = cluster.fleet.service(service);
     service.is_some_and(|service| service.current.spec.labels.contains_key(UNSTABLE))
 }
 
 /// Describes the services that have not converged. Restless ones are ignored.
-fn unconverged_services(fleet: &Fleet) -> Vec<String> {
+fn unconverged_services(cluster: &ClusterState) -> Vec<String> {
     let mut wrong = Vec::new();
-    let services = fleet.view.services.values();
+    let services = cluster.fleet.view.services.values();
     for service in services.filter(|service| !service.current.spec.labels.contains_key(UNSTABLE)) {
         let spec = &service.current.spec;
-        let mine = || fleet.view.tasks.of_service(service.id);
+        let mine = || cluster.fleet.view.tasks.of_service(service.id);
         let serving = || mine().filter(|task| task.is_available());
         let slots: BTreeSet<u64> = serving().map(|task| task.slot).collect();
-        let wanted = wanted(fleet, service);
+        let wanted = wanted(cluster, service);
         let phase = service.rollout.phase;
         let moving = matches!(phase, Phase::Running | Phase::RollingBack);
         let live = mine().filter(|task| !task.state.is_end()).count();

@@ -1,7 +1,7 @@
 //! The keys and settings of the cluster, for the Kafka server.
 
+use access::{AccessSettings, AuthMode};
 use base::types::Consistency;
-use fleet::access::{Access, AuthMode};
 use handle::Handle;
 use identity::ApiKey;
 use rt::net::BoxFuture;
@@ -19,12 +19,12 @@ impl kafka::access::Accounts for ClusterAccounts {
         self.0.auth_mode()
     }
 
-    fn access(&self) -> Arc<Access> {
-        Arc::clone(&self.0.fleet().access)
+    fn access(&self) -> Arc<AccessSettings> {
+        Arc::clone(&self.0.cluster().access.settings)
     }
 
     fn key(&self, id: &str) -> Option<ApiKey> {
-        self.0.fleet().api_keys.get(id).cloned()
+        self.0.cluster().access.api_keys.get(id).cloned()
     }
 
     fn is_admin_key(&self, text: &str) -> bool {
@@ -36,7 +36,7 @@ impl kafka::access::Accounts for ClusterAccounts {
     }
 
     fn catch_up(&self) -> BoxFuture<'_, Result<(), String>> {
-        let reading = self.0.read_fleet(Consistency::Linearizable, None);
+        let reading = self.0.read_cluster(Consistency::Linearizable, None);
         Box::pin(async { reading.await.map(drop).map_err(unconfirmed) })
     }
 

@@ -5,6 +5,7 @@
 //! [`handle::certificates::run`], [`broker::ClusterBroker`] with [`kafka::Server`],
 //! [`site::run`] and [`etcd::serve`].
 
+mod broker_control;
 mod kafka_accounts;
 #[cfg(test)]
 mod tests;
@@ -189,6 +190,7 @@ pub async fn start_with_remote(
         peer_listener,
     });
     let handle = handle.with_snapshots(snapshots);
+    let broker_control = Arc::new(broker_control::BrokerControl::new(handle.clone()));
     let broker = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());
         let broker = Arc::new(ClusterBroker::start(
@@ -200,7 +202,7 @@ pub async fn start_with_remote(
             },
             &env,
             &tasks,
-            handle.clone(),
+            broker_control.clone(),
             groups.clone(),
             metrics.clone(),
             &knobs,
@@ -219,7 +221,10 @@ pub async fn start_with_remote(
         broker
     });
     if broker.is_none() {
-        tasks.spawn(broker::run_without_listener(handle.clone()));
+        tasks.spawn(broker::run_without_listener(
+            broker_control,
+            env.clock.clone(),
+        ));
     }
     let streams = broker.clone().map(|one| one as Arc<dyn kafka::Broker>);
     api::serve(
@@ -304,7 +309,7 @@ fn serve_kafka(
         if status.wait_for(is_running).await.is_err() {
             return;
         }
-        let read = || handle.read_fleet(Consistency::Linearizable, None);
+        let read = || handle.read_cluster(Consistency::Linearizable, None);
         while read().await.is_err() {
             handle.clock().sleep(RETRY_PAUSE).await;
         }

@@ -4,13 +4,13 @@
     reason = "each test builds the runtime it runs on"
 )]
 
+use access::AuthMode;
+use access::token_hash;
 use base::config::{Config, MemberConfig, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::{Role, TaskId};
 use fleet::Command;
-use fleet::access::AuthMode;
-use fleet::token_hash;
 use identity::Peer;
 use rt::{Env, real};
 use serde_json::{Value, json};
@@ -81,10 +81,10 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
         (403, &json!("forbidden")),
         "{refused}"
     );
-    let token = Command::TokenCreate {
+    let token = access::Command::TokenCreate {
         hash: token_hash("secret"),
         ttl_ms: 60_000,
-        role: fleet::TokenRole::Worker,
+        role: access::TokenRole::Worker,
     };
     handle.command(&token, None).await.unwrap();
     let (code, registered) = ask(
@@ -149,10 +149,10 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
         (&taken["reply"], &taken["number"]),
         (&json!("acknowledged"), &json!(1))
     );
-    let fresh = handle.read_fleet(Consistency::Linearizable, None);
-    let (fleet, _) = fresh.await.unwrap();
+    let fresh = handle.read_cluster(Consistency::Linearizable, None);
+    let (state, _) = fresh.await.unwrap();
     let id = TaskId(task["task"].as_u64().unwrap());
-    assert_eq!(fleet.view.tasks[&id].state, State::Running);
+    assert_eq!(state.fleet.view.tasks[&id].state, State::Running);
 
     // An old epoch, an unknown worker, and a body for another route.
     let stale =
@@ -211,13 +211,18 @@ async fn clients_use_tls_as_soon_as_auth_is_not_off() {
     let leads = status.wait_for(|status| status.role == Role::Leader);
     env.clock.timeout(limit, leads).await.unwrap().unwrap();
     let mode = AuthMode::Warn;
-    let warn = Command::AuthModeSet { mode };
+    let warn = access::Command::AuthModeSet { mode };
     handle.command(&warn, None).await.unwrap();
-    let mut fleets = handle.subscribe_fleet();
-    let created = fleets.wait_for(|fleet| fleet.usable_authority().is_some());
-    let fleet = env.clock.timeout(limit, created).await.unwrap().unwrap();
-    let authority = fleet.usable_authority().unwrap().root.fingerprint();
-    drop(fleet);
+    let mut states = handle.subscribe_cluster();
+    let created = states.wait_for(|cluster| cluster.access.usable_authority().is_some());
+    let cluster = env.clock.timeout(limit, created).await.unwrap().unwrap();
+    let authority = cluster
+        .access
+        .usable_authority()
+        .unwrap()
+        .root
+        .fingerprint();
+    drop(cluster);
 
     let tls = Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false));
     let connecting = async {
@@ -281,14 +286,14 @@ async fn a_token_that_gets_a_certificate_is_counted() {
     let home = tempfile::tempdir().unwrap();
     let (env, first) = start_until_led(Config::single_node(home.path())).await;
     let mode = AuthMode::Warn;
-    let warn = Command::AuthModeSet { mode };
+    let warn = access::Command::AuthModeSet { mode };
     first.handle.command(&warn, None).await.unwrap();
-    let mut fleets = first.handle.subscribe_fleet();
-    let has_certificate = |fleet: &Arc<fleet::Fleet>| {
-        let mut managers = fleet.keyring.managers.values();
+    let mut states = first.handle.subscribe_cluster();
+    let has_certificate = |cluster: &Arc<state::ClusterState>| {
+        let mut managers = cluster.access.keyring.managers.values();
         managers.any(|holder| holder.has_certificate)
     };
-    let saved = fleets.wait_for(has_certificate);
+    let saved = states.wait_for(has_certificate);
     let limit = Duration::from_secs(20);
     env.clock.timeout(limit, saved).await.unwrap().unwrap();
     let role = json!({ "role": "manager" });
@@ -313,7 +318,17 @@ async fn a_token_that_gets_a_certificate_is_counted() {
     let (_, second) = start_until_led(config).await;
     assert!(second.handle.tls().unwrap().has_certificate());
     let token = made["id"].as_u64().unwrap();
-    assert_eq!(first.handle.fleet().tokens.get(&token).unwrap().used, 1);
+    assert_eq!(
+        first
+            .handle
+            .cluster()
+            .access
+            .tokens
+            .get(&token)
+            .unwrap()
+            .used,
+        1
+    );
     for running in [second, first] {
         running.handle.stop("test").await;
         running.ended().await;

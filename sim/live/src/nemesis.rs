@@ -203,8 +203,12 @@ impl Faults {
                 .fail("this run has no workers".to_owned());
         };
         let read = serde_json::to_value(table).map_err(|error| error.to_string());
-        match read.and_then(|given| fleet::Command::from_person(&given)) {
-            Ok(command) => workers.command(&command).await,
+        match read.and_then(|given| state::ClusterCommand::from_person(&given)) {
+            Ok(state::ClusterCommand::Fleet(command)) => workers.command(&command).await,
+            Ok(other) => {
+                let why = format!("the command cannot be converted: {other:?}");
+                self.cluster.run_log.fail(why);
+            }
             Err(error) => {
                 let why = format!("invalid command: {error}");
                 self.cluster.run_log.fail(why);

@@ -14,8 +14,8 @@ use api_types::params::AFTER_EVENT;
 use api_types::services::{ServiceInfo, TaskInfo};
 use base::types::{TaskId, WorkerId};
 use client::Client;
-use fleet::Fleet;
 use scheduler::model::{Service, Status, Task, Worker};
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl Observer {
     }
 
     /// Returns the newest state of the cluster.
-    pub(crate) fn newest(&self) -> Arc<Fleet> {
+    pub(crate) fn newest(&self) -> Arc<ClusterState> {
         Arc::clone(&self.lock().observations.newest)
     }
 
@@ -82,25 +82,25 @@ impl Observer {
             let Some(endpoint) = self.cluster.endpoint(&name) else {
                 continue;
             };
-            if let Ok(fleet) = read_state(&self.cluster.client, &endpoint).await {
-                return self.take(fleet);
+            if let Ok(cluster) = read_state(&self.cluster.client, &endpoint).await {
+                return self.take(cluster);
             }
         }
     }
 
     /// Stores a state, unless it is older than the newest one.
-    fn take(&self, fleet: Fleet) {
+    fn take(&self, cluster: ClusterState) {
         let now = self.cluster.clock.now();
         let mut seen = self.lock();
-        if fleet.index < seen.index {
+        if cluster.index < seen.index {
             return;
         }
-        seen.index = fleet.index;
-        for (id, task) in &fleet.view.tasks {
+        seen.index = cluster.index;
+        for (id, task) in &cluster.fleet.view.tasks {
             seen.versions.insert(*id, task.version);
         }
         let known_events = seen.observations.events.len();
-        seen.observations.record(now, &Arc::new(fleet));
+        seen.observations.record(now, &Arc::new(cluster));
         for note in seen.observations.events.iter().skip(known_events) {
             if let Some(probe) = note.probe() {
                 self.cluster.run_log.probe(probe);
@@ -134,7 +134,7 @@ impl Observer {
 }
 
 /// Reads the state from one manager. All parts must be from the same log entry.
-async fn read_state(client: &Client, endpoint: &str) -> Result<Fleet> {
+async fn read_state(client: &Client, endpoint: &str) -> Result<ClusterState> {
     let services = client
         .call_at(endpoint, Call::<ListServices>::new())
         .await?;
@@ -145,9 +145,9 @@ async fn read_state(client: &Client, endpoint: &str) -> Result<Fleet> {
         first == last && tasks.fresh.applied_index == first,
         "the state changed between the requests"
     );
-    let mut fleet = Fleet::default();
-    fleet.index = first.0;
-    let snapshot = &mut fleet.view;
+    let mut cluster = ClusterState::default();
+    cluster.index = first.0;
+    let snapshot = &mut cluster.fleet.view;
     for info in nodes.nodes {
         if let Some(worker) = worker(info) {
             snapshot.workers.insert(worker.id, worker);
@@ -159,7 +159,7 @@ async fn read_state(client: &Client, endpoint: &str) -> Result<Fleet> {
     for info in tasks.tasks {
         snapshot.tasks.insert(info.id, task(info));
     }
-    Ok(fleet)
+    Ok(cluster)
 }
 
 /// Converts a worker from the API's type. Returns nothing for a manager.

@@ -25,8 +25,9 @@ use api_types::tokens::{TokenCreated, TokenRequest};
 use api_types::volumes::VolumeRequest;
 use client::ClientRequest;
 use fleet::{Command, PutCondition};
-use scheduler::model::{Availability, Status};
+use scheduler::model::Status;
 use service::Spec;
+use service::status::Availability;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
@@ -104,8 +105,8 @@ impl Workers {
                 .add_worker(&format!("w{number}"), &argv.map(OsString::from));
         }
         let ready = || {
-            let fleet = self.observer.newest();
-            let workers = &fleet.view.workers;
+            let state = self.observer.newest();
+            let workers = &state.fleet.view.workers;
             let ready = workers.values().filter(|one| one.status == Status::Ready);
             ready.count() == plan.workers as usize
         };

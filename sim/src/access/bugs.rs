@@ -5,8 +5,8 @@ use super::{POLL_INTERVAL, certificates, newest_fleet};
 use crate::cluster::Cluster;
 use crate::trace::Level;
 use crate::workers::send_command;
-use fleet::Command;
-use fleet::access::AuthMode;
+use access::AuthMode;
+use access::Command;
 use simdisk::Damage;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -110,12 +110,12 @@ pub(super) async fn check(cluster: &Cluster) {
 }
 
 fn problems(cluster: &Cluster) -> Vec<String> {
-    let fleet = newest_fleet(cluster).unwrap_or_default();
-    let Some(authority) = fleet.usable_authority() else {
+    let state = newest_fleet(cluster).unwrap_or_default();
+    let Some(authority) = state.access.usable_authority() else {
         return vec!["the cluster has no authority".to_owned()];
     };
     let mut names = cluster.worker_names();
-    names.retain(|name| fleet.worker(name).is_some());
+    names.retain(|name| state.fleet.worker(name).is_some());
     names.extend(cluster.member_names());
     let problem = |name: &String| {
         let what = match on_disk(cluster, name) {

@@ -20,10 +20,10 @@ use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::report::Report;
 use base::config::TokenText;
-use fleet::Fleet;
 use identity::{Fingerprint, admin_key};
 use madsim::task::JoinHandle;
 use scenarios::Auth;
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -167,7 +167,7 @@ pub(crate) async fn start(cluster: &Cluster) {
 
 /// Makes an admin key with the data directory of a manager, and with it a key that lasts.
 async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
-    if !wait_for_all(cluster, |fleet| fleet.access.requires_certificates).await {
+    if !wait_for_all(cluster, |state| state.access.settings.requires_certificates).await {
         return Err(format!("managers have no certificates after {SETUP_MAX:?}"));
     }
     let name = &cluster.manager_names()[0];
@@ -181,16 +181,20 @@ async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
     let line = "key create operator --all";
     let created = crate::join::run_until_success(cluster, line, &[]).await;
     created.ok_or("the admin key did not create one")?;
-    match wait_for_all(cluster, |fleet| !fleet.api_keys.is_empty()).await {
+    match wait_for_all(cluster, |state| !state.access.api_keys.is_empty()).await {
         true => Ok(()),
         false => Err(format!("managers do not know it after {SETUP_MAX:?}")),
     }
 }
 
 /// Waits until the state of each manager `holds`; false if that takes too long.
-async fn wait_for_all(cluster: &Cluster, holds: impl Fn(&Fleet) -> bool) -> bool {
+async fn wait_for_all(cluster: &Cluster, holds: impl Fn(&ClusterState) -> bool) -> bool {
     let end = cluster.recorder.now() + SETUP_MAX;
-    let has = |name: &String| cluster.handle(name).is_some_and(|one| holds(&one.fleet()));
+    let has = |name: &String| {
+        cluster
+            .handle(name)
+            .is_some_and(|one| holds(&one.cluster()))
+    };
     while !cluster.manager_names().iter().all(has) {
         if cluster.recorder.now() >= end {
             return false;
@@ -201,10 +205,10 @@ async fn wait_for_all(cluster: &Cluster, holds: impl Fn(&Fleet) -> bool) -> bool
 }
 
 /// The newest state that a running manager has.
-fn newest_fleet(cluster: &Cluster) -> Option<Arc<Fleet>> {
+fn newest_fleet(cluster: &Cluster) -> Option<Arc<ClusterState>> {
     let names = cluster.member_names().into_iter();
-    let fleets = names.filter_map(|name| Some(cluster.handle(&name)?.fleet()));
-    fleets.max_by_key(|fleet| fleet.index)
+    let states = names.filter_map(|name| Some(cluster.handle(&name)?.cluster()));
+    states.max_by_key(|state| state.index)
 }
 
 /// Checks the certificates of all nodes and what the stranger achieved, and takes the measures.

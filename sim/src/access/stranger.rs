@@ -4,6 +4,7 @@
 use super::{POLL_INTERVAL, newest_fleet};
 use crate::cluster::Cluster;
 use crate::operator::NoJournal;
+use access::AuthMode;
 use api_types::Call;
 use api_types::operations::PutKey;
 use api_types::params::KEY;
@@ -11,7 +12,6 @@ use base::config::TokenText;
 use base::error::Code;
 use bytes::Bytes;
 use client::{Client, Options};
-use fleet::access::AuthMode;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;
@@ -35,7 +35,7 @@ pub(super) fn write() -> Call<PutKey> {
 /// Makes attempts from when on auth is `required` until the run ends.
 pub(super) async fn try_repeatedly(cluster: Cluster) {
     if !cluster.plan.auth {
-        let mode = || newest_fleet(&cluster).map(|fleet| fleet.access.mode);
+        let mode = || newest_fleet(&cluster).map(|state| state.access.settings.mode);
         while mode() != Some(AuthMode::Required) {
             madsim::time::sleep(POLL_INTERVAL).await;
         }

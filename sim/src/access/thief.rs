@@ -18,13 +18,10 @@ use api_types::params::{
 use api_types::{Call, CallParts};
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, WorkerId};
 use bytes::BytesMut;
-use fleet::Fleet;
-use fleet::command::{MachineInfo, WorkerReports};
-use fleet::report::{Identity, Registration};
-use fleet::worker_protocol::{HeartbeatCall, RegisterCall};
 use identity::{Credentials, Peer, TrustBundle, admin_key};
 use rt::connection::Connection;
 use rt::{Env, Stream, TaskGroup};
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +29,9 @@ use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use transport::wire::frame::{self, Kind};
 use transport::wire::{Hello, Purpose};
+use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::{HeartbeatCall, RegisterCall};
 
 const HOST: &str = "thief";
 /// Pause between two rounds. Each round is at the next manager.
@@ -106,7 +106,7 @@ impl<'a> Thief<'a> {
             _ => victim.to_owned(),
         };
         let credentials = certificates::on_disk(cluster, &owner)?;
-        let (fleet, id) = (newest_fleet(cluster)?, credentials.identity().cluster);
+        let (state, id) = (newest_fleet(cluster)?, credentials.identity().cluster);
         cluster.world.network.add_host(HOST);
         let env = cluster.world.env(HOST, NoJournal);
         Some(Thief {
@@ -115,8 +115,8 @@ impl<'a> Thief<'a> {
             env,
             tasks: TaskGroup::default(),
             credentials,
-            victim: KnownWorker::of(&fleet, id, victim)?,
-            other: KnownWorker::of(&fleet, id, &other)?,
+            victim: KnownWorker::of(&state, id, victim)?,
+            other: KnownWorker::of(&state, id, &other)?,
         })
     }
 
@@ -125,11 +125,12 @@ impl<'a> Thief<'a> {
         let ended = |name: String| {
             let handle = self.cluster.handle(&name)?;
             let is_issuer = |root| self.credentials.certificate().names_issuer(root);
-            let (trust, fleet) = (handle.trust()?, handle.fleet());
+            let (trust, state) = (handle.trust()?, handle.cluster());
             if !trust.roots().any(is_issuer) {
                 return Some((name, Ended::Replaced));
             }
-            let is_removed = fleet
+            let is_removed = state
+                .fleet
                 .view
                 .removed
                 .contains_key(&self.victim.identity.worker);
@@ -314,12 +315,12 @@ async fn send(
 }
 
 impl KnownWorker {
-    fn of(fleet: &Fleet, cluster: ClusterId, name: &str) -> Option<Self> {
-        let worker = fleet.worker(name)?;
+    fn of(state: &ClusterState, cluster: ClusterId, name: &str) -> Option<Self> {
+        let worker = state.fleet.worker(name)?;
         let identity = Identity {
             cluster,
             worker: worker.id,
-            incarnation: fleet.worker_details.get(&worker.id)?.incarnation,
+            incarnation: state.fleet.worker_details.get(&worker.id)?.incarnation,
         };
         Some(KnownWorker {
             name: name.to_owned(),

@@ -6,7 +6,7 @@
 
 use crate::trace::{Level, Recorder};
 use base::types::TaskId;
-use fleet::Fleet;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -16,7 +16,7 @@ use workloads::samples::{Observations, ObservedEvent, ServiceSample};
 #[derive(Default)]
 struct ObservedStates {
     /// The last state of each manager.
-    last_by_manager: BTreeMap<String, Arc<Fleet>>,
+    last_by_manager: BTreeMap<String, Arc<ClusterState>>,
     /// The newest state, and the noteworthy changes before it.
     observations: Observations,
     /// Number of notes that were already reported as probes.
@@ -45,7 +45,7 @@ impl FleetObserver {
     }
 
     /// The newest fleet state that any manager published.
-    pub fn newest(&self) -> Arc<Fleet> {
+    pub fn newest(&self) -> Arc<ClusterState> {
         Arc::clone(&self.lock().observations.newest)
     }
 
@@ -71,43 +71,43 @@ impl FleetObserver {
     }
 
     /// Follows the fleet state of `manager` until its process ends.
-    pub async fn follow(self, manager: String, mut fleets: watch::Receiver<Arc<Fleet>>) {
+    pub async fn follow(self, manager: String, mut states: watch::Receiver<Arc<ClusterState>>) {
         loop {
-            let fleet = Arc::clone(&fleets.borrow_and_update());
-            self.check(&manager, fleet);
-            if fleets.changed().await.is_err() {
+            let state = Arc::clone(&states.borrow_and_update());
+            self.check(&manager, state);
+            if states.changed().await.is_err() {
                 return;
             }
         }
     }
 
     /// Checks a state that a manager has published.
-    fn check(&self, manager: &str, fleet: Arc<Fleet>) {
+    fn check(&self, manager: &str, state: Arc<ClusterState>) {
         let mut violations = Vec::new();
         let mut lines = Vec::new();
         let mut seen = self.lock();
         for (other, theirs) in &seen.last_by_manager {
             if other != manager {
-                violations.extend(compare((manager, &fleet), (other, theirs)));
+                violations.extend(compare((manager, &state), (other, theirs)));
             }
         }
         // Each state is checked once, for the first manager that publishes it.
-        if fleet.index > seen.observations.newest.index {
-            violations.extend(check::fleet::fleet(&fleet).iter().map(ToString::to_string));
+        if state.index > seen.observations.newest.index {
+            violations.extend(check::fleet::fleet(&state).iter().map(ToString::to_string));
         }
         if let Some(before) = seen
             .last_by_manager
-            .insert(manager.to_owned(), Arc::clone(&fleet))
+            .insert(manager.to_owned(), Arc::clone(&state))
         {
             violations.extend(
-                check::fleet::steps(&before, &fleet)
+                check::fleet::steps(&before, &state)
                     .iter()
                     .map(ToString::to_string),
             );
         }
-        if fleet.index > seen.observations.newest.index {
-            let old = seen.observations.record(self.recorder.now(), &fleet);
-            let new_events = fleet.events.range((old.index + 1, 0)..);
+        if state.index > seen.observations.newest.index {
+            let old = seen.observations.record(self.recorder.now(), &state);
+            let new_events = state.events.range((old.index + 1, 0)..);
             lines.extend(new_events.map(|(_, event)| format!("{}: {}", event.kind, event.message)));
         }
         let new_events = seen.observations.events.iter().skip(seen.reported_notes);
@@ -128,28 +128,33 @@ impl FleetObserver {
 
 /// Describes how the states of two managers differ, if they are of the same entry. Values that are
 /// not committed yet do not count.
-pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet)) -> Option<String> {
+pub fn compare(
+    (name, one): (&str, &ClusterState),
+    (other_name, other): (&str, &ClusterState),
+) -> Option<String> {
     if one.index != other.index {
         return None;
     }
     macro_rules! first_different {
-        ($($field:ident),*) => {
-            None$(.or_else(|| (one.$field != other.$field).then_some(stringify!($field))))*
+        ($($($field:ident).+),*) => {
+            None$(.or_else(|| {
+                (one.$($field).+ != other.$($field).+).then_some(stringify!($($field).+))
+            }))*
         };
     }
     let field = first_different!(
-        view,
-        task_details,
-        worker_details,
-        service_details,
-        specs,
-        tokens,
-        secrets,
-        keyring,
-        access,
+        fleet.view,
+        fleet.task_details,
+        fleet.worker_details,
+        fleet.service_details,
+        fleet.specs,
+        access.tokens,
+        fleet.secrets,
+        access.keyring,
+        access.settings,
         audit,
-        api_keys,
-        revocations,
+        access.api_keys,
+        access.revocations,
         backup,
         repair,
         site,
@@ -158,7 +163,7 @@ pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet))
         events
     )?;
     let what = match field {
-        "view" => view_difference(one, other),
+        "fleet.view" => view_difference(one, other),
         field => field.to_owned(),
     };
     let index = one.index;
@@ -168,24 +173,28 @@ pub fn compare((name, one): (&str, &Fleet), (other_name, other): (&str, &Fleet))
 }
 
 /// Describes the first difference in what the scheduler sees.
-fn view_difference(one: &Fleet, other: &Fleet) -> String {
+fn view_difference(one: &ClusterState, other: &ClusterState) -> String {
     let tasks: BTreeSet<TaskId> = one
+        .fleet
         .view
         .tasks
         .keys()
-        .chain(other.view.tasks.keys())
+        .chain(other.fleet.view.tasks.keys())
         .copied()
         .collect();
     for id in tasks {
-        let (left, right) = (one.view.tasks.get(&id), other.view.tasks.get(&id));
+        let (left, right) = (
+            one.fleet.view.tasks.get(&id),
+            other.fleet.view.tasks.get(&id),
+        );
         if left != right {
             return format!("task {id} is {left:?} here and {right:?} there");
         }
     }
-    if one.view.workers != other.view.workers {
+    if one.fleet.view.workers != other.fleet.view.workers {
         return format!(
             "workers {:?} here and {:?} there",
-            one.view.workers, other.view.workers
+            one.fleet.view.workers, other.fleet.view.workers
         );
     }
     "services".to_owned()

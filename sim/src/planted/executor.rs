@@ -4,8 +4,6 @@
 //! The machine and the log of its processes are unchanged: they record the effects of the bug.
 
 use base::types::TaskId;
-use fleet::assignment::Assignment;
-use fleet::report::Exit;
 use rt::Instant;
 use rt::net::BoxFuture;
 use rt::{Env, IoThread};
@@ -20,6 +18,8 @@ use worker::executor::Executor;
 use worker::secret_files::SecretFile;
 use worker::task_types::{ExecutorError, ProcessHandle, Signal};
 use worker::worker_types::RunningAttempt;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
 
 pub type SharedExecutor = Arc<dyn Executor>;
 

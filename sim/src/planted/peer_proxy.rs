@@ -10,7 +10,6 @@ use super::data_dir::flipped;
 use base::types::{CONTROL_GROUP, NODE_GROUP};
 use bytes::{Bytes, BytesMut};
 use control::forwarded::{PeerRequest, PeerResponse};
-use fleet::worker_protocol::{Call, Reply};
 use replica::message::RaftMessage;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -23,6 +22,7 @@ use transport::wire::frame;
 use transport::wire::frame::Kind;
 use transport::wire::request::{Forward, ForwardReply, WireAnswer};
 use transport::wire::{Hello, Purpose, Welcome};
+use worker_protocol::{Call, Reply};
 
 /// Buffer of a proxy in each direction, in bytes.
 const PIPE_BYTES: usize = 64 << 10;

@@ -170,7 +170,7 @@ pub(super) async fn create_secret(run: &Run) -> Result<(), String> {
 /// The new cluster can read the secret of the old one.
 pub(super) async fn secret(run: &Run) -> Result<(), String> {
     let (_, leader) = run.leader().await?;
-    match leader.open_secret(&leader.fleet(), SECRET.0).await {
+    match leader.open_secret(&leader.cluster(), SECRET.0).await {
         Ok(Some((_, value))) if value.to_vec() == SECRET.1 => Ok(()),
         Ok(_) => Err("restore_incomplete: the secret is lost".to_owned()),
         Err(error) => Err(format!("restore_incomplete: opening the secret: {error}")),

@@ -167,8 +167,8 @@ fn has_event(run: &Run, kind: &str, text: &str) -> bool {
     let leader = run.cluster.leader();
     let leader = leader.and_then(|name| run.cluster.handle(&name));
     leader.is_some_and(|leader| {
-        let fleet = leader.fleet();
-        let mut events = fleet.events.values();
+        let state = leader.cluster();
+        let mut events = state.events.values();
         events.any(|one| one.kind == kind && one.message.contains(text))
     })
 }

@@ -1,10 +1,11 @@
 //! Injects planted bugs of sites: a task does to the managers what the faulty code would do.
 
 use super::{LEASE, Pair};
-use fleet::site::{Promotion, Site, SiteChange, SiteRole, SiteState};
-use fleet::site_topics::TopicChange;
+use cluster_types::site::{Promotion, Site, SiteRole, SiteState};
+use cluster_types::site_topics::TopicChange;
 use handle::Handle;
 use handle::site::SiteLease;
+use state::cluster::SiteChange;
 use state::site::{FeedQuery, SiteCommand, SiteStep};
 use std::time::Duration;
 
@@ -112,13 +113,16 @@ async fn wrong_step(
                 ..site.state
             })
         }
-        (SiteBug::KeptService, SiteRole::Standby) if leader.fleet().service("old").is_none() => {
+        (SiteBug::KeptService, SiteRole::Standby)
+            if leader.cluster().fleet.service("old").is_none() =>
+        {
             SiteChange::PutService(service::Spec::new("old", &["run"]).into())
         }
         (SiteBug::WrongSecret, SiteRole::Standby) => {
             let (name, value) = ("n0".to_owned(), vec![1].into());
             let version = leader
-                .fleet()
+                .cluster()
+                .fleet
                 .secrets
                 .get(&name)
                 .filter(|one| one.versions.values().all(|data| data.bytes > 1))?

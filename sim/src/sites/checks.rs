@@ -4,7 +4,7 @@ use super::load::Write;
 use super::{NAMES, Pair, WAIT_MAX};
 use base::types::Consistency;
 use bytes::Bytes;
-use fleet::site::{Failover, PEER_KEY_SECRET};
+use cluster_types::site::{Failover, PEER_KEY_SECRET};
 use handle::Handle;
 use scenarios::Incident;
 use serde_json::Value;
@@ -41,16 +41,26 @@ pub(super) async fn read_keys(
 
 pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
     let handle = handle?;
-    let (fleet, _) = handle
-        .read_fleet(Consistency::Linearizable, None)
+    let (state, _) = handle
+        .read_cluster(Consistency::Linearizable, None)
         .await
         .ok()?;
-    let services = fleet.view.services.values().filter(|one| !one.removing);
+    let services = state
+        .fleet
+        .view
+        .services
+        .values()
+        .filter(|one| !one.removing);
     let services = services.map(|one| (one.current.spec.name.clone(), (*one.current.spec).clone()));
     let leases = handle.leases(None).await.ok()?;
     let mut secrets = BTreeMap::new();
-    for name in fleet.secrets.keys().filter(|name| *name != PEER_KEY_SECRET) {
-        let (version, value) = handle.open_secret(&fleet, name).await.ok()??;
+    for name in state
+        .fleet
+        .secrets
+        .keys()
+        .filter(|name| *name != PEER_KEY_SECRET)
+    {
+        let (version, value) = handle.open_secret(&state, name).await.ok()??;
         secrets.insert(name.clone(), (version, value.to_vec()));
     }
     Some(Data {

@@ -57,8 +57,8 @@ impl Pair {
                 .get(NAMES[at])
                 .cloned()?;
             let wanted = format!("{} in epoch {}", site.state.role, site.state.epoch);
-            let fleet = self.leader(at)?.fleet();
-            let mut events = fleet.events.values();
+            let state = self.leader(at)?.cluster();
+            let mut events = state.events.values();
             let event = events.rfind(|event| event.kind.starts_with("site.hook_"))?;
             if event.message.contains("killed") {
                 self.recorder.sometimes("a hook was killed");

@@ -4,7 +4,7 @@ use super::bugs::SiteBug;
 use super::{LEASE, Pair, load, runbook, seed, witness};
 use crate::operator::HOST;
 use crate::trace::Level;
-use fleet::site::{Failover, Site, SiteRole};
+use cluster_types::site::{Failover, Site, SiteRole};
 use scenarios::{Crash, Incident};
 use simdisk::CrashMode;
 use state::command::{Command, Compact, Op};

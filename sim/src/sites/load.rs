@@ -145,7 +145,7 @@ async fn change_others(
                 .map(drop);
         }
         3 | 4 => {
-            let is_new = !leader.fleet().secrets.contains_key(&name);
+            let is_new = !leader.cluster().fleet.secrets.contains_key(&name);
             return leader
                 .put_secret(&name, &text.into_bytes().into(), is_new, timeout)
                 .await

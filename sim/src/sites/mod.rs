@@ -27,7 +27,7 @@ use crate::run::{finish_report, set_limits, wait_for_leader};
 use crate::timeline::{FaultKind, Timeline};
 use crate::trace::{Level, Recorder, micros};
 use crate::world::SimWorld;
-use fleet::site::{Site, SiteRole};
+use cluster_types::site::{Site, SiteRole};
 use handle::Handle;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;

@@ -6,7 +6,7 @@ use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
 use crate::trace::{Level, micros};
 use cli::{Exit, HostCommand};
-use fleet::site::{Failover, SiteRole};
+use cluster_types::site::{Failover, SiteRole};
 use rt::TaskGroup;
 
 /// Attempts of a command that an election may interrupt.

@@ -1,7 +1,7 @@
 //! An operator follows NovaCron's procedures to the letter. Each step must be refused or harmless.
 
 use super::{NAMES, Pair};
-use fleet::site::Failover;
+use cluster_types::site::Failover;
 
 /// N-S5 makes the primary read-only, waits for 10 s, and promotes whatever the result (N-X7).
 /// Returns before the forced failover, the only way that is left.

@@ -6,7 +6,6 @@ use crate::cluster::Cluster;
 use crate::operator::NoJournal;
 use crate::report::Report;
 use base::types::{GroupId, NodeId};
-use fleet::streams::Partition;
 use kafka::apis::METADATA;
 use kafka::messages::cluster::{MetadataRequest, MetadataResponse};
 use madsim::runtime::Handle;
@@ -18,6 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use topics::Partition;
 use workloads::nemesis::{FaultLog, Period};
 use workloads::streams::client::Client;
 use workloads::streams::history::{StreamRecorder, TopicPartition};
@@ -73,8 +73,8 @@ impl StreamObserver {
 
     /// Whether a partition has other voters than it should have.
     pub fn is_moving(&self) -> bool {
-        let fleet = self.control_leader().map(|handle| handle.fleet());
-        fleet.is_some_and(|fleet| fleet.streams.partitions.values().any(is_moving))
+        let state = self.control_leader().map(|handle| handle.cluster());
+        state.is_some_and(|state| state.streams.partitions.values().any(is_moving))
     }
 
     /// Waits for what the scenario expects after the faults, which ended at `calm`.
@@ -135,8 +135,8 @@ impl StreamObserver {
 
     /// The first partition of `topic`.
     pub(super) fn partition(&self, topic: &str) -> Option<(GroupId, Partition)> {
-        let fleet = self.control_leader()?.fleet();
-        let mut partitions = fleet.streams.partitions.iter();
+        let state = self.control_leader()?.cluster();
+        let mut partitions = state.streams.partitions.iter();
         let found = partitions.find(|(_, one)| one.topic == topic && one.number == 0);
         found.map(|(group, one)| (*group, one.clone()))
     }
@@ -186,15 +186,15 @@ impl StreamObserver {
         let answer = client.call(&address(&leader), METADATA, &request).await;
         let answer: MetadataResponse = answer.ok()?;
         let handle = self.cluster.handle(&leader)?;
-        let (fleet, members) = (handle.fleet(), handle.status().members);
+        let (state, members) = (handle.cluster(), handle.status().members);
         let is_gone = |node: NodeId| members.iter().all(|one| one.member.id != node.0);
         let mut sample = ReplicaSample {
             at,
             ..ReplicaSample::default()
         };
-        for partition in fleet.streams.partitions.values() {
+        for partition in state.streams.partitions.values() {
             sample.stray += usize::from(partition.voters.iter().any(|node| is_gone(*node)));
-            let wanted = fleet.streams.wanted_replicas(partition) as usize;
+            let wanted = state.streams.wanted_replicas(partition) as usize;
             // Nothing can restore the only replica.
             if wanted == 1 && !partition.survives(is_gone) {
                 continue;

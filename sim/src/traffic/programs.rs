@@ -8,11 +8,11 @@ use super::task::Server;
 use crate::cluster::Cluster;
 use crate::trace::Recorder;
 use crate::world::SimWorld;
-use fleet::assignment::Assignment;
 use madsim::runtime::NodeHandle;
 use rt::{Clock, Env, Net, Spawner};
 use std::sync::{Arc, Mutex};
 use worker::ProxyHandle;
+use worker_protocol::assignment::Assignment;
 use workloads::behaviour::Behaviour;
 
 pub struct Programs {

@@ -7,7 +7,6 @@
 use super::http::{Connection, Head, Order};
 use super::{Traffic, lock};
 use crate::trace::Recorder;
-use fleet::assignment::Assignment;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -19,6 +18,7 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::Semaphore;
+use worker_protocol::assignment::Assignment;
 use workloads::behaviour::Behaviour;
 use workloads::requests::Request;
 

@@ -14,8 +14,6 @@ use super::process_log::ProcessLog;
 use crate::cluster::Cluster;
 use crate::traffic::Programs;
 use base::types::TaskId;
-use fleet::assignment::Assignment;
-use fleet::report::Exit;
 use madsim::runtime::NodeHandle;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -30,6 +28,8 @@ use worker::executor::Executor;
 use worker::secret_files::SecretFile;
 use worker::task_types::{ExecutorError, ProcessHandle, Signal};
 use worker::worker_types::RunningAttempt;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
 use workloads::behaviour::{Behaviour, End};
 use workloads::ledger::{self, DONE, LEASE_ENDED, STOPPED, TaskProcess};
 

@@ -23,12 +23,16 @@ pub use workloads::service_measures;
 use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::trace::Level;
-use fleet::{Command, Fleet};
+use base::records::JsonCommand;
+use fleet::Command;
 use rand::Rng;
 use scenarios::{Crash, Span, Target};
-use scheduler::model::{Availability, Status};
+use scheduler::model::Status;
 use service::Spec;
+use service::status::Availability;
 use simdisk::CrashMode;
+use state::ClusterCommand;
+use state::ClusterState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -71,15 +75,15 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
 }
 
 /// The newest fleet state that any manager showed; empty without workers.
-fn newest(cluster: &Cluster) -> Arc<Fleet> {
+fn newest(cluster: &Cluster) -> Arc<ClusterState> {
     let observer = cluster.observer.as_ref();
     observer.map(|one| one.newest()).unwrap_or_default()
 }
 
 /// Whether all of these workers are ready.
-fn all_ready(fleet: &Fleet, names: Vec<String>) -> bool {
+fn all_ready(state: &ClusterState, names: Vec<String>) -> bool {
     names.iter().all(|name| {
-        let worker = fleet.worker(name);
+        let worker = state.fleet.worker(name);
         worker.is_some_and(|worker| worker.status == Status::Ready)
     })
 }
@@ -121,7 +125,7 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
         let names = cluster.manager_names().into_iter();
         names
             .filter_map(|name| cluster.handle(&name))
-            .all(|one| one.fleet().index <= newest)
+            .all(|one| one.cluster().index <= newest)
     };
     if wait_until(cluster, SERVICES_CONVERGE_MAX, || {
         seen() && not_converged(cluster).is_empty()
@@ -146,9 +150,9 @@ pub async fn wait_registered_after<T>(
     let before = newest(cluster);
     change.await?;
     let have_registered = || {
-        let fleet = newest(cluster);
-        before.view.workers.values().all(|old| {
-            let new = fleet.view.workers.get(&old.id);
+        let state = newest(cluster);
+        before.fleet.view.workers.values().all(|old| {
+            let new = state.fleet.view.workers.get(&old.id);
             new.is_some_and(|new| new.epoch > old.epoch)
         })
     };
@@ -223,9 +227,9 @@ pub async fn churn(cluster: Cluster, pause: Span, of_nodes: bool, done: Arc<Atom
     // Services converge without a machine that has only just joined, and are incomplete for a
     // moment when it joins (node-churn, seed 162).
     let back = || {
-        let fleet = newest(&cluster);
-        let (_, wanted) = split_force_removed(&cluster, &fleet);
-        all_ready(&fleet, wanted)
+        let state = newest(&cluster);
+        let (_, wanted) = split_force_removed(&cluster, &state);
+        all_ready(&state, wanted)
     };
     if of_nodes && !wait_until(&cluster, SERVICES_CONVERGE_MAX, back).await {
         let wrong =
@@ -254,11 +258,11 @@ async fn apply_step(cluster: &Cluster, churn: &mut Churn, step: Step) {
 /// not running normally.
 async fn remove(cluster: &Cluster, name: &str, off: bool) -> bool {
     let has_none = || {
-        let fleet = newest(cluster);
-        let Some(worker) = fleet.worker(name) else {
+        let state = newest(cluster);
+        let Some(worker) = state.fleet.worker(name) else {
             return false;
         };
-        let mut tasks = fleet.view.tasks.values();
+        let mut tasks = state.fleet.view.tasks.values();
         let drained = worker.availability == Availability::Drain && worker.status == Status::Ready;
         drained && !tasks.any(|task| task.worker == Some(worker.id) && !task.state.is_end())
     };
@@ -297,20 +301,20 @@ pub fn resolve_worker_names(
 }
 
 /// The workers that were removed by force, and the others.
-fn split_force_removed(cluster: &Cluster, fleet: &Fleet) -> (Vec<String>, Vec<String>) {
+fn split_force_removed(cluster: &Cluster, state: &ClusterState) -> (Vec<String>, Vec<String>) {
     cluster.worker_names().into_iter().partition(|name| {
-        let mut removed = fleet.view.removed.values();
+        let mut removed = state.fleet.view.removed.values();
         removed.any(|one| one.by_force && one.name == *name)
     })
 }
 
 /// The workers that must be members at the end. A worker that was removed by force must not be, and
 /// must run no task, although its process runs and its token is valid.
-pub fn expected_workers(cluster: &Cluster, fleet: &Fleet) -> Vec<String> {
-    let (out, wanted) = split_force_removed(cluster, fleet);
+pub fn expected_workers(cluster: &Cluster, state: &ClusterState) -> Vec<String> {
+    let (out, wanted) = split_force_removed(cluster, state);
     for name in out {
         let mut runs = cluster.process_log.runs().into_iter();
-        if fleet.worker(&name).is_some() {
+        if state.fleet.worker(&name).is_some() {
             let wrong = format!("stays_out: {name} was removed by force and has rejoined");
             cluster.recorder.fail(wrong);
         } else if runs.any(|run| run.host == name && run.ended.is_none()) {
@@ -326,9 +330,9 @@ pub fn expected_workers(cluster: &Cluster, fleet: &Fleet) -> Vec<String> {
 
 pub async fn run_scenario_command(cluster: &Cluster, table: toml::Table) {
     let read = serde_json::to_value(table).map_err(|error| error.to_string());
-    match read.and_then(|given| Command::from_person(&given)) {
+    match read.and_then(|given| ClusterCommand::from_person(&given)) {
         Ok(wanted) => {
-            if let Command::WorkerRemove { name, force: true } = &wanted {
+            if let ClusterCommand::Fleet(Command::WorkerRemove { name, force: true }) = &wanted {
                 cluster.process_log.declare_dead(name);
             }
             send_command(cluster, wanted).await;
@@ -341,12 +345,16 @@ pub async fn run_scenario_command(cluster: &Cluster, table: toml::Table) {
 
 /// Sends a command until the cluster accepts it. A refusal fails the run, unless an earlier attempt
 /// with unknown outcome may have succeeded.
-pub async fn send_command(cluster: &Cluster, command: Command) {
+pub async fn send_command(cluster: &Cluster, command: impl JsonCommand + std::fmt::Debug) {
     send_with_retries(cluster, command, false).await;
 }
 
 /// The same for a command that the cluster may refuse with good reason.
-async fn send_with_retries(cluster: &Cluster, command: Command, may_be_refused: bool) {
+async fn send_with_retries(
+    cluster: &Cluster,
+    command: impl JsonCommand + std::fmt::Debug,
+    may_be_refused: bool,
+) {
     let recorder = &cluster.recorder;
     let mut in_doubt = false;
     for _ in 0..ATTEMPTS.0 {

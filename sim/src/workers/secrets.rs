@@ -13,13 +13,13 @@ use crate::cluster::Cluster;
 use crate::trace::{Level, Recorder};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use fleet::assignment::Assignment;
 use secrets::Plaintext;
 use service::Spec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use worker::secret_files::SecretFile;
+use worker_protocol::assignment::Assignment;
 
 /// Prefix of every value.
 pub const MARK: &str = "clear.text.of.";
@@ -209,7 +209,7 @@ pub fn search_disks(cluster: &Cluster) {
     let handles = cluster.running_managers().into_iter();
     for handle in handles.filter_map(|name| cluster.handle(&name)) {
         let id = handle.status().id;
-        if id.0 > founders && handle.fleet().keyring.share(id).is_some() {
+        if id.0 > founders && handle.cluster().access.keyring.share(id).is_some() {
             safe.recorder
                 .sometimes("a manager with a new disk received the secrets key");
         }
@@ -239,7 +239,7 @@ async fn create(cluster: &Cluster, name: &str) {
         let manager = running.get((turn + name.len()) % running.len().max(1));
         let handle = manager.and_then(|manager| cluster.handle(manager));
         if let Some(handle) = handle {
-            if handle.fleet().secrets.contains_key(name) {
+            if handle.cluster().fleet.secrets.contains_key(name) {
                 return;
             }
             match handle

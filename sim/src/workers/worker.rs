@@ -13,10 +13,9 @@ use crate::processor::{Price, Processor};
 use crate::timeline::State;
 use crate::trace::Level;
 use crate::traffic::bugs::TrafficBug;
+use access::Command;
 use base::feature_level::Release;
 use base::knobs::Knobs;
-use fleet::Command;
-use fleet::command::MachineInfo;
 use host::Ended;
 use rt::Net;
 use scenarios::{Action, Crash};
@@ -27,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use worker::{RunningWorker, WorkerConfig};
+use worker_protocol::report::MachineInfo;
 
 /// Token with which all workers of a run join.
 const TOKEN: &str = "sim-token";
@@ -42,9 +42,9 @@ pub(crate) const CAPACITY: Amounts = Amounts {
 
 pub async fn start_all(cluster: &Cluster, plan: &Plan) {
     let token = Command::TokenCreate {
-        hash: fleet::token_hash(&join_token(cluster, TOKEN)),
+        hash: access::token_hash(&join_token(cluster, TOKEN)),
         ttl_ms: TOKEN_TTL_MS,
-        role: fleet::TokenRole::Worker,
+        role: access::TokenRole::Worker,
     };
     super::send_command(cluster, token).await;
     for number in 1..=plan.workers {
@@ -64,7 +64,7 @@ pub async fn start_all(cluster: &Cluster, plan: &Plan) {
 pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
     if !cluster.is_stopped(name) {
         let newest = cluster.observer.as_ref().map(|one| one.newest());
-        if newest.is_some_and(|fleet| fleet.worker(name).is_none()) {
+        if newest.is_some_and(|state| state.fleet.worker(name).is_none()) {
             let probe = "a removed worker did not rejoin while its process ran";
             cluster.recorder.sometimes(probe);
         }
@@ -80,9 +80,9 @@ pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
         let token = format!("sim-token-{name}-{}", cluster.recorder.now().as_micros());
         let token = join_token(cluster, &token);
         let order = Command::TokenCreate {
-            hash: fleet::token_hash(&token),
+            hash: access::token_hash(&token),
             ttl_ms: TOKEN_TTL_MS,
-            role: fleet::TokenRole::Worker,
+            role: access::TokenRole::Worker,
         };
         super::send_command(cluster, order).await;
         cluster.set_next_token(name, token);

@@ -17,9 +17,10 @@
 
 use super::{Finding, Rule};
 use base::types::{ServiceId, TaskId, WorkerId};
-use fleet::Fleet;
-use scheduler::model::{Availability, Status, Task, Worker};
+use scheduler::model::{Status, Task, Worker};
 use service::Spec;
+use service::status::Availability;
+use state::ClusterState;
 use std::collections::BTreeMap;
 
 /// Maximum number of tasks of one slot: the ended ones that are kept, those on workers that are
@@ -27,16 +28,16 @@ use std::collections::BTreeMap;
 pub const SLOT_TASKS_MAX: usize = 16;
 
 /// Returns the slot with the most tasks, ended ones included, and their number.
-pub fn fullest_slot(now: &Fleet) -> Option<((ServiceId, u64), usize)> {
+pub fn fullest_slot(now: &ClusterState) -> Option<((ServiceId, u64), usize)> {
     let mut slots: BTreeMap<(ServiceId, u64), usize> = BTreeMap::new();
-    for task in now.view.tasks.values() {
+    for task in now.fleet.view.tasks.values() {
         *slots.entry((task.service, task.slot)).or_default() += 1;
     }
     slots.into_iter().max_by_key(|(_, tasks)| *tasks)
 }
 
 /// Checks one state.
-pub fn fleet(now: &Fleet) -> Vec<Finding> {
+pub fn fleet(now: &ClusterState) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(((service, slot), tasks)) =
         fullest_slot(now).filter(|(_, most)| *most > SLOT_TASKS_MAX)
@@ -48,6 +49,7 @@ pub fn fleet(now: &Fleet) -> Vec<Finding> {
     }
     let mut reserved: BTreeMap<WorkerId, (u64, u64)> = BTreeMap::new();
     for task in now
+        .fleet
         .view
         .tasks
         .values()
@@ -65,7 +67,7 @@ pub fn fleet(now: &Fleet) -> Vec<Finding> {
         sum.1 += task.reservations.memory_bytes;
     }
     for (id, (cpu, memory)) in reserved {
-        let Some(worker) = now.view.workers.get(&id) else {
+        let Some(worker) = now.fleet.view.workers.get(&id) else {
             found.push(new_finding(
                 Rule::TaskPlace,
                 format!("tasks are on worker {id}, which does not exist"),
@@ -88,14 +90,14 @@ pub fn fleet(now: &Fleet) -> Vec<Finding> {
 }
 
 /// Finds removed workers that joined again without permission.
-fn rejoined(now: &Fleet) -> Vec<Finding> {
+fn rejoined(now: &ClusterState) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (id, removed) in &now.view.removed {
-        if now.view.workers.contains_key(id) {
+    for (id, removed) in &now.fleet.view.removed {
+        if now.fleet.view.workers.contains_key(id) {
             let text = format!("worker {id} was removed but still exists under its old id");
             found.push(new_finding(Rule::StaysOut, text));
         }
-        let mut workers = now.worker_details.iter();
+        let mut workers = now.fleet.worker_details.iter();
         let same = workers.find(|(_, note)| note.incarnation == removed.incarnation);
         if let Some((again, note)) = same.filter(|(_, note)| note.token <= removed.index) {
             let text = format!(
@@ -109,15 +111,15 @@ fn rejoined(now: &Fleet) -> Vec<Finding> {
 }
 
 /// Checks the change from one state to a later one of the same manager.
-pub fn steps(old: &Fleet, new: &Fleet) -> Vec<Finding> {
+pub fn steps(old: &ClusterState, new: &ClusterState) -> Vec<Finding> {
     let mut found = Vec::new();
     if new.index < old.index {
         return found; // The manager restarted from an older state and will reach the same entries again.
     }
-    for (id, after) in &new.view.tasks {
-        match old.view.tasks.get(id) {
+    for (id, after) in &new.fleet.view.tasks {
+        match old.fleet.view.tasks.get(id) {
             Some(before) => found.extend(task_step(before, after)),
-            None if *id < old.view.next_task => {
+            None if *id < old.fleet.view.next_task => {
                 found.push(new_finding(
                     Rule::Forward,
                     format!("task {id} was deleted and exists again"),
@@ -125,12 +127,18 @@ pub fn steps(old: &Fleet, new: &Fleet) -> Vec<Finding> {
             }
             None => {}
         }
-        let had = old.view.tasks.get(id).and_then(|before| before.worker);
+        let had = old
+            .fleet
+            .view
+            .tasks
+            .get(id)
+            .and_then(|before| before.worker);
         if had.is_none() && !after.state.is_end() {
             found.extend(on_unsuitable_worker(old, new, after));
             found.extend(on_unavailable_worker(old, new, after));
         }
         let moved = old
+            .fleet
             .view
             .tasks
             .get(id)
@@ -145,8 +153,8 @@ pub fn steps(old: &Fleet, new: &Fleet) -> Vec<Finding> {
             ));
         }
     }
-    for (id, after) in &new.view.workers {
-        let before = old.view.workers.get(id);
+    for (id, after) in &new.fleet.view.workers {
+        let before = old.fleet.view.workers.get(id);
         if let Some(before) = before.filter(|before| after.epoch < before.epoch) {
             found.push(new_finding(
                 Rule::Forward,
@@ -196,7 +204,7 @@ fn task_step(before: &Task, after: &Task) -> Vec<Finding> {
 }
 
 /// Whether an event between the two states mentions the task.
-fn has_event(old: &Fleet, new: &Fleet, task: TaskId) -> bool {
+fn has_event(old: &ClusterState, new: &ClusterState, task: TaskId) -> bool {
     let later = new.events.range((old.index + 1, 0)..);
     let mut event_task = later.filter_map(|(_, event)| event.task);
     event_task.any(|event_task| event_task == task)
@@ -204,10 +212,10 @@ fn has_event(old: &Fleet, new: &Fleet, task: TaskId) -> bool {
 
 /// Finds a task that was assigned to a worker that was drained or down all the time from `old` to
 /// `new`.
-fn on_unavailable_worker(old: &Fleet, new: &Fleet, task: &Task) -> Option<Finding> {
+fn on_unavailable_worker(old: &ClusterState, new: &ClusterState, task: &Task) -> Option<Finding> {
     let id = task.worker?;
-    let worker = new.view.workers.get(&id)?;
-    let before = old.view.workers.get(&id)?;
+    let worker = new.fleet.view.workers.get(&id)?;
+    let before = old.fleet.view.workers.get(&id)?;
     let later = new.events.range((old.index + 1, 0)..);
     let of_worker = later.filter(|(_, event)| event.worker == Some(id));
     let mut changes = of_worker.map(|(_, event)| event.kind.as_str());
@@ -231,18 +239,21 @@ fn on_unavailable_worker(old: &Fleet, new: &Fleet, task: &Task) -> Option<Findin
 /// Checks the worker to which a task was assigned between `old` and `fleet`. Constraints are not
 /// checked if the worker's labels changed in between, because the order is unknown: a manager that
 /// comes back shows its state of many entries at once.
-fn on_unsuitable_worker(old: &Fleet, fleet: &Fleet, task: &Task) -> Vec<Finding> {
-    let Some(worker) = task.worker.and_then(|id| fleet.view.workers.get(&id)) else {
+fn on_unsuitable_worker(old: &ClusterState, cluster: &ClusterState, task: &Task) -> Vec<Finding> {
+    let Some(worker) = task
+        .worker
+        .and_then(|id| cluster.fleet.view.workers.get(&id))
+    else {
         return Vec::new();
     };
-    let Some(spec) = fleet.specs.get(&(task.service, task.version)) else {
+    let Some(spec) = cluster.fleet.specs.get(&(task.service, task.version)) else {
         return vec![new_finding(
             Rule::TaskPlace,
             format!("task {} has no specification", task.id),
         )];
     };
     let mut violations = Vec::new();
-    let mut later = fleet.events.range((old.index + 1, 0)..);
+    let mut later = cluster.events.range((old.index + 1, 0)..);
     let relabelled =
         later.any(|(_, event)| event.worker == task.worker && event.kind == "node.labelled");
     for rule in spec.placement.constraints.iter().filter(|_| !relabelled) {
@@ -253,9 +264,10 @@ fn on_unsuitable_worker(old: &Fleet, fleet: &Fleet, task: &Task) -> Vec<Finding>
     if spec.image.is_some() && !worker.containers {
         violations.push("the worker cannot run images".to_owned());
     }
-    violations.extend(too_many_copies(fleet, task, spec));
+    violations.extend(too_many_copies(cluster, task, spec));
     for mount in &task.volumes {
-        let lies = fleet
+        let lies = cluster
+            .fleet
             .view
             .volumes
             .get(&mount.volume)
@@ -274,9 +286,9 @@ fn on_unsuitable_worker(old: &Fleet, fleet: &Fleet, task: &Task) -> Vec<Finding>
 }
 
 /// Describes a violation of `replicas_per_node_max`.
-fn too_many_copies(fleet: &Fleet, task: &Task, spec: &Spec) -> Option<String> {
+fn too_many_copies(cluster: &ClusterState, task: &Task, spec: &Spec) -> Option<String> {
     let most = spec.placement.replicas_per_node_max;
-    let mine = fleet.view.tasks.values().filter(|other| {
+    let mine = cluster.fleet.view.tasks.values().filter(|other| {
         other.service == task.service
             && other.worker == task.worker
             && other.state.is_on_worker()
@@ -312,16 +324,17 @@ fn new_finding(rule: Rule, text: String) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base::records::Event;
     use base::types::{Epoch, Incarnation};
-    use fleet::{Event, WorkerDetails};
+    use fleet::WorkerDetails;
     use scheduler::model::RemovedWorker;
     use service::spec::{Amounts, Mount};
     use service::{Desired, State};
     use std::sync::Arc;
 
     /// A correct state with one worker and one task on it.
-    fn sound() -> Fleet {
-        let mut fleet = Fleet::default();
+    fn sound() -> ClusterState {
+        let mut cluster = ClusterState::default();
         let worker = Worker {
             id: WorkerId(1),
             name: "w1".to_owned(),
@@ -333,8 +346,8 @@ mod tests {
             labels: BTreeMap::from([("zone".to_owned(), "north".to_owned())]),
             ..Worker::default()
         };
-        fleet.index = 10;
-        fleet.view.workers.insert(worker.id, worker);
+        cluster.index = 10;
+        cluster.fleet.view.workers.insert(worker.id, worker);
         let task = Task {
             id: TaskId(1),
             service: ServiceId(1),
@@ -348,15 +361,15 @@ mod tests {
             },
             ..Task::default()
         };
-        fleet.view.tasks.insert(task.id, task);
-        fleet.view.next_task = TaskId(2);
+        cluster.fleet.view.tasks.insert(task.id, task);
+        cluster.fleet.view.next_task = TaskId(2);
         let spec = Arc::new(Spec::new("web", &["sim", "ok"]));
-        fleet.specs.insert((ServiceId(1), 1), spec);
-        fleet
+        cluster.fleet.specs.insert((ServiceId(1), 1), spec);
+        cluster
     }
 
     /// Returns the rules that are violated when `change` is applied to the correct state.
-    fn broken(change: impl FnOnce(&mut Fleet)) -> Vec<Rule> {
+    fn broken(change: impl FnOnce(&mut ClusterState)) -> Vec<Rule> {
         let (old, mut new) = (sound(), sound());
         new.index = 11;
         change(&mut new);
@@ -364,14 +377,15 @@ mod tests {
         found.map(|finding| finding.rule).collect()
     }
 
-    fn task(fleet: &mut Fleet) -> &mut Task {
-        fleet.view.tasks.get_mut(&TaskId(1)).unwrap()
+    fn task(cluster: &mut ClusterState) -> &mut Task {
+        cluster.fleet.view.tasks.get_mut(&TaskId(1)).unwrap()
     }
 
     /// Adds an event at entry 11 that mentions a task.
-    fn tell(fleet: &mut Fleet, task: u64) {
+    fn tell(cluster: &mut ClusterState, task: u64) {
         let event = Event {
             user: None,
+            topic: None,
             time_ms: 0,
             kind: "task.changed".to_owned(),
             service: None,
@@ -380,29 +394,35 @@ mod tests {
             worker: None,
             message: String::new(),
         };
-        fleet.events.insert((11, 0), event);
+        cluster.events.insert((11, 0), event);
     }
 
     #[test]
     fn correct_state_has_no_findings() {
         assert!(broken(|_| {}).is_empty());
-        let forward = broken(|fleet| {
-            task(fleet).state = State::Stopping;
-            tell(fleet, 1);
+        let forward = broken(|cluster| {
+            task(cluster).state = State::Stopping;
+            tell(cluster, 1);
         });
         assert!(forward.is_empty(), "{forward:?}");
     }
 
     #[test]
     fn backward_step_is_reported() {
-        let back = |fleet: &mut Fleet| {
-            task(fleet).state = State::Starting;
-            tell(fleet, 1);
+        let back = |cluster: &mut ClusterState| {
+            task(cluster).state = State::Starting;
+            tell(cluster, 1);
         };
         assert_eq!(broken(back), [Rule::Forward]);
-        assert_eq!(broken(|fleet| task(fleet).slot = 2), [Rule::Forward]);
-        let older = |fleet: &mut Fleet| {
-            fleet.view.workers.get_mut(&WorkerId(1)).unwrap().epoch = Epoch(1);
+        assert_eq!(broken(|cluster| task(cluster).slot = 2), [Rule::Forward]);
+        let older = |cluster: &mut ClusterState| {
+            cluster
+                .fleet
+                .view
+                .workers
+                .get_mut(&WorkerId(1))
+                .unwrap()
+                .epoch = Epoch(1);
         };
         assert_eq!(broken(older), [Rule::Forward]);
         let (mut old, new) = (sound(), sound());
@@ -412,21 +432,21 @@ mod tests {
 
     #[test]
     fn task_change_without_event_is_reported() {
-        let silent = broken(|fleet| task(fleet).state = State::Stopping);
+        let silent = broken(|cluster| task(cluster).state = State::Stopping);
         assert_eq!(silent, [Rule::Explained]);
     }
 
     #[test]
     fn too_many_tasks_in_a_slot_are_reported() {
         let piled = |many: u64| {
-            broken(move |fleet| {
+            broken(move |cluster| {
                 let ended = Task {
                     state: State::Failed,
-                    ..task(fleet).clone()
+                    ..task(cluster).clone()
                 };
                 for id in 0..many {
                     let id = TaskId(100 + id);
-                    fleet.view.tasks.insert(
+                    cluster.fleet.view.tasks.insert(
                         id,
                         Task {
                             id,
@@ -435,6 +455,7 @@ mod tests {
                     );
                     let event = Event {
                         user: None,
+                        topic: None,
                         time_ms: 0,
                         kind: "task.failed".to_owned(),
                         service: None,
@@ -443,7 +464,7 @@ mod tests {
                         worker: None,
                         message: String::new(),
                     };
-                    fleet
+                    cluster
                         .events
                         .insert((11, u32::try_from(id.0).unwrap()), event);
                 }
@@ -455,61 +476,72 @@ mod tests {
 
     #[test]
     fn excess_reservation_is_reported() {
-        let more = broken(|fleet| task(fleet).reservations.cpu_milli += 1);
+        let more = broken(|cluster| task(cluster).reservations.cpu_milli += 1);
         assert_eq!(more, [Rule::Reservations]);
     }
 
     /// Returns the rules that are violated when a second task with this specification is assigned
     /// to the worker.
     fn given(change: impl FnOnce(&mut Spec), mounts: Vec<Mount>) -> Vec<Rule> {
-        broken(|fleet| {
+        broken(|cluster| {
             let mut spec = Spec::new("db", &["sim", "ok"]);
             change(&mut spec);
-            fleet.specs.insert((ServiceId(2), 1), Arc::new(spec));
+            cluster
+                .fleet
+                .specs
+                .insert((ServiceId(2), 1), Arc::new(spec));
             let second = Task {
                 id: TaskId(2),
                 service: ServiceId(2),
                 state: State::Assigned,
                 reservations: Amounts::default(),
                 volumes: mounts,
-                ..task(fleet).clone()
+                ..task(cluster).clone()
             };
-            fleet.view.tasks.insert(second.id, second);
+            cluster.fleet.view.tasks.insert(second.id, second);
             let elsewhere = scheduler::model::Volume {
                 name: "data".to_owned(),
                 worker: Some(WorkerId(9)),
                 first_task: None,
                 is_lost: false,
             };
-            fleet.view.volumes.insert("data".to_owned(), elsewhere);
-            tell(fleet, 2);
+            cluster
+                .fleet
+                .view
+                .volumes
+                .insert("data".to_owned(), elsewhere);
+            tell(cluster, 2);
         })
     }
 
     #[test]
     fn constraints_are_not_checked_after_a_label_change() {
         let labelled = |kind: &str| {
-            broken(|fleet| {
+            broken(|cluster| {
                 let mut spec = Spec::new("db", &["sim", "ok"]);
                 spec.placement.constraints = vec!["node.labels.zone == south".to_owned()];
-                fleet.specs.insert((ServiceId(2), 1), Arc::new(spec));
+                cluster
+                    .fleet
+                    .specs
+                    .insert((ServiceId(2), 1), Arc::new(spec));
                 let second = Task {
                     id: TaskId(2),
                     service: ServiceId(2),
                     state: State::Assigned,
                     reservations: Amounts::default(),
-                    ..task(fleet).clone()
+                    ..task(cluster).clone()
                 };
-                fleet.view.tasks.insert(second.id, second);
-                tell(fleet, 2);
+                cluster.fleet.view.tasks.insert(second.id, second);
+                tell(cluster, 2);
                 let event = Event {
                     user: None,
+                    topic: None,
                     kind: kind.to_owned(),
                     task: None,
                     worker: Some(WorkerId(1)),
-                    ..Event::clone(&fleet.events[&(11, 0)])
+                    ..Event::clone(&cluster.events[&(11, 0)])
                 };
-                fleet.events.insert((11, 1), event);
+                cluster.events.insert((11, 1), event);
             })
         };
         assert!(labelled("node.labelled").is_empty());
@@ -521,13 +553,14 @@ mod tests {
         let given = |change: fn(&mut Worker), kind: &str| {
             let (mut old, mut new) = (sound(), sound());
             new.index = 11;
-            for fleet in [&mut old, &mut new] {
-                change(fleet.view.workers.get_mut(&WorkerId(1)).unwrap());
+            for cluster in [&mut old, &mut new] {
+                change(cluster.fleet.view.workers.get_mut(&WorkerId(1)).unwrap());
             }
             task(&mut old).worker = None;
             tell(&mut new, 1);
             let event = Event {
                 user: None,
+                topic: None,
                 kind: kind.to_owned(),
                 task: None,
                 worker: Some(WorkerId(1)),
@@ -543,34 +576,35 @@ mod tests {
         assert_eq!(given(down, "node.labelled"), [Rule::TaskPlace]);
         assert!(given(drained, "node.activated").is_empty());
         assert!(given(|_| {}, "node.labelled").is_empty());
-        let nobody = broken(|fleet| fleet.view.workers = base::map::PersistentMap::default());
+        let nobody =
+            broken(|cluster| cluster.fleet.view.workers = base::map::PersistentMap::default());
         assert_eq!(nobody, [Rule::TaskPlace]);
     }
 
     #[test]
     fn removed_worker_that_joins_again_is_reported() {
         let back = |token: u64, incarnation: u64| {
-            broken(|fleet| {
+            broken(|cluster| {
                 let removed = RemovedWorker {
                     index: 7,
                     incarnation: Incarnation(3),
                     ..RemovedWorker::default()
                 };
-                fleet.view.removed.insert(WorkerId(9), removed);
+                cluster.fleet.view.removed.insert(WorkerId(9), removed);
                 let note = WorkerDetails {
                     incarnation: Incarnation(incarnation),
                     token,
                     ..WorkerDetails::default()
                 };
-                fleet.worker_details.insert(WorkerId(1), note);
+                cluster.fleet.worker_details.insert(WorkerId(1), note);
             })
         };
         assert_eq!(back(6, 3), [Rule::StaysOut]);
         assert!(back(8, 3).is_empty(), "an operator made a token for it");
         assert!(back(6, 4).is_empty(), "an empty disk is another worker");
-        let as_it_was = broken(|fleet| {
+        let as_it_was = broken(|cluster| {
             let removed = RemovedWorker::default();
-            fleet.view.removed.insert(WorkerId(1), removed);
+            cluster.fleet.view.removed.insert(WorkerId(1), removed);
         });
         assert_eq!(as_it_was, [Rule::StaysOut]);
     }

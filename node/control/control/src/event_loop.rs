@@ -5,9 +5,9 @@ use crate::control::Control;
 use crate::control::control_state::{ControlState, StoreThreads};
 use crate::inputs::LoopInput;
 use crate::startup::StartupState;
+use access::AuthMode;
 use base::error::{Code, Error};
 use base::types::CONTROL_GROUP;
-use fleet::access::AuthMode;
 use handle::Request;
 use host::Ended;
 use host::applier::{Applier, Batch};
@@ -324,7 +324,8 @@ impl EventLoop {
             self.groups.check(host, yield_reason);
             let leaderless = control.group.replica.leaderless_since(SLOW, now);
             // Without a leader, this node cannot confirm the keys of producers.
-            let needs_leader = || control.shared.fleet.fleet().access.mode == AuthMode::Required;
+            let needs_leader =
+                || control.shared.cluster.cluster().access.settings.mode == AuthMode::Required;
             if control.cannot_call_leader(now) || leaderless.is_some() && needs_leader() {
                 self.groups.on_control_stalled(host, Instant::default());
             } else if let Some(since) = control.group.applier.stalled_since(now) {
@@ -371,24 +372,25 @@ impl EventLoop {
         }
         // Order: first publish the fleet, so that clients find the results of their requests; then
         // respond; then wake the subscribers.
-        let fleet = batch.0.changes.fleet.take();
-        let published = fleet.map(|fleet| {
-            let setting = fleet
+        let cluster = batch.0.changes.cluster.take();
+        let published = cluster.map(|cluster| {
+            let setting = cluster
                 .access
+                .settings
                 .is_set
-                .then_some(fleet.access.requires_certificates);
+                .then_some(cluster.access.settings.requires_certificates);
             let update = |known: &mut _| std::mem::replace(known, setting) != setting;
             control
                 .shared
                 .requires_certificates
                 .send_if_modified(update);
-            control.shared.fleet.publish(fleet)
+            control.shared.cluster.publish(cluster)
         });
         let input = control.group.on_applied(batch, host);
         control.step(host, input);
         control.finish_loading(host);
         if let Some(published) = published {
-            control.shared.fleet.notify(published);
+            control.shared.cluster.notify(published);
         }
     }
 

@@ -3,7 +3,7 @@
 use base::error::{Code, Error};
 use base::types::NodeId;
 use bytes::Bytes;
-use fleet::worker_protocol;
+
 use prost::Message;
 use state::MemberChange;
 use state::command::{Command, Outcome};

@@ -26,8 +26,8 @@ pub use control::control_state;
 use base::config::{Config, is_unspecified_address};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Incarnation, Index, NodeId, Revision, Role, Term};
-use fleet::publisher::Publisher;
 use handle::certificates::Issuer;
+use handle::publisher::Publisher;
 use handle::vault::Vault;
 use handle::{Condition, Handle, QueuedCall, Request, Status};
 use host::groups::GroupRequest;
@@ -57,7 +57,7 @@ struct Shared {
     requires_certificates: watch::Sender<Option<bool>>,
     status: Arc<watch::Sender<Status>>,
     /// Publishes the fleet in the applied state.
-    fleet: Arc<Publisher>,
+    cluster: Arc<Publisher>,
     /// Calls for the manager.
     manager: mpsc::Sender<QueuedCall>,
     /// The reason, once a shutdown was requested.
@@ -148,11 +148,11 @@ pub fn prepare(setup: Setup) -> Prepared {
         peer_listener,
     } = setup;
     let (status, status_receiver) = watch::channel(initial_status(&config));
-    let (fleet, fleet_receiver) = Publisher::new();
+    let (cluster, fleet_receiver) = Publisher::new();
     let (requests, request_queue) = mpsc::channel(knobs.request_queue_len_max);
     let (inbound, inbox) = mpsc::channel(knobs.inbox_len_max);
     let text = metrics.clone();
-    let applied = fleet_receiver.fleet.clone();
+    let applied = fleet_receiver.cluster.clone();
     let handle = Handle::new(
         requests,
         status_receiver,
@@ -162,7 +162,7 @@ pub fn prepare(setup: Setup) -> Prepared {
         Arc::new(move || text.render()),
     );
     let known = applied.clone();
-    let is_revoked = move |peer: &Peer| known.borrow().is_revoked(peer);
+    let is_revoked = move |peer: &Peer| known.borrow().access.is_revoked(peer);
     let tls = Tls::new(env.clock.clone(), Arc::new(is_revoked));
     let vault = Vault::new(&env, config.data_dir.clone());
     let handle = handle.with_vault(vault.clone()).with_tls(tls.clone());
@@ -185,8 +185,8 @@ pub fn prepare(setup: Setup) -> Prepared {
     });
     let (manager, calls) = mpsc::channel(knobs.request_queue_len_max);
     let describe_group = move |group| {
-        let fleet = applied.borrow();
-        let partition = fleet.streams.partitions.get(&group)?;
+        let cluster = applied.borrow();
+        let partition = cluster.streams.partitions.get(&group)?;
         Some(format!(
             "partition {} of the topic {}",
             partition.number, partition.topic
@@ -208,7 +208,7 @@ pub fn prepare(setup: Setup) -> Prepared {
         tls: tls.clone(),
         requires_certificates,
         status: Arc::new(status),
-        fleet: Arc::new(fleet),
+        cluster: Arc::new(cluster),
         manager,
         stop: handle.subscribe_stop(),
     };

@@ -5,7 +5,7 @@ use crate::Handle;
 use crate::vault::no_share;
 use base::error::{Code, Error};
 use base::types::{Index, Term};
-use fleet::backup::DATA_KEY;
+use cluster_types::backup::DATA_KEY;
 use rt::io_thread::Closed;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};
 use secrets::Sealed;
@@ -166,15 +166,15 @@ impl Handle {
     /// The keys of the cluster by name, encrypted for the recovery key. Empty without a recovery
     /// key, or if the cluster has no keys.
     pub async fn sealed_keys(&self) -> Result<BTreeMap<String, Sealed>, Error> {
-        let (fleet, status) = (self.fleet(), self.status());
+        let (cluster, status) = (self.cluster(), self.status());
         let mut sealed = BTreeMap::new();
-        let Some(recovery_key) = &fleet.backup.recovery_key else {
+        let Some(recovery_key) = &cluster.backup.recovery_key else {
             return Ok(sealed);
         };
-        if !fleet.keyring.is_empty() {
+        if !cluster.access.keyring.is_empty() {
             let vault = self.vault()?;
             let pair = vault.pair().await?;
-            let key = vault.data_key(&pair, &fleet, status.id);
+            let key = vault.data_key(&pair, &cluster, status.id);
             let key = key.ok_or_else(no_share)?;
             let about = (status.cluster_id.0, DATA_KEY);
             let data_key = vault.seal_for_recovery(recovery_key.public_key, about, key.bytes());

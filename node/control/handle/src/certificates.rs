@@ -9,21 +9,22 @@
 use crate::rotation::managers_without_certificate;
 use crate::vault::Vault;
 use crate::{Condition, Handle, Status};
+use access::Command;
+use access::{AuthMode, StoredAuthority};
 use base::error::{Code, Error};
 use base::types::{ClusterId, Role};
-use fleet::access::{AuthMode, StoredAuthority};
-use fleet::streams::Broker;
-use fleet::{Command, Fleet};
 use identity::api_key::SecretId;
 use identity::credentials::answer_pem;
 use identity::request::Host;
 use identity::signed_token::{self, Claims};
 use identity::{Authority, AuthorityRecord, Credentials, Identity, Peer, SigningRequest, Subject};
 use rt::Clock;
+use state::ClusterState;
 use std::sync::Arc;
 use std::time::Duration;
 use tls::Tls;
 use tokio::sync::watch;
+use topics::Broker;
 use zeroize::Zeroizing;
 
 /// Pause before a retry.
@@ -59,7 +60,7 @@ pub(crate) struct Issued {
 pub struct Issuer {
     vault: Vault,
     clock: Clock,
-    fleet: watch::Receiver<Arc<Fleet>>,
+    cluster: watch::Receiver<Arc<ClusterState>>,
     status: watch::Receiver<Status>,
 }
 
@@ -68,14 +69,14 @@ impl Issuer {
         Issuer {
             vault,
             clock: handle.clock().clone(),
-            fleet: handle.subscribe_fleet(),
+            cluster: handle.subscribe_cluster(),
             status: handle.subscribe_status(),
         }
     }
 
     /// The applied fleet.
-    pub fn fleet(&self) -> Arc<Fleet> {
-        Arc::clone(&self.fleet.borrow())
+    pub fn cluster(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.cluster.borrow())
     }
 
     pub fn clock(&self) -> &Clock {
@@ -131,8 +132,8 @@ impl Issuer {
         let subject = Subject::Manager(self.status.borrow().id);
         let identity = Identity { cluster, subject };
         let (trust, now_ms) = (record.trust(cluster), self.clock.wall_ms());
-        let fleet = self.fleet();
-        let is_revoked = move |peer: &Peer| fleet.is_revoked(peer);
+        let state = self.cluster();
+        let is_revoked = move |peer: &Peer| state.access.is_revoked(peer);
         let tls = Tls::new(self.clock.clone(), Arc::new(is_revoked));
         self.vault
             .issue_certificate(&authority, trust, &identity, &[], now_ms)
@@ -148,9 +149,9 @@ impl Issuer {
         };
         let id = self.status.borrow().id;
         let pair = self.vault.pair().await?;
-        let fleet = self.fleet();
-        let record = fleet.usable_authority().ok_or_else(not_ready)?;
-        let key = self.vault.data_key(&pair, &fleet, id);
+        let cluster = self.cluster();
+        let record = cluster.access.usable_authority().ok_or_else(not_ready)?;
+        let key = self.vault.data_key(&pair, &cluster, id);
         let authority = key.and_then(|key| record.open(&key));
         Ok((authority.ok_or_else(not_ready)?, record.clone()))
     }
@@ -159,7 +160,7 @@ impl Issuer {
 /// Runs until the node's tasks are stopped.
 pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
     let clock = handle.clock().clone();
-    let mut fleets = handle.subscribe_fleet();
+    let mut states = handle.subscribe_cluster();
     let mut keeper = CertificateKeeper {
         handle,
         vault,
@@ -175,23 +176,23 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
         return;
     }
     loop {
-        let fleet = Arc::clone(&fleets.borrow_and_update());
+        let cluster = Arc::clone(&states.borrow_and_update());
         let is_off = keeper.handle.auth_mode() == AuthMode::Off;
-        if is_off && fleet.access.authority.is_none() {
-            match fleets.changed().await {
+        if is_off && cluster.access.settings.authority.is_none() {
+            match states.changed().await {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
-        let pause = match keeper.update(&fleet).await {
-            Ok(()) if is_rotating(&fleet) => ROTATION_INTERVAL,
+        let pause = match keeper.update(&cluster).await {
+            Ok(()) if is_rotating(&cluster) => ROTATION_INTERVAL,
             Ok(()) => CHECK_INTERVAL,
             Err(error) => {
                 tracing::debug!(%error, "this manager has no certificate now, trying again");
                 RETRY_PAUSE
             }
         };
-        let changed = clock.timeout(pause, fleets.changed()).await;
+        let changed = clock.timeout(pause, states.changed()).await;
         if let Ok(Err(_)) = changed {
             return;
         }
@@ -215,7 +216,7 @@ impl CertificateKeeper {
     }
 
     /// Creates the authority if there is none, or renews this manager's certificate if it is time.
-    async fn update(&mut self, fleet: &Fleet) -> Result<(), Error> {
+    async fn update(&mut self, state: &ClusterState) -> Result<(), Error> {
         let status = self.handle.status();
         let mut members = status.members.iter().map(|one| &one.member);
         let own = members.find(|member| member.id == status.id.0);
@@ -223,10 +224,10 @@ impl CertificateKeeper {
             return Err(Error::new(Code::TooStale, "this node is not a member yet"));
         };
         if status.role == Role::Leader {
-            self.require_auth(fleet, &status).await?;
-            self.finish_rotation(fleet).await?;
+            self.require_auth(state, &status).await?;
+            self.finish_rotation(state).await?;
         }
-        let Some(record) = fleet.usable_authority() else {
+        let Some(record) = state.access.usable_authority() else {
             return match status.role {
                 Role::Leader => self.create_authority().await,
                 // This node may become the leader without a change of the fleet.
@@ -243,7 +244,7 @@ impl CertificateKeeper {
         let trust = record.trust(status.cluster_id);
         let now_ms = self.handle.clock().wall_ms();
         let mut names = hosts(&own.name, &own.http);
-        let broker = fleet.streams.brokers.get(&status.id);
+        let broker = state.streams.brokers.get(&status.id);
         let kafka = broker.map_or_else(Vec::new, |broker| kafka_hosts(broker, &names));
         names.extend(kafka.clone());
         let is_current = |issued: &Issued| {
@@ -254,10 +255,10 @@ impl CertificateKeeper {
                 && *issued.credentials.trust() == trust
         };
         if self.current.as_ref().is_some_and(is_current) {
-            return self.save(fleet).await;
+            return self.save(state).await;
         }
         let pair = self.vault.pair().await?;
-        let Some(key) = self.vault.data_key(&pair, fleet, status.id) else {
+        let Some(key) = self.vault.data_key(&pair, state, status.id) else {
             return Ok(()); // It arrives with a change of the fleet.
         };
         let broken = |reason: String| Error::new(Code::Internal, reason);
@@ -274,17 +275,17 @@ impl CertificateKeeper {
         self.current = Some(issued);
         self.kafka = kafka;
         self.is_saved = false;
-        self.save(fleet).await
+        self.save(state).await
     }
 
     /// Saves the credentials, unless they are saved already, and tells the others.
-    async fn save(&mut self, fleet: &Fleet) -> Result<(), Error> {
+    async fn save(&mut self, cluster: &ClusterState) -> Result<(), Error> {
         if let (false, Some(issued)) = (self.is_saved, &self.current) {
             self.vault.save_credentials(&issued.credentials).await?;
             self.is_saved = true;
         }
         let node = self.handle.status().id;
-        let holder = fleet.keyring.managers.get(&node);
+        let holder = cluster.access.keyring.managers.get(&node);
         if self.is_saved && holder.is_some_and(|holder| !holder.has_certificate) {
             let command = Command::CertificateSaved { node };
             self.handle.command(&command, None).await?;
@@ -294,15 +295,15 @@ impl CertificateKeeper {
 
     /// Sets the auth mode of a new cluster. Later, when all managers have certificates, makes them
     /// accept no others.
-    async fn require_auth(&self, fleet: &Fleet, status: &Status) -> Result<(), Error> {
+    async fn require_auth(&self, cluster: &ClusterState, status: &Status) -> Result<(), Error> {
         let required = AuthMode::Required;
         if self.handle.auth_mode() != required {
             return Ok(());
         }
-        let command = match fleet.access.is_set {
+        let command = match cluster.access.settings.is_set {
             false => Command::AuthModeSet { mode: required },
-            true if fleet.access.requires_certificates => return Ok(()),
-            true if managers_without_certificate(fleet, status).is_empty() => {
+            true if cluster.access.settings.requires_certificates => return Ok(()),
+            true if managers_without_certificate(cluster, status).is_empty() => {
                 Command::CertificatesRequire
             }
             true => return Ok(()),
@@ -311,12 +312,12 @@ impl CertificateKeeper {
     }
 
     /// Ends the acceptance of a replaced authority when all nodes have new certificates.
-    async fn finish_rotation(&self, fleet: &Fleet) -> Result<(), Error> {
+    async fn finish_rotation(&self, cluster: &ClusterState) -> Result<(), Error> {
         // The other site knows only the replaced authority, until an operator pairs them again.
-        if fleet.site.is_some() {
+        if cluster.site.is_some() {
             return Ok(());
         }
-        if is_rotating(fleet) && self.handle.nodes_before_rotation(None).await?.is_empty() {
+        if is_rotating(cluster) && self.handle.nodes_before_rotation(None).await?.is_empty() {
             self.handle.command(&Command::AuthorityRetire, None).await?;
         }
         Ok(())
@@ -333,8 +334,8 @@ impl CertificateKeeper {
 }
 
 /// Whether a replaced authority is still accepted.
-pub(crate) fn is_rotating(fleet: &Fleet) -> bool {
-    let record = fleet.usable_authority();
+pub(crate) fn is_rotating(cluster: &ClusterState) -> bool {
+    let record = cluster.access.usable_authority();
     record.is_some_and(|record| record.previous.is_some())
 }
 

@@ -11,10 +11,13 @@
 use crate::vault::Vault;
 use crate::{Condition, Handle, Status};
 use base::error::Error;
+use base::records::JsonCommand;
 use base::types::{NodeId, Role};
-use fleet::{Command, Fleet};
+use fleet::Command;
 use rt::{Clock, Instant};
 use secrets::seal::DataKey;
+use state::ClusterState;
+use state::{ClusterCommand, ControlCommand};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +38,7 @@ struct KeyDistributor {
 
 /// Runs until the node's tasks are stopped.
 pub async fn run(clock: Clock, handle: Handle, vault: Vault) {
-    let mut fleets = handle.subscribe_fleet();
+    let mut states = handle.subscribe_cluster();
     let mut distributor = KeyDistributor {
         clock: clock.clone(),
         handle,
@@ -43,21 +46,21 @@ pub async fn run(clock: Clock, handle: Handle, vault: Vault) {
         waiting: BTreeMap::new(),
     };
     loop {
-        let fleet = Arc::clone(&fleets.borrow_and_update());
-        if fleet.keyring.id == 0 {
-            match fleets.changed().await {
+        let cluster = Arc::clone(&states.borrow_and_update());
+        if cluster.access.keyring.id == 0 {
+            match states.changed().await {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
-        let pause = match distributor.distribute(&fleet).await {
+        let pause = match distributor.distribute(&cluster).await {
             Ok(pause) => pause,
             Err(error) => {
                 tracing::debug!(%error, "cannot distribute the data key of the secrets now, trying again");
                 RETRY_PAUSE
             }
         };
-        let changed = clock.timeout(pause, fleets.changed()).await;
+        let changed = clock.timeout(pause, states.changed()).await;
         if let Ok(Err(_)) = changed {
             return;
         }
@@ -66,22 +69,21 @@ pub async fn run(clock: Clock, handle: Handle, vault: Vault) {
 
 impl KeyDistributor {
     /// Requests or distributes shares. Returns the time until the next check if nothing changes.
-    async fn distribute(&mut self, fleet: &Fleet) -> Result<Duration, Error> {
+    async fn distribute(&mut self, cluster: &ClusterState) -> Result<Duration, Error> {
         let status = self.handle.status();
         let is_member = |id: NodeId| status.members.iter().any(|one| one.member.id == id.0);
         if status.condition != Condition::Running || !is_member(status.id) {
             return Ok(RETRY_PAUSE);
         }
-        let (me, keyring) = (status.id, &fleet.keyring);
+        let (me, keyring) = (status.id, &cluster.access.keyring);
         let pair = self.vault.pair().await?;
-        let Some(key) = self.vault.data_key(&pair, fleet, me) else {
+        let Some(key) = self.vault.data_key(&pair, cluster, me) else {
             let mine = keyring.managers.get(&me);
-            let is_current = |one: &fleet::secret::Holder| {
-                one.public_key == pair.public() && one.share.is_none()
-            };
+            let is_current =
+                |one: &access::Holder| one.public_key == pair.public() && one.share.is_none();
             if !mine.is_some_and(is_current) {
                 let public_key = pair.public();
-                self.propose(Command::KeyringJoin {
+                self.propose(access::Command::KeyringJoin {
                     node: me,
                     public_key,
                 })
@@ -89,16 +91,16 @@ impl KeyDistributor {
             }
             return Ok(CHECK_INTERVAL);
         };
-        if status.role == Role::Leader && self.renew_secret(fleet, &key).await? {
+        if status.role == Role::Leader && self.renew_secret(cluster, &key).await? {
             return Ok(Duration::ZERO);
         }
         let (mut pause, now) = (CHECK_INTERVAL, self.clock.now());
-        let turn = delay(fleet, &status);
+        let turn = delay(cluster, &status);
         self.waiting.retain(|id, _| keyring.share(*id).is_none());
         for (&node, holder) in &keyring.managers {
             if !is_member(node) {
                 if status.role == Role::Leader {
-                    self.propose(Command::KeyringLeave { node }).await?;
+                    self.propose(access::Command::KeyringLeave { node }).await?;
                 }
                 continue;
             }
@@ -114,7 +116,7 @@ impl KeyDistributor {
             self.waiting.insert(node, now);
             pause = RETRY_PAUSE;
             if let Some(share) = self.vault.share(&key, node, holder.public_key) {
-                self.propose(Command::KeyringShare {
+                self.propose(access::Command::KeyringShare {
                     key: keyring.id,
                     node,
                     public_key: holder.public_key,
@@ -127,20 +129,21 @@ impl KeyDistributor {
     }
 
     /// After a rotation, encrypts one value with the new data key. False if there is nothing to do.
-    async fn renew_secret(&self, fleet: &Fleet, key: &DataKey) -> Result<bool, Error> {
-        let Some(previous) = &fleet.keyring.previous else {
+    async fn renew_secret(&self, cluster: &ClusterState, key: &DataKey) -> Result<bool, Error> {
+        let Some(previous) = &cluster.access.keyring.previous else {
             return Ok(false);
         };
         let id = previous.id;
-        let command = match fleet.sealed_with(id) {
-            None => Command::PreviousKeyDrop { id },
-            Some((name, version)) => match self.vault.renew(fleet, key, (name, version)) {
+        let command: ClusterCommand = match cluster.fleet.sealed_with(id) {
+            None => ControlCommand::PreviousKeyDrop { id }.into(),
+            Some((name, version)) => match self.vault.renew(cluster, key, (name, version)) {
                 Some(data) => Command::SecretReseal {
                     name: name.to_owned(),
                     version,
                     from: id,
                     data,
-                },
+                }
+                .into(),
                 None => return Ok(false), // Unreadable, as before the rotation.
             },
         };
@@ -148,18 +151,18 @@ impl KeyDistributor {
         Ok(true)
     }
 
-    async fn propose(&self, command: Command) -> Result<(), Error> {
+    async fn propose(&self, command: impl JsonCommand + Send) -> Result<(), Error> {
         self.handle.command(&command, None).await.map(drop)
     }
 }
 
 /// How long this manager, which has the data key, leaves the distribution to others.
-fn delay(fleet: &Fleet, status: &Status) -> Duration {
-    let able = |id: NodeId| fleet.keyring.share(id).is_some();
+fn delay(cluster: &ClusterState, status: &Status) -> Duration {
+    let able = |id: NodeId| cluster.access.keyring.share(id).is_some();
     if status.role == Role::Leader {
         return Duration::ZERO;
     }
-    let ids = fleet.keyring.managers.keys();
+    let ids = cluster.access.keyring.managers.keys();
     let before = ids.filter(|id| **id < status.id && **id != status.leader && able(**id));
     let before = before.count() + usize::from(able(status.leader));
     RETRY_PAUSE * u32::try_from(before).unwrap_or(u32::MAX)

@@ -1,13 +1,13 @@
 //! Who the holder of a key is, for all protocols.
 
 use crate::Handle;
+use access::AuthMode;
 use base::error::{Code, Error};
 use base::types::Consistency;
-use fleet::Fleet;
-use fleet::access::AuthMode;
 use identity::admin_key::{self, AdminKeyRefused};
 use identity::api_key::id_of;
 use identity::{Grants, Rejection, Subject};
+use state::ClusterState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl Handle {
         if confirmed_at().is_some_and(|at| now.since(at) < RIGHTS_AGE_MAX) {
             return Ok(());
         }
-        let reading = self.read_fleet(Consistency::Linearizable, timeout);
+        let reading = self.read_cluster(Consistency::Linearizable, timeout);
         reading.await?;
         *confirmed_at() = Some(now);
         Ok(())
@@ -38,8 +38,8 @@ impl Handle {
         if text.starts_with(admin_key::PREFIX) {
             return self.check_admin_key(text).ok().map(|_| Grants::all());
         }
-        let fleet = self.fleet();
-        let key = id_of(text).and_then(|id| fleet.api_keys.get(id))?;
+        let cluster = self.cluster();
+        let key = id_of(text).and_then(|id| cluster.access.api_keys.get(id))?;
         key.check(text, self.log_time_ms()).ok()?;
         Some(key.grants.clone())
     }
@@ -49,8 +49,8 @@ impl Handle {
         if let Ok(manager) = self.check_admin_key(text) {
             return Some(format!("admin of {manager}"));
         }
-        let fleet = self.fleet();
-        let key = id_of(text).and_then(|id| fleet.api_keys.get(id))?;
+        let cluster = self.cluster();
+        let key = id_of(text).and_then(|id| cluster.access.api_keys.get(id))?;
         key.check(text, self.log_time_ms()).ok()?;
         Some(key.user.to_string())
     }
@@ -68,19 +68,19 @@ impl Handle {
 }
 
 /// The state with which the rights of a request were checked.
-pub struct Checked(Arc<Fleet>);
+pub struct Checked(Arc<ClusterState>);
 
 impl Checked {
     pub fn now(handle: &Handle) -> Self {
-        Checked(handle.fleet())
+        Checked(handle.cluster())
     }
 
     /// Refuses the result of a read if the rights have changed since: it may contain newer data.
     pub fn confirm(&self, handle: &Handle) -> Result<(), Error> {
-        let fleet = handle.fleet();
-        let is_same = fleet.access.mode == self.0.access.mode
-            && fleet.access.is_set == self.0.access.is_set
-            && fleet.api_keys == self.0.api_keys;
+        let cluster = handle.cluster();
+        let is_same = cluster.access.settings.mode == self.0.access.settings.mode
+            && cluster.access.settings.is_set == self.0.access.settings.is_set
+            && cluster.access.api_keys == self.0.access.api_keys;
         if is_same || handle.auth_mode() != AuthMode::Required {
             return Ok(());
         }

@@ -2,12 +2,12 @@
 //! partitioned.
 
 use base::types::WorkerId;
-use fleet::Fleet;
-use fleet::worker_protocol::{Call, HeartbeatCall};
 use rt::Instant;
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use worker_protocol::{Call, HeartbeatCall};
 
 /// Time of each worker's last call to this node. Clones share one table. It never has more workers
 /// than the fleet.
@@ -17,7 +17,7 @@ pub struct LastSeen(Arc<Mutex<BTreeMap<WorkerId, Instant>>>);
 impl LastSeen {
     /// Records a call that came through this node's API. Ignores unknown workers and callers with
     /// another worker's id.
-    pub fn record(&self, call: &Call, fleet: &Fleet, now: Instant) {
+    pub fn record(&self, call: &Call, cluster: &ClusterState, now: Instant) {
         let (worker, incarnation) = match call {
             Call::Register(call) => (
                 call.worker_state.identity.worker,
@@ -31,7 +31,8 @@ impl LastSeen {
             Call::Report(reports) => (reports.worker, reports.incarnation),
             Call::LastSeen { .. } | Call::Probe { .. } | Call::LastContacts => return,
         };
-        if fleet
+        if cluster
+            .fleet
             .worker_details
             .get(&worker)
             .map(|note| note.incarnation)
@@ -39,10 +40,10 @@ impl LastSeen {
         {
             return;
         }
-        let known = |worker: &WorkerId| fleet.view.workers.contains_key(worker);
+        let known = |worker: &WorkerId| cluster.fleet.view.workers.contains_key(worker);
         let mut heard = self.lock();
         heard.insert(worker, now);
-        if heard.len() > fleet.view.workers.len() {
+        if heard.len() > cluster.fleet.view.workers.len() {
             heard.retain(|worker, _| known(worker));
         }
     }
@@ -86,30 +87,30 @@ mod tests {
 
     #[test]
     fn only_calls_of_known_workers_are_recorded() {
-        let mut fleet = Fleet::default();
+        let mut cluster = ClusterState::default();
         for id in [1, 2] {
-            (fleet.view.workers).insert(WorkerId(id), Worker::default());
+            (cluster.fleet.view.workers).insert(WorkerId(id), Worker::default());
             let note = WorkerDetails {
                 incarnation: Incarnation(id),
                 ..WorkerDetails::default()
             };
-            fleet.worker_details.insert(WorkerId(id), note);
+            cluster.fleet.worker_details.insert(WorkerId(id), note);
         }
         let last_seen = LastSeen::default();
-        last_seen.record(&test_heartbeat(1), &fleet, at(10));
-        last_seen.record(&test_heartbeat(1), &fleet, at(20));
-        last_seen.record(&test_heartbeat(9), &fleet, at(20));
+        last_seen.record(&test_heartbeat(1), &cluster, at(10));
+        last_seen.record(&test_heartbeat(1), &cluster, at(20));
+        last_seen.record(&test_heartbeat(9), &cluster, at(20));
         let mut forged = test_heartbeat(2);
         if let Call::Heartbeat(HeartbeatCall { incarnation, .. }) = &mut forged {
             *incarnation = Incarnation(7);
         }
-        last_seen.record(&forged, &fleet, at(30));
+        last_seen.record(&forged, &cluster, at(30));
         let asked = [WorkerId(1), WorkerId(2), WorkerId(9)];
         let ago = last_seen.ago(&asked, at(50));
         assert_eq!(ago, [(WorkerId(1), Duration::from_millis(30))]);
-        last_seen.record(&test_heartbeat(2), &fleet, at(60));
-        fleet.view.workers.remove(&WorkerId(1));
-        last_seen.record(&test_heartbeat(2), &fleet, at(70));
+        last_seen.record(&test_heartbeat(2), &cluster, at(60));
+        cluster.fleet.view.workers.remove(&WorkerId(1));
+        last_seen.record(&test_heartbeat(2), &cluster, at(70));
         assert_eq!(
             last_seen.ago(&asked, at(70)),
             [(WorkerId(2), Duration::ZERO)]

@@ -34,23 +34,24 @@ pub use keys::Checked;
 
 use crate::backup::SnapshotReader;
 use crate::last_seen::LastSeen;
+use crate::publisher::Subscriber;
 use crate::vault::Vault;
+use access::AuthMode;
 use base::error::Refusal;
 use base::error::{Code, Error, Leader};
 use base::feature_level::Release;
 use base::member::Member;
+use base::records::JsonCommand;
 use base::types::Consistency;
 use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
 };
-use fleet::access::AuthMode;
-use fleet::publisher::Subscriber;
-use fleet::{Fleet, worker_protocol};
 use identity::{Peer, Subject, TrustBundle};
 use rt::Reply;
 use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
+use state::ClusterState;
 use state::command::{Command, Done, FleetCommand, Get, GetDone, Op, Outcome, Refused};
 use state::site::{Feed, FeedQuery};
 use state::{HistoryQuery, MemberChange, WatchBatch};
@@ -320,7 +321,7 @@ pub struct Handle {
     history_places: Arc<Semaphore>,
     status: watch::Receiver<Status>,
     /// The fleet in the applied state.
-    fleet: Subscriber,
+    cluster: Subscriber,
     /// Last contact of the workers that call this node.
     last_seen: LastSeen,
     /// Encrypts and decrypts secrets; none in tests without a node.
@@ -349,7 +350,7 @@ impl Handle {
     pub fn new(
         requests: mpsc::Sender<Request>,
         status: watch::Receiver<Status>,
-        fleet: Subscriber,
+        cluster: Subscriber,
         clock: Clock,
         timeout: Duration,
         metrics: std::sync::Arc<dyn Fn() -> String + Send + Sync>,
@@ -358,7 +359,7 @@ impl Handle {
             history_places: history::places(&requests),
             requests,
             status,
-            fleet,
+            cluster,
             last_seen: LastSeen::default(),
             vault: None,
             tls: None,
@@ -411,7 +412,7 @@ impl Handle {
     /// Whether requests need rights. Until a manager knows the setting of a new cluster, it follows
     /// the configuration with which the cluster was created.
     pub fn auth_mode(&self) -> AuthMode {
-        let access = Arc::clone(&self.fleet.fleet.borrow().access);
+        let access = Arc::clone(&self.cluster.cluster.borrow().access.settings);
         if access.is_set {
             return access.mode;
         }
@@ -426,8 +427,11 @@ impl Handle {
     /// The authorities whose certificates the cluster accepts; none before there is one.
     pub fn trust(&self) -> Option<TrustBundle> {
         let cluster = self.status.borrow().cluster_id;
-        let fleet = self.fleet.fleet.borrow();
-        fleet.usable_authority().map(|record| record.trust(cluster))
+        let state = self.cluster.cluster.borrow();
+        state
+            .access
+            .usable_authority()
+            .map(|record| record.trust(cluster))
     }
 
     /// Whether the holder of a certificate was removed, or the certificate revoked, as far as this
@@ -440,7 +444,7 @@ impl Handle {
             }
             Subject::Worker(_) | Subject::User(_) => false,
         };
-        is_removed || self.fleet.fleet.borrow().is_revoked(peer)
+        is_removed || self.cluster.cluster.borrow().access.is_revoked(peer)
     }
 
     pub fn vault(&self) -> Result<&Vault, Error> {
@@ -467,7 +471,7 @@ impl Handle {
     /// come from time stamps in the log, which never go back. So if a leader's clock was ahead
     /// once, this stays ahead of the clocks, too.
     pub fn log_time_ms(&self) -> u64 {
-        let (now, newest_ms) = (self.clock.now(), self.fleet.fleet.borrow().newest_ms());
+        let (now, newest_ms) = (self.clock.now(), self.cluster.cluster.borrow().newest_ms());
         let mut known = self
             .log_time
             .lock()
@@ -486,8 +490,8 @@ impl Handle {
     }
 
     /// The fleet in the state that this node has applied.
-    pub fn fleet(&self) -> Arc<Fleet> {
-        Arc::clone(&self.fleet.fleet.borrow())
+    pub fn cluster(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.cluster.cluster.borrow())
     }
 
     /// Waits until this node has loaded its state after its start. Until then the fleet is empty or
@@ -496,7 +500,7 @@ impl Handle {
         if self.is_loaded() {
             return Ok(());
         }
-        let mut loaded = self.fleet.loaded.clone();
+        let mut loaded = self.cluster.loaded.clone();
         let waiting = loaded.wait_for(|loaded| *loaded);
         let limit = timeout.unwrap_or(self.timeout);
         match self.clock.timeout(limit, waiting).await {
@@ -512,25 +516,25 @@ impl Handle {
 
     /// Whether this node has loaded its state.
     pub fn is_loaded(&self) -> bool {
-        *self.fleet.loaded.borrow()
+        *self.cluster.loaded.borrow()
     }
 
     /// Subscribes to changes of the fleet.
-    pub fn subscribe_fleet(&self) -> watch::Receiver<Arc<Fleet>> {
-        self.fleet.fleet.clone()
+    pub fn subscribe_cluster(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.cluster.cluster.clone()
     }
 
     /// Notifies about changes of the fleet's workers or their assignments.
     pub fn subscribe_workers(&self) -> watch::Receiver<()> {
-        self.fleet.workers.clone()
+        self.cluster.workers.clone()
     }
 
     /// The fleet, as fresh as `consistency` requires.
-    pub async fn read_fleet(
+    pub async fn read_cluster(
         &self,
         consistency: Consistency,
         timeout: Option<Duration>,
-    ) -> Result<(Arc<Fleet>, ReadFreshness), Error> {
+    ) -> Result<(Arc<ClusterState>, ReadFreshness), Error> {
         // A read without a key, only for its freshness: the fleet is published before reads of the
         // same applied index are served.
         let query = Get {
@@ -539,15 +543,15 @@ impl Handle {
             ..Get::default()
         };
         let (_, stamp) = self.read_state(query, consistency, timeout, None).await?;
-        Ok((self.fleet(), stamp))
+        Ok((self.cluster(), stamp))
     }
 
     /// Commits and applies a fleet command. A refusal is an error.
     pub async fn command(
         &self,
-        command: &fleet::Command,
+        command: &dyn JsonCommand,
         timeout: Option<Duration>,
-    ) -> Result<(fleet::CommandResult, Outcome), Error> {
+    ) -> Result<(base::records::CommandResult, Outcome), Error> {
         let json = command.to_json();
         let op = Op::Fleet(FleetCommand { json });
         let command = Command {
@@ -584,7 +588,7 @@ impl Handle {
         if to.is_none() {
             let now = self.clock.now();
             self.last_seen
-                .record(&call, &self.fleet.fleet.borrow(), now);
+                .record(&call, &self.cluster.cluster.borrow(), now);
         }
         let call = Box::new(call);
         self.send_request(deadline, true, |reply| Request::Dispatch {

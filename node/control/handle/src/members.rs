@@ -33,7 +33,9 @@ impl Handle {
         }
         // The second request needs time, too.
         let left = deadline.since(self.clock.now()) * 3 / 4;
-        let read = self.read_fleet(Consistency::Linearizable, Some(left)).await;
+        let read = self
+            .read_cluster(Consistency::Linearizable, Some(left))
+            .await;
         read.map_err(|error| Error {
             message: "this request changed nothing: the current members could not be confirmed"
                 .to_owned(),
@@ -60,7 +62,7 @@ mod tests {
     async fn the_refusal_of_a_deposed_leader_is_not_returned() {
         let (requests, mut queue) = mpsc::channel(8);
         let (_sender, status) = watch::channel(crate::testing::status());
-        let (_publisher, fleet) = fleet::publisher::Publisher::new();
+        let (_publisher, cluster) = crate::publisher::Publisher::new();
         let (clock, timeout) = (
             rt::real::env("test").unwrap().clock,
             Duration::from_secs(60),
@@ -68,7 +70,7 @@ mod tests {
         let handle = Handle::new(
             requests,
             status,
-            fleet,
+            cluster,
             clock,
             timeout,
             std::sync::Arc::new(String::new),

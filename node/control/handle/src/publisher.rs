@@ -4,13 +4,13 @@
 //! long poll for assignments waits only for changes of workers. Otherwise each new service would
 //! wake all long polls for nothing.
 
-use fleet::Fleet;
+use state::ClusterState;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Publishes the fleet.
 pub struct Publisher {
-    fleet: watch::Sender<Arc<Fleet>>,
+    cluster: watch::Sender<Arc<ClusterState>>,
     /// Notified when workers or their assignments change.
     workers: watch::Sender<()>,
     /// See [`Publisher::set_loaded`].
@@ -21,7 +21,7 @@ pub struct Publisher {
 #[derive(Clone)]
 pub struct Subscriber {
     /// The newest published fleet.
-    pub fleet: watch::Receiver<Arc<Fleet>>,
+    pub cluster: watch::Receiver<Arc<ClusterState>>,
     /// Notified when workers or their assignments change.
     pub workers: watch::Receiver<()>,
     /// False until this node has loaded its state. Until then `fleet` is empty or outdated.
@@ -32,22 +32,22 @@ pub struct Subscriber {
 #[must_use = "subscribers wait for `Publisher::notify`"]
 pub struct Published {
     /// The fleet published before.
-    before: Arc<Fleet>,
+    before: Arc<ClusterState>,
 }
 
 impl Publisher {
     /// A publisher with an empty fleet, and its first subscriber.
     pub fn new() -> (Publisher, Subscriber) {
-        let (fleet, heard) = watch::channel(Arc::default());
+        let (cluster, heard) = watch::channel(Arc::default());
         let (workers, receiver) = watch::channel(());
         let (loaded, is_loaded) = watch::channel(false);
         let followed = Subscriber {
-            fleet: heard,
+            cluster: heard,
             workers: receiver,
             loaded: is_loaded,
         };
         let publisher = Publisher {
-            fleet,
+            cluster,
             workers,
             loaded,
         };
@@ -55,18 +55,18 @@ impl Publisher {
     }
 
     /// The newest published fleet.
-    pub fn fleet(&self) -> Arc<Fleet> {
-        Arc::clone(&self.fleet.borrow())
+    pub fn cluster(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.cluster.borrow())
     }
 
     /// Publishes a fleet: readers see it immediately. [`Publisher::notify`] notifies the
     /// subscribers that wait.
-    pub fn publish(&self, mut fleet: Arc<Fleet>) -> Published {
-        self.fleet.send_if_modified(|current| {
-            std::mem::swap(current, &mut fleet);
+    pub fn publish(&self, mut cluster: Arc<ClusterState>) -> Published {
+        self.cluster.send_if_modified(|current| {
+            std::mem::swap(current, &mut cluster);
             false
         });
-        Published { before: fleet }
+        Published { before: cluster }
     }
 
     /// Announces that the published fleet contains everything that this node knew to be committed
@@ -77,10 +77,13 @@ impl Publisher {
 
     /// Notifies the subscribers that wait for what was published.
     pub fn notify(&self, published: Published) {
-        self.fleet.send_modify(|_| ());
-        let (before, now) = (published.before, self.fleet());
-        let same = now.worker_details.is_shared(&before.worker_details)
-            && (now.view.workers).is_shared(&before.view.workers);
+        self.cluster.send_modify(|_| ());
+        let (before, now) = (published.before, self.cluster());
+        let same = now
+            .fleet
+            .worker_details
+            .is_shared(&before.fleet.worker_details)
+            && (now.fleet.view.workers).is_shared(&before.fleet.view.workers);
         if !same {
             self.workers.send_replace(());
         }
@@ -96,28 +99,34 @@ mod tests {
     #[test]
     fn published_fleet_is_visible_at_once_and_notifies_only_affected_subscribers() {
         let (feed, mut followed) = Publisher::new();
-        let mut fleet = Fleet::default();
-        let mut tell = |change: &dyn Fn(&mut Fleet)| {
-            change(&mut fleet);
-            fleet.index += 1;
-            let published = feed.publish(Arc::new(fleet.clone()));
-            assert_eq!(followed.fleet.borrow().index, fleet.index);
-            assert!(!followed.fleet.has_changed().unwrap());
+        let mut cluster = ClusterState::default();
+        let mut tell = |change: &dyn Fn(&mut ClusterState)| {
+            change(&mut cluster);
+            cluster.index += 1;
+            let published = feed.publish(Arc::new(cluster.clone()));
+            assert_eq!(followed.cluster.borrow().index, cluster.index);
+            assert!(!followed.cluster.has_changed().unwrap());
             feed.notify(published);
-            let woken = followed.fleet.has_changed().unwrap();
-            followed.fleet.mark_unchanged();
+            let woken = followed.cluster.has_changed().unwrap();
+            followed.cluster.mark_unchanged();
             let has_changed = followed.workers.has_changed().unwrap();
             followed.workers.mark_unchanged();
             (woken, has_changed)
         };
-        let noted =
-            |fleet: &mut Fleet| _ = fleet.task_details.insert(TaskId(1), TaskDetails::default());
+        let noted = |cluster: &mut ClusterState| {
+            _ = cluster
+                .fleet
+                .task_details
+                .insert(TaskId(1), TaskDetails::default())
+        };
         assert_eq!(tell(&noted), (true, false));
-        let joined = |fleet: &mut Fleet| _ = fleet.worker_details.or_default(WorkerId(2));
+        let joined =
+            |cluster: &mut ClusterState| _ = cluster.fleet.worker_details.or_default(WorkerId(2));
         assert_eq!(tell(&joined), (true, true));
         assert_eq!(tell(&noted), (true, false));
-        let assigned = |fleet: &mut Fleet| {
-            fleet
+        let assigned = |cluster: &mut ClusterState| {
+            cluster
+                .fleet
                 .worker_details
                 .or_default(WorkerId(2))
                 .assignments_version = 7

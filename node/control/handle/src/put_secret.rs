@@ -4,13 +4,15 @@
 use crate::vault::{Vault, no_share, open_value};
 use crate::{Handle, Status};
 use base::error::{Code, Error};
+use base::records::CommandResult;
 use base::types::Consistency;
 use base::types::Role;
+use fleet::Command;
 use fleet::secret::Version;
-use fleet::{Command, CommandResult, Fleet};
 use rt::Instant;
 use secrets::VALUE_BYTES_MAX;
 use secrets::seal::{DataKey, Plaintext};
+use state::ClusterState;
 use state::command::Outcome;
 use std::time::Duration;
 
@@ -41,10 +43,10 @@ impl Handle {
         let mut tries = 0;
         loop {
             tries += 1;
-            let (fleet, _) = self
-                .read_fleet(Consistency::Linearizable, Some(self.time_left(end)?))
+            let (cluster, _) = self
+                .read_cluster(Consistency::Linearizable, Some(self.time_left(end)?))
                 .await?;
-            let version = next_version(&fleet, name, is_new)?;
+            let version = next_version(&cluster, name, is_new)?;
             let (id, key) = self.data_key(vault, end).await?;
             let command = Command::SecretPut {
                 name: name.to_owned(),
@@ -70,15 +72,15 @@ impl Handle {
     /// Whether a version of a secret can be read and has this value.
     pub async fn secret_equals(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (name, version): (&str, u64),
         value: &Plaintext,
     ) -> Result<bool, Error> {
         let vault = self.vault()?;
         let pair = vault.pair().await?;
-        match vault.data_key(&pair, fleet, self.status().id) {
-            Some(key) => Ok(open_value(fleet, &key, name, version).as_ref() == Some(value)),
-            None if fleet.keyring.is_empty() => Ok(false),
+        match vault.data_key(&pair, cluster, self.status().id) {
+            Some(key) => Ok(open_value(cluster, &key, name, version).as_ref() == Some(value)),
+            None if cluster.access.keyring.is_empty() => Ok(false),
             None => Err(no_share()),
         }
     }
@@ -101,14 +103,14 @@ impl Handle {
         end: Instant,
     ) -> Result<(u64, DataKey), Error> {
         let pair = vault.pair().await?;
-        let mut fleets = self.subscribe_fleet();
+        let mut states = self.subscribe_cluster();
         loop {
-            let fleet = fleets.borrow_and_update().clone();
+            let cluster = states.borrow_and_update().clone();
             let status = self.status();
-            if fleet.keyring.is_empty() {
+            if cluster.access.keyring.is_empty() {
                 let key = vault.generate_key();
                 let share = vault.share(&key, status.id, pair.public());
-                let command = Command::KeyringCreate {
+                let command = access::Command::KeyringCreate {
                     node: status.id,
                     public_key: pair.public(),
                     share: share.ok_or_else(no_share)?,
@@ -119,16 +121,16 @@ impl Handle {
                     Err(error) => return Err(error),
                 }
             }
-            let fleet = match self.fleet().index > fleet.index {
-                true => fleets.borrow_and_update().clone(),
-                false => fleet,
+            let cluster = match self.cluster().index > cluster.index {
+                true => states.borrow_and_update().clone(),
+                false => cluster,
             };
-            if majority_has_key(&fleet, &status)
-                && let Some(key) = vault.data_key(&pair, &fleet, status.id)
+            if majority_has_key(&cluster, &status)
+                && let Some(key) = vault.data_key(&pair, &cluster, status.id)
             {
-                return Ok((fleet.keyring.id, key));
+                return Ok((cluster.access.keyring.id, key));
             }
-            let changed = self.clock().timeout(self.time_left(end)?, fleets.changed());
+            let changed = self.clock().timeout(self.time_left(end)?, states.changed());
             match changed.await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => {
@@ -141,21 +143,21 @@ impl Handle {
 }
 
 /// Whether a majority of the voters has a share, so that the loss of one disk cannot lose the key.
-fn majority_has_key(fleet: &Fleet, status: &Status) -> bool {
+fn majority_has_key(cluster: &ClusterState, status: &Status) -> bool {
     let voters = status.members.iter();
     let voters = voters.filter(|one| one.role != Role::Learner);
     let (mut all, mut able) = (0, 0);
     for voter in voters {
         all += 1;
         let id = base::types::NodeId(voter.member.id);
-        able += usize::from(fleet.keyring.share(id).is_some());
+        able += usize::from(cluster.access.keyring.share(id).is_some());
     }
     able > all / 2
 }
 
 /// The version of the new value.
-fn next_version(fleet: &Fleet, name: &str, is_new: bool) -> Result<u64, Error> {
-    match (fleet.view.secrets.get(name), is_new) {
+fn next_version(cluster: &ClusterState, name: &str, is_new: bool) -> Result<u64, Error> {
+    match (cluster.fleet.view.secrets.get(name), is_new) {
         (None, true) => Ok(1),
         (Some(newest), false) => Ok(newest + 1),
         (Some(_), true) => {

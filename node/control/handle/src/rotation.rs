@@ -7,30 +7,31 @@
 
 use crate::certificates::is_rotating;
 use crate::{Handle, Status};
+use access::Command;
 use base::error::{Code, Error};
 use base::types::Consistency;
 use base::types::NodeId;
-use fleet::worker_protocol::{Call, Reply};
-use fleet::{Command, Fleet};
 use scheduler::model::Status as WorkerStatus;
+use state::ClusterState;
 use state::command::Outcome;
 use std::time::Duration;
+use worker_protocol::{Call, Reply};
 
 impl Handle {
     /// Replaces the keys. Fails if the last rotation is unfinished.
     pub async fn rotate_keys(&self, timeout: Option<Duration>) -> Result<Outcome, Error> {
         let (vault, end) = (self.vault()?, self.deadline(timeout));
         let left = Some(self.time_left(end)?);
-        self.read_fleet(Consistency::Linearizable, left).await?;
+        self.read_cluster(Consistency::Linearizable, left).await?;
         let (id, old) = self.data_key(vault, end).await?;
-        let (fleet, status) = (self.fleet(), self.status());
-        if fleet.keyring.id != id {
+        let (cluster, status) = (self.cluster(), self.status());
+        if cluster.access.keyring.id != id {
             let error = Error::new(Code::Conflict, "the data key has changed meanwhile");
             return Err(error.hint("try again"));
         }
         let is_member = |id: NodeId| status.members.iter().any(|one| one.member.id == id.0);
-        let authority = fleet.usable_authority();
-        let rotation = vault.rotate(&fleet.keyring, &old, authority, is_member);
+        let authority = cluster.access.usable_authority();
+        let rotation = vault.rotate(&cluster.access.keyring, &old, authority, is_member);
         let rotation = rotation.map_err(|refused| {
             let hint = "`seaworthy cluster auth` names the nodes that still need a new certificate";
             Error::new(Code::Conflict, refused.to_string()).hint(hint)
@@ -47,12 +48,12 @@ impl Handle {
         &self,
         timeout: Option<Duration>,
     ) -> Result<Vec<String>, Error> {
-        let fleet = self.fleet();
-        if !is_rotating(&fleet) {
+        let cluster = self.cluster();
+        if !is_rotating(&cluster) {
             return Ok(Vec::new());
         }
         let mut nodes = self.nodes_without_certificate(timeout).await?;
-        let workers = fleet.view.workers.values();
+        let workers = cluster.fleet.view.workers.values();
         let down = workers.filter(|worker| worker.status == WorkerStatus::Down);
         nodes.extend(down.map(|worker| worker.name.clone()));
         nodes.sort();
@@ -66,9 +67,11 @@ impl Handle {
         &self,
         timeout: Option<Duration>,
     ) -> Result<Vec<String>, Error> {
-        let (fleet, _) = self.read_fleet(Consistency::Linearizable, timeout).await?;
-        Ok(match is_rotating(&fleet) {
-            true => managers_without_certificate(&fleet, &self.status()),
+        let (cluster, _) = self
+            .read_cluster(Consistency::Linearizable, timeout)
+            .await?;
+        Ok(match is_rotating(&cluster) {
+            true => managers_without_certificate(&cluster, &self.status()),
             false => Vec::new(),
         })
     }
@@ -78,25 +81,26 @@ impl Handle {
         &self,
         timeout: Option<Duration>,
     ) -> Result<Vec<String>, Error> {
-        let (fleet, status) = (self.fleet(), self.status());
-        let mut missing = managers_without_certificate(&fleet, &status);
+        let (cluster, status) = (self.cluster(), self.status());
+        let mut missing = managers_without_certificate(&cluster, &status);
         let answer = self.dispatch(None, Call::LastContacts, timeout).await?;
         if let Reply::LastContacts { workers } = answer {
-            let current = fleet.access.authority.as_ref();
+            let current = cluster.access.settings.authority.as_ref();
             let current = current.map_or(0, |authority| authority.data_key);
             let workers = workers.iter();
             // A heartbeat may be older than the authority.
             let workers = workers.filter(|contact| contact.authority != current);
-            let workers = workers.filter_map(|contact| fleet.view.workers.get(&contact.worker));
+            let workers =
+                workers.filter_map(|contact| cluster.fleet.view.workers.get(&contact.worker));
             missing.extend(workers.map(|worker| worker.name.clone()));
         }
         Ok(missing)
     }
 }
 
-pub(crate) fn managers_without_certificate(fleet: &Fleet, status: &Status) -> Vec<String> {
+pub(crate) fn managers_without_certificate(cluster: &ClusterState, status: &Status) -> Vec<String> {
     let has_certificate = |id: u64| {
-        let holder = fleet.keyring.managers.get(&NodeId(id));
+        let holder = cluster.access.keyring.managers.get(&NodeId(id));
         holder.is_some_and(|holder| holder.has_certificate)
     };
     let members = status.members.iter().map(|one| &one.member);

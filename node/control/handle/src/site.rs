@@ -5,12 +5,12 @@ use crate::vault::no_share;
 use crate::{Handle, ReadFreshness, Request, refusal};
 use base::error::{Code, Error};
 use base::types::Consistency;
-use fleet::Fleet;
+use cluster_types::site::{Site, SiteRole};
 use fleet::secret::Version;
-use fleet::site::{Site, SiteRole};
 use rt::Instant;
 use rt::budget::Reservation;
 use secrets::Plaintext;
+use state::ClusterState;
 use state::command::{Command, Done, Get, GetDone, Op, Outcome};
 use state::site::{Feed, FeedQuery, NO_LEASE, SiteCommand};
 use std::sync::{Arc, MutexGuard};
@@ -93,7 +93,7 @@ impl Handle {
 
     /// None if this cluster is not paired.
     pub fn site(&self) -> Option<Arc<Site>> {
-        self.fleet.fleet.borrow().site.clone()
+        self.cluster.cluster.borrow().site.clone()
     }
 
     /// Why this manager must not act as a primary; none if it may, or if the cluster is not paired.
@@ -166,20 +166,21 @@ impl Handle {
     /// The newest version of a secret and its value; none if it does not exist or its key is lost.
     pub async fn open_secret(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &str,
     ) -> Result<Option<(u64, Plaintext)>, Error> {
-        let Some(secret) = fleet
+        let Some(secret) = cluster
+            .fleet
             .secrets
             .get(name)
-            .filter(|_| !fleet.keyring.is_empty())
+            .filter(|_| !cluster.access.keyring.is_empty())
         else {
             return Ok(None);
         };
         let (vault, version) = (self.vault()?, secret.newest());
         let pair = vault.pair().await?;
-        let key = vault.data_key(&pair, fleet, self.status.borrow().id);
-        let value = crate::vault::open(fleet, &key.ok_or_else(no_share)?, (name, version));
+        let key = vault.data_key(&pair, cluster, self.status.borrow().id);
+        let value = crate::vault::open(cluster, &key.ok_or_else(no_share)?, (name, version));
         Ok(value.map(|value| (version, value)))
     }
 

@@ -2,12 +2,10 @@
 //! values for workers, and the certificate authority.
 
 use crate::certificates::Issued;
+use access::{Holder, KeyRotation, Keyring, PreviousKey};
 use base::error::{Code, Error};
 use base::types::{NodeId, WorkerId};
-use fleet::Fleet;
-use fleet::assignment::Assignments;
-use fleet::assignment::SealedSecret;
-use fleet::secret::{Holder, KeyRotation, Keyring, PreviousKey, Version};
+use fleet::secret::Version;
 use identity::authority::{RotationRefused, USER_LIFETIME};
 use identity::certificate::Malformed;
 use identity::credentials_file;
@@ -24,9 +22,12 @@ use secrets::seal::{
     DataKey, KEY_BYTES, KeyPair, Plaintext, PublicKey, SealContext, Sealed, seal_for,
 };
 use service::Desired;
+use state::ClusterState;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use worker_protocol::assignment::Assignments;
+use worker_protocol::assignment::SealedSecret;
 use zeroize::Zeroizing;
 
 /// The keys of a manager. Clones share them.
@@ -123,8 +124,13 @@ impl Vault {
     }
 
     /// Decrypts the data key from the share of `node`; none if there is no usable share.
-    pub fn data_key(&self, pair: &KeyPair, fleet: &Fleet, node: NodeId) -> Option<DataKey> {
-        let holder = fleet.keyring.managers.get(&node)?;
+    pub fn data_key(
+        &self,
+        pair: &KeyPair,
+        cluster: &ClusterState,
+        node: NodeId,
+    ) -> Option<DataKey> {
+        let holder = cluster.access.keyring.managers.get(&node)?;
         let share = holder.share.as_ref()?;
         let mut opened = self
             .0
@@ -238,13 +244,13 @@ impl Vault {
     /// Encrypts a stored value with the current data key `key`; none if it is gone or unreadable.
     pub(crate) fn renew(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         key: &DataKey,
         (name, version): (&str, u64),
     ) -> Option<Version> {
-        let clear = open_value(fleet, key, name, version)?;
+        let clear = open_value(cluster, key, name, version)?;
         Some(Version {
-            key: fleet.keyring.id,
+            key: cluster.access.keyring.id,
             bytes: clear.len() as u64,
             sealed: self.seal(key, name, version, &clear),
         })
@@ -303,29 +309,30 @@ impl Vault {
     /// another manager may be able to do it.
     pub async fn add_secrets(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (node, worker): (NodeId, WorkerId),
         assignments: &mut Assignments,
     ) -> Result<(), Error> {
-        let wanted = |task: &fleet::assignment::Assignment| {
+        let wanted = |task: &worker_protocol::assignment::Assignment| {
             task.desired == Desired::Run && task.spec.secret_names().next().is_some()
         };
         if !assignments.tasks.iter().any(wanted) {
             return Ok(());
         }
         let pair = self.pair().await?;
-        let key = self.data_key(&pair, fleet, node);
-        if key.is_none() && !fleet.keyring.is_empty() {
+        let key = self.data_key(&pair, cluster, node);
+        if key.is_none() && !cluster.access.keyring.is_empty() {
             return Err(no_share());
         }
-        let public = fleet
+        let public = cluster
+            .fleet
             .worker_details
             .get(&worker)
             .and_then(|note| note.public_key);
         for task in assignments.tasks.iter_mut().filter(|task| wanted(task)) {
-            let pinned = fleet.view.tasks.get(&task.task);
+            let pinned = cluster.fleet.view.tasks.get(&task.task);
             for (name, &version) in pinned.into_iter().flat_map(|task| &task.secrets) {
-                let sealed = self.reseal(fleet, key.as_ref(), (worker, public), (name, version));
+                let sealed = self.reseal(cluster, key.as_ref(), (worker, public), (name, version));
                 let (sealed, why) = match sealed {
                     Ok(sealed) => (Some(sealed), None),
                     Err(why) => (None, Some(why)),
@@ -345,25 +352,25 @@ impl Vault {
     /// certificate stays without a value, and the worker asks again.
     pub async fn add_certificates(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (node, worker): (NodeId, WorkerId),
-        answer: &mut fleet::worker_protocol::EndpointsAnswer,
+        answer: &mut worker_protocol::EndpointsAnswer,
     ) {
         if answer.changed.iter().all(|one| one.certificates.is_empty()) {
             return;
         }
         let Ok(pair) = self.pair().await else { return };
-        let Some(key) = self.data_key(&pair, fleet, node) else {
+        let Some(key) = self.data_key(&pair, cluster, node) else {
             return;
         };
-        let details = fleet.worker_details.get(&worker);
+        let details = cluster.fleet.worker_details.get(&worker);
         let public = details.and_then(|details| details.public_key);
         for (name, given) in answer
             .changed
             .iter_mut()
             .flat_map(|one| &mut one.certificates)
         {
-            match self.reseal(fleet, Some(&key), (worker, public), (name, given.version)) {
+            match self.reseal(cluster, Some(&key), (worker, public), (name, given.version)) {
                 Ok(sealed) => given.sealed = Some(sealed),
                 Err(why) => given.reason = Some(why),
             }
@@ -374,19 +381,24 @@ impl Vault {
     /// the next poll tries again.
     pub async fn add_credentials(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (node, worker): (NodeId, WorkerId),
-        pulls: &mut [fleet::pulls::Pull],
+        pulls: &mut [worker_protocol::assignment::Pull],
     ) {
         if pulls.iter().all(|pull| pull.credentials.is_none()) {
             return;
         }
         let Ok(pair) = self.pair().await else { return };
-        let key = self.data_key(&pair, fleet, node);
-        let details = fleet.worker_details.get(&worker);
+        let key = self.data_key(&pair, cluster, node);
+        let details = cluster.fleet.worker_details.get(&worker);
         let public = details.and_then(|details| details.public_key);
         for (name, given) in pulls.iter_mut().flat_map(|pull| &mut pull.credentials) {
-            match self.reseal(fleet, key.as_ref(), (worker, public), (name, given.version)) {
+            match self.reseal(
+                cluster,
+                key.as_ref(),
+                (worker, public),
+                (name, given.version),
+            ) {
                 Ok(sealed) => given.sealed = Some(sealed),
                 Err(why) => given.reason = Some(why),
             }
@@ -396,12 +408,12 @@ impl Vault {
     /// Decrypts one secret and encrypts it for a worker. The error is the reason for the task.
     fn reseal(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         key: Option<&DataKey>,
         (worker, public): (WorkerId, Option<PublicKey>),
         (name, version): (&str, u64),
     ) -> Result<Sealed, String> {
-        let secret = fleet.secrets.get(name);
+        let secret = cluster.fleet.secrets.get(name);
         let kept = secret.and_then(|secret| secret.versions.get(&version));
         let kept =
             kept.ok_or_else(|| format!("version {version} of secret {name} no longer exists"))?;
@@ -411,7 +423,7 @@ impl Vault {
                  set it again with `secret update {name}`"
             )
         };
-        let key = key.and_then(|key| key_of(&fleet.keyring, key, kept.key));
+        let key = key.and_then(|key| key_of(&cluster.access.keyring, key, kept.key));
         let about = SealContext::Value { name, version };
         let clear = key.and_then(|key| key.open(&kept.sealed, about));
         let clear = clear.ok_or_else(lost)?;
@@ -431,12 +443,12 @@ impl Vault {
 
 /// Decrypts a stored value with the current data key; none if it is gone or unreadable.
 pub(crate) fn open(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     key: &DataKey,
     (name, version): (&str, u64),
 ) -> Option<Plaintext> {
-    let stored = fleet.secrets.get(name)?.versions.get(&version)?;
-    let key = key_of(&fleet.keyring, key, stored.key)?;
+    let stored = cluster.fleet.secrets.get(name)?.versions.get(&version)?;
+    let key = key_of(&cluster.access.keyring, key, stored.key)?;
     key.open(&stored.sealed, SealContext::Value { name, version })
 }
 
@@ -455,13 +467,13 @@ fn key_of(keyring: &Keyring, key: &DataKey, id: u64) -> Option<DataKey> {
 
 /// Decrypts a stored value with the current data key; none if it is gone or unreadable.
 pub(crate) fn open_value(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     key: &DataKey,
     name: &str,
     version: u64,
 ) -> Option<secrets::Plaintext> {
-    let stored = fleet.secrets.get(name)?.versions.get(&version)?;
-    let key = key_of(&fleet.keyring, key, stored.key)?;
+    let stored = cluster.fleet.secrets.get(name)?.versions.get(&version)?;
+    let key = key_of(&cluster.access.keyring, key, stored.key)?;
     key.open(&stored.sealed, SealContext::Value { name, version })
 }
 

@@ -2,13 +2,14 @@
 
 use base::error::{Code, Error};
 use base::types::{Epoch, Index, WorkerId};
-use fleet::assignment::Assignment;
-use fleet::assignment::Assignments;
-use fleet::{Fleet, WorkerDetails};
+use fleet::WorkerDetails;
 use scheduler::model::{Status, Task};
 use service::{Desired, Spec};
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::assignment::Assignments;
 
 /// Total size of the specifications that a worker gets for ended tasks, bytes. Further ended tasks
 /// carry only the name of their service. The worker then drops the rest, too.
@@ -16,22 +17,28 @@ const ENDED_SPEC_BYTES_MAX: u64 = 4 << 20;
 
 /// All assignments of `worker`, if they are newer than `assignments_version`.
 pub fn newer(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     applied: Index,
     (worker, epoch): (WorkerId, Epoch),
     assignments_version: u64,
 ) -> Result<Option<Assignments>, Error> {
-    let Some(details) = newer_record(fleet, applied, (worker, epoch), assignments_version)? else {
+    let Some(details) = newer_record(cluster, applied, (worker, epoch), assignments_version)?
+    else {
         return Ok(None);
     };
     let mut ended_bytes = 0;
-    let tasks = fleet.view.tasks.of_worker(worker).map(|task| {
+    let tasks = cluster.fleet.view.tasks.of_worker(worker).map(|task| {
         if task.state.is_end() {
-            let bytes = fleet.view.sizes.specs.get(&(task.service, task.version));
+            let bytes = cluster
+                .fleet
+                .view
+                .sizes
+                .specs
+                .get(&(task.service, task.version));
             ended_bytes += bytes.copied().unwrap_or(0);
         }
         let is_name_only = task.state.is_end() && ended_bytes > ENDED_SPEC_BYTES_MAX;
-        assignment(fleet, task, is_name_only)
+        assignment(cluster, task, is_name_only)
     });
     let tasks: Result<_, _> = tasks.collect();
     Ok(Some(Assignments {
@@ -45,13 +52,13 @@ pub fn newer(
 /// newer is applied on this manager yet. An error with code `conflict` means that the registration
 /// is no longer valid: the worker registers again.
 pub fn newer_record(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     applied: Index,
     (worker, epoch): (WorkerId, Epoch),
     assignments_version: u64,
 ) -> Result<Option<&WorkerDetails>, Error> {
-    let found = fleet.view.workers.get(&worker);
-    let details = fleet.worker_details.get(&worker);
+    let found = cluster.fleet.view.workers.get(&worker);
+    let details = cluster.fleet.worker_details.get(&worker);
     let (Some(known), Some(details)) = (found, details) else {
         // A worker's id is the index of the entry by which it joined. This manager may not have
         // applied that entry yet.
@@ -79,8 +86,12 @@ pub fn newer_record(
 }
 
 /// One task in the form that its worker gets.
-fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignment, Error> {
-    let Some(spec) = fleet.specs.get(&(task.service, task.version)) else {
+fn assignment(
+    cluster: &ClusterState,
+    task: &Task,
+    is_name_only: bool,
+) -> Result<Assignment, Error> {
+    let Some(spec) = cluster.fleet.specs.get(&(task.service, task.version)) else {
         // Without this error the task would be left out, and the worker would kill it.
         let message = format!(
             "the specification of task {} (service {}, version {}) is missing",
@@ -95,7 +106,7 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
     if spec.has_volumes_per_replica() {
         Arc::make_mut(&mut spec).volumes.clone_from(&task.volumes);
     }
-    let volumes = &fleet.view.volumes;
+    let volumes = &cluster.fleet.view.volumes;
     let first = |name: &String| volumes.get(name)?.first_task;
     let is_lost = |name: &String| volumes.get(name).is_some_and(|volume| volume.is_lost);
     let names = spec.volumes.iter().map(|mount| mount.volume.clone());

@@ -4,14 +4,15 @@
 use api_types::explain::{NodePlan, PendingTask, PlanAnswer};
 use api_types::header::ReadHeader;
 use base::error::Error;
+use base::records::EntryContext;
 use base::types::{ServiceId, Term, WorkerId};
-use fleet::apply::EntryContext;
-use fleet::{Command, Fleet, PutCondition};
+use fleet::{Command, PutCondition};
 use handle::refusal;
 use scheduler::Change;
 use scheduler::model::{ClusterView, LeaderContext, Leases, Service, Status, Task};
 use scheduler::ramp::RampKind;
 use service::{Desired, Spec, State};
+use state::ClusterState;
 use state::command::Refused;
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ const LEASE_MS: u64 = 1 << 40;
 /// The state of a dry run.
 pub struct DryRun {
     /// A copy of the fleet that the dry run changes.
-    fleet: Fleet,
+    cluster: ClusterState,
     service: ServiceId,
     /// The response; its counters are updated with each pass.
     answer: PlanAnswer,
@@ -47,10 +48,13 @@ pub struct DryRun {
 }
 
 impl DryRun {
-    pub fn new(fleet: &Fleet, spec: Spec, now_ms: u64) -> Result<Self, Error> {
-        let mut copy = fleet.clone();
+    pub fn new(cluster: &ClusterState, spec: Spec, now_ms: u64) -> Result<Self, Error> {
+        let mut copy = cluster.clone();
         let name = spec.name.clone();
-        let before = fleet.service(&name).map(|service| &service.current.spec);
+        let before = cluster
+            .fleet
+            .service(&name)
+            .map(|service| &service.current.spec);
         let spec = before
             .into_iter()
             .fold(spec, |spec, before| spec.replacing(before));
@@ -66,11 +70,11 @@ impl DryRun {
         };
         if action != "none" {
             let at = EntryContext {
-                index: fleet.index.saturating_add(1),
+                index: cluster.index.saturating_add(1),
                 term: Term(0),
                 time_ms: now_ms,
             };
-            copy.apply(&command, at).map_err(|refused| {
+            copy.apply(&command.into(), at).map_err(|refused| {
                 refusal(Refused {
                     reason: refused.why as i32,
                     message: refused.message,
@@ -80,24 +84,25 @@ impl DryRun {
         }
         // Future runs of scheduled jobs are no effect of this change.
         let scheduled = copy
+            .fleet
             .view
             .services
             .values()
             .filter(|one| one.current.spec.schedule.is_some());
         for id in Vec::from_iter(scheduled.map(|one| one.id)) {
-            if let Some(service) = copy.view.services.get_mut(&id) {
+            if let Some(service) = copy.fleet.view.services.get_mut(&id) {
                 service.reset_schedule(u64::MAX);
             }
         }
-        let service = copy.service(&name);
+        let service = copy.fleet.service(&name);
         let (service, version) =
             service.map_or_else(Default::default, |one| (one.id, one.current.version));
         let mut nodes: BTreeMap<WorkerId, NodePlan> = BTreeMap::new();
-        for worker in live_nodes(&fleet.view, service) {
+        for worker in live_nodes(&cluster.fleet.view, service) {
             nodes.entry(worker).or_default().before += 1;
         }
         Ok(DryRun {
-            fleet: copy,
+            cluster: copy,
             service,
             answer: PlanAnswer {
                 service: name,
@@ -125,18 +130,21 @@ impl DryRun {
     /// Runs one pass of the scheduler and applies its changes. Returns false at the end of the dry
     /// run.
     pub fn step(&mut self) -> bool {
-        let tasks = u64::try_from(self.fleet.view.tasks.len()).unwrap_or(u64::MAX);
+        let tasks = u64::try_from(self.cluster.fleet.view.tasks.len()).unwrap_or(u64::MAX);
         self.passes += 1;
         self.visited_tasks = self.visited_tasks.saturating_add(tasks);
         if self.passes > PASSES_MAX || self.visited_tasks > VISITED_TASKS_MAX {
             return false;
         }
-        let plan = scheduler::reconcile(&self.fleet.view, &self.leader_context);
+        let plan = scheduler::reconcile(&self.cluster.fleet.view, &self.leader_context);
         for change in &plan.changes {
             self.count(change);
-            self.fleet.view.apply(change, self.leader_context.now_ms);
+            self.cluster
+                .fleet
+                .view
+                .apply(change, self.leader_context.now_ms);
         }
-        let moved = simulate_workers(&mut self.fleet.view, self.leader_context.now_ms);
+        let moved = simulate_workers(&mut self.cluster.fleet.view, self.leader_context.now_ms);
         if moved || !plan.changes.is_empty() || self.pass_ramp_step() {
             return true;
         }
@@ -156,7 +164,7 @@ impl DryRun {
     /// Lets the step of the service's ramp pass after its hold. False if none is held.
     fn pass_ramp_step(&mut self) -> bool {
         let is_held = |one: &&mut Service| one.holds().any(|hold| hold.kind == RampKind::Rollout);
-        let services = &mut self.fleet.view.services;
+        let services = &mut self.cluster.fleet.view.services;
         let Some(service) = services.get_mut(&self.service).filter(is_held) else {
             return false;
         };
@@ -167,7 +175,7 @@ impl DryRun {
 
     /// Counts a change that starts or stops a task on a node.
     fn count(&mut self, change: &Change) {
-        let tasks = &self.fleet.view.tasks;
+        let tasks = &self.cluster.fleet.view.tasks;
         match *change {
             Change::Assign { task, worker, .. } => {
                 let ours = tasks
@@ -197,10 +205,10 @@ impl DryRun {
     }
 
     pub fn answer(mut self, fresh: ReadHeader) -> PlanAnswer {
-        for worker in live_nodes(&self.fleet.view, self.service) {
+        for worker in live_nodes(&self.cluster.fleet.view, self.service) {
             self.nodes.entry(worker).or_default().after += 1;
         }
-        let snapshot = &self.fleet.view;
+        let snapshot = &self.cluster.fleet.view;
         let mut explainer = scheduler::Explainer::new(snapshot, &self.leader_context);
         let tasks = snapshot.tasks.of_service(self.service);
         for task in
@@ -215,7 +223,7 @@ impl DryRun {
             }
         }
         let nodes = self.nodes.into_iter().map(|(worker, node)| NodePlan {
-            node: self.fleet.view.worker_name(worker),
+            node: self.cluster.fleet.view.worker_name(worker),
             ..node
         });
         self.answer.nodes = nodes.collect();

@@ -7,12 +7,12 @@
 
 use base::config::is_loopback_address;
 use base::types::{ServiceId, WorkerId};
-use fleet::Fleet;
-use fleet::assignment::{SealedSecret, port_map};
-use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 use scheduler::model::{Service, Task};
 use service::spec::{Mode, Traffic};
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
+use worker_protocol::assignment::{SealedSecret, port_map};
+use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 
 /// Tasks of a service that one worker learns. Of a larger service, each worker learns another part.
 const TASKS_MAX: usize = 256;
@@ -31,36 +31,39 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// Reads a newer fleet. An older one is ignored.
-    pub fn update(&mut self, fleet: &Fleet) {
-        if fleet.index <= self.index {
+    pub fn update(&mut self, cluster: &ClusterState) {
+        if cluster.index <= self.index {
             return;
         }
         if self.index == 0 {
             // Services may have disappeared before this manager started.
-            self.changed = fleet.index;
+            self.changed = cluster.index;
         }
         let mut before = std::mem::take(&mut self.services);
-        for service in fleet.view.services.values() {
+        for service in cluster.fleet.view.services.values() {
             if service.removing || !service.current.spec.is_reachable() {
                 continue;
             }
-            let now = of_service(fleet, service);
+            let now = of_service(cluster, service);
             let known = before.remove(&service.id);
             let entry = known.filter(|(_, known)| *known == now).unwrap_or_else(|| {
-                self.changed = fleet.index;
-                (fleet.index, now)
+                self.changed = cluster.index;
+                (cluster.index, now)
             });
             self.services.insert(service.id, entry);
         }
         if !before.is_empty() {
-            self.changed = fleet.index;
+            self.changed = cluster.index;
         }
-        let hosts = worker_hosts(fleet);
+        let hosts = worker_hosts(cluster);
         if self.index == 0 || !self.workers.1.iter().eq(hosts.iter().copied()) {
-            self.workers = (fleet.index, hosts.into_iter().map(str::to_owned).collect());
-            self.changed = fleet.index;
+            self.workers = (
+                cluster.index,
+                hosts.into_iter().map(str::to_owned).collect(),
+            );
+            self.changed = cluster.index;
         }
-        self.index = fleet.index;
+        self.index = cluster.index;
     }
 
     /// What changed after the entry `after`; none if nothing did.
@@ -79,11 +82,16 @@ impl Endpoints {
 }
 
 /// The hosts that may connect to containers. Without containers, a new worker wakes no other one.
-fn worker_hosts(fleet: &Fleet) -> BTreeSet<&str> {
-    if fleet.specs.values().all(|spec| spec.image.is_none()) {
+fn worker_hosts(cluster: &ClusterState) -> BTreeSet<&str> {
+    if cluster
+        .fleet
+        .specs
+        .values()
+        .all(|spec| spec.image.is_none())
+    {
         return BTreeSet::new();
     }
-    let workers = fleet.worker_details.values();
+    let workers = cluster.fleet.worker_details.values();
     workers
         .filter_map(|one| Some(one.address.rsplit_once(':')?.0))
         .collect()
@@ -119,14 +127,14 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
     }
 }
 
-fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
+fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
     let spec = &service.current.spec;
-    let tasks = fleet.view.tasks.of_service(service.id);
+    let tasks = cluster.fleet.view.tasks.of_service(service.id);
     let healthy = tasks.filter(|task| task.is_available());
     // Sealed for each worker when the answer is sent.
     let certificate = |name: &str| {
         let secret = SealedSecret {
-            version: *fleet.view.secrets.get(name)?,
+            version: *cluster.fleet.view.secrets.get(name)?,
             sealed: None,
             reason: None,
         };
@@ -145,23 +153,23 @@ fn of_service(fleet: &Fleet, service: &Service) -> ServiceEndpoints {
         },
         resets: service.breaker_resets,
         version: service.current.template_version,
-        tasks: healthy.filter_map(|task| endpoint(fleet, task)).collect(),
+        tasks: healthy.filter_map(|task| endpoint(cluster, task)).collect(),
         replicas: match spec.mode {
             Mode::Replicated => spec.replicas,
             Mode::Global => 0,
         },
         routes: spec.routes.clone(),
-        policy: fleet.switches.policy(service),
+        policy: cluster.fleet.switches.policy(service),
         certificates: spec.certificates().filter_map(certificate).collect(),
     }
 }
 
 /// None for a task that has reported no ports.
-fn endpoint(fleet: &Fleet, task: &Task) -> Option<Endpoint> {
-    let details = fleet.task_details.get(&task.id)?;
-    let spec = fleet.specs.get(&(task.service, task.version))?;
+fn endpoint(cluster: &ClusterState, task: &Task) -> Option<Endpoint> {
+    let details = cluster.fleet.task_details.get(&task.id)?;
+    let spec = cluster.fleet.specs.get(&(task.service, task.version))?;
     let worker = task.worker?;
-    let address = &fleet.worker_details.get(&worker)?.address;
+    let address = &cluster.fleet.worker_details.get(&worker)?.address;
     let (host, _) = address.rsplit_once(':')?;
     let mut ports = port_map(spec, &details.ports, details.container.as_ref());
     let host = match &details.container {
@@ -195,27 +203,31 @@ mod tests {
     const WEB: ServiceId = ServiceId(1);
     const OTHER: WorkerId = WorkerId(9);
 
-    fn at(index: u64) -> Fleet {
-        let mut fleet = Fleet::default();
-        fleet.index = index;
-        fleet
+    fn at(index: u64) -> ClusterState {
+        let mut cluster = ClusterState::default();
+        cluster.index = index;
+        cluster
     }
 
-    fn fleet(tasks: u64) -> Fleet {
-        let mut fleet = at(10);
+    fn cluster(tasks: u64) -> ClusterState {
+        let mut cluster = at(10);
         let mut spec = Spec::new("web", &["web"]);
         spec.ports = vec![Port {
             host: 8080,
             target: 80,
             ..Port::default()
         }];
-        fleet.specs.insert((WEB, 1), Arc::new(spec.clone()));
-        fleet.view.services.insert(WEB, Service::new(WEB, spec));
+        cluster.fleet.specs.insert((WEB, 1), Arc::new(spec.clone()));
+        cluster
+            .fleet
+            .view
+            .services
+            .insert(WEB, Service::new(WEB, spec));
         let details = WorkerDetails {
             address: "10.0.0.9:8200".to_owned(),
             ..WorkerDetails::default()
         };
-        fleet.worker_details.insert(WorkerId(2), details);
+        cluster.fleet.worker_details.insert(WorkerId(2), details);
         for id in (1..=tasks).map(TaskId) {
             let task = Task {
                 id,
@@ -225,20 +237,20 @@ mod tests {
                 state: State::Running,
                 ..Task::default()
             };
-            fleet.view.tasks.insert(id, task);
+            cluster.fleet.view.tasks.insert(id, task);
             let details = TaskDetails {
                 ports: vec![20_000 + id.0 as u16],
                 ..TaskDetails::default()
             };
-            fleet.task_details.insert(id, details);
+            cluster.fleet.task_details.insert(id, details);
         }
-        fleet
+        cluster
     }
 
     #[test]
     fn a_task_is_taken_out_with_the_entry_that_stops_it() {
-        let (mut endpoints, mut fleet) = (Endpoints::default(), fleet(2));
-        endpoints.update(&fleet);
+        let (mut endpoints, mut cluster) = (Endpoints::default(), cluster(2));
+        endpoints.update(&cluster);
         let first = endpoints.newer(OTHER, 0).unwrap();
         let [web] = &first.changed[..] else {
             panic!("{first:?}")
@@ -249,12 +261,18 @@ mod tests {
         );
         assert_eq!(web.tasks[1].host, "10.0.0.9");
         assert_eq!(endpoints.newer(OTHER, first.index), None);
-        fleet.index = 11;
-        endpoints.update(&fleet);
+        cluster.index = 11;
+        endpoints.update(&cluster);
         assert_eq!(endpoints.newer(OTHER, first.index), None, "another entry");
-        fleet.index = 12;
-        fleet.view.tasks.get_mut(&TaskId(1)).unwrap().desired = Desired::Stop;
-        endpoints.update(&fleet);
+        cluster.index = 12;
+        cluster
+            .fleet
+            .view
+            .tasks
+            .get_mut(&TaskId(1))
+            .unwrap()
+            .desired = Desired::Stop;
+        endpoints.update(&cluster);
         let second = endpoints.newer(OTHER, first.index).unwrap();
         assert_eq!((second.index, second.changed[0].tasks.len()), (12, 1));
     }
@@ -270,7 +288,7 @@ mod tests {
     #[test]
     fn workers_learn_different_parts_of_a_large_service() {
         let mut endpoints = Endpoints::default();
-        endpoints.update(&fleet(1_000));
+        endpoints.update(&cluster(1_000));
         let of = |worker| {
             endpoints
                 .newer(WorkerId(worker), 0)
@@ -285,9 +303,9 @@ mod tests {
 
     #[test]
     fn each_worker_learns_both_versions_of_a_large_service_that_divides_its_calls() {
-        let fleet = fleet(440);
+        let cluster = cluster(440);
         for (new, expected) in [(0, 0), (40, 40), (220, 128), (430, 246), (440, 256)] {
-            let mut web = of_service(&fleet, &fleet.view.services[&WEB]);
+            let mut web = of_service(&cluster, &cluster.fleet.view.services[&WEB]);
             (web.version, web.traffic.current_percent) = (2, Some(10));
             let newest = web.tasks.iter_mut().rev().take(new);
             newest.for_each(|task| task.version = 2);

@@ -7,18 +7,21 @@ use super::liveness::PeerView;
 use super::registration::acknowledged;
 use super::{Context, leading_term};
 use base::error::{Code, Error};
+use base::records::CommandResult;
 use base::types::Consistency;
 use base::types::{Epoch, Incarnation, NodeId, Role, Term, WorkerId};
-use fleet::Fleet;
-use fleet::command::{Command, CommandResult, WorkerRegistration, WorkerReports};
-use fleet::worker_protocol::{Call, Reply};
+use fleet::Command;
+use fleet::command::WorkerRegistration;
 use handle::Answer;
 use rt::net::BoxFuture;
 use scheduler::model::Status;
 use scheduler::{Change, LeaderContext, Plan, Reconciler};
+use state::ClusterState;
 use state::MemberChange;
 use std::sync::Arc;
 use std::time::Duration;
+use worker_protocol::report::WorkerReports;
+use worker_protocol::{Call, Reply};
 
 pub(super) type Job = BoxFuture<'static, Completion>;
 
@@ -87,16 +90,16 @@ pub(super) fn reconcile(
     context: &Context,
     term: Term,
     mut reconciler: Reconciler,
-    fleet: Arc<Fleet>,
+    cluster: Arc<ClusterState>,
     leader_context: LeaderContext,
 ) -> Job {
     let clock = context.clock.clone();
     let job = context.io_thread.run(move || {
         let began = clock.now();
-        let plan = reconciler.pass(&fleet.view, &leader_context);
+        let plan = reconciler.pass(&cluster.fleet.view, &leader_context);
         Box::new(PassResult {
             reconciler,
-            seen: fleet.index,
+            seen: cluster.index,
             plan,
             took: clock.now().since(began),
         })
@@ -160,10 +163,10 @@ pub(super) fn report(context: Context, term: Term, reported: Vec<PendingReport>)
         let Command::WorkerReports { batch } = command else {
             unreachable!("`command` was created above");
         };
-        let fleet = context.handle.fleet();
+        let cluster = context.handle.cluster();
         for (reports, answer) in batch.iter().zip(answers) {
             answer(match &result {
-                Ok(_) => Ok(acknowledged(&fleet, reports)),
+                Ok(_) => Ok(acknowledged(&cluster, reports)),
                 Err(error) => Err(error.clone()),
             });
         }
@@ -283,7 +286,7 @@ impl Context {
     /// Succeeds when the leader had a majority after this call began and everything committed
     /// before it is applied here. The leader may be another node by then.
     async fn confirm_leadership(&self) -> Result<(), Error> {
-        let read = self.handle.read_fleet(Consistency::Linearizable, None);
+        let read = self.handle.read_cluster(Consistency::Linearizable, None);
         read.await.map(drop)
     }
 

@@ -16,15 +16,15 @@ use crate::metrics::{TaskCounts, reset_fleet};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{NodeId, Term};
-use fleet::Fleet;
-use fleet::command::WorkerReports;
-use fleet::worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 use handle::{Answer, QueuedCall};
 use rt::Instant;
 use scheduler::Reconciler;
+use state::ClusterState;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use worker_protocol::report::WorkerReports;
+use worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 
 /// The manager checks the time this often per worker timeout, to notice when it was stalled.
 const CHECKS_PER_TIMEOUT: u32 = 6;
@@ -66,7 +66,7 @@ pub(super) struct LeaderState {
     context: Context,
     term: Term,
     /// The applied state.
-    fleet: Arc<Fleet>,
+    cluster: Arc<ClusterState>,
     /// Whether everything that earlier leaders committed is applied.
     caught_up: bool,
     in_flight: InFlight,
@@ -126,7 +126,7 @@ impl LeaderState {
         let now = context.clock.now();
         LeaderState {
             term,
-            fleet: Arc::default(),
+            cluster: Arc::default(),
             caught_up: false,
             in_flight: InFlight::default(),
             updated_at: now,
@@ -186,15 +186,15 @@ impl LeaderState {
     }
 
     /// Takes the applied state and the current time.
-    pub(super) fn on_state(&mut self, fleet: Arc<Fleet>) {
+    pub(super) fn on_state(&mut self, cluster: Arc<ClusterState>) {
         let now = self.now();
         let knobs = &self.context.knobs;
         let longest =
             knobs.worker_down / CHECKS_PER_TIMEOUT + 2 * knobs.worker_heartbeat_interval();
-        let has_changed = !(fleet.view.workers).is_shared(&self.fleet.view.workers)
-            || fleet.backup.restored != self.fleet.backup.restored;
+        let has_changed = !(cluster.fleet.view.workers).is_shared(&self.cluster.fleet.view.workers)
+            || cluster.backup.restored != self.cluster.backup.restored;
         let expected_ms = self.time_ms(now);
-        self.fleet = fleet;
+        self.cluster = cluster;
         self.time = (now, self.time_ms(now));
         if !self.caught_up || self.time.1 > expected_ms.saturating_add(CLOCK_STEP_MS) {
             self.clock_stable_since_ms = self.time.1;
@@ -214,7 +214,7 @@ impl LeaderState {
         }
         self.updated_at = now;
         if has_changed {
-            self.liveness.update_workers(&self.fleet, now);
+            self.liveness.update_workers(&self.cluster, now);
         }
     }
 
@@ -227,7 +227,7 @@ impl LeaderState {
                 let heartbeat = self.context.knobs.worker_heartbeat_interval();
                 let now = self.now();
                 let mut workers = self.liveness.last_contacts(now, heartbeat);
-                workers.extend(unadopted_contacts(&self.fleet, self.time_ms(now)));
+                workers.extend(unadopted_contacts(&self.cluster, self.time_ms(now)));
                 answer(Ok(Reply::LastContacts { workers }));
             }
             call if !self.caught_up => {
@@ -278,7 +278,7 @@ impl LeaderState {
         );
         let now = self.now();
         let cluster = self.context.status.borrow().cluster_id;
-        match registration::check_registration(call, cluster, &self.fleet, &self.leases, now) {
+        match registration::check_registration(call, cluster, &self.cluster, &self.leases, now) {
             Err(error) => answer(Err(error)),
             Ok(Decision::Unchanged { worker, epoch }) => {
                 self.liveness.on_registration(worker, now);
@@ -317,7 +317,8 @@ impl LeaderState {
         let now = self.now();
         self.context.metrics.heartbeats.increment(1);
         let (assignments_version, is_known) =
-            match registration::registered_worker(&self.fleet, heartbeat.worker, heartbeat.epoch) {
+            match registration::registered_worker(&self.cluster, heartbeat.worker, heartbeat.epoch)
+            {
                 Ok(note) if note.incarnation != heartbeat.incarnation => {
                     return (heartbeat.answer)(Ok(registration::wrong_incarnation()));
                 }
@@ -333,7 +334,7 @@ impl LeaderState {
             let now_ms = self.time_ms(now);
             self.liveness.on_fully_reported(heartbeat.worker, now_ms);
         }
-        if !registration::needs_lease(&self.fleet, heartbeat.worker) {
+        if !registration::needs_lease(&self.cluster, heartbeat.worker) {
             let reply = self.context.heartbeat_reply(
                 heartbeat.number,
                 heartbeat.epoch,
@@ -350,9 +351,9 @@ impl LeaderState {
 
     fn on_report(&mut self, reports: WorkerReports, answer: Answer) {
         let now = self.now();
-        match registration::registered_worker(&self.fleet, reports.worker, reports.epoch) {
+        match registration::registered_worker(&self.cluster, reports.worker, reports.epoch) {
             Ok(note) if note.incarnation == reports.incarnation && !reports.reports.is_empty() => {}
-            Ok(_) => return answer(Ok(registration::acknowledged(&self.fleet, &reports))),
+            Ok(_) => return answer(Ok(registration::acknowledged(&self.cluster, &reports))),
             Err(over) => return answer(Ok(*over)),
         }
         self.liveness.on_contact(reports.worker, now);
@@ -377,8 +378,8 @@ impl LeaderState {
                 // If another leader answered, this term is over, and the status will say so.
                 self.caught_up = self.succeeded("catch up with the log", result);
                 if self.caught_up {
-                    self.counted_index = self.fleet.index;
-                    self.liveness.update_workers(&self.fleet, now);
+                    self.counted_index = self.cluster.index;
+                    self.liveness.update_workers(&self.cluster, now);
                     let early = std::mem::take(&mut self.early_calls);
                     early.into_iter().for_each(|asked| self.on_call(asked));
                 }
@@ -469,21 +470,24 @@ impl LeaderState {
         if granted.is_empty() {
             return;
         }
-        let fleet = self.context.handle.fleet();
+        let cluster = self.context.handle.cluster();
         let leads = leading_term(&self.context.status.borrow()) == Some(self.term);
         for heartbeat in granted {
             if !leads {
                 (heartbeat.answer)(Err(not_leader(&self.context)));
                 continue;
             }
-            let assignments_version =
-                match registration::registered_worker(&fleet, heartbeat.worker, heartbeat.epoch) {
-                    Ok(note) => note.assignments_version,
-                    Err(over) => {
-                        (heartbeat.answer)(Ok(*over));
-                        continue;
-                    }
-                };
+            let assignments_version = match registration::registered_worker(
+                &cluster,
+                heartbeat.worker,
+                heartbeat.epoch,
+            ) {
+                Ok(note) => note.assignments_version,
+                Err(over) => {
+                    (heartbeat.answer)(Ok(*over));
+                    continue;
+                }
+            };
             // The plan in flight may replace the tasks of a worker whose lease had expired.
             debug_assert!(
                 !self.in_flight.planning
@@ -573,7 +577,7 @@ impl LeaderState {
     fn time_ms(&self, now: Instant) -> u64 {
         let (since, from_ms) = self.time;
         let passed = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
-        from_ms.saturating_add(passed).max(self.fleet.newest_ms())
+        from_ms.saturating_add(passed).max(self.cluster.newest_ms())
     }
 
     fn publish_suspicion(&mut self, now: Instant) {

@@ -72,7 +72,6 @@ mod tests;
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{Epoch, Role, Term, WorkerId};
-use fleet::worker_protocol::{Call, Reply};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use handle::QueuedCall;
@@ -85,6 +84,7 @@ use rt::{Clock, Env, Instant, IoThread, Journal};
 use std::sync::Arc;
 use telemetry::Metrics;
 use tokio::sync::{mpsc, watch};
+use worker_protocol::{Call, Reply};
 
 /// Everything that the manager and its jobs use. Clones share the same state.
 #[derive(Clone)]
@@ -128,9 +128,9 @@ pub async fn run(
         journal: env.journal.clone(),
         io_thread: env.io_threads.open("reconciler"),
     };
-    let (mut status, mut fleets) = (
+    let (mut status, mut states) = (
         context.handle.subscribe_status(),
-        context.handle.subscribe_fleet(),
+        context.handle.subscribe_cluster(),
     );
     let mut jobs = FuturesUnordered::new();
     let probes = env.tasks();
@@ -146,9 +146,9 @@ pub async fn run(
             }
             leader = term.map(|term| LeaderState::new(context.clone(), term));
         }
-        let fleet = Arc::clone(&fleets.borrow_and_update());
+        let cluster = Arc::clone(&states.borrow_and_update());
         if let Some(leader) = &mut leader {
-            leader.on_state(fleet);
+            leader.on_state(cluster);
         }
         match wake {
             Wake::JobDone(finished) => match &mut leader {
@@ -193,7 +193,7 @@ pub async fn run(
             turned = status.wait_for(|status| leading_term(status) != term) => {
                 turned.map_or(Wake::NodeStopping, |_| Wake::StateChanged)
             }
-            changed = fleets.changed(), if !rests => changed.map_or(Wake::NodeStopping, |()| Wake::StateChanged),
+            changed = states.changed(), if !rests => changed.map_or(Wake::NodeStopping, |()| Wake::StateChanged),
             () = timer.fired() => Wake::StateChanged,
         };
     }
@@ -223,7 +223,7 @@ impl Context {
             epoch,
             managers: manager_addresses(&status),
             certificate: None,
-            adopted_from: self.handle.fleet().backup.adopted().collect(),
+            adopted_from: self.handle.cluster().backup.adopted().collect(),
         }
     }
 
@@ -253,7 +253,7 @@ impl Context {
         let ms = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Reply::LastSeen {
             ago_ms: ago.into_iter().map(|(id, ago)| (id, ms(ago))).collect(),
-            fleet_index: Some(self.handle.fleet().index),
+            fleet_index: self.handle.cluster().index,
         }
     }
 }

@@ -7,12 +7,12 @@
 
 use super::failure_detector::Intervals;
 use base::types::{Epoch, NodeId, WorkerId};
-use fleet::Fleet;
-use fleet::worker_protocol::LastContact;
 use rt::Instant;
 use scheduler::model::Status;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use worker_protocol::LastContact;
 
 /// With fewer ready workers than this, expired workers never count as a mass failure.
 const MASS_READY_MIN: usize = 3;
@@ -66,11 +66,11 @@ impl Liveness {
 
     /// Updates the set of ready workers. New ones count as heard from at `now` plus the extra time.
     /// The timeout of a worker of a former cluster begins with its adoption.
-    pub(super) fn update_workers(&mut self, fleet: &Fleet, now: Instant) {
-        let view = &fleet.view;
+    pub(super) fn update_workers(&mut self, cluster: &ClusterState, now: Instant) {
+        let view = &cluster.fleet.view;
         let ready = |id: &WorkerId| {
             let worker = view.workers.get(id)?;
-            let is_watched = worker.status == Status::Ready && !fleet.backup.awaits_adoption(*id);
+            let is_watched = worker.status == Status::Ready && !cluster.backup.awaits_adoption(*id);
             is_watched.then_some(worker.epoch)
         };
         let by_time = &mut self.by_time;
@@ -238,13 +238,13 @@ impl Liveness {
 }
 
 /// The ready workers that await their adoption. They are silent at least since the restore.
-pub(super) fn unadopted_contacts(fleet: &Fleet, now_ms: u64) -> Vec<LastContact> {
-    let Some(from) = fleet.backup.restored else {
+pub(super) fn unadopted_contacts(cluster: &ClusterState, now_ms: u64) -> Vec<LastContact> {
+    let Some(from) = cluster.backup.restored else {
         return Vec::new();
     };
-    let workers = fleet.view.workers.values();
+    let workers = cluster.fleet.view.workers.values();
     let ready = workers.filter(|worker| worker.status == Status::Ready);
-    let unadopted = ready.filter(|worker| fleet.backup.awaits_adoption(worker.id));
+    let unadopted = ready.filter(|worker| cluster.backup.awaits_adoption(worker.id));
     let contacts = unadopted.map(|worker| LastContact {
         worker: worker.id,
         ago_ms: now_ms.saturating_sub(from.time_ms),
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn worker_is_suspect_after_two_missed_heartbeats_or_an_unusual_delay() {
         let mut liveness = Liveness::default();
-        liveness.update_workers(&fleet(2), at(0));
+        liveness.update_workers(&cluster(2), at(0));
         for second in 1..=20 {
             liveness.on_heartbeat(WorkerId(1), 0, at(second));
         }
@@ -340,7 +340,7 @@ mod tests {
         Instant(Duration::from_secs(secs))
     }
 
-    fn fleet(count: u64) -> Fleet {
+    fn cluster(count: u64) -> ClusterState {
         let workers = (1..=count).map(|id| {
             let worker = Worker {
                 id: WorkerId(id),
@@ -350,14 +350,14 @@ mod tests {
             };
             (WorkerId(id), worker)
         });
-        let mut fleet = Fleet::default();
-        fleet.view.workers = workers.collect();
-        fleet
+        let mut cluster = ClusterState::default();
+        cluster.fleet.view.workers = workers.collect();
+        cluster
     }
 
     fn liveness_of(count: u64) -> Liveness {
         let mut liveness = Liveness::default();
-        liveness.update_workers(&fleet(count), at(0));
+        liveness.update_workers(&cluster(count), at(0));
         liveness
     }
 
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn only_workers_never_heard_from_get_extra_time() {
         let mut liveness = Liveness::new(Duration::from_secs(4));
-        liveness.update_workers(&fleet(2), at(0));
+        liveness.update_workers(&cluster(2), at(0));
         liveness.on_heartbeat(WorkerId(1), 0, at(1));
         let bound = Duration::from_secs(1);
         assert_eq!(liveness.next_expiry(bound), Some(at(2)));
@@ -387,22 +387,22 @@ mod tests {
 
     #[test]
     fn timeout_of_a_worker_of_the_old_cluster_begins_with_its_adoption() {
-        let (mut liveness, mut fleet) = (Liveness::default(), fleet(3));
-        fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+        let (mut liveness, mut state) = (Liveness::default(), cluster(3));
+        state.backup.restored = Some(cluster_types::backup::RestoredFrom {
             cluster: base::types::ClusterId(8),
             index: base::types::Index(2),
             time_ms: 1_000,
             adopts_workers: false,
         });
-        liveness.update_workers(&fleet, at(0));
+        liveness.update_workers(&state, at(0));
         let expired = liveness.expired(at(1_000), BOUND);
         assert_eq!(ids(&expired), [3], "it has joined after the restore");
-        let contacts = unadopted_contacts(&fleet, 5_000).into_iter();
+        let contacts = unadopted_contacts(&state, 5_000).into_iter();
         let contacts = contacts.map(|one| (one.worker.0, one.ago_ms));
         assert!(contacts.eq([(1, 4_000), (2, 4_000)]));
-        fleet.backup.restored.as_mut().unwrap().adopts_workers = true;
-        liveness.update_workers(&fleet, at(1_000));
-        assert!(unadopted_contacts(&fleet, 5_000).is_empty());
+        state.backup.restored.as_mut().unwrap().adopts_workers = true;
+        liveness.update_workers(&state, at(1_000));
+        assert!(unadopted_contacts(&state, 5_000).is_empty());
         assert_eq!(ids(&liveness.expired(at(1_029), BOUND)), [3]);
         assert_eq!(ids(&liveness.expired(at(1_030), BOUND)), [3, 1, 2]);
     }
@@ -440,28 +440,28 @@ mod tests {
 
     #[test]
     fn only_ready_workers_are_watched_and_a_new_epoch_resets_them() {
-        let (mut liveness, mut fleet) = (liveness_of(3), fleet(3));
-        let set = |fleet: &mut Fleet, id, status, epoch| {
-            let worker = fleet.view.workers.get_mut(&WorkerId(id)).unwrap();
+        let (mut liveness, mut cluster) = (liveness_of(3), cluster(3));
+        let set = |cluster: &mut ClusterState, id, status, epoch| {
+            let worker = cluster.fleet.view.workers.get_mut(&WorkerId(id)).unwrap();
             (worker.status, worker.epoch) = (status, Epoch(epoch));
         };
-        set(&mut fleet, 1, Status::Down, 1);
-        set(&mut fleet, 2, Status::Ready, 2);
-        liveness.update_workers(&fleet, at(20));
+        set(&mut cluster, 1, Status::Down, 1);
+        set(&mut cluster, 2, Status::Ready, 2);
+        liveness.update_workers(&cluster, at(20));
         assert_eq!(liveness.expired(at(49), BOUND), [(WorkerId(3), Epoch(1))]);
         assert_eq!(liveness.expired(at(50), BOUND).len(), 2);
         liveness.on_fully_reported(WorkerId(2), 7);
         liveness.on_fully_reported(WorkerId(9), 7);
         assert_eq!(liveness.reported_ms(), [(WorkerId(2), 7)].into());
-        set(&mut fleet, 2, Status::Ready, 3);
-        liveness.update_workers(&fleet, at(55));
+        set(&mut cluster, 2, Status::Ready, 3);
+        liveness.update_workers(&cluster, at(55));
         assert_eq!(
             liveness.reported_ms(),
             [].into(),
             "reports of the previous epoch do not count"
         );
-        fleet.view.workers = PersistentMap::new();
-        liveness.update_workers(&fleet, at(60));
+        cluster.fleet.view.workers = PersistentMap::new();
+        liveness.update_workers(&cluster, at(60));
         assert_eq!(
             (liveness.next_expiry(BOUND), liveness.ready().len()),
             (None, 0)
@@ -479,8 +479,8 @@ mod tests {
         let mut nine = liveness_of(9);
         assert!(!nine.is_mass_failure(3, at(0), BOUND));
         nine.on_marked_down(3, at(0));
-        let mut six = fleet(9);
-        (1..=3).for_each(|id| drop(six.view.workers.remove(&WorkerId(id))));
+        let mut six = cluster(9);
+        (1..=3).for_each(|id| drop(six.fleet.view.workers.remove(&WorkerId(id))));
         nine.update_workers(&six, at(0));
         assert!(
             nine.is_mass_failure(1, at(10), BOUND),

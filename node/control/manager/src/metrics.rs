@@ -1,11 +1,12 @@
 //! Metrics of orchestration. Only the leader reports them; they are zero on all other nodes.
 
 use base::map::PersistentMap;
+use base::records::Event;
 use base::types::{TaskId, WorkerId};
-use fleet::{Event, Fleet};
 use scheduler::model::{Status, Task};
 use service::State;
 use service::spec::Amounts;
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use telemetry::{Histogram, Metrics};
@@ -63,24 +64,24 @@ fn reservation<'a>(
 pub(crate) fn observe_pass(
     metrics: &Metrics,
     took: Duration,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     tally: &mut TaskCounts,
 ) {
     metrics.passes.increment(1);
     metrics.pass_seconds.record(took.as_secs_f64());
-    tally.update(&fleet.view.tasks);
-    set_fleet(metrics, fleet, tally);
+    tally.update(&cluster.fleet.view.tasks);
+    set_fleet(metrics, cluster, tally);
 }
 
 /// Resets the metrics of a node that does not lead.
 pub(crate) fn reset_fleet(metrics: &Metrics) {
-    set_fleet(metrics, &Fleet::default(), &TaskCounts::default());
+    set_fleet(metrics, &ClusterState::default(), &TaskCounts::default());
     metrics.suspicion.set(0.0);
     metrics.oldest_pending.set(0.0);
 }
 
-fn set_fleet(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
-    let snapshot = &fleet.view;
+fn set_fleet(metrics: &Metrics, cluster: &ClusterState, tally: &TaskCounts) {
+    let snapshot = &cluster.fleet.view;
     let services = snapshot.services.len() as u64;
     metrics.services.set(services as f64);
     for (state, count) in State::ALL.iter().zip(tally.states) {
@@ -95,12 +96,12 @@ fn set_fleet(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
         let count = workers.filter(|worker| worker.status == status).count();
         metrics.set_nodes("worker", word, count as u64);
     }
-    set_capacity(metrics, fleet, tally);
+    set_capacity(metrics, cluster, tally);
 }
 
 /// Capacity and reservations of the workers that can run tasks.
-fn set_capacity(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
-    let workers = fleet.view.workers.values();
+fn set_capacity(metrics: &Metrics, cluster: &ClusterState, tally: &TaskCounts) {
+    let workers = cluster.fleet.view.workers.values();
     let ready = workers.filter(|worker| worker.status == Status::Ready);
     let (mut whole, mut reserved) = ([0.0; 2], [0.0; 2]);
     for worker in ready {
@@ -117,18 +118,18 @@ fn set_capacity(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
 }
 
 /// Updates the metrics that come from events.
-pub(crate) fn observe_event(metrics: &Metrics, event: &Event, fleet: &Fleet) {
+pub(crate) fn observe_event(metrics: &Metrics, event: &Event, cluster: &ClusterState) {
     match event.kind.as_str() {
         "task.failed" | "task.rejected" => metrics.tasks_failed.increment(1),
         "task.assigned" => {
-            let task = event.task.and_then(|id| fleet.view.tasks.get(&id));
+            let task = event.task.and_then(|id| cluster.fleet.view.tasks.get(&id));
             if let Some(task) = task {
                 observe_span(&metrics.scheduling_seconds, task.created_ms, event.time_ms);
             }
         }
         "service.rollout.completed" => {
             let service = event.service;
-            let service = service.and_then(|id| fleet.view.services.get(&id));
+            let service = service.and_then(|id| cluster.fleet.view.services.get(&id));
             if let Some(service) = service {
                 let began_ms = service.rollout.started_ms;
                 observe_span(&metrics.rollout_seconds, began_ms, event.time_ms);
@@ -151,7 +152,7 @@ mod tests {
     #[test]
     fn fleet_is_reported_and_reset_on_lost_leadership() {
         let metrics = Metrics::new();
-        let mut fleet = Fleet::default();
+        let mut cluster = ClusterState::default();
         let amounts = |cpu_milli, memory_bytes| Amounts {
             cpu_milli,
             memory_bytes,
@@ -163,19 +164,19 @@ mod tests {
             reservations: amounts(500, 64),
             ..Task::default()
         };
-        fleet.view.tasks.insert(TaskId(1), task);
-        (fleet.view.workers).insert(WorkerId(1), Worker::default());
+        cluster.fleet.view.tasks.insert(TaskId(1), task);
+        (cluster.fleet.view.workers).insert(WorkerId(1), Worker::default());
         let ready = Worker {
             id: WorkerId(2),
             status: Status::Ready,
             capacity: amounts(2_000, 256),
             ..Worker::default()
         };
-        fleet.view.workers.insert(WorkerId(2), ready);
+        cluster.fleet.view.workers.insert(WorkerId(2), ready);
         observe_pass(
             &metrics,
             Duration::from_millis(1),
-            &fleet,
+            &cluster,
             &mut TaskCounts::default(),
         );
         let event = |kind: &str| Event {
@@ -185,11 +186,12 @@ mod tests {
             service_name: None,
             task: Some(TaskId(1)),
             worker: None,
+            topic: None,
             user: None,
             message: String::new(),
         };
-        observe_event(&metrics, &event("task.assigned"), &fleet);
-        observe_event(&metrics, &event("task.failed"), &fleet);
+        observe_event(&metrics, &event("task.assigned"), &cluster);
+        observe_event(&metrics, &event("task.failed"), &cluster);
         metrics.oldest_pending.set(301.5);
         let page = metrics.render();
         for line in [

@@ -1,15 +1,16 @@
 //! Validates worker registrations, heartbeats and reports against the applied state. Pure.
 
 use super::leases::Leases;
+use access::token_hash;
 use base::error::{Code, Error};
 use base::types::{ClusterId, Epoch, WorkerId};
-use fleet::Fleet;
 use fleet::WorkerDetails;
-use fleet::command::{MachineInfo, WorkerRegistration, WorkerReports};
-use fleet::token_hash;
-use fleet::worker_protocol::{RegisterCall, Reply};
+use fleet::command::WorkerRegistration;
 use rt::Instant;
 use scheduler::model::{Status, Worker};
+use state::ClusterState;
+use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::{RegisterCall, Reply};
 
 /// What the manager does with a registration.
 #[derive(Debug, PartialEq)]
@@ -35,16 +36,16 @@ pub(super) enum Decision {
 pub(super) fn check_registration(
     mut call: RegisterCall,
     cluster: ClusterId,
-    fleet: &Fleet,
+    state: &ClusterState,
     leases: &Leases,
     now: Instant,
 ) -> Result<Decision, Error> {
     let identity = call.worker_state.identity;
-    if fleet.backup.adopts_from(identity.cluster) {
+    if state.backup.adopts_from(identity.cluster) {
         // A new registration, so that the worker gets all its assignments from this cluster.
         call.worker_state.process_restarted = true;
     } else if identity.cluster.0 != 0 && identity.cluster != cluster {
-        if fleet.backup.former.contains(&identity.cluster) {
+        if state.backup.former.contains(&identity.cluster) {
             let message = format!(
                 "worker {} belongs to cluster {}, from which cluster {cluster} was restored; it keeps its tasks",
                 call.machine.name, identity.cluster
@@ -58,7 +59,7 @@ pub(super) fn check_registration(
             call.machine.name, identity.cluster
         );
         let mut hint = "use the addresses of the right cluster's managers, or give the worker an empty data directory".to_owned();
-        if fleet.backup.restored.is_some() {
+        if state.backup.restored.is_some() {
             hint += &format!(
                 "; if its cluster was restored from the same backup as this one, run `seaworthy backup adopt --from {} --yes`",
                 identity.cluster
@@ -69,20 +70,23 @@ pub(super) fn check_registration(
     let token_hash = call.token.as_deref().map(token_hash);
     // A committed removal is final, so this answer is right even if this node no longer leads. The
     // worker's tasks ended when it was removed.
-    if let Some(reason) = fleet.removal_reason(identity, &call.machine.name, token_hash.as_deref())
+    let (name, hash) = (&call.machine.name, token_hash.as_deref());
+    if let Some(reason) = state
+        .fleet
+        .removal_reason(identity, name, hash, &state.access)
     {
         let worker = identity.worker;
         return Ok(Decision::Removed { worker, reason });
     }
-    let workers = &fleet.view.workers;
+    let workers = &state.fleet.view.workers;
     let found = workers.get(&identity.worker);
-    let found = found.or_else(|| fleet.worker(&call.machine.name));
-    let details = found.and_then(|worker| fleet.worker_details.get(&worker.id));
+    let found = found.or_else(|| state.fleet.worker(&call.machine.name));
+    let details = found.and_then(|worker| state.fleet.worker_details.get(&worker.id));
     if let (Some(worker), Some(details)) = (found, details) {
         if details.incarnation != identity.incarnation {
             // Without a token the log rejects the registration anyway, so waiting is pointless.
             if call.token.is_some() {
-                check_replacement(worker, fleet, leases, now)?;
+                check_replacement(worker, state, leases, now)?;
             }
         } else if worker.id == identity.worker
             && worker.status == Status::Ready
@@ -117,7 +121,7 @@ fn is_unchanged(worker: &Worker, details: &WorkerDetails, machine: &MachineInfo)
 /// Whether another data directory may replace `worker` now.
 fn check_replacement(
     worker: &Worker,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     leases: &Leases,
     now: Instant,
 ) -> Result<(), Error> {
@@ -128,7 +132,7 @@ fn check_replacement(
     };
     let name = &worker.name;
     // Also if it is down: a replacement keeps the id, so nothing would watch its heartbeats.
-    if fleet.backup.awaits_adoption(worker.id) {
+    if cluster.backup.awaits_adoption(worker.id) {
         return Err(later(
             format!(
                 "worker {name} of the old cluster has another data directory, and may still run"
@@ -143,7 +147,7 @@ fn check_replacement(
         ));
     }
     let left = leases.remaining(worker.id, now);
-    if !left.is_zero() && needs_lease(fleet, worker.id) {
+    if !left.is_zero() && needs_lease(cluster, worker.id) {
         let message = format!(
             "the previous worker {name} may run tasks with a lease for another {} s",
             left.as_secs() + 1
@@ -156,20 +160,20 @@ fn check_replacement(
 }
 
 /// Whether a worker has an unfinished task that needs a lease.
-pub(super) fn needs_lease(fleet: &Fleet, worker: WorkerId) -> bool {
-    let mut tasks = fleet.view.tasks.of_worker(worker);
+pub(super) fn needs_lease(cluster: &ClusterState, worker: WorkerId) -> bool {
+    let mut tasks = cluster.fleet.view.tasks.of_worker(worker);
     tasks.any(|task| !task.state.is_end() && task.needs_lease)
 }
 
 /// The record of a worker whose registration `epoch` is valid; otherwise the reply that it is not.
 pub(super) fn registered_worker(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     worker: WorkerId,
     epoch: Epoch,
 ) -> Result<&WorkerDetails, Box<Reply>> {
     let over = |reason: String| Box::new(Reply::RegistrationEnded { reason });
-    let found = fleet.view.workers.get(&worker);
-    let Some((known, details)) = found.zip(fleet.worker_details.get(&worker)) else {
+    let found = cluster.fleet.view.workers.get(&worker);
+    let Some((known, details)) = found.zip(cluster.fleet.worker_details.get(&worker)) else {
         return Err(over(format!(
             "the cluster has no worker {worker}: register again"
         )));
@@ -190,8 +194,8 @@ pub(super) fn registered_worker(
 }
 
 /// The reply to reports that were applied or had no effect.
-pub(super) fn acknowledged(fleet: &Fleet, reports: &WorkerReports) -> Reply {
-    match registered_worker(fleet, reports.worker, reports.epoch) {
+pub(super) fn acknowledged(cluster: &ClusterState, reports: &WorkerReports) -> Reply {
+    match registered_worker(cluster, reports.worker, reports.epoch) {
         Ok(details) if details.incarnation == reports.incarnation => Reply::Acknowledged {
             incarnation: details.incarnation,
             number: details.acknowledged,
@@ -213,12 +217,12 @@ pub(super) fn wrong_incarnation() -> Reply {
 mod tests {
     use super::*;
     use base::types::{Incarnation, TaskId};
-    use fleet::report::{Identity, Registration};
     use scheduler::model::Task;
     use service::State;
     use service::spec::Mount;
     use std::collections::BTreeMap;
     use std::time::Duration;
+    use worker_protocol::report::{Identity, Registration};
 
     const CLUSTER: ClusterId = ClusterId(7);
 
@@ -234,8 +238,8 @@ mod tests {
         }
     }
 
-    fn fleet(status: Status) -> Fleet {
-        let mut fleet = Fleet::default();
+    fn cluster(status: Status) -> ClusterState {
+        let mut cluster = ClusterState::default();
         let worker = Worker {
             id: WorkerId(5),
             name: "w1".to_owned(),
@@ -263,10 +267,10 @@ mod tests {
             needs_lease: true,
             ..Task::default()
         };
-        fleet.view.workers.insert(worker.id, worker);
-        fleet.worker_details.insert(WorkerId(5), details);
-        fleet.view.tasks.insert(task.id, task);
-        fleet
+        cluster.fleet.view.workers.insert(worker.id, worker);
+        cluster.fleet.worker_details.insert(WorkerId(5), details);
+        cluster.fleet.view.tasks.insert(task.id, task);
+        cluster
     }
 
     fn register_call(worker: u64, incarnation: u64) -> RegisterCall {
@@ -289,16 +293,17 @@ mod tests {
         }
     }
 
-    fn judge(call: RegisterCall, fleet: &Fleet, secs: u64) -> Result<Decision, Error> {
+    fn judge(call: RegisterCall, cluster: &ClusterState, secs: u64) -> Result<Decision, Error> {
         let leases = Leases::new(Duration::from_secs(10), at(0));
-        check_registration(call, CLUSTER, fleet, &leases, at(secs))
+        check_registration(call, CLUSTER, cluster, &leases, at(secs))
     }
 
     #[test]
     fn only_the_hash_of_a_token_is_proposed() {
         let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(token_hash("abc"), hash);
-        let Ok(Decision::Propose(proposed)) = judge(register_call(0, 1), &Fleet::default(), 0)
+        let Ok(Decision::Propose(proposed)) =
+            judge(register_call(0, 1), &ClusterState::default(), 0)
         else {
             panic!("the registration of an unknown worker is proposed");
         };
@@ -307,12 +312,12 @@ mod tests {
 
     #[test]
     fn unchanged_registration_needs_no_entry() {
-        let fleet = fleet(Status::Ready);
+        let cluster = cluster(Status::Ready);
         let known = Decision::Unchanged {
             worker: WorkerId(5),
             epoch: Epoch(2),
         };
-        assert_eq!(judge(register_call(5, 9), &fleet, 0).unwrap(), known);
+        assert_eq!(judge(register_call(5, 9), &cluster, 0).unwrap(), known);
         let mut restarted = register_call(5, 9);
         restarted.worker_state.process_restarted = true;
         let mut older = register_call(5, 9);
@@ -322,10 +327,10 @@ mod tests {
         let mut restored = register_call(5, 9);
         restored.worker_state.newest_report = 3;
         for call in [restarted, older, moved, restored] {
-            let decision = judge(call, &fleet, 0).unwrap();
+            let decision = judge(call, &cluster, 0).unwrap();
             assert!(matches!(decision, Decision::Propose(_)));
         }
-        let down = judge(register_call(5, 9), &self::fleet(Status::Down), 0).unwrap();
+        let down = judge(register_call(5, 9), &self::cluster(Status::Down), 0).unwrap();
         assert!(
             matches!(down, Decision::Propose(_)),
             "the same data directory need not wait"
@@ -335,14 +340,14 @@ mod tests {
     #[test]
     fn name_is_not_reused_while_its_lease_may_be_valid() {
         for worker in [0, 5] {
-            let error = judge(register_call(worker, 1), &fleet(Status::Ready), 99).unwrap_err();
+            let error = judge(register_call(worker, 1), &cluster(Status::Ready), 99).unwrap_err();
             assert!(error.retryable, "{error}");
-            let error = judge(register_call(worker, 1), &fleet(Status::Down), 4).unwrap_err();
+            let error = judge(register_call(worker, 1), &cluster(Status::Down), 4).unwrap_err();
             assert!(error.retryable && error.message.contains(" 7 s"), "{error}");
-            let late = judge(register_call(worker, 1), &fleet(Status::Down), 11).unwrap();
+            let late = judge(register_call(worker, 1), &cluster(Status::Down), 11).unwrap();
             assert!(matches!(late, Decision::Propose(_)));
-            let mut ended = fleet(Status::Down);
-            let task = ended.view.tasks.get_mut(&TaskId(1)).unwrap();
+            let mut ended = cluster(Status::Down);
+            let task = ended.fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
             task.state = State::Failed;
             assert!(judge(register_call(worker, 1), &ended, 4).is_ok());
         }
@@ -352,7 +357,7 @@ mod tests {
     fn new_data_directory_without_token_does_not_wait() {
         let mut call = register_call(5, 1);
         call.token = None;
-        let decision = judge(call, &fleet(Status::Ready), 0).unwrap();
+        let decision = judge(call, &cluster(Status::Ready), 0).unwrap();
         assert!(matches!(decision, Decision::Propose(_)));
     }
 
@@ -360,61 +365,61 @@ mod tests {
     fn a_worker_of_another_cluster_is_refused() {
         let mut call = register_call(5, 9);
         call.worker_state.identity.cluster = ClusterId(8);
-        let error = judge(call, &fleet(Status::Ready), 0).unwrap_err();
+        let error = judge(call, &cluster(Status::Ready), 0).unwrap_err();
         assert_eq!((error.code, error.retryable), (Code::Conflict, false));
     }
 
     #[test]
     fn workers_of_the_old_cluster_are_refused_until_they_are_adopted() {
-        let mut fleet = fleet(Status::Ready);
-        fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+        let mut state = cluster(Status::Ready);
+        state.backup.restored = Some(cluster_types::backup::RestoredFrom {
             cluster: ClusterId(8),
             index: base::types::Index(1),
             time_ms: 1,
             adopts_workers: false,
         });
         // The backup is from a cluster that was itself restored, and had not adopted all workers.
-        fleet.backup.former.extend([8, 6].map(ClusterId));
-        let register = |fleet: &Fleet, cluster| {
+        state.backup.former.extend([8, 6].map(ClusterId));
+        let register = |state: &ClusterState, cluster| {
             let mut call = register_call(5, 9);
             call.worker_state.identity.cluster = ClusterId(cluster);
-            judge(call, fleet, 0)
+            judge(call, state, 0)
         };
         for cluster in [8, 6] {
-            let hint = register(&fleet, cluster).unwrap_err().hint.unwrap();
+            let hint = register(&state, cluster).unwrap_err().hint.unwrap();
             assert!(hint.contains("backup adopt --yes"), "{hint}");
         }
-        fleet.backup.restored.as_mut().unwrap().adopts_workers = true;
+        state.backup.restored.as_mut().unwrap().adopts_workers = true;
         for cluster in [8, 6] {
-            let Ok(Decision::Propose(proposed)) = register(&fleet, cluster) else {
+            let Ok(Decision::Propose(proposed)) = register(&state, cluster) else {
                 panic!("the registration is proposed");
             };
             let gets_new_epoch = proposed.worker_state.process_restarted;
             assert!(gets_new_epoch, "its assignments are those of this cluster");
         }
-        let hint = register(&fleet, 9).unwrap_err().hint.unwrap();
+        let hint = register(&state, 9).unwrap_err().hint.unwrap();
         assert!(hint.contains("adopt --from 0000000000000009"), "{hint}");
     }
 
     #[test]
     fn an_old_worker_is_not_replaced_before_the_adoption() {
-        let mut fleet = fleet(Status::Down);
-        fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+        let mut state = cluster(Status::Down);
+        state.backup.restored = Some(cluster_types::backup::RestoredFrom {
             cluster: ClusterId(8),
             index: base::types::Index(5),
             time_ms: 1,
             adopts_workers: false,
         });
-        let error = judge(register_call(0, 1), &fleet, 99).unwrap_err();
+        let error = judge(register_call(0, 1), &state, 99).unwrap_err();
         assert!(error.retryable && error.message.contains("old cluster"));
-        fleet.backup.restored.as_mut().unwrap().adopts_workers = true;
-        let decision = judge(register_call(0, 1), &fleet, 99).unwrap();
+        state.backup.restored.as_mut().unwrap().adopts_workers = true;
+        let decision = judge(register_call(0, 1), &state, 99).unwrap();
         assert!(matches!(decision, Decision::Propose(_)));
     }
 
     #[test]
     fn registration_ends_with_a_new_epoch_or_when_marked_down() {
-        let ready = fleet(Status::Ready);
+        let ready = cluster(Status::Ready);
         assert_eq!(
             registered_worker(&ready, WorkerId(5), Epoch(2))
                 .unwrap()
@@ -423,7 +428,7 @@ mod tests {
         );
         assert!(registered_worker(&ready, WorkerId(5), Epoch(1)).is_err());
         assert!(registered_worker(&ready, WorkerId(6), Epoch(2)).is_err());
-        assert!(registered_worker(&fleet(Status::Down), WorkerId(5), Epoch(2)).is_err());
+        assert!(registered_worker(&cluster(Status::Down), WorkerId(5), Epoch(2)).is_err());
         let reports = |incarnation| WorkerReports {
             worker: WorkerId(5),
             epoch: Epoch(2),
@@ -443,10 +448,10 @@ mod tests {
 
     #[test]
     fn a_volume_alone_needs_no_lease() {
-        let mut fleet = fleet(Status::Ready);
-        assert!(needs_lease(&fleet, WorkerId(5)));
-        let task = fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
+        let mut cluster = cluster(Status::Ready);
+        assert!(needs_lease(&cluster, WorkerId(5)));
+        let task = cluster.fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
         task.needs_lease = false;
-        assert!(!needs_lease(&fleet, WorkerId(5)));
+        assert!(!needs_lease(&cluster, WorkerId(5)));
     }
 }

@@ -3,17 +3,18 @@
 //! `cargo bench -p state --bench state`. Run it on an otherwise idle machine.
 
 use base::knobs::Knobs;
+use base::records::JsonCommand;
 use base::types::{ClusterId, Epoch, GroupId, Incarnation, Index, Term};
 use base::view::Memory;
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use fleet::Fleet;
-use fleet::command::{MachineInfo, WorkerRegistration};
-use fleet::report::{Identity, Registration};
+use fleet::command::WorkerRegistration;
 use prost::Message;
 use scheduler::{LeaderContext, reconcile};
 use service::Spec;
 use service::spec::Amounts;
+use state::ClusterCommand;
+use state::ClusterState;
 use state::command::{Command, FleetCommand, Get, Limits, Op, Put};
 use state::{Batch, Entry, Genesis};
 use std::path::Path;
@@ -21,6 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use store::snapshot;
+use worker_protocol::report::MachineInfo;
+use worker_protocol::report::{Identity, Registration};
 
 /// Number of keys in the filled state.
 const KEYS: u64 = 20_000;
@@ -157,11 +160,11 @@ fn snapshots(criterion: &mut Criterion) {
 }
 
 /// An entry with a command for services, tasks or workers.
-fn fleet_entry(index: u64, command: &fleet::Command) -> Entry {
-    let json = serde_json::to_vec(command).expect("plain data");
+fn fleet_entry(index: u64, command: &dyn JsonCommand) -> Entry {
+    let json = command.to_json();
     let command = Command {
         time_ms: 1_000_000 + index,
-        op: Some(Op::Fleet(FleetCommand { json: json.into() })),
+        op: Some(Op::Fleet(FleetCommand { json })),
         ..Command::default()
     };
     Entry {
@@ -172,16 +175,16 @@ fn fleet_entry(index: u64, command: &fleet::Command) -> Entry {
 }
 
 /// Applies all `commands` in one batch and returns the fleet after them.
-fn command(state: &mut Memory, commands: &[fleet::Command]) -> Fleet {
+fn command(state: &mut Memory, commands: &[ClusterCommand]) -> ClusterState {
     let mut batch = Batch::new(state).expect("founded");
     for command in commands {
         let next = batch.applied_index().0 + 1;
         batch.apply(&fleet_entry(next, command)).expect("readable");
     }
-    let fleet = batch.changed_fleet().expect("changed");
+    let cluster = batch.changed_cluster().expect("changed");
     let writes = batch.finish();
     state.write(&writes);
-    Arc::unwrap_or_clone(fleet)
+    Arc::unwrap_or_clone(cluster)
 }
 
 /// A worker that joins with the token whose hash is 64 zeros.
@@ -217,21 +220,22 @@ fn joining(number: u64) -> fleet::Command {
 fn plans(criterion: &mut Criterion) {
     let mut state = Memory::default();
     state.write(&state::genesis(&founding()));
-    let mut commands = vec![fleet::Command::TokenCreate {
+    let token = access::Command::TokenCreate {
         hash: "0".repeat(64),
         ttl_ms: 86_400_000,
-        role: fleet::TokenRole::Worker,
-    }];
-    commands.extend((1..=100).map(joining));
+        role: access::TokenRole::Worker,
+    };
+    let mut commands = vec![token.into()];
+    commands.extend((1..=100).map(joining).map(ClusterCommand::Fleet));
     let mut spec = Spec::new("web", &["run"]);
     spec.replicas = 1_000;
-    commands.push(fleet::Command::ServiceCreate { spec });
-    let fleet = Arc::new(command(&mut state, &commands));
+    commands.push(fleet::Command::ServiceCreate { spec }.into());
+    let cluster = Arc::new(command(&mut state, &commands));
     let leader_context = LeaderContext {
         now_ms: 2_000_000,
         ..LeaderContext::default()
     };
-    let plan = reconcile(&fleet.view, &leader_context);
+    let plan = reconcile(&cluster.fleet.view, &leader_context);
     let plan = fleet::Command::Plan {
         term: Term(1),
         changes: plan.changes,
@@ -243,17 +247,17 @@ fn plans(criterion: &mut Criterion) {
     group.bench_function("apply_plan_of_1000_new_tasks", |bench| {
         bench.iter(|| {
             let batch = Batch::new(&state).expect("founded");
-            let mut batch = batch.with_fleet(Arc::clone(&fleet));
+            let mut batch = batch.with_cluster(Arc::clone(&cluster));
             batch.apply(&entry).expect("readable");
             batch.finish()
         });
     });
     group.bench_function("reconcile_1000_new_tasks_on_100_workers", |bench| {
-        bench.iter(|| reconcile(&fleet.view, &leader_context));
+        bench.iter(|| reconcile(&cluster.fleet.view, &leader_context));
     });
-    let after = command(&mut state, &[plan]);
+    let after = command(&mut state, &[plan.into()]);
     group.bench_function("load_1000_tasks", |bench| {
-        bench.iter(|| Fleet::load(&state).expect("good"));
+        bench.iter(|| ClusterState::load(&state).expect("good"));
     });
     group.bench_function("copy_1000_tasks", |bench| bench.iter(|| after.clone()));
     group.finish();

@@ -10,13 +10,13 @@ use super::record;
 use super::record::Meta;
 use super::txn::Access;
 use super::{CHANGES_MAX, REMOVED_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::ClusterState;
 use base::error::Refusal;
 use base::types::{Index, Revision, Term};
 use base::view::Applied;
 use base::view::{Error, View};
 use base::view::{Overlay, Writes, record_hash};
 use bytes::Bytes;
-use fleet::Fleet;
 use prost::Message;
 use std::sync::Arc;
 
@@ -162,9 +162,9 @@ pub struct Batch<'a> {
     /// Position after the last entry. Its hash is only updated by [`Batch::finish`].
     pub(super) applied: Applied,
     /// The fleet after the last entry; `None` until it is needed.
-    pub(super) fleet: Option<Arc<Fleet>>,
+    pub(super) cluster: Option<Arc<ClusterState>>,
     /// Whether the batch changed the fleet.
-    pub(super) fleet_changed: bool,
+    pub(super) cluster_changed: bool,
     /// Whether the current entry removes compacted history even if little of it is waiting.
     pub(super) must_sweep: bool,
     /// Bytes of records in the outcomes so far.
@@ -191,8 +191,8 @@ impl<'a> Batch<'a> {
             meta_before,
             applied_before,
             applied,
-            fleet: None,
-            fleet_changed: false,
+            cluster: None,
+            cluster_changed: false,
             must_sweep: false,
             result_bytes: 0,
             read_budget: TXN_READ_BUDGET,
@@ -202,14 +202,14 @@ impl<'a> Batch<'a> {
 
     /// Sets the fleet, so that the batch need not load it. `fleet` must match the records of the
     /// view.
-    pub fn with_fleet(mut self, fleet: Arc<Fleet>) -> Self {
-        self.fleet = Some(fleet);
+    pub fn with_cluster(mut self, cluster: Arc<ClusterState>) -> Self {
+        self.cluster = Some(cluster);
         self
     }
 
     /// The fleet after the last entry, if the batch changed it.
-    pub fn changed_fleet(&self) -> Option<Arc<Fleet>> {
-        self.fleet.clone().filter(|_| self.fleet_changed)
+    pub fn changed_cluster(&self) -> Option<Arc<ClusterState>> {
+        self.cluster.clone().filter(|_| self.cluster_changed)
     }
 
     /// Applies the next entry. Its index must follow the last applied one.

@@ -128,7 +128,7 @@ pub struct RaiseLevel {
 /// A command for services, tasks and workers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FleetCommand {
-    /// JSON of a [`fleet::Command`].
+    /// JSON of a [`crate::ClusterCommand`].
     #[prost(bytes = "bytes", tag = "1")]
     pub json: Bytes,
 }
@@ -474,7 +474,7 @@ pub enum Done {
 /// Result of a command for services, tasks and workers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FleetDone {
-    /// JSON of a [`fleet::CommandResult`].
+    /// JSON of a [`base::records::CommandResult`].
     #[prost(bytes = "bytes", tag = "1")]
     pub json: Bytes,
 }

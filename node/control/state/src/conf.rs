@@ -134,7 +134,7 @@ impl Batch<'_> {
     fn member_removed(&mut self, name: &str, index: Index) -> Result<(), Error> {
         let others = members(&self.over)?;
         if !name.is_empty() && others.iter().all(|one| one.name != name) {
-            self.change_fleet(|fleet| fleet.manager_removed(name, index.0))?;
+            self.change_cluster(|cluster| cluster.manager_removed(name, index.0))?;
         }
         Ok(())
     }

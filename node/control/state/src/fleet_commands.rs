@@ -1,16 +1,15 @@
-//! Applies commands for services, tasks and workers. [`fleet`] defines their meaning; this
-//! module writes the records.
+//! Applies the commands of the subjects. [`crate::cluster`] defines their meaning; this module
+//! writes the records.
 //!
-//! The batch keeps the fleet in memory, so it is loaded and copied at most once per batch. These
+//! The batch keeps their state in memory, so it is loaded and copied at most once per batch. These
 //! commands take no revision: revisions count changes of keys.
 
 use super::apply::{Abort, Batch, CommandContext, refuse};
 use super::command::{Command, Done, FleetCommand, FleetDone, Op, WRITER};
+use crate::{ClusterCommand, ClusterState};
+use base::records::{Changed, EntryContext, JsonCommand};
 use base::types::Term;
 use base::view::{Error, View};
-use fleet::Fleet;
-use fleet::apply::EntryContext;
-use fleet::records::Changed;
 use std::sync::Arc;
 
 /// Whether this version understands the whole command, which another version may have written.
@@ -25,8 +24,8 @@ pub fn is_readable(command: &Command) -> bool {
 
 /// Decodes a command. Fields that only a newer version knows are an error, because ignoring them
 /// would make this replica's state diverge.
-fn read(json: &[u8], writer: u32) -> Result<fleet::Command, String> {
-    let command = fleet::Command::from_json(json).map_err(|error| error.to_string())?;
+fn read(json: &[u8], writer: u32) -> Result<ClusterCommand, String> {
+    let command = ClusterCommand::from_json(json).map_err(|error| error.to_string())?;
     match writer > WRITER && command.to_json() != json {
         true => Err("it has fields that are unknown to this version".to_owned()),
         false => Ok(command),
@@ -50,11 +49,12 @@ impl Batch<'_> {
             term: Term(self.applied.term),
             time_ms: context.time_ms,
         };
-        let result = self.change_fleet(|fleet| fleet.apply_for(&context.user, &command, at))?;
+        let result =
+            self.change_cluster(|cluster| cluster.apply_for(&context.user, &command, at))?;
         let done = result.map_err(|refused| refuse(refused.why, refused.message))?;
-        if let fleet::Command::ReadOnlySet { .. } = command {
-            let fleet = self.fleet.as_ref();
-            let mode = fleet.and_then(|fleet| fleet.access.read_only);
+        if let ClusterCommand::Access(access::Command::ReadOnlySet { .. }) = command {
+            let cluster = self.cluster.as_ref();
+            let mode = cluster.and_then(|cluster| cluster.access.settings.read_only);
             let until = mode.map_or(0, |mode| mode.until_ms.unwrap_or(u64::MAX));
             self.meta.read_only_until_ms = until;
         }
@@ -63,17 +63,17 @@ impl Batch<'_> {
     }
 
     /// Applies `change` to the fleet and writes the records that it changed.
-    pub(super) fn change_fleet<T>(
+    pub(super) fn change_cluster<T>(
         &mut self,
-        change: impl FnOnce(&mut Fleet) -> T,
+        change: impl FnOnce(&mut ClusterState) -> T,
     ) -> Result<T, Error> {
-        let mut fleet = self.take_fleet()?;
+        let mut cluster = self.take_cluster()?;
         // This copies the fleet if it is shared: at most once per batch.
-        let changing = Arc::make_mut(&mut fleet);
+        let changing = Arc::make_mut(&mut cluster);
         let result = change(changing);
         let changes = changing.take_changes();
-        self.fleet_changed |= !changes.is_empty();
-        self.fleet = Some(fleet);
+        self.cluster_changed |= !changes.is_empty();
+        self.cluster = Some(cluster);
         for Changed { key, value, is_new } in changes {
             if let Some(value) = value.clone().filter(|_| is_new) {
                 self.over.add(key, value);
@@ -88,10 +88,10 @@ impl Batch<'_> {
     }
 
     /// Takes the fleet after the last entry, loading it if necessary.
-    fn take_fleet(&mut self) -> Result<Arc<Fleet>, Error> {
-        match self.fleet.take() {
-            Some(fleet) => Ok(fleet),
-            None => Ok(Arc::new(Fleet::load(&self.over)?)),
+    fn take_cluster(&mut self) -> Result<Arc<ClusterState>, Error> {
+        match self.cluster.take() {
+            Some(cluster) => Ok(cluster),
+            None => Ok(Arc::new(ClusterState::load(&self.over)?)),
         }
     }
 }

@@ -9,11 +9,11 @@
 
 use super::apply::{Abort, Batch, refuse};
 use super::command::{Command, Done, LevelDone, RaiseLevel};
+use crate::{ClusterCommand, ClusterState};
 use base::error::Refusal;
 use base::feature_level;
 use base::types::Index;
 use base::view::Error;
-use fleet::Fleet;
 
 /// The feature level from which on leaders may propose `command`.
 pub fn needed(command: &Command) -> u32 {
@@ -35,10 +35,10 @@ pub fn check(command: &Command, level: u32) -> Result<(), String> {
 }
 
 /// The workers that do not read `level`, each with the reason.
-pub fn workers_behind(fleet: &Fleet, level: u32) -> Vec<String> {
-    let workers = fleet.view.workers.values();
+pub fn workers_behind(cluster: &ClusterState, level: u32) -> Vec<String> {
+    let workers = cluster.fleet.view.workers.values();
     let release = |id| {
-        let details = fleet.worker_details.get(id);
+        let details = cluster.fleet.worker_details.get(id);
         details.map(|one| one.release.clone()).unwrap_or_default()
     };
     let programs = workers.map(|worker| (&worker.name, release(&worker.id)));
@@ -91,7 +91,7 @@ impl Batch<'_> {
             let message = "the members changed while they were checked: try again";
             return Err(refuse(Refusal::Conflict, message));
         }
-        let behind = self.change_fleet(|fleet| workers_behind(fleet, level))?;
+        let behind = self.change_cluster(|cluster| workers_behind(cluster, level))?;
         if !behind.is_empty() {
             return Err(refuse(Refusal::Conflict, behind_message(level, &behind)));
         }
@@ -103,8 +103,8 @@ impl Batch<'_> {
     }
 
     /// Refuses the registration of a worker that does not read the level.
-    pub(super) fn check_worker_level(&self, command: &fleet::Command) -> Result<(), Abort> {
-        let fleet::Command::WorkerRegister(registration) = command else {
+    pub(super) fn check_worker_level(&self, command: &ClusterCommand) -> Result<(), Abort> {
+        let ClusterCommand::Fleet(fleet::Command::WorkerRegister(registration)) = command else {
             return Ok(());
         };
         let (machine, level) = (&registration.machine, self.meta.level());

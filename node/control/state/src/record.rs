@@ -55,7 +55,7 @@ pub struct Meta {
     #[prost(uint32, tag = "14")]
     pub feature_level: u32,
     /// Until when the cluster is read-only, milliseconds since the Unix epoch; zero if it is not,
-    /// the highest number if an operator must end it. A copy of `fleet::access::Access`, so that
+    /// the highest number if an operator must end it. A copy of `access::AccessSettings`, so that
     /// writes of keys need not load the fleet.
     #[prost(uint64, tag = "15")]
     pub read_only_until_ms: u64,

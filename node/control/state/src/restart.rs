@@ -11,13 +11,13 @@
 
 use super::apply::Batch;
 use super::conf::members;
+use access::Holder;
 use base::member::Member;
+use base::records::EntryContext;
 use base::types::{ClusterId, Index, NodeId, Term};
 use base::view::Writes;
 use base::view::{Error, View};
-use fleet::apply::EntryContext;
-use fleet::backup::RestoredFrom;
-use fleet::secret::Holder;
+use cluster_types::backup::RestoredFrom;
 use raft::eraftpb::ConfState;
 
 /// Entries, and revisions, that a restored cluster skips at least: 115 days at 100,000 writes per
@@ -130,10 +130,10 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
         time_ms: new.time_ms,
     };
     let manager = (NodeId(first), new.data_key);
-    batch.change_fleet(|fleet| {
-        fleet.restart(restored, gaps.task, manager, at);
+    batch.change_cluster(|state| {
+        state.restart(restored, gaps.task, manager, at);
         if let Some(message) = new.recovery {
-            fleet.record_recovery(message, at);
+            state.record_recovery(message, at);
         }
     })?;
 
@@ -164,6 +164,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, FleetCommand, Limits, Op, Put};
     use crate::{Entry, Genesis, HistoryQuery, ReadError, genesis, history, meta};
+    use base::records::JsonCommand;
     use base::types::Revision;
     use base::view::{Memory, applied, full_hash};
 
@@ -247,12 +248,12 @@ mod tests {
             let memory = &mut clusters[usize::from(random != 5)];
             let members = restored(memory, random).members;
             let position = applied(memory).unwrap().unwrap();
-            let fleet = fleet::Fleet::load(memory).unwrap();
+            let cluster = crate::ClusterState::load(memory).unwrap();
             let revision = meta(memory).unwrap().unwrap().revision;
             [
                 position.index,
                 revision,
-                fleet.view.next_task.0,
+                cluster.fleet.view.next_task.0,
                 members[0].id,
             ]
         });
@@ -284,15 +285,15 @@ mod tests {
         assert_eq!(after.conf.voters, [first.0]);
         assert_eq!(after.conf.learners, [first.0 + 1]);
         assert!(after.next_node_id > first.0 + 1);
-        let fleet = fleet::Fleet::load(&memory).unwrap();
-        assert!(fleet.view.volumes.contains_key("data"));
-        assert!(fleet.view.next_task.0 >= 1_000_000_000);
-        let from = fleet.backup.restored.unwrap();
+        let cluster = crate::ClusterState::load(&memory).unwrap();
+        assert!(cluster.fleet.view.volumes.contains_key("data"));
+        assert!(cluster.fleet.view.next_task.0 >= 1_000_000_000);
+        let from = cluster.backup.restored.unwrap();
         assert_eq!((from.cluster, from.index), (ClusterId(7), Index(3)));
         // Workers that this cluster has not adopted may belong to the next one.
         let mut next = memory.clone();
         restored(&mut next, 9);
-        let former = fleet::Fleet::load(&next).unwrap().backup.former;
+        let former = crate::ClusterState::load(&next).unwrap().backup.former;
         assert!(former.into_iter().eq([ClusterId(7), ClusterId(8)]));
 
         // The new log continues, and the history that clients have seen is gone.

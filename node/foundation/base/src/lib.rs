@@ -3,12 +3,13 @@
 //! Reading order: [`types`], ids and positions; [`error`], the error that clients see; [`config`],
 //! the configuration file; [`knobs`], internal numbers that simulation varies; [`view`], the
 //! ordered map that holds the replicated state; [`records`], what the subjects of that state share;
-//! [`map`], a persistent map; [`tolerant`], reading what newer versions wrote; [`json_text`],
-//! deserializing large types with little code; [`feature_level`], what the members of a cluster may
-//! write; [`format_version`], refusing what this version cannot read; [`disk_error`], kinds of file
-//! system errors; [`files`], durable changes; [`permissions`], files that only this user may read;
-//! [`browsers`], requests that web pages of other sites must not make; [`time`] and [`rng`], what
-//! pure code knows of clocks and random numbers; [`journal`], events; [`member`], a manager.
+//! [`state_hashes`], comparing replicas; [`map`], a persistent map; [`tolerant`], reading what
+//! newer versions wrote; [`json_text`], deserializing large types with little code;
+//! [`feature_level`], what the members of a cluster may write; [`format_version`], refusing what
+//! this version cannot read; [`disk_error`], kinds of file system errors; [`files`], durable
+//! changes; [`permissions`], files that only this user may read; [`browsers`], requests that web
+//! pages of other sites must not make; [`time`] and [`rng`], what pure code knows of clocks and
+//! random numbers; [`journal`], events; [`member`], a manager.
 //!
 //! Nothing here uses a clock, a disk (except [`files`] and [`permissions`]) or the network.
 
@@ -27,6 +28,7 @@ pub mod member;
 pub mod permissions;
 pub mod records;
 pub mod rng;
+pub mod state_hashes;
 pub mod time;
 pub mod tolerant;
 pub mod types;

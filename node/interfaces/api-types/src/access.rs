@@ -1,7 +1,7 @@
 //! Whether requests need rights; API keys, and their tokens and certificates.
 
 use crate::header::{ReadHeader, WriteHeader};
-use fleet::access::AuthMode;
+use access::AuthMode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

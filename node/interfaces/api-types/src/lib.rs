@@ -4,7 +4,7 @@
 //! [`call`], how a client builds a request. The JSON types, by subject: [`header`]; [`kv`] and
 //! [`txn`]; [`services`] with [`explain`], [`nodes`], [`volumes`], [`secrets`], [`tokens`],
 //! [`access`], [`events`] and [`logs`]; [`streams`]; [`cluster`]; [`backup`]. The messages of
-//! workers are in [`fleet::worker_protocol`].
+//! workers are in [`worker_protocol`].
 //!
 //! Rules:
 //! - Schemas are derived from the types, comments included. A comment on a field is documentation

@@ -4,11 +4,11 @@ use crate::header::ReadHeader;
 use crate::services::TaskInfo;
 use base::feature_level::Release;
 use base::types::{Epoch, TaskId};
-use scheduler::model::Availability;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::State;
 use service::spec::Amounts;
+use service::status::Availability;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -77,13 +77,11 @@ use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
 use crate::usage::UsageAnswer;
 use crate::volumes::{VolumeAnswer, VolumeRequest, VolumesAnswer};
 use base::error::Code;
-use fleet::command::WorkerReports;
-use fleet::worker_protocol::{
-    AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall, Reply,
-};
 use http::Method;
 use identity::rights::Kind;
 use service::Spec;
+use worker_protocol::report::WorkerReports;
+use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall, Reply};
 
 #[macro_use]
 mod macros;

@@ -1,7 +1,7 @@
 //! Quotas of Kafka clients.
 
 use crate::header::ReadHeader;
-pub use fleet::quota::Quota;
+pub use access::Quota;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;

@@ -2,7 +2,7 @@
 
 use crate::header::ReadHeader;
 use base::types::{ClusterId, Index, NodeId, Role, Term};
-pub use fleet::repair::{RepairSettings, RepairState};
+pub use cluster_types::repair::{RepairSettings, RepairState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

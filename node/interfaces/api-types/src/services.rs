@@ -2,13 +2,13 @@
 
 use crate::header::{ReadHeader, WriteHeader};
 use base::types::{Index, ServiceId, TaskId, WorkerId};
-use fleet::report::Exit;
-use scheduler::model::Phase;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::spec::{Mode, Spec};
+use service::status::Phase;
 use service::{Desired, State};
 use std::collections::BTreeMap;
+use worker_protocol::report::Exit;
 
 /// Response to a write of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -60,7 +60,7 @@ pub struct ServiceInfo {
     pub rollout: RolloutInfo,
     /// Present while an operator lets in only a part of its calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub admitted: Option<scheduler::ramp::AdmittedShare>,
+    pub admitted: Option<service::status::AdmittedShare>,
     /// Version that a rollback would restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_version: Option<u64>,

@@ -7,7 +7,7 @@ use base::types::ClusterId;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-pub use fleet::site::{Failover, Promotion, SitePeer, SiteRole, SiteState, SiteWitness};
+pub use cluster_types::site::{Failover, Promotion, SitePeer, SiteRole, SiteState, SiteWitness};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::Spec;

@@ -4,7 +4,7 @@ use crate::site::SiteSource;
 use base::error::Error;
 use base::types::{GroupId, NodeId};
 use bytes::Bytes;
-pub use fleet::site_topics::{Origin, TopicCopies, TopicCopy, TopicCounters};
+pub use cluster_types::site_topics::{Origin, TopicCopies, TopicCopy, TopicCounters};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

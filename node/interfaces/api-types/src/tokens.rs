@@ -1,7 +1,7 @@
 //! Join tokens.
 
 use crate::header::{ReadHeader, WriteHeader};
-use fleet::TokenRole;
+use access::TokenRole;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -10,12 +10,12 @@ use crate::{Options, serve};
 use base::config::Limits;
 use base::error::Refusal;
 use base::error::{Code, Error};
+use base::records::EntryContext;
 use base::types::{ClusterId, Epoch, Index, NodeId, Revision, Term, WorkerId};
 use bytes::Bytes;
-use fleet::Fleet;
-use fleet::apply::EntryContext;
-use fleet::publisher::Publisher;
-use fleet::worker_protocol;
+use handle::publisher::Publisher;
+use state::ClusterState;
+
 use handle::testing::status;
 use handle::{Handle, LogEntries, ReadFreshness, Request, Status};
 use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
@@ -72,7 +72,7 @@ pub struct FakeReplica {
     pub changes: Vec<MemberChange>,
     /// Requests other than reads.
     pub others: u64,
-    pub fleet: Fleet,
+    pub cluster: ClusterState,
     /// Whether linearizable reads fail.
     pub has_no_leader: bool,
     /// Who has sent the last write.
@@ -80,7 +80,7 @@ pub struct FakeReplica {
     /// Writes that only added entries to the audit log.
     pub audit_writes: u64,
     /// What the node learns from the others while it handles the next read.
-    pub learned_by_read: Option<Fleet>,
+    pub learned_by_read: Option<ClusterState>,
     /// If set, local reads get no response, and are kept here.
     pub held_reads: Option<Vec<Request>>,
 }
@@ -95,7 +95,7 @@ pub struct TestServer {
     pub replica: Arc<Mutex<FakeReplica>>,
     pub status: Arc<watch::Sender<Status>>,
     /// Publishes the fleet to subscribers.
-    pub fleet: Arc<Publisher>,
+    pub cluster: Arc<Publisher>,
     /// Used only by a server that was started with streams.
     pub broker: Arc<FakeBroker>,
     /// Accepts TLS when it has a certificate.
@@ -116,14 +116,14 @@ impl TestServer {
     /// Starts a server with `limits`.
     pub async fn with(limits: Limits) -> TestServer {
         let world = TestServer::begin(limits, false).await;
-        world.fleet.set_loaded();
+        world.cluster.set_loaded();
         world
     }
 
     /// Starts a server that has topics and consumer groups.
     pub async fn with_streams() -> TestServer {
         let world = TestServer::begin(Limits::default(), true).await;
-        world.fleet.set_loaded();
+        world.cluster.set_loaded();
         world
     }
 
@@ -141,8 +141,8 @@ impl TestServer {
         let page = metrics.clone();
         let clock = env.clock.clone();
         let render = Arc::new(move || page.render());
-        let (fleet, followed) = Publisher::new();
-        let fleet = Arc::new(fleet);
+        let (cluster, followed) = Publisher::new();
+        let cluster = Arc::new(cluster);
         let timeout = Duration::from_secs(5);
         let home = tempfile::tempdir().unwrap();
         let vault = handle::vault::Vault::new(&env, home.path().to_owned());
@@ -163,7 +163,7 @@ impl TestServer {
         let status = Arc::new(status);
         // The leader's address is the server's own.
         status.send_modify(|status| status.members[0].member.http.clone_from(&address));
-        let loop_fleet = Arc::clone(&fleet);
+        let loop_fleet = Arc::clone(&cluster);
         tasks.spawn(run(
             queue,
             Arc::clone(&fake),
@@ -189,7 +189,7 @@ impl TestServer {
             address,
             replica: fake,
             status,
-            fleet,
+            cluster,
             tls,
             client: None,
             vault,
@@ -228,34 +228,34 @@ impl TestServer {
     }
 
     /// Changes the fleet directly and publishes it.
-    pub fn fleet(&self, change: impl FnOnce(&mut Fleet)) {
+    pub fn cluster(&self, change: impl FnOnce(&mut ClusterState)) {
         let mut fake = self.replica.lock().unwrap();
-        change(&mut fake.fleet);
-        let published = self.fleet.publish(Arc::new(fake.fleet.clone()));
-        self.fleet.notify(published);
+        change(&mut fake.cluster);
+        let published = self.cluster.publish(Arc::new(fake.cluster.clone()));
+        self.cluster.notify(published);
     }
 
     /// Makes both members brokers. The first one, in the zone `north`, has all four partitions.
     pub fn add_brokers(&self) {
-        let register = |node: u64, zone: Option<&str>| fleet::Command::BrokerRegister {
+        let register = |node: u64, zone: Option<&str>| topics::Command::BrokerRegister {
             node: NodeId(node),
             address: format!("n{node}.invalid:9092"),
             is_full: false,
             zone: zone.map(str::to_owned),
         };
-        let create = fleet::Command::TopicCreate {
+        let create = topics::Command::TopicCreate {
             name: "placed".to_owned(),
             partitions: 3,
             replicas: 1,
             settings: BTreeMap::new(),
         };
         for command in [register(1, Some("north")), create, register(2, None)] {
-            self.fleet(|fleet| {
+            self.cluster(|cluster| {
                 let at = EntryContext {
-                    index: fleet.index,
+                    index: cluster.index,
                     ..EntryContext::default()
                 };
-                fleet.apply(&command, at).unwrap();
+                cluster.apply(&command.into(), at).unwrap();
             });
         }
     }
@@ -330,7 +330,7 @@ async fn run(
     mut queue: mpsc::Receiver<Request>,
     fake: Arc<Mutex<FakeReplica>>,
     status: Arc<watch::Sender<Status>>,
-    fleet: Arc<Publisher>,
+    cluster: Arc<Publisher>,
 ) {
     while let Some(request) = queue.recv().await {
         let mut fake = fake.lock().unwrap();
@@ -347,9 +347,9 @@ async fn run(
         match request {
             Request::Propose { command, reply, .. } => {
                 let answer = fake.propose(command);
-                if fake.fleet != *fleet.fleet() {
-                    let published = fleet.publish(Arc::new(fake.fleet.clone()));
-                    fleet.notify(published);
+                if fake.cluster != *cluster.cluster() {
+                    let published = cluster.publish(Arc::new(fake.cluster.clone()));
+                    cluster.notify(published);
                 }
                 reply.send(answer).ok();
                 let revision = Revision(fake.revision);
@@ -362,9 +362,9 @@ async fn run(
             } if fake.has_no_leader => drop(reply.send(Err(Error::new(Code::Timeout, "late")))),
             Request::Read { query, reply, .. } => {
                 if let Some(newest) = fake.learned_by_read.take() {
-                    fake.fleet = newest;
-                    let published = fleet.publish(Arc::new(fake.fleet.clone()));
-                    fleet.notify(published);
+                    fake.cluster = newest;
+                    let published = cluster.publish(Arc::new(fake.cluster.clone()));
+                    cluster.notify(published);
                 }
                 let stamp = ReadFreshness {
                     revision: Revision(fake.revision),
@@ -582,9 +582,13 @@ impl FakeReplica {
             term: Term(2),
             time_ms: 1_000,
         };
-        let command = serde_json::from_slice(&command.json).unwrap();
-        self.audit_writes += u64::from(matches!(command, fleet::Command::AuditRecord { .. }));
-        match self.fleet.apply_for(&self.user, &command, at) {
+        let command = state::ClusterCommand::from_json(&command.json).unwrap();
+        let is_audit = matches!(
+            command,
+            state::ClusterCommand::Control(state::ControlCommand::AuditRecord { .. })
+        );
+        self.audit_writes += u64::from(is_audit);
+        match self.cluster.apply_for(&self.user, &command, at) {
             Ok(done) => Done::Fleet(FleetDone {
                 json: serde_json::to_vec(&done).unwrap().into(),
             }),

@@ -6,9 +6,9 @@
 
 use crate::status::{Code, INVALID_AUTH_TOKEN, PERMISSION_DENIED, Status, USER_EMPTY};
 use crate::{Call, Node};
+use access::AuthMode;
 use base::types::Consistency;
 use bytes::Bytes;
-use fleet::access::AuthMode;
 use handle::Checked;
 use http::HeaderMap;
 use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
@@ -51,7 +51,7 @@ impl Node {
         if !is_well_formed || self.grants(Some(key)).is_ok() {
             return Ok(());
         }
-        let reading = self.handle.read_fleet(Consistency::Linearizable, None);
+        let reading = self.handle.read_cluster(Consistency::Linearizable, None);
         reading.await.map(drop).map_err(|error| {
             let message = format!("etcdserver: this manager may not know the newest keys: {error}");
             Status::new(Code::Unavailable, message)

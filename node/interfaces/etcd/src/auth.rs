@@ -6,7 +6,7 @@ use crate::messages::{
 };
 use crate::status::{AUTH_FAILED, AUTH_NOT_ENABLED, Status, USER_EMPTY};
 use crate::{Call, Node};
-use fleet::access::AuthMode;
+use access::AuthMode;
 use identity::{admin_key, api_key};
 
 /// The user name for admin keys (`seaworthy key admin`).

@@ -10,14 +10,14 @@ use crate::messages::{
 use crate::status::{
     BAD_LEADER_TRANSFEREE, Code, MEMBER_NOT_FOUND, NO_LEADER, REQUEST_TOO_LARGE, Status,
 };
+use access::AuthMode;
 use base::error;
 use base::types::Consistency;
 use base::types::{NodeId, Role};
 use bytes::Bytes;
-use fleet::access::AuthMode;
-use fleet::audit::AuditEntry;
 use handle::{Condition, MemberStatus};
 use state::MemberChange;
+use state::cluster::audit::AuditEntry;
 use state::command::Get;
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ pub(crate) async fn members(
 ) -> Result<MembersResponse, Status> {
     if request.linearizable {
         let handle = &call.node.handle;
-        let fleet = handle.read_fleet(Consistency::Linearizable, call.timeout);
-        fleet.await?;
+        let cluster = handle.read_cluster(Consistency::Linearizable, call.timeout);
+        cluster.await?;
     }
     Ok(member_list(call))
 }
@@ -69,9 +69,9 @@ pub(crate) async fn remove(call: &Call, request: MemberRequest) -> Result<Member
     let reading = call
         .node
         .handle
-        .read_fleet(Consistency::Linearizable, call.timeout);
-    let (fleet, _) = reading.await?;
-    if fleet.streams.brokers.contains_key(&id) {
+        .read_cluster(Consistency::Linearizable, call.timeout);
+    let (cluster, _) = reading.await?;
+    if cluster.streams.brokers.contains_key(&id) {
         // Its replicas must move away before.
         let message =
             "etcdserver: this manager serves topics: use `seaworthy cluster members remove`";
@@ -129,7 +129,7 @@ async fn audit(call: &Call, kind: &str, text: &str) {
     };
     tracing::info!(kind, user = entry.user, request = entry.message, "audit");
     let entries = vec![entry];
-    let command = fleet::Command::AuditRecord { entries };
+    let command = state::ControlCommand::AuditRecord { entries };
     handle.command(&command, Some(AUDIT_WAIT_MAX)).await.ok();
 }
 

@@ -186,7 +186,7 @@ fn check_site(node: &Node, head: &Parts) -> Result<(), Status> {
 async fn health(node: &Node) -> Response {
     let reading = node
         .handle
-        .read_fleet(Consistency::Linearizable, Some(HEALTH_TIMEOUT));
+        .read_cluster(Consistency::Linearizable, Some(HEALTH_TIMEOUT));
     let (code, reason) = match reading.await {
         Ok(_) => (StatusCode::OK, "".into()),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, Status::from(error).message),

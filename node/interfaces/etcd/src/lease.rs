@@ -140,11 +140,11 @@ pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesRespon
 
 /// Waits until this node has applied everything that was acknowledged before.
 async fn confirm(call: &Call) -> Result<(), Status> {
-    let fleet = call
+    let cluster = call
         .node
         .handle
-        .read_fleet(Consistency::Linearizable, call.timeout);
-    fleet.await?;
+        .read_cluster(Consistency::Linearizable, call.timeout);
+    cluster.await?;
     Ok(())
 }
 

@@ -61,15 +61,16 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
     let handle = &call.node.handle;
     let started_ms = Some(call.node.clock.wall_ms());
     handle
-        .read_fleet(Consistency::Linearizable, call.timeout)
+        .read_cluster(Consistency::Linearizable, call.timeout)
         .await?;
-    let (fleet, status) = (handle.fleet(), handle.status());
+    let (state, status) = (handle.cluster(), handle.status());
     let sealed = handle.sealed_keys().await?;
     if sealed.is_empty()
-        && fleet
+        && state
+            .fleet
             .secrets
             .keys()
-            .any(|name| name != fleet::site::PEER_KEY_SECRET)
+            .any(|name| name != cluster_types::site::PEER_KEY_SECRET)
     {
         return Err(Status::new(Code::FailedPrecondition, NO_RECOVERY_KEY));
     }
@@ -92,7 +93,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         tag: None,
         snapshot_bytes: done.bytes,
         snapshot_checksum: done.checksum,
-        recovery_key: fleet.backup.recovery_key.map(|key| key.public_key),
+        recovery_key: state.backup.recovery_key.map(|key| key.public_key),
         sealed,
         topics: None,
     })

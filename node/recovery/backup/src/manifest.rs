@@ -10,7 +10,7 @@
 use super::topics::Topics;
 use base::format_version::refusal;
 use base::types::{ClusterId, Index, Revision, Term};
-use fleet::backup::DATA_KEY;
+use cluster_types::backup::DATA_KEY;
 use secrets::seal::{DataKey, KeyPair, PublicKey, SealContext, Sealed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -14,7 +14,7 @@ use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterId, Index, Revision, Term};
 use base::view::Memory;
 use bytes::Bytes;
-use fleet::backup::DATA_KEY;
+use cluster_types::backup::DATA_KEY;
 use futures::TryStreamExt;
 use rt::net::BoxFuture;
 use rt::{IoThread, Rngs, real};

@@ -26,14 +26,14 @@ use replay::Replay;
 pub use replay::{Replayed, RestoreEnd};
 pub use unfinished::Unfinished;
 
+use access::AuthMode;
+use access::Holder;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Term};
+use cluster_types::backup::RestoredFrom;
 use control::startup::bootstrap::ClusterIdentity;
-use fleet::access::AuthMode;
-use fleet::backup::RestoredFrom;
-use fleet::secret::Holder;
 use host::datadir::{DirLock, Dirs, entry_names, find_member_traces, lock_dir, read_identity_file};
 use raft::eraftpb::Entry;
 use rand_core::RngCore;
@@ -115,8 +115,8 @@ fn replay<R: RngCore>(
     new: &NewCluster<'_, R>,
 ) -> Result<Replayed, String> {
     let data_key = || {
-        let fleet = fleet::Fleet::load(store).map_err(|error| error.to_string())?;
-        Ok::<u64, String>(fleet.keyring.id)
+        let cluster = state::ClusterState::load(store).map_err(|error| error.to_string())?;
+        Ok::<u64, String>(cluster.access.keyring.id)
     };
     let (before, end) = (data_key()?, log.end);
     let mut replay = Replay::new(store, new.knobs.feature_level_max, end)?;
@@ -198,7 +198,7 @@ fn begin<R: RngCore>(
         Some(key) => Some(share_for(&dirs, first, key, &mut new.rng)?),
         None => None,
     };
-    let before = fleet::Fleet::load(&store).map_err(describe_error)?;
+    let before = state::ClusterState::load(&store).map_err(describe_error)?;
     let restart = Restart {
         cluster_id: cluster,
         gaps,
@@ -221,10 +221,10 @@ fn begin<R: RngCore>(
             snapshot::write(&dirs.snapshots, CONTROL_GROUP, new.now_ms, &view, 0)
         })
         .map_err(|error| error.to_string())?;
-    let fleet = fleet::Fleet::load(&store).map_err(describe_error)?;
+    let state = state::ClusterState::load(&store).map_err(describe_error)?;
     let meta = state::meta(&store).map_err(describe_error)?;
     let (keys, level) = meta.map_or((0, 1), |meta| (meta.keys, meta.level()));
-    let valid = fleet.api_keys.values();
+    let valid = state.access.api_keys.values();
     let valid = valid.filter(|key| !key.has_ended(new.now_ms));
     let valid = valid.map(|key| (key.id.clone(), key.user.to_string()));
     // The manager loads the snapshot when it starts.
@@ -238,7 +238,7 @@ fn begin<R: RngCore>(
         origin: ClusterOrigin {
             at_ms: new.now_ms,
             by: vec![new.config.name.clone()],
-            requires_auth: fleet.access.mode == AuthMode::Required,
+            requires_auth: state.access.settings.mode == AuthMode::Required,
         },
     };
     let created = Created {
@@ -246,14 +246,14 @@ fn begin<R: RngCore>(
         position,
         members,
         keys,
-        secrets: (fleet.secrets.len(), new.data_key.is_some()),
-        auth: fleet.access.mode,
+        secrets: (state.fleet.secrets.len(), new.data_key.is_some()),
+        auth: state.access.settings.mode,
         api_keys: valid.collect(),
         from,
     };
     Ok(Unfinished {
         created,
-        streams: fleet.streams.clone(),
+        streams: state.streams.clone(),
         former_streams: before.streams,
         dirs,
         identity,

@@ -119,10 +119,10 @@ impl RecoverySource {
 
     /// The data key of any directory. An unreadable key file matters only if no other one has it.
     fn find_data_key(&self, store: &Store) -> Result<Option<DataKey>, String> {
-        let fleet = fleet::Fleet::load(store).map_err(|error| error.to_string())?;
+        let cluster = state::ClusterState::load(store).map_err(|error| error.to_string())?;
         let mut failure = None;
         for one in &self.candidates {
-            match own_data_key(&one.dir, one.member, &fleet) {
+            match own_data_key(&one.dir, one.member, &cluster) {
                 Ok(None) => {}
                 Err(error) => failure = Some(error),
                 found => return found,
@@ -131,8 +131,8 @@ impl RecoverySource {
         // The member of such a directory is not known.
         let unusable = self.unusable.iter().map(|(dir, _)| dir);
         let found = unusable.chain([&self.candidates[0].dir]).find_map(|dir| {
-            let mut members = fleet.keyring.managers.keys();
-            members.find_map(|member| own_data_key(dir, *member, &fleet).ok()?)
+            let mut members = cluster.access.keyring.managers.keys();
+            members.find_map(|member| own_data_key(dir, *member, &cluster).ok()?)
         });
         match (found, failure) {
             (None, Some(error)) => Err(error),
@@ -253,9 +253,9 @@ fn replicas_in(
 fn own_data_key(
     dir: &Path,
     member: NodeId,
-    fleet: &fleet::Fleet,
+    cluster: &state::ClusterState,
 ) -> Result<Option<DataKey>, String> {
-    let Some(share) = fleet.keyring.share(member) else {
+    let Some(share) = cluster.access.keyring.share(member) else {
         return Ok(None);
     };
     let Some(pair) = keyfile::open(dir)? else {

@@ -265,8 +265,8 @@ async fn without_a_majority_the_loss_begins_after_the_last_committed_entry() {
     unfinished.finish().unwrap();
     let recovered = leader(new_home.path()).await;
     assert_eq!(keys(&recovered.handle).await, 2);
-    let fleet = recovered.handle.fleet();
-    let mut events = fleet.events.values();
+    let cluster = recovered.handle.cluster();
+    let mut events = cluster.events.values();
     let event = events.find(|one| one.kind == "cluster.recovered").unwrap();
     let accepted = format!("writes after entry {} was accepted", loss.after);
     let message = &event.message;
@@ -573,7 +573,7 @@ fn begin_with_partition(config: &Config, group: GroupId) -> Unfinished {
     let mut parts = std::iter::empty();
     let begun = super::begin_from_snapshot(&file, no_log(&mut parts), new(config, &knobs));
     let (mut unfinished, _) = begun.unwrap();
-    let partition = fleet::streams::Partition::default();
+    let partition = topics::Partition::default();
     unfinished.streams.partitions.insert(group, partition);
     std::fs::create_dir_all(unfinished.dirs.of_group(group)).unwrap();
     unfinished

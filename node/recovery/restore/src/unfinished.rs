@@ -8,12 +8,12 @@ use base::types::{Incarnation, NodeId};
 use broker::restore::{Restorer, Target};
 use control::startup::bootstrap::ClusterIdentity;
 use control::startup::persist_identity;
-use fleet::streams::Streams;
 use host::datadir::RECOVERY_FILE;
 use host::datadir::{DirLock, Dirs, IdentityFile, write_identity_file};
 use host::groups::restore::RESTORED_POSITION;
 use std::io::ErrorKind;
 use store::Store;
+use topics::Streams;
 use wal::{HardState, Record, SnapshotMark, Wal};
 
 pub struct Unfinished {

@@ -9,9 +9,10 @@ use api_types::site::{
     OBJECTS_MAX, SECRET_PREFIX, SERVICE_PREFIX, SiteCatalogRequest, SiteObjectsRequest, SiteSecret,
 };
 use base::error::Error;
-use fleet::site::{PEER_KEY_SECRET, SiteChange};
+use cluster_types::site::PEER_KEY_SECRET;
 use secrets::seal::SealContext;
 use service::Spec;
+use state::cluster::SiteChange;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -87,10 +88,19 @@ impl Catalog {
         let Some(listed) = answer.objects else {
             return Ok(());
         };
-        let fleet = context.handle.fleet();
-        let services = fleet.view.services.values().filter(|one| !one.removing);
+        let cluster = context.handle.cluster();
+        let services = cluster
+            .fleet
+            .view
+            .services
+            .values()
+            .filter(|one| !one.removing);
         let services = services.map(|one| format!("{SERVICE_PREFIX}{}", one.current.spec.name));
-        let secrets = fleet.secrets.keys().filter(|name| *name != PEER_KEY_SECRET);
+        let secrets = cluster
+            .fleet
+            .secrets
+            .keys()
+            .filter(|name| *name != PEER_KEY_SECRET);
         let own = services.chain(secrets.map(|name| format!("{SECRET_PREFIX}{name}")));
         self.pending
             .extend(own.filter(|name| !listed.contains_key(name)));
@@ -104,8 +114,11 @@ impl Catalog {
 }
 
 async fn follow_service(context: &Context, name: &str, spec: Option<Spec>) -> Result<(), Error> {
-    let fleet = context.handle.fleet();
-    let own = fleet.service(name).filter(|service| !service.removing);
+    let cluster = context.handle.cluster();
+    let own = cluster
+        .fleet
+        .service(name)
+        .filter(|service| !service.removing);
     let own = own.map(|service| &*service.current.spec);
     if own == spec.as_ref() {
         return Ok(());
@@ -149,7 +162,7 @@ async fn follow_secret(
     let value = value.filter(|value| value.len() <= secrets::VALUE_BYTES_MAX);
     let value =
         value.ok_or_else(|| conflict(format!("cannot decrypt secret {name} of the primary")))?;
-    let own = handle.open_secret(&handle.fleet(), name).await?;
+    let own = handle.open_secret(&handle.cluster(), name).await?;
     if own.is_some_and(|own| own.0 == version && own.1 == value) {
         return Ok(());
     }

@@ -7,7 +7,8 @@ use api_types::Call;
 use api_types::operations::ReadSiteState;
 use api_types::site::SiteSource;
 use base::error::Error;
-use fleet::site::{Site, SiteChange, SiteRole, SiteState};
+use cluster_types::site::{Site, SiteRole, SiteState};
+use state::cluster::SiteChange;
 
 /// Interval at which a follower notes that a source responds which it cannot follow, milliseconds.
 const CONTACT_INTERVAL_MS: u64 = 5_000;

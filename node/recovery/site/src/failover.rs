@@ -5,7 +5,8 @@ use crate::peer::conflict;
 use crate::witness::{self, Answer, Position, Request};
 use crate::{Context, Problems, RETRY_PAUSE};
 use base::error::Error;
-use fleet::site::{Promotion, SiteChange, SiteRole};
+use cluster_types::site::{Promotion, SiteRole};
+use state::cluster::SiteChange;
 use std::time::Duration;
 
 /// A forced failover waits for this share of the lease, percent: clocks differ in speed.
@@ -26,12 +27,12 @@ pub(crate) async fn watch(context: &Context) {
 }
 
 async fn check(context: &Context) -> Result<(), Error> {
-    let (fleet, clock) = (context.handle.fleet(), &context.env.clock);
-    let site = fleet.site.as_deref();
+    let (cluster, clock) = (context.handle.cluster(), &context.env.clock);
+    let site = cluster.site.as_deref();
     let Some(site) = site.filter(|site| site.state.role == SiteRole::Standby) else {
         return Ok(());
     };
-    let answer = witness::ask(context, &fleet, Request::report).await?;
+    let answer = witness::ask(context, &cluster, Request::report).await?;
     let (Some(lease_ms), Some(synced_ms)) = (site.lease_ms, site.synced_ms) else {
         return Ok(());
     };
@@ -75,7 +76,7 @@ async fn stop_witness(context: &Context, end: rt::Instant) -> Result<(), String>
     let (clock, site) = (&context.env.clock, &context.site);
     let end = end.max(clock.now().plus(witness::lease(site)));
     let Answer { position, idle_ms } = loop {
-        match witness::ask(context, &context.fleet, Request::report).await {
+        match witness::ask(context, &context.cluster, Request::report).await {
             Ok(answer) => break answer,
             Err(error) if clock.now() >= end => return Err(error.message),
             Err(_) => clock.sleep(RETRY_PAUSE).await,

@@ -6,11 +6,12 @@
 use base::config;
 use base::types::Consistency;
 use base::types::Role;
-use fleet::Fleet;
-use fleet::site::{Site, SiteChange};
+use cluster_types::site::Site;
 use handle::Handle;
 use rt::Env;
 use rt::processes::{Command, KillWith, Signal};
+use state::ClusterState;
+use state::cluster::SiteChange;
 use state::site::SiteCommand;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,12 @@ pub async fn run(env: Env, handle: Handle, manager: String, settings: config::Si
     let Some(program) = settings.hook else { return };
     let timeout = settings.hook_timeout_ms;
     let timeout = timeout.map_or(TIMEOUT_DEFAULT, Duration::from_millis);
-    let mut fleets = handle.subscribe_fleet();
-    while fleets.wait_for(|fleet| due(fleet).is_some()).await.is_ok() {
+    let mut states = handle.subscribe_cluster();
+    while states
+        .wait_for(|cluster| due(cluster).is_some())
+        .await
+        .is_ok()
+    {
         let Some(site) = due_here(&handle).await else {
             env.clock.sleep(CHECK_INTERVAL).await;
             continue;
@@ -54,8 +59,8 @@ pub async fn run(env: Env, handle: Handle, manager: String, settings: config::Si
     }
 }
 
-fn due(fleet: &Fleet) -> Option<Arc<Site>> {
-    let site = fleet.site.clone();
+fn due(cluster: &ClusterState) -> Option<Arc<Site>> {
+    let site = cluster.site.clone();
     site.filter(|site| site.hook_version != site.state.version)
 }
 
@@ -65,7 +70,7 @@ async fn due_here(handle: &Handle) -> Option<Arc<Site>> {
     if !leads() {
         return None;
     }
-    let read = handle.read_fleet(Consistency::Linearizable, None).await;
+    let read = handle.read_cluster(Consistency::Linearizable, None).await;
     due(&read.ok()?.0).filter(|_| leads())
 }
 

@@ -1,7 +1,7 @@
 //! The task of a manager whose cluster is paired with another one: follows the primary, fails over,
 //! and keeps the primary's lease.
 //!
-//! Reading order: [`fleet::site`], the roles; [`run`], here; `peer`, requests to the other site;
+//! Reading order: [`cluster_types::site`], the roles; [`run`], here; `peer`, requests to the other site;
 //! `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`; `chain`, a
 //! third site; [`witness`]; [`hook`]. [`state::site`] applies what arrives. `docs/operate/sites.md`
 //! is the contract.
@@ -26,13 +26,14 @@ use base::knobs::Knobs;
 use base::types::{Role, Term};
 use broker::ClusterBroker;
 use catalog::Catalog;
-use fleet::Fleet;
+use cluster_types::site::{PEER_KEY_SECRET, Site, SitePeer, SiteRole, SiteWitness};
 use fleet::secret::Secret;
-use fleet::site::{PEER_KEY_SECRET, Site, SiteChange, SitePeer, SiteRole, SiteWitness};
 use handle::Handle;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::{Env, Instant, TaskGroup};
+use state::ClusterState;
+use state::cluster::SiteChange;
 use state::site::{SiteCommand, SiteStep};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -57,16 +58,20 @@ pub async fn run(
     broker: Option<Arc<ClusterBroker>>,
     metrics: Metrics,
 ) {
-    let mut fleets = handle.subscribe_fleet();
+    let mut states = handle.subscribe_cluster();
     let (mut catalog, mut catalog_of) = (Catalog::default(), None);
     let nonces = Arc::new(Mutex::new(env.rngs.stream("site.nonces")));
     loop {
         report(&handle, &metrics);
-        if fleets.wait_for(|fleet| fleet.site.is_some()).await.is_err() {
+        if states
+            .wait_for(|cluster| cluster.site.is_some())
+            .await
+            .is_err()
+        {
             return;
         }
-        let fleet = handle.fleet();
-        let Some((site, inputs)) = Inputs::of(&handle, &fleet) else {
+        let cluster = handle.cluster();
+        let Some((site, inputs)) = Inputs::of(&handle, &cluster) else {
             continue;
         };
         // Kept when a failover starts, which would otherwise have to read every service again.
@@ -87,14 +92,14 @@ pub async fn run(
             copy_bytes_per_s,
             rate_used_until: Mutex::new(env.clock.now()),
             broker: broker.clone(),
-            fleet,
+            cluster,
             site,
             term: inputs.term,
             peer_heard: Mutex::new(env.clock.now()),
             nonces: Arc::clone(&nonces),
         };
         let changed = async {
-            while Inputs::of(&handle, &handle.fleet()).is_some_and(|(_, now)| now == inputs) {
+            while Inputs::of(&handle, &handle.cluster()).is_some_and(|(_, now)| now == inputs) {
                 report(&handle, &metrics);
                 env.clock.sleep(CHECK_INTERVAL).await;
             }
@@ -123,16 +128,16 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn of(handle: &Handle, fleet: &Fleet) -> Option<(Arc<Site>, Inputs)> {
+    fn of(handle: &Handle, cluster: &ClusterState) -> Option<(Arc<Site>, Inputs)> {
         let status = handle.subscribe_status();
-        let (site, status) = (fleet.site.clone()?, status.borrow());
+        let (site, status) = (cluster.site.clone()?, status.borrow());
         let inputs = Inputs {
             version: site.state.version,
             epoch: site.state.epoch,
             peer: site.peer.clone(),
             witness: site.witness.clone(),
             topics: site.topics.patterns.clone(),
-            peer_key: fleet.secrets.get(PEER_KEY_SECRET).cloned(),
+            peer_key: cluster.fleet.secrets.get(PEER_KEY_SECRET).cloned(),
             term: (status.role == Role::Leader).then_some(status.term),
         };
         Some((site, inputs))
@@ -151,7 +156,7 @@ struct Context {
     /// None if this manager serves no topics.
     broker: Option<Arc<ClusterBroker>>,
     /// The fleet at the start.
-    fleet: Arc<Fleet>,
+    cluster: Arc<ClusterState>,
     /// Its site.
     site: Arc<Site>,
     /// The term in which this manager leads.
@@ -189,8 +194,8 @@ impl Context {
         self.handle.site_command(command, None).await.map(drop)
     }
 
-    async fn credentials(&self, fleet: &Fleet) -> Result<Credentials, Error> {
-        let secret = self.handle.open_secret(fleet, PEER_KEY_SECRET).await?;
+    async fn credentials(&self, cluster: &ClusterState) -> Result<Credentials, Error> {
+        let secret = self.handle.open_secret(cluster, PEER_KEY_SECRET).await?;
         let line = |number| {
             let text = str::from_utf8(&secret.as_ref()?.1).ok()?;
             let line = text.lines().nth(number)?;

@@ -134,7 +134,7 @@ impl<'a> Peer<'a> {
             site,
             ..
         } = self.context;
-        let key = self.context.credentials(&handle.fleet()).await?.api_key;
+        let key = self.context.credentials(&handle.cluster()).await?.api_key;
         let authority = site.peer.authority.as_deref().map(str::parse).transpose();
         let options = Options {
             api_key: key.map(TokenText),

@@ -12,8 +12,9 @@ use api_types::Call;
 use api_types::operations::ReadSiteState;
 use base::error::Error;
 use base::types::Consistency;
-use fleet::site::{SiteChange, SiteRole, SiteState};
+use cluster_types::site::{SiteRole, SiteState};
 use handle::site::SiteLease;
+use state::cluster::SiteChange;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -75,14 +76,14 @@ async fn renew(context: &Context) -> Result<(), Error> {
     // Linearizable: a manager without a majority must not keep the standby from taking over, and
     // none may ask a witness that was replaced.
     let timeout = Some(witness::lease(&context.site) / 3);
-    let (fleet, _) = handle
-        .read_fleet(Consistency::Linearizable, timeout)
+    let (cluster, _) = handle
+        .read_cluster(Consistency::Linearizable, timeout)
         .await?;
-    let site = fleet.site.as_deref();
+    let site = cluster.site.as_deref();
     let Some(site) = site.filter(|site| site.state.role.is_active()) else {
         return Ok(());
     };
-    let position = witness::ask(context, &fleet, Request::renew)
+    let position = witness::ask(context, &cluster, Request::renew)
         .await?
         .position;
     let (pair, epoch) = (site.state.pair, site.state.epoch);

@@ -97,11 +97,12 @@ impl Node {
         config.cluster.auth = requires_keys.then_some(NewClusterAuth::Required);
         let running = server::start(env.clone(), config, Knobs::default());
         let running = running.await.unwrap();
-        let mut fleets = running.handle.subscribe_fleet();
-        let is_ready = |fleet: &Arc<fleet::Fleet>| {
-            !fleet.streams.brokers.is_empty() && fleet.access.requires_certificates == requires_keys
+        let mut states = running.handle.subscribe_cluster();
+        let is_ready = |cluster: &Arc<state::ClusterState>| {
+            !cluster.streams.brokers.is_empty()
+                && cluster.access.settings.requires_certificates == requires_keys
         };
-        fleets.wait_for(is_ready).await.unwrap();
+        states.wait_for(is_ready).await.unwrap();
         let node = Node {
             env,
             running,

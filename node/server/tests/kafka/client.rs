@@ -74,8 +74,8 @@ impl Node {
     /// Waits until the cluster has this many brokers.
     pub(crate) async fn wait_for_brokers(&self, count: usize) {
         self.wait_until_running().await;
-        let mut fleets = self.running.handle.subscribe_fleet();
-        let registered = fleets.wait_for(|fleet| fleet.streams.brokers.len() == count);
+        let mut states = self.running.handle.subscribe_cluster();
+        let registered = states.wait_for(|cluster| cluster.streams.brokers.len() == count);
         let registered = self.env.clock.timeout(WAIT_TIMEOUT, registered).await;
         registered.expect("the brokers register in time").unwrap();
     }

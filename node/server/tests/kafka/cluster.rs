@@ -212,10 +212,10 @@ impl<'h> Cluster<'h> {
     async fn describe(&self, topic: &str) -> String {
         let mut text = String::new();
         for node in self.nodes.iter().flatten() {
-            let fleet = node.running.handle.fleet();
-            let group = fleet.streams.topics.get(topic).unwrap().partitions[0];
+            let cluster = node.running.handle.cluster();
+            let group = cluster.streams.topics.get(topic).unwrap().partitions[0];
             let (partition, status) = (
-                fleet.streams.partitions.get(&group),
+                cluster.streams.partitions.get(&group),
                 node.running.groups.status(group).await,
             );
             let id = node.running.handle.status().id;
@@ -251,8 +251,8 @@ impl<'h> Cluster<'h> {
 
     /// The group of the first partition.
     pub(crate) fn group(&self, topic: &str) -> GroupId {
-        let fleet = self.any().running.handle.fleet();
-        fleet.streams.topics.get(topic).unwrap().partitions[0]
+        let cluster = self.any().running.handle.cluster();
+        cluster.streams.topics.get(topic).unwrap().partitions[0]
     }
 
     /// The manager that coordinates consumer groups.
@@ -451,8 +451,8 @@ impl Cluster<'_> {
         let clock = node.env.clock.clone();
         let catching_up = async {
             loop {
-                let fleet = node.running.handle.fleet();
-                let topic = fleet.streams.topics.get("a");
+                let cluster = node.running.handle.cluster();
+                let topic = cluster.streams.topics.get("a");
                 if let Some(group) = topic.map(|topic| topic.partitions[0])
                     && let Ok(status) = node.running.groups.status(group).await
                     && status.applied_index.0 > 60

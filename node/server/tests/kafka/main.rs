@@ -385,11 +385,11 @@ async fn a_manager_without_its_listener_does_not_block_the_name_of_a_topic() {
         .wait_for(|status| status.leader.0 != 0)
         .await
         .unwrap();
-    let remove = fleet::Command::TopicRemove { name: "a".into() };
+    let remove = topics::Command::TopicRemove { name: "a".into() };
     running.handle.command(&remove, None).await.unwrap();
-    let mut fleets = running.handle.subscribe_fleet();
+    let mut states = running.handle.subscribe_cluster();
     let is_free =
-        fleets.wait_for(|fleet| fleet.streams.check_create("a", 1, 1, &[].into()).is_ok());
+        states.wait_for(|cluster| cluster.streams.check_create("a", 1, 1, &[].into()).is_ok());
     env.clock
         .timeout(WAIT_TIMEOUT, is_free)
         .await

@@ -214,7 +214,7 @@ async fn markers_wait_while_a_backup_takes_its_checkpoints() {
     let mut producer = init(&mut client, 600_000).await;
     write(&mut client, &mut producer, "late").await;
     let began = clock.now();
-    let coordinator = checkpoint(fleet::streams::OFFSETS).await;
+    let coordinator = checkpoint(topics::OFFSETS).await;
     assert_eq!(end(&mut client, producer, true).await, None);
     let marked = async {
         while !checkpoint("a").await.has_later_commits(&coordinator) {

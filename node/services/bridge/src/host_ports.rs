@@ -6,8 +6,8 @@
 
 use crate::network::Bridge;
 use crate::supervisor::HostPort;
-use fleet::assignment::Assignment;
 use proxy::Named;
+use worker_protocol::assignment::Assignment;
 
 /// Holds all host ports of a task until the result is dropped.
 pub(crate) async fn hold(bridge: &Bridge, own: &Assignment) -> Result<Vec<HostPort>, String> {

@@ -8,7 +8,6 @@ use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
 use crate::supervisor::{HostPort, Supervisor};
 use crate::{dns, host_ports, sockets};
 use base::types::TaskId;
-use fleet::assignment::Assignment;
 use futures::{StreamExt, stream};
 use ipnet::Ipv4Net;
 use rt::net::BoxFuture;
@@ -21,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use worker::WorkerConfig;
 use worker::network::{Attachment, Network, NetworkConfig};
+use worker_protocol::assignment::Assignment;
 
 /// Pause between two checks whether the rules still exist: reloading a firewall removes them.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);

@@ -11,7 +11,6 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use base::knobs::Knobs;
 use base::types::{ServiceId, TaskId};
-use fleet::assignment::Assignment;
 use rt::Images;
 use rt::process::ContainerRuntime;
 use rt::real;
@@ -23,6 +22,7 @@ use std::sync::{Arc, Mutex};
 use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
 use worker::task_types::ExecutorError;
+use worker_protocol::assignment::Assignment;
 
 /// Blobs and manifests by the last part of their path.
 type Contents = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;

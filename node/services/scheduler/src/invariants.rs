@@ -4,9 +4,10 @@
 //! them in turn.
 
 use super::change::Change;
-use super::model::{Availability, ClusterView, LeaderContext, Service, Status, Task, Worker};
+use super::model::{ClusterView, LeaderContext, Service, Status, Task, Worker};
 use super::slots::{Slot, is_job_done};
 use service::spec::{Amounts, Mode};
+use service::status::Availability;
 use service::{Desired, State};
 use std::collections::BTreeSet;
 

@@ -30,7 +30,6 @@ use super::task_types::{self, ExecutorError, NO_LEASE_NEEDED};
 use super::traffic::Local;
 use super::worker_types::{Effect, Input, RunningAttempt};
 use base::types::TaskId;
-use fleet::assignment::Assignment;
 use rt::clock::{Deadline, Sleep};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, TaskGroup};
@@ -42,6 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use worker_protocol::assignment::Assignment;
 
 /// Inputs that are processed before the next save begins: changes that wait together share a write.
 const TURN_LEN_MAX: usize = 256;

@@ -7,9 +7,9 @@ use super::health::{HealthAction, Probe};
 use super::restart;
 use super::task::{Phase, StopCause, Task};
 use super::task_types::{Effect, ExecutorError, Listening, ProcessHandle, Signal, Timing};
-use fleet::report::Exit;
 use service::State;
 use service::spec::RestartCondition;
+use worker_protocol::report::Exit;
 
 impl Task {
     /// Handles the result of the preparation.

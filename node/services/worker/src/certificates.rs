@@ -1,12 +1,12 @@
 //! Decrypts the certificates of routes for the proxy. Only their sealed form is on the disk.
 
 use base::types::WorkerId;
-use fleet::assignment::SealedSecret;
-use fleet::worker_protocol::ServiceEndpoints;
 use proxy::{Certificate, Table};
 use secrets::seal::{KeyPair, SealContext};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use worker_protocol::ServiceEndpoints;
+use worker_protocol::assignment::SealedSecret;
 
 pub(super) struct Certificates {
     pair: Arc<KeyPair>,

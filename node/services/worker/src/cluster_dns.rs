@@ -8,9 +8,9 @@ use super::exec_input::odd_variables;
 use super::network::Networking;
 use super::process::{PATH, ProcessExecutor, on_io_thread, temporary_error};
 use super::task_types::ExecutorError;
-use fleet::assignment::Assignment;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use worker_protocol::assignment::Assignment;
 
 /// The file in the directory of the task.
 const FILE: &str = "resolv.conf";

@@ -1,8 +1,8 @@
 //! Configuration of a worker.
 
-use fleet::command::MachineInfo;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use worker_protocol::report::MachineInfo;
 
 const NAME_LEN_MAX: usize = 63;
 

@@ -21,13 +21,13 @@ use super::task::Task;
 use super::task_types::{self, NO_LEASE_NEEDED, ProcessHandle, Timing};
 use super::worker_types::{Effect, Input, PersistentState, RunningAttempt};
 use base::types::{ClusterId, Epoch, TaskId, WorkerId};
-use fleet::assignment::Assignments;
-use fleet::report::Report;
-use fleet::report::{Exit, Observation};
-use fleet::report::{Identity, Registration};
 use service::{Desired, State};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use worker_protocol::assignment::Assignments;
+use worker_protocol::report::Report;
+use worker_protocol::report::{Exit, Observation};
+use worker_protocol::report::{Identity, Registration};
 
 /// State of the connection to managers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

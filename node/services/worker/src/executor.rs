@@ -13,13 +13,13 @@ use super::worker_types::RunningAttempt;
 use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest};
 use base::error::{Code, Error};
 use base::types::TaskId;
-use fleet::assignment::Assignment;
-use fleet::report::Exit;
 use rt::Instant;
 use rt::net::BoxFuture;
 use rt::processes::Usage;
 use secrets::Plaintext;
 use std::sync::Arc;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
 
 pub type InputFuture = BoxFuture<'static, Result<ExecInputWritten, Error>>;
 

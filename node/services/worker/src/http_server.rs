@@ -65,7 +65,7 @@ pub(super) struct Server {
     pub(super) clock: Clock,
     /// Rejects requests from web pages of other sites.
     pub(super) guard: CrossSiteGuard,
-    pub(super) pulled: tokio::sync::watch::Receiver<fleet::pulls::PullResults>,
+    pub(super) pulled: tokio::sync::watch::Receiver<worker_protocol::assignment::PullResults>,
     pub(super) security: Security,
     pub(super) peers: Responder,
     /// Counts the connections to published ports.

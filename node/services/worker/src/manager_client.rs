@@ -1,4 +1,4 @@
-//! The worker as a client of managers, over HTTP and JSON (`fleet::worker_protocol`).
+//! The worker as a client of managers, over HTTP and JSON (`worker_protocol`).
 //!
 //! ```text
 //!   connect -> register -> heartbeats and reports on one connection,
@@ -37,10 +37,6 @@ use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
-use fleet::command::{MachineInfo, WorkerReports};
-use fleet::report::Registration;
-use fleet::report::Report;
-use fleet::worker_protocol::{AssignmentsAnswer, HeartbeatCall, RegisterCall, Reply};
 use http_client::{Attempts, Pool, Retry, request};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
@@ -51,6 +47,10 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use worker_protocol::report::Registration;
+use worker_protocol::report::Report;
+use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::{AssignmentsAnswer, HeartbeatCall, RegisterCall, Reply};
 
 /// Distinct reasons that are logged between two registrations.
 const REASONS_MAX: usize = 16;

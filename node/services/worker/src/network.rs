@@ -2,13 +2,13 @@
 //! it for Linux.
 
 use base::types::TaskId;
-use fleet::assignment::Assignment;
 pub use ipnet::Ipv4Net;
 use rt::net::BoxFuture;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
+use worker_protocol::assignment::Assignment;
 
 /// Prefix length of the subnet that each worker of a machine takes.
 pub const SUBNET_PREFIX_LEN: u8 = 20;

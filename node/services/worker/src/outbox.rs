@@ -5,11 +5,11 @@
 //! however long managers are unavailable, and the worker's loop never waits for the network.
 
 use base::types::Epoch;
-use fleet::report::Registration;
-use fleet::report::Report;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
+use worker_protocol::report::Registration;
+use worker_protocol::report::Report;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Heartbeat {
@@ -139,9 +139,9 @@ impl Outbox {
 mod tests {
     use super::*;
     use base::types::TaskId;
-    use fleet::report::{Identity, Observation};
     use futures::FutureExt as _;
     use service::State;
+    use worker_protocol::report::{Identity, Observation};
 
     fn report(number: u64, task: u64) -> Report {
         Report {

@@ -194,8 +194,8 @@ mod tests {
     use crate::task::Task;
     use crate::task_types::{Input, NO_LEASE_NEEDED, ProcessHandle, Timing};
     use base::types::ServiceId;
-    use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 
     const CLUSTER: ClusterId = ClusterId(1);
     const OWN: WorkerId = WorkerId(2);

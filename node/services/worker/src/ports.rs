@@ -9,12 +9,12 @@ use super::network::{Network, Networking};
 use super::process::temporary_error;
 use super::task_types::{ExecutorError, Listening};
 use base::types::TaskId;
-use fleet::assignment::{Assignment, ContainerAddress};
 use rt::Net;
 use service::check::LIST_LEN_MAX;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
+use worker_protocol::assignment::{Assignment, ContainerAddress};
 
 /// Ports that are tried for a task, one after the other.
 const TRIES_MAX: usize = 1_000;

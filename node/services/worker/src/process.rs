@@ -28,8 +28,6 @@ use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::TaskId;
-use fleet::assignment::Assignment;
-use fleet::report::Exit;
 use rt::net::BoxFuture;
 use rt::processes;
 use rt::processes::Usage;
@@ -44,6 +42,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
 
 /// `PATH` of tasks.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

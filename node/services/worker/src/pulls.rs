@@ -6,13 +6,13 @@
 use super::executor::Executor;
 use super::secret_files::open_value;
 use base::types::WorkerId;
-use fleet::pulls::{Pull, PullResults};
 use rt::{Clock, Instant};
 use secrets::seal::KeyPair;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use worker_protocol::assignment::{Pull, PullResults};
 
 /// Time until an image is pulled again. That follows a tag, and keeps the image in the cache.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);

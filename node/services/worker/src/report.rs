@@ -5,10 +5,10 @@
 //! unavailable. A number never stands for two different reports.
 
 use base::types::TaskId;
-use fleet::report::Observation;
-use fleet::report::Report;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use worker_protocol::report::Observation;
+use worker_protocol::report::Report;
 
 /// Reports that managers have not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

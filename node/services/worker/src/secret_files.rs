@@ -17,7 +17,6 @@ use super::executor::Executor;
 use super::process::{permanent_error, temporary_error};
 use super::task_types::ExecutorError;
 use base::types::{TaskId, WorkerId};
-use fleet::assignment::Assignment;
 use rt::net::BoxFuture;
 use secrets::seal::{KeyPair, Plaintext, SealContext};
 use service::spec::SecretMount;
@@ -27,6 +26,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use worker_protocol::assignment::Assignment;
 
 /// Default directory of the files.
 pub const BASE: &str = "/dev/shm";
@@ -107,7 +107,7 @@ pub(super) fn open_value(
     pair: &KeyPair,
     worker: WorkerId,
     name: &str,
-    given: &fleet::assignment::SealedSecret,
+    given: &worker_protocol::assignment::SealedSecret,
 ) -> Result<Plaintext, ExecutorError> {
     let version = given.version;
     let Some(sealed) = &given.sealed else {

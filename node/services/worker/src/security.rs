@@ -11,11 +11,10 @@
 //! authority whose key may be in the wrong hands.
 
 use super::disk::Disk;
+use access::AuthMode;
+use access::token_hash;
 use base::error::{Code, Error};
 use base::types::{ClusterId, WorkerId};
-use fleet::access::AuthMode;
-use fleet::token_hash;
-use fleet::worker_protocol::AssignmentsAnswer;
 use identity::{
     Credentials, Fingerprint, Identity, JoinToken, Peer, PrivateKey, Rejection, SigningRequest,
     Subject, TrustBundle, request,
@@ -26,6 +25,7 @@ use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tls::{AcceptPolicy, Callers, Expected, Tls};
+use worker_protocol::AssignmentsAnswer;
 
 /// Minimum time between two registrations that end for a new certificate: managers may be unable to
 /// issue one, or the clocks so different that each one seems out of date.

@@ -3,11 +3,11 @@
 use super::task::Task;
 use super::task_types::ProcessHandle;
 use base::types::{Epoch, ServiceId, TaskId};
-use fleet::report::Identity;
-use fleet::report::Observation;
 use serde::Serialize;
 use service::Desired;
 use std::collections::BTreeMap;
+use worker_protocol::report::Identity;
+use worker_protocol::report::Observation;
 
 /// The status of a worker at one moment.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -111,7 +111,7 @@ pub struct TaskStatus {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, String>,
     #[serde(skip)]
-    pub assignment: fleet::assignment::Assignment,
+    pub assignment: worker_protocol::assignment::Assignment,
 }
 
 impl TaskStatus {

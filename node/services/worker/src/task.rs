@@ -18,13 +18,13 @@
 
 use super::health::Probe;
 use super::task_types::{Effect, Input, NO_LEASE_NEEDED, ProcessHandle, Timing};
-use fleet::assignment::{Assignment, SealedSecret};
-use fleet::report::{Exit, Observation};
 use serde::{Deserialize, Serialize};
 use service::{Desired, Spec, State};
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
+use worker_protocol::assignment::{Assignment, SealedSecret};
+use worker_protocol::report::{Exit, Observation};
 
 /// Longest message that a worker stores and reports, bytes.
 const MESSAGE_LEN_MAX: usize = 512;

@@ -2,12 +2,12 @@
 //! inputs and effects.
 
 use base::knobs::Knobs;
-use fleet::assignment::ContainerAddress;
-use fleet::report::Exit;
-use fleet::report::Observation;
 use serde::{Deserialize, Serialize};
 use service::Desired;
 use service::spec::StopSignal;
+use worker_protocol::assignment::ContainerAddress;
+use worker_protocol::report::Exit;
+use worker_protocol::report::Observation;
 
 /// Timing parameters, milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub enum Input {
         until_ms: u64,
     },
     /// Result of preparing the task (image, volumes, directories), with its ports
-    /// ([`Assignment::ports`](fleet::assignment::Assignment::ports)).
+    /// ([`Assignment::ports`](worker_protocol::assignment::Assignment::ports)).
     Prepared(Result<Listening, ExecutorError>),
     /// The process of an attempt was started, or could not be.
     Started {

@@ -9,8 +9,6 @@ use super::disk::Disk;
 use super::peer_health;
 use super::task::Task;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
-use fleet::assignment::Assignment;
-use fleet::worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
@@ -19,6 +17,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
 
 /// Address at which the worker reaches its own tasks.
 const LOCAL: &str = "127.0.0.1";
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn a_certificate_that_a_manager_could_not_seal_is_fetched_again() {
         let (mut catalog, mut first) = (Catalog::default(), answer(5, &[]));
-        let unsealed = fleet::assignment::SealedSecret {
+        let unsealed = worker_protocol::assignment::SealedSecret {
             version: 1,
             sealed: None,
             reason: None,

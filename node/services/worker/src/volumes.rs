@@ -23,11 +23,11 @@
 use super::disk;
 use super::process::{permanent_error, temporary_error};
 use super::task_types::ExecutorError;
-use fleet::assignment::Assignment;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use worker_protocol::assignment::Assignment;
 
 /// Directory of the records.
 const RECORDS: &str = "volumes-known";

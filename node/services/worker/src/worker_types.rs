@@ -5,12 +5,12 @@ use super::report::Reports;
 use super::task::Task;
 use super::task_types::{self, ProcessHandle};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
-use fleet::assignment::Assignments;
-use fleet::report::Identity;
-use fleet::report::Registration;
-use fleet::report::Report;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use worker_protocol::assignment::Assignments;
+use worker_protocol::report::Identity;
+use worker_protocol::report::Registration;
+use worker_protocol::report::Report;
 
 /// Everything that a worker keeps on its disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -4,7 +4,6 @@
 use crate::broker::ClusterBroker;
 use crate::local::{LocalPartition, lock};
 use crate::shared::Led;
-use fleet::streams::OFFSETS;
 use kafka::Broker;
 use kafka::broker::BackupRecords;
 use rt::Instant;
@@ -14,6 +13,7 @@ use stream::ErrorCode;
 use stream::backup::{Checkpoint, CompactionBounds};
 use stream::isolation::Isolation;
 use stream::offsets::TopicPartition;
+use topics::OFFSETS;
 
 /// Bytes of batches in one response. A single batch may be longer.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -38,7 +38,7 @@ impl ClusterBroker {
     ) -> Result<Checkpoint, ErrorCode> {
         let led = self.find_for_backup(place)?;
         self.confirm(&led, ErrorCode::NotLeaderOrFollower).await?;
-        let partitions = self.shared.handle.fleet().streams.partitions.len();
+        let partitions = self.shared.control.view().streams().partitions.len();
         let state = lock(&led.local.state);
         if place.topic == OFFSETS {
             let more = MARKERS_PAUSE_PER_PARTITION * u32::try_from(partitions).unwrap_or(0);

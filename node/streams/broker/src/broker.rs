@@ -3,6 +3,7 @@
 
 use crate::command::{Commits, Op, Outcome};
 use crate::compaction::Compactor;
+use crate::control::ControlGroup;
 use crate::coordinator::Coordinator;
 use crate::coordinator_check::CoordinatorCheck;
 use crate::key_check::KeyCheck;
@@ -18,8 +19,6 @@ use crate::{remote, retention, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use bytes::Bytes;
-use fleet::Command;
-use handle::Handle;
 use host::Groups;
 use kafka::Broker;
 use kafka::broker::*;
@@ -42,6 +41,7 @@ use stream::topics::Refusal;
 use stream_log::batch;
 use telemetry::Metrics;
 use tokio::sync::watch;
+use topics::Command;
 
 /// Ids of idempotent producers that a broker reserves at once.
 const PRODUCER_IDS: u32 = 1_000;
@@ -100,14 +100,14 @@ impl ClusterBroker {
         options: Options,
         env: &Env,
         tasks: &TaskGroup,
-        handle: Handle,
+        control: Arc<dyn ControlGroup>,
         groups: Groups,
         metrics: Metrics,
         knobs: &Knobs,
     ) -> Self {
         let (changes, _) = watch::channel(0);
         let shared = Arc::new(Shared {
-            handle,
+            control,
             roles: groups.subscribe_roles(),
             groups,
             clock: env.clock.clone(),
@@ -198,7 +198,11 @@ impl ClusterBroker {
             remote,
         };
         ClusterBroker {
-            coordinator_check: CoordinatorCheck::start(shared.handle.clone(), tasks),
+            coordinator_check: CoordinatorCheck::start(
+                shared.control.clone(),
+                env.clock.clone(),
+                tasks,
+            ),
             keys: KeyCheck::default(),
             options,
             shared,
@@ -212,9 +216,9 @@ impl ClusterBroker {
 
     /// Gives offsets their time and the id of their topic.
     pub(crate) fn stamp(&self, commits: &mut [Commit]) -> Result<(), ErrorCode> {
-        let (time_ms, fleet) = (self.shared.wall_ms(), self.shared.handle.fleet());
+        let (time_ms, view) = (self.shared.wall_ms(), self.shared.control.view());
         for commit in commits {
-            let topic = fleet.streams.topics.get(&commit.topic);
+            let topic = view.streams().topics.get(&commit.topic);
             let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
             commit.committed.time_ms = time_ms;
             commit.committed.topic_id = topic.id;
@@ -243,9 +247,9 @@ fn to_commits(group: &str, commits: Vec<Commit>) -> Commits {
 
 impl Broker for ClusterBroker {
     fn cluster(&self, listener: Option<&str>) -> Cluster {
-        let status = self.shared.handle.status();
-        let fleet = self.shared.handle.fleet();
-        let brokers = fleet.streams.brokers.iter();
+        let status = self.shared.control.status();
+        let view = self.shared.control.view();
+        let brokers = view.streams().brokers.iter();
         let brokers = brokers.filter_map(|(node, broker)| {
             let address = match listener {
                 Some(name) => broker.details.listeners.get(name)?,
@@ -274,8 +278,8 @@ impl Broker for ClusterBroker {
     }
 
     fn topics(&self, names: Option<&[String]>) -> Vec<TopicInfo> {
-        let fleet = self.shared.handle.fleet();
-        let (streams, live) = (&fleet.streams, self.shared.live_managers());
+        let view = self.shared.control.view();
+        let (streams, live) = (view.streams(), self.shared.live_managers());
         let info = |name: &String| info(&self.shared, streams, name, &live);
         match names {
             Some(names) => names.iter().filter_map(info).collect(),
@@ -317,11 +321,11 @@ impl Broker for ClusterBroker {
             if self.shared.is_full.load(Ordering::Relaxed) {
                 return Err(ErrorCode::KafkaStorageError);
             }
-            let fleet = self.shared.handle.fleet();
+            let view = self.shared.control.view();
             self.shared.check_writable()?;
-            let group = find_group(&fleet.streams, place)?;
-            let partition = fleet.streams.partitions.get(&group);
-            let streams = &fleet.streams;
+            let group = find_group(view.streams(), place)?;
+            let partition = view.streams().partitions.get(&group);
+            let streams = view.streams();
             let is_full =
                 |one| streams.is_full(one) || space::exceeds_quota(&self.shared, streams, one);
             if partition.is_some_and(is_full) {
@@ -486,7 +490,7 @@ impl Broker for ClusterBroker {
         Box::pin(async move {
             self.shared.check_writable()?;
             let led = self.shared.find(place)?;
-            let settings = settings_of(&self.shared.handle.fleet().streams, &place.topic);
+            let settings = settings_of(self.shared.control.view().streams(), &place.topic);
             if settings.is_some_and(|settings| !settings.has_retention) {
                 return Err(ErrorCode::PolicyViolation);
             }
@@ -526,12 +530,17 @@ impl Broker for ClusterBroker {
         Box::pin(async move {
             let (ids, reserved_in) = &mut *self.producers.lock().await;
             // The other site may have given out the same ids.
-            let version = self.shared.handle.site().map(|site| site.state.version);
+            let version = self
+                .shared
+                .control
+                .view()
+                .site()
+                .map(|site| site.state.version);
             if ids.is_empty() || *reserved_in != version {
                 let count = PRODUCER_IDS;
                 let command = Command::ProducerIds { count };
-                let reserved = self.shared.handle.command(&command, None).await;
-                let Ok((fleet::CommandResult::ProducerIds { first }, _)) = reserved else {
+                let reserved = self.shared.control.propose("", &command).await;
+                let Ok((base::records::CommandResult::ProducerIds { first }, _)) = reserved else {
                     return Err(ErrorCode::CoordinatorNotAvailable);
                 };
                 (*ids, *reserved_in) = (first..first + i64::from(count), version);
@@ -541,10 +550,10 @@ impl Broker for ClusterBroker {
     }
 
     fn coordinator(&self, _group: &str) -> Result<i32, ErrorCode> {
-        let fleet = self.shared.handle.fleet();
-        let offsets = fleet.streams.offsets();
+        let view = self.shared.control.view();
+        let offsets = view.streams().offsets();
         let leader = offsets.and_then(|(_, partition)| leader_of(partition));
-        let leader = leader.filter(|_| self.shared.handle.removed_error().is_none());
+        let leader = leader.filter(|_| !self.shared.control.is_removed());
         leader.ok_or(ErrorCode::CoordinatorNotAvailable)
     }
 
@@ -626,10 +635,10 @@ impl Broker for ClusterBroker {
         let led = self.shared.offsets()?;
         let offsets = lock(&led.local.state).offsets.get(group).cloned();
         let mut offsets = offsets.unwrap_or_default();
-        let fleet = self.shared.handle.fleet();
+        let view = self.shared.control.view();
         offsets.retain(|place, one| {
             // A new topic of the same name begins at 0.
-            let topic = fleet.streams.topics.get(&place.topic);
+            let topic = view.streams().topics.get(&place.topic);
             topic.is_some_and(|topic| topic.id == one.topic_id)
         });
         Ok(offsets)
@@ -734,8 +743,8 @@ impl Broker for ClusterBroker {
     }
 
     fn settings(&self, topic: &str) -> Result<Vec<Setting>, Refusal> {
-        let fleet = self.shared.handle.fleet();
-        Ok(Setting::all(&fleet.streams.topic(topic)?.settings))
+        let view = self.shared.control.view();
+        Ok(Setting::all(&view.streams().topic(topic)?.settings))
     }
 
     fn set_settings<'a>(

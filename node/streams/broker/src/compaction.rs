@@ -94,8 +94,8 @@ impl Compactor {
 
     /// Proposes the next compaction of the partitions that this node leads.
     async fn decide_all(&self) {
-        let fleet = self.shared.handle.fleet();
-        for topic in fleet.streams.topics.values() {
+        let view = self.shared.control.view();
+        for topic in view.streams().topics.values() {
             let settings = Settings::read(&topic.settings).ok();
             let Some(settings) = settings.filter(|settings| settings.is_compacted) else {
                 continue;
@@ -151,7 +151,8 @@ impl Compactor {
     }
 
     fn begin(&self, group: GroupId, local: &Arc<LocalPartition>) -> Option<Job> {
-        let streams = &self.shared.handle.fleet().streams;
+        let view = self.shared.control.view();
+        let streams = view.streams();
         let settings = settings_of(streams, &streams.partitions.get(&group)?.topic)?;
         let keys_max = self.knobs.stream_compaction_keys_max;
         Job::begin(local, &settings, keys_max, self.shared.wall_ms())

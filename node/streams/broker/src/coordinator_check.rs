@@ -2,9 +2,9 @@
 //! deletion. The coordinator works without the control group. With an old state, it would mix up
 //! the offsets of the deleted topic and of a new one.
 
+use crate::control::ControlGroup;
 use crate::local::lock;
 use base::types::NodeId;
-use handle::Handle;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
@@ -21,7 +21,8 @@ const FIRST_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct CoordinatorCheck {
-    handle: Handle,
+    control: Arc<dyn ControlGroup>,
+    clock: rt::Clock,
     known: Arc<Mutex<Known>>,
 }
 
@@ -35,9 +36,17 @@ struct Known {
 }
 
 impl CoordinatorCheck {
-    pub(crate) fn start(handle: Handle, tasks: &rt::TaskGroup) -> Self {
+    pub(crate) fn start(
+        control: Arc<dyn ControlGroup>,
+        clock: rt::Clock,
+        tasks: &rt::TaskGroup,
+    ) -> Self {
         let known = Arc::default();
-        let check = CoordinatorCheck { handle, known };
+        let check = CoordinatorCheck {
+            control,
+            clock,
+            known,
+        };
         tasks.spawn(check.clone().refresh());
         check
     }
@@ -49,8 +58,8 @@ impl CoordinatorCheck {
                 0 => FIRST_REFRESH_INTERVAL,
                 _ => REFRESH_INTERVAL,
             };
-            self.handle.clock().sleep(pause).await;
-            let index = self.handle.fleet().index;
+            self.clock.sleep(pause).await;
+            let index = self.control.view().index();
             if let Err(problem) = self.confirm(index).await {
                 tracing::debug!("{problem}");
             }
@@ -59,11 +68,11 @@ impl CoordinatorCheck {
 
     /// Whether a topic may get this name. Asks again until `wait` has passed.
     pub(crate) async fn check(&self, name: &str, wait: Duration) -> Result<(), Refusal> {
-        let clock = self.handle.clock();
+        let clock = &self.clock;
         let deadline = clock.now().plus(wait);
         loop {
             let known = lock(&self.known).index;
-            let Some(removal) = self.handle.fleet().topic_removal_after(name, known) else {
+            let Some(removal) = self.control.view().topic_removal_after(name, known) else {
                 return Ok(());
             };
             let Err(problem) = self.confirm(removal).await else {
@@ -86,25 +95,23 @@ impl CoordinatorCheck {
         if lock(&self.known).index >= index {
             return Ok(());
         }
-        let (fleet, clock) = (self.handle.fleet(), self.handle.clock());
-        let node = fleet.streams.offsets().map(|(_, one)| one.leader);
-        let Some(node) = node.filter(|node| fleet.streams.brokers.contains_key(node)) else {
+        let (view, clock) = (self.control.view(), &self.clock);
+        let node = view.streams().offsets().map(|(_, one)| one.leader);
+        let Some(node) = node.filter(|node| view.streams().brokers.contains_key(node)) else {
             return Ok(());
         };
         let who = format!("manager {node} coordinates the consumer groups");
         let failure = lock(&self.known).failure.clone();
         let applied = match failure.filter(|(failed, ..)| *failed == node) {
-            _ if node == self.handle.status().id => Ok(Some(fleet.index)),
+            _ if node == self.control.id() => Ok(view.index()),
             Some((_, until, problem)) if clock.now() < until => return Err(problem),
-            _ => self.handle.fleet_index_of(node, TIMEOUT).await,
+            _ => self.control.index_of(node, TIMEOUT).await,
         };
         let mut known = lock(&self.known);
         match applied {
-            // An older version cannot confirm it. Topics must be created during an upgrade, too.
-            Ok(None) => Ok(()),
-            Ok(Some(applied)) => {
-                // An entry after `fleet` may name another coordinator.
-                known.index = known.index.max(applied.min(fleet.index));
+            Ok(applied) => {
+                // An entry after `view` may name another coordinator.
+                known.index = known.index.max(applied.min(view.index()));
                 match known.index >= index {
                     true => Ok(()),
                     false => Err(format!("{who} and is behind the leader")),

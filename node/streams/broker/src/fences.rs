@@ -5,25 +5,25 @@
 //! [`Fence`] is ahead of it in the log.
 
 use crate::command::Op;
+use crate::control::ControlGroup;
 use base::types::GroupId;
-use fleet::site::SiteRole;
-use handle::Handle;
+use cluster_types::site::SiteRole;
 use stream::follow::Fence;
 use stream::{ErrorCode, partition, transactions};
 
 /// The fence of a command that this node proposes now. An error if its site must not.
 pub(crate) fn fence_of(
-    handle: &Handle,
+    control: &dyn ControlGroup,
     group: GroupId,
     op: &Op,
 ) -> Result<Option<Fence>, ErrorCode> {
     let is_marker = matches!(partition_op(op), Some(partition::Op::End(_)));
-    let fleet = handle.fleet();
-    let Some(site) = fleet.site_of(group).filter(|_| is_marker || is_write(op)) else {
+    let view = control.view();
+    let Some(site) = view.site_of(group).filter(|_| is_marker || is_write(op)) else {
         return Ok(None);
     };
     let version = match site.state.role {
-        SiteRole::Primary if is_marker || handle.not_primary().is_none() => site.state.version,
+        SiteRole::Primary if is_marker || control.is_primary() => site.state.version,
         // The standby waits for the markers of committed transactions.
         SiteRole::Yielding if is_marker => site.state.version - 1,
         _ => return Err(refusal(op)),

@@ -32,7 +32,8 @@ impl ClusterBroker {
         from: Option<i64>,
         mut records: Records,
     ) -> Result<Position, ErrorCode> {
-        let streams = &self.shared.handle.fleet().streams;
+        let view = self.shared.control.view();
+        let streams = view.streams();
         let is_full =
             |one| streams.is_full(one) || space::exceeds_quota(&self.shared, streams, one);
         if !records.batches.is_empty() && streams.partitions.get(&group).is_some_and(is_full) {

@@ -2,7 +2,7 @@
 //!
 //! Each partition is a Raft group with its own log. Its state machine (`machine`) appends committed
 //! batches to segment files. Which topics there are, where their partitions are and who leads them
-//! is part of the control group's state (`fleet::streams`). The committed offsets of consumer
+//! is part of the control group's state (`TOPICS`). The committed offsets of consumer
 //! groups are in a partition of their own, whose leader is the coordinator of all groups.
 //!
 //! ```text
@@ -10,7 +10,8 @@
 //! topics ───▶ control group ──▶ reconcile, on every broker: open and remove groups, leader epochs
 //! ```
 //!
-//! Reading order: `command`, the entries of a group; `local`, a partition on this node; `machine`
+//! Reading order: [`control`], what a broker needs of the control group;
+//! `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
 //! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
@@ -29,6 +30,7 @@ mod backup;
 mod broker;
 mod command;
 mod compaction;
+pub mod control;
 mod coordinator;
 mod coordinator_check;
 mod epochs;

@@ -75,7 +75,7 @@ pub(crate) struct State {
     pub(crate) saved_compaction: SavedCompaction,
     /// Rises when the log is replaced by another one, while that is locked.
     pub(crate) generation: u64,
-    pub(crate) hashes: handle::repair::StateHashes,
+    pub(crate) hashes: base::state_hashes::StateHashes,
     /// What readers see: `partition` after the records were written.
     visible: Option<Position>,
 }

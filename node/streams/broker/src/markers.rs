@@ -105,12 +105,9 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
             .timeout(interval, markers.decided.notified())
             .await
             .ok();
-        let fleet = shared.handle.fleet();
+        let view = shared.control.view();
         // After a failover, consumers wait for the end of the former primary's transactions.
-        let takeover = fleet
-            .site
-            .as_ref()
-            .filter(|site| site.topics.takeover.is_some());
+        let takeover = view.site().filter(|site| site.topics.takeover.is_some());
         if takeover.is_some() && shared.clock.now() >= next_orphans {
             next_orphans = shared.clock.now().plus(CHECK_INTERVAL);
             let shared = Arc::clone(&shared);
@@ -120,7 +117,7 @@ pub(crate) async fn run(shared: Arc<Shared>, markers: Arc<Markers>, tasks: TaskG
             continue;
         };
         // The other site has aborted them. They must not commit after a failback.
-        let is_standby = fleet.is_copy(led.group);
+        let is_standby = view.is_copy(led.group);
         let (known, now) = (std::mem::take(&mut first_seen), shared.clock.now());
         for (id, open) in &lock(&led.local.state).transactions.open {
             let serial = Serial {
@@ -186,8 +183,8 @@ async fn end(
                 .ok()
                 .map(drop);
         }
-        let (now, fleet) = (shared.clock.now(), shared.handle.fleet());
-        if let Some(one) = fleet.streams.partitions.get(&GroupId(left[0]))
+        let (now, view) = (shared.clock.now(), shared.control.view());
+        if let Some(one) = view.streams().partitions.get(&GroupId(left[0]))
             && now.since(began) >= WARN_AFTER
             && markers.may_warn(now)
         {
@@ -205,9 +202,9 @@ async fn end(
 /// Takes the copies out of `groups`: they get their markers from the other site. If that is lost
 /// first, [`abort_orphans`] ends only transactions without a coordinator. Returns the failures.
 async fn disown_in_copies(shared: &Shared, groups: &mut Vec<u64>) -> Vec<(u64, ErrorCode)> {
-    let fleet = shared.handle.fleet();
-    let version = fleet.site.as_ref().map(|site| site.state.version);
-    let (copies, own): (Vec<u64>, _) = groups.iter().partition(|one| fleet.is_copy(GroupId(**one)));
+    let view = shared.control.view();
+    let version = view.site().map(|site| site.state.version);
+    let (copies, own): (Vec<u64>, _) = groups.iter().partition(|one| view.is_copy(GroupId(**one)));
     *groups = own;
     // No partition ends there, so it appends nothing.
     let op = Command::Follow(Append {
@@ -246,12 +243,12 @@ pub(crate) async fn send_all(
 /// decision any more, and they would stop consumers for ever. The same holds for those that were
 /// open in a copy when its site took over.
 pub(crate) async fn abort_orphans(shared: &Shared) {
-    let fleet = shared.handle.fleet();
-    let Some((GroupId(coordinator), _)) = fleet.streams.offsets() else {
+    let view = shared.control.view();
+    let Some((GroupId(coordinator), _)) = view.streams().offsets() else {
         return;
     };
     let groups: Vec<GroupId> = lock(&shared.locals).keys().copied().collect();
-    for group in groups.into_iter().filter(|group| !fleet.is_copy(*group)) {
+    for group in groups.into_iter().filter(|group| !view.is_copy(*group)) {
         let Ok(led) = shared.led(group) else { continue };
         let mut open: Vec<_> = lock(&led.local.state)
             .partition

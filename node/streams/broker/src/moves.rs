@@ -7,13 +7,13 @@ use crate::reconcile::Reconciler;
 use crate::shared::Shared;
 use base::error::Error;
 use base::types::{GroupId, Index, NodeId, Term};
-use fleet::Command;
-use fleet::streams::{Partition, Streams};
 use host::groups::GroupStatus;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use topics::Command;
+use topics::{Partition, Streams};
 
 /// Maximum number of partitions whose members a node changes at a time. Each may need a copy of all
 /// records.
@@ -136,7 +136,7 @@ async fn move_on(
                 absent: absent(&status, partition),
                 voters: status.voters,
             };
-            return shared.handle.command(&command, None).await.map(drop);
+            return shared.control.propose("", &command).await.map(drop);
         }
     };
     let mut change = ConfChange::default();

@@ -2,33 +2,34 @@
 //! replicas, so it can confirm at once that those of deleted topics are stopped. Their files are
 //! removed when it has a listener again. Its size quota does not apply meanwhile.
 
-use fleet::Command;
-use fleet::streams::BrokerDetails;
-use handle::{Condition, Handle};
+use crate::control::ControlGroup;
+use std::sync::Arc;
 use std::time::Duration;
+use topics::BrokerDetails;
+use topics::Command;
 
 /// Shorter than the time that a new topic waits for its name.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs instead of a broker, until the node's tasks are stopped.
-pub async fn run_without_listener(handle: Handle) {
+pub async fn run_without_listener(control: Arc<dyn ControlGroup>, clock: rt::Clock) {
     loop {
-        handle.clock().sleep(INTERVAL).await;
-        if let Some(command) = next_command(&handle)
-            && let Err(error) = handle.command(&command, None).await
+        clock.sleep(INTERVAL).await;
+        if let Some(command) = next_command(&*control)
+            && let Err(error) = control.propose("", &command).await
         {
             tracing::debug!(%error, "a former broker cannot report now, trying again");
         }
     }
 }
 
-fn next_command(handle: &Handle) -> Option<Command> {
-    let fleet = handle.fleet();
-    if fleet.streams.brokers.is_empty() {
+fn next_command(control: &dyn ControlGroup) -> Option<Command> {
+    let view = control.view();
+    if view.streams().brokers.is_empty() {
         return None;
     }
-    let status = Some(handle.status()).filter(|status| status.condition == Condition::Running)?;
-    let (node, broker) = (status.id, fleet.streams.brokers.get(&status.id)?);
+    let status = Some(control.status()).filter(|status| status.is_running)?;
+    let (node, broker) = (status.id, view.streams().brokers.get(&status.id)?);
     let details = BrokerDetails::default();
     if broker.details != details {
         return Some(Command::BrokerUpdate { node, details });

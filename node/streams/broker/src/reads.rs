@@ -87,8 +87,8 @@ impl Reads {
     }
 
     pub(crate) fn describe_remote(&self, place: &TopicPartition) -> Option<RemoteInfo> {
-        let fleet = self.shared.handle.fleet();
-        let topic = fleet.streams.topics.get(&place.topic);
+        let view = self.shared.control.view();
+        let topic = view.streams().topics.get(&place.topic);
         topic.filter(|topic| is_remote(&topic.settings))?;
         let (local, leads) = (self.shared.copy_of(place)?, self.shared.find(place).is_ok());
         let partition = &lock(&local.state).partition;

@@ -5,6 +5,7 @@
 //! and again after a failure. So no step needs to be remembered. While nothing changes and
 //! nothing is left to do, it seldom looks at the partitions: there may be thousands.
 
+use crate::control::Status;
 use crate::coordinator::Coordinator;
 use crate::files;
 use crate::local::{LocalPartition, lock};
@@ -14,11 +15,7 @@ use crate::removals::{self, Removals};
 use crate::shared::{Led, Shared};
 use crate::space::FullPartitions;
 use base::error::Error;
-use base::types::Consistency;
 use base::types::{GroupId, NodeId, Role, Term};
-use fleet::streams::{BrokerDetails, OFFSETS, Partition, Streams};
-use fleet::{Command, Fleet};
-use handle::{Condition, Status};
 use host::BOOTSTRAP_POSITION;
 use raft::eraftpb::ConfState;
 use replica::RemovedBefore;
@@ -27,6 +24,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::partition::{Lead, Op};
+use topics::Command;
+use topics::StreamsView;
+use topics::{BrokerDetails, OFFSETS, Partition, Streams};
 
 /// Pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -105,34 +105,36 @@ impl Settled {
 impl Reconciler {
     /// Runs until the node's tasks are stopped.
     pub(crate) async fn run(mut self) {
-        let mut fleets = self.shared.handle.subscribe_fleet();
+        let control = Arc::clone(&self.shared.control);
         let mut roles = self.shared.groups.subscribe_roles();
         let mut changes = self.shared.changes.subscribe();
         // `changed` marks the value of `roles` as seen.
         let mut compared_roles = roles.clone();
         let clock = self.shared.clock.clone();
         loop {
-            let fleet = Arc::clone(&fleets.borrow_and_update());
+            let view = control.view();
             roles.mark_unchanged();
             if compared_roles.borrow_and_update().has_changed() {
                 self.settled = Settled::default();
             }
             changes.mark_unchanged();
-            let status = self.shared.handle.status();
-            let pause = match status.condition {
-                Condition::Running if self.is_current => self.reconcile(&fleet, &status).await,
-                Condition::Running => self.begin().await,
-                _ => Ok(RETRY_PAUSE),
+            let status = self.shared.control.status();
+            let pause = if !status.is_running {
+                Ok(RETRY_PAUSE)
+            } else if self.is_current {
+                self.reconcile(view.streams(), &status).await
+            } else {
+                self.begin().await
             };
             let pause = pause.unwrap_or_else(|error| {
                 tracing::debug!(%error, "topics cannot be reconciled now, trying again");
                 RETRY_PAUSE
             });
             let is_beginning = self.is_beginning;
-            // Most changes of the fleet are about services.
-            let is_new = |now: &Arc<Fleet>| !now.streams.is_shared(&fleet.streams);
+            // Most changes of the state are about services.
+            let is_new = |now: &dyn StreamsView| !now.streams().is_shared(view.streams());
             let next = async {
-                let streams_changed = async { fleets.wait_for(is_new).await.is_ok() };
+                let streams_changed = control.wait_for(&is_new);
                 // The order does not matter: all of them lead to the next comparison.
                 tokio::select! {
                     biased;
@@ -152,14 +154,13 @@ impl Reconciler {
     /// must not be decided by an old one. Also removes the files of groups that are not in the log
     /// any more.
     async fn begin(&mut self) -> Result<Duration, Error> {
-        let handle = &self.shared.handle;
-        let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
+        let view = self.shared.control.current_view().await?;
         let dir = self.shared.groups.dir(GroupId(0));
         let ids = self.files.run(move || files::numbers_beside(&dir)).await;
         let known = self.shared.groups.list().await?;
         self.leftovers.clear();
         for group in ids.unwrap_or_default().into_iter().map(GroupId) {
-            let is_gone = is_removed(&fleet.streams, group, self.shared.handle.status().id);
+            let is_gone = is_removed(view.streams(), group, self.shared.control.id());
             if is_gone
                 && !known.contains(&group)
                 && let Err(error) = self.shared.groups.remove(group).await
@@ -169,22 +170,22 @@ impl Reconciler {
             }
         }
         // Its removal was cancelled, or will be asked for again.
-        let me = self.shared.handle.status().id;
-        let broker = fleet.streams.brokers.get(&me);
+        let me = self.shared.control.id();
+        let broker = view.streams().brokers.get(&me);
         if broker.is_some_and(|broker| broker.is_leaving) {
             let command = Command::BrokerLeave {
                 node: me,
                 is_leaving: false,
             };
-            self.shared.handle.command(&command, None).await?;
+            self.shared.control.propose("", &command).await?;
         }
         self.is_current = true;
         Ok(Duration::ZERO)
     }
 
     /// One comparison. Returns the time until the next one if nothing changes.
-    async fn reconcile(&mut self, fleet: &Fleet, status: &Status) -> Result<Duration, Error> {
-        let (me, streams) = (status.id, &fleet.streams);
+    async fn reconcile(&mut self, streams: &Streams, status: &Status) -> Result<Duration, Error> {
+        let me = status.id;
         let is_full = self.shared.is_full.load(Ordering::Relaxed);
         let known = streams.brokers.get(&me);
         if known.is_none_or(|one| (&one.address, one.is_full) != (&self.address, is_full))
@@ -196,7 +197,7 @@ impl Reconciler {
                 is_full,
                 zone: self.zone.clone(),
             };
-            self.shared.handle.command(&command, None).await?;
+            self.shared.control.propose("", &command).await?;
         }
         let details = BrokerDetails {
             is_at_quota: self.shared.is_at_quota.load(Ordering::Relaxed),
@@ -204,9 +205,9 @@ impl Reconciler {
         };
         if known.is_some_and(|one| one.details != details) {
             let command = Command::BrokerUpdate { node: me, details };
-            self.shared.handle.command(&command, None).await?;
+            self.shared.control.propose("", &command).await?;
         }
-        if status.role == Role::Leader {
+        if status.is_leader {
             self.remove_former_brokers(streams, status).await?;
         }
         let are_connected = streams.brokers.keys().all(|id| status.is_connected(*id));
@@ -246,7 +247,7 @@ impl Reconciler {
         if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
             let groups = broker.removing.iter().map(|one| one.group).collect();
             let command = Command::ReplicasRemoved { node: me, groups };
-            self.shared.handle.command(&command, None).await?;
+            self.shared.control.propose("", &command).await?;
         }
         self.confirm_deletions(streams, me).await?;
         let is_busy = has_reported || self.is_beginning || is_moving || !self.removals.is_empty();
@@ -288,14 +289,14 @@ impl Reconciler {
         status: &Status,
     ) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        let is_member = |id: &NodeId| status.members.iter().any(|one| one.member.id == id.0);
+        let is_member = |id: &NodeId| status.members.contains(id);
         let missing = streams.brokers.keys().filter(|id| !is_member(id));
         let since = |id: &NodeId| self.missing.get(id).copied().unwrap_or(now);
         self.missing = missing.map(|id| (*id, since(id))).collect();
         for (node, since) in &self.missing {
             if now.since(*since) >= MISSING_MAX {
                 let command = Command::BrokerRemove { node: *node };
-                self.shared.handle.command(&command, None).await?;
+                self.shared.control.propose("", &command).await?;
             }
         }
         Ok(())
@@ -337,7 +338,7 @@ impl Reconciler {
         }
         if !groups.is_empty() {
             let command = Command::ReplicasDeleted { node: me, groups };
-            self.shared.handle.command(&command, None).await?;
+            self.shared.control.propose("", &command).await?;
         }
         Ok(())
     }
@@ -413,7 +414,7 @@ impl Reconciler {
             return Ok(false);
         }
         let command = Command::PartitionsLead { node: me, terms };
-        self.shared.handle.command(&command, None).await?;
+        self.shared.control.propose("", &command).await?;
         Ok(true)
     }
 
@@ -435,7 +436,7 @@ impl Reconciler {
             node: me,
             partitions,
         };
-        self.shared.handle.command(&command, None).await?;
+        self.shared.control.propose("", &command).await?;
         Ok(true)
     }
 

@@ -80,7 +80,7 @@ impl Store {
 
     /// No other cluster has this id, also no restored one.
     fn cluster_dir(&self) -> String {
-        self.shared.handle.status().cluster_id.to_string()
+        self.shared.control.status().cluster_id.to_string()
     }
 
     /// No other partition of the cluster ever has this group.
@@ -122,9 +122,9 @@ impl Store {
 
     /// The partitions with remote storage that this node leads.
     fn led(&self) -> Vec<(GroupId, Settings)> {
-        let fleet = self.shared.handle.fleet();
+        let view = self.shared.control.view();
         let mut led = Vec::new();
-        let topics = fleet.streams.topics.values();
+        let topics = view.streams().topics.values();
         for topic in topics.filter(|topic| is_remote(&topic.settings)) {
             let Ok(settings) = Settings::read(&topic.settings) else {
                 continue;

@@ -11,7 +11,6 @@ use crate::files;
 use crate::machine::{self, Failure, Saved};
 use base::knobs::Knobs;
 use base::types::{GroupId, NodeId};
-use fleet::streams::{OFFSETS, Partition, Streams};
 use host::datadir::Dirs;
 use host::groups::restore::{RESTORED_POSITION, SurvivingReplica};
 use kafka::Broker;
@@ -26,6 +25,7 @@ use stream::offsets::TopicPartition;
 use stream::partition::{Command, Op};
 use stream_log::StreamLog;
 use stream_log::batch::{self, Header};
+use topics::{OFFSETS, Partition, Streams};
 
 /// Pause before a check asks a partition without a leader again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -10,7 +10,7 @@ use crate::local::lock;
 use crate::remote;
 use crate::shared::Shared;
 use base::types::{GroupId, Term};
-use fleet::backup::RestoredFrom;
+use cluster_types::backup::RestoredFrom;
 use rt::{Instant, IoThread};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,7 +75,7 @@ async fn expire_offsets(
 ) {
     // A standby site does not know which groups have members.
     let led = shared.offsets().ok();
-    let Some(led) = led.filter(|led| !shared.handle.fleet().is_copy(led.group)) else {
+    let Some(led) = led.filter(|led| !shared.control.view().is_copy(led.group)) else {
         return *coordinates = None;
     };
     let now = shared.clock.now();
@@ -123,9 +123,9 @@ async fn save(shared: &Shared, all: bool) {
 
 /// The partitions with records that their topics do not keep any more, and their new starts.
 fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
-    let fleet = shared.handle.fleet();
+    let view = shared.control.view();
     let mut expired = Vec::new();
-    for topic in fleet.streams.topics.values() {
+    for topic in view.streams().topics.values() {
         let Ok(settings) = Settings::read(&topic.settings) else {
             // A newer version knows more settings.
             continue;
@@ -133,11 +133,11 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
         if !settings.has_retention {
             continue;
         }
-        let retention = retention_of(topic.id, &settings, fleet.backup.restored, now_ms);
+        let retention = retention_of(topic.id, &settings, view.restored(), now_ms);
         // A copy begins where the primary site's partition does. A primary without its lease may
         // have to export its records.
-        let has_refusal = shared.handle.not_primary().is_some();
-        let is_kept = |one| fleet.is_copy(one) || has_refusal && fleet.site_of(one).is_some();
+        let has_refusal = !shared.control.is_primary();
+        let is_kept = |one| view.is_copy(one) || has_refusal && view.site_of(one).is_some();
         for group in topic.partitions.iter().filter(|one| !is_kept(**one)) {
             let Ok(led) = shared.led(*group) else {
                 continue;
@@ -175,10 +175,10 @@ async fn forget_topics(shared: &Shared) {
         return;
     };
     let mut ids = lock(&led.local.state).offsets.topics();
-    let fleet = shared.handle.fleet();
+    let view = shared.control.view();
     // This node may not know the newest topics yet.
-    ids.retain(|id| *id <= fleet.index);
-    for topic in fleet.streams.topics.values() {
+    ids.retain(|id| *id <= view.index());
+    for topic in view.streams().topics.values() {
         ids.remove(&topic.id);
     }
     if !ids.is_empty() {

@@ -1,12 +1,11 @@
 //! What requests and background tasks share: this node's partitions, and where those of others are.
 
 use crate::command::{Op, Outcome};
+use crate::control::ControlGroup;
 use crate::fences;
 use crate::local::{LocalPartition, lock};
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId, Role, Term};
-use fleet::streams::{Partition, Streams};
-use handle::Handle;
 use host::Groups;
 use host::groups::GroupRoles;
 use rt::Clock;
@@ -22,13 +21,14 @@ use stream::partition;
 use stream::topics::Settings;
 use telemetry::Metrics;
 use tokio::sync::watch;
+use topics::{Partition, Streams};
 
 /// How long a member of a group waits for earlier commits, and how often it looks.
 const COMMITS_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMITS_POLL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Shared {
-    pub(crate) handle: Handle,
+    pub(crate) control: Arc<dyn ControlGroup>,
     pub(crate) groups: Groups,
     pub(crate) clock: Clock,
     /// The partitions of which this node has a replica.
@@ -59,15 +59,17 @@ impl Shared {
     /// Refuses changes while an operator keeps the cluster read-only, or on a standby site. A
     /// removed manager refuses them, too: it does not learn any more which topics were deleted.
     pub(crate) fn check_writable(&self) -> Result<(), ErrorCode> {
-        if self.handle.removed_error().is_some() {
+        if self.control.is_removed() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let access = &self.handle.fleet().access;
-        match access.is_read_only(self.handle.log_time_ms()) || self.handle.not_primary().is_some()
-        {
-            true => Err(ErrorCode::KafkaStorageError),
-            false => Ok(()),
+        let view = self.control.view();
+        let is_read_only = view
+            .access_settings()
+            .is_read_only(self.control.log_time_ms());
+        if is_read_only || !self.control.is_primary() {
+            return Err(ErrorCode::KafkaStorageError);
         }
+        Ok(())
     }
 
     /// The term in which this node leads a group, if it does.
@@ -93,25 +95,25 @@ impl Shared {
 
     /// The partition of a topic, if this node leads it.
     pub(crate) fn find(&self, place: &TopicPartition) -> Result<Led, ErrorCode> {
-        self.led(find_group(&self.handle.fleet().streams, place)?)
+        self.led(find_group(self.control.view().streams(), place)?)
     }
 
     /// This node's copy of a partition.
     pub(crate) fn copy_of(&self, place: &TopicPartition) -> Option<Arc<LocalPartition>> {
-        let group = find_group(&self.handle.fleet().streams, place).ok()?;
+        let group = find_group(self.control.view().streams(), place).ok()?;
         lock(&self.locals).get(&group).cloned()
     }
 
     /// The managers that respond, as this one sees it. Without partitions of its own it gets no
     /// heartbeats, and returns all. A drained broker stays so, and goes by its connections.
     pub(crate) fn live_managers(&self) -> BTreeSet<NodeId> {
-        let status = self.handle.status();
+        let status = self.control.status();
         if self.roles.borrow().is_empty() {
-            let fleet = self.handle.fleet();
-            let own = fleet.streams.brokers.get(&status.id);
+            let view = self.control.view();
+            let own = view.streams().brokers.get(&status.id);
             let is_drained = own.is_some_and(|own| own.is_drained);
             let is_live = |id: &NodeId| !is_drained || status.is_connected(*id);
-            let members = status.members.iter().map(|one| NodeId(one.member.id));
+            let members = status.members.iter().copied();
             return members.filter(is_live).collect();
         }
         let mut live = self.groups.live_peers();
@@ -122,12 +124,12 @@ impl Shared {
     /// The partition of the committed offsets, if this node leads it.
     pub(crate) fn offsets(&self) -> Result<Led, ErrorCode> {
         // A removed manager does not learn any more which topics were deleted.
-        if self.handle.removed_error().is_some() {
+        if self.control.is_removed() {
             return Err(ErrorCode::NotCoordinator);
         }
-        let fleet = self.handle.fleet();
-        let (group, _) = fleet
-            .streams
+        let view = self.control.view();
+        let (group, _) = view
+            .streams()
             .offsets()
             .ok_or(ErrorCode::CoordinatorNotAvailable)?;
         self.led(group).map_err(|_| ErrorCode::NotCoordinator)
@@ -160,11 +162,10 @@ impl Shared {
         error: &(impl std::fmt::Display + Sync),
         metrics: &Metrics,
     ) {
-        let fleet = self.handle.fleet();
-        let partition = fleet.streams.partitions.get(&group);
+        let view = self.control.view();
+        let partition = view.streams().partitions.get(&group);
         // The files of a partition that has left this node are being removed.
-        let Some(partition) = partition.filter(|one| one.has_replica(self.handle.status().id))
-        else {
+        let Some(partition) = partition.filter(|one| one.has_replica(self.control.id())) else {
             return;
         };
         let (topic, number) = (&partition.topic, partition.number);
@@ -179,16 +180,17 @@ impl Shared {
         group: GroupId,
         op: Op,
     ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
-        let proposed = fences::fence_of(&self.handle, group, &op).map(|fence| {
-            let is_checked = fences::needs_primary(&op, fence) && self.handle.site().is_some();
-            let site = is_checked.then(|| self.handle.clone());
+        let proposed = fences::fence_of(&*self.control, group, &op).map(|fence| {
+            let is_checked =
+                fences::needs_primary(&op, fence) && self.control.view().site().is_some();
+            let site = is_checked.then(|| self.control.clone());
             (self.groups.propose_now(group, op.into_fenced(fence)), site)
         });
         async move {
             let (proposed, site) = proposed?;
             let outcome = outcome_of(proposed.await)?;
             // The lease may have ended meanwhile, and the other site may have taken over.
-            match site.is_some_and(|handle| handle.not_primary().is_some()) {
+            match site.is_some_and(|control| !control.is_primary()) {
                 true => Err(ErrorCode::RequestTimedOut),
                 false => Ok(outcome),
             }
@@ -212,7 +214,7 @@ impl Shared {
         op: partition::Op,
     ) -> Result<Outcome, ErrorCode> {
         let op = self.with_time(op);
-        let fence = fences::fence_of(&self.handle, group, &op)?;
+        let fence = fences::fence_of(&*self.control, group, &op)?;
         self.propose_fenced(group, op, fence).await
     }
 
@@ -223,10 +225,10 @@ impl Shared {
         op: Op,
         fence: Option<Fence>,
     ) -> Result<Outcome, ErrorCode> {
-        let fleet = self.handle.fleet();
-        let Some(partition) = fleet.streams.partitions.get(&group) else {
+        let view = self.control.view();
+        let Some(partition) = view.streams().partitions.get(&group) else {
             // This node may not know the newest topics yet.
-            return Err(match group.0 <= fleet.streams.counters.groups {
+            return Err(match group.0 <= view.streams().counters.groups {
                 true => ErrorCode::UnknownTopicOrPartition,
                 false => ErrorCode::LeaderNotAvailable,
             });

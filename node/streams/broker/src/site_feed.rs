@@ -56,8 +56,9 @@ impl SiteFeed for ClusterBroker {
             if fence.is_some() {
                 self.wait_for_commits(&led).await?;
             }
-            let fleet = self.shared.handle.fleet();
-            let topics = fleet.followed_topics().map(|(_, topic)| topic.id).collect();
+            let view = self.shared.control.view();
+            let followed = view.streams().followed_by(view.site());
+            let topics = followed.map(|(_, topic)| topic.id).collect();
             Ok(lock(&led.local.state)
                 .offsets
                 .page(after, topics, PAGE_BYTES))
@@ -68,7 +69,7 @@ impl SiteFeed for ClusterBroker {
 impl ClusterBroker {
     /// A followed partition that this node leads, with everything that was acknowledged so far.
     async fn current(&self, group: GroupId, fence: Option<u64>) -> Result<Led, ErrorCode> {
-        if self.shared.handle.fleet().site_of(group).is_none() {
+        if self.shared.control.view().site_of(group).is_none() {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
         let led = self.shared.led(group)?;
@@ -103,8 +104,8 @@ impl ClusterBroker {
         offset: i64,
         bytes_max: usize,
     ) -> Result<Records, ErrorCode> {
-        let fleet = self.shared.handle.fleet();
-        let partition = fleet.streams.partitions.get(&led.group);
+        let view = self.shared.control.view();
+        let partition = view.streams().partitions.get(&led.group);
         let partition = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let place = TopicPartition {
             topic: partition.topic.clone(),

@@ -5,13 +5,13 @@ use crate::shared::Shared;
 use crate::{files, machine};
 use base::knobs::Knobs;
 use base::types::GroupId;
-use fleet::streams::{Partition, Streams};
 use host::Groups;
 use rt::IoThread;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use telemetry::Metrics;
+use topics::{Partition, Streams};
 
 /// Records need this much free space, as a multiple of `Knobs::disk_low_bytes`. Entries of other
 /// leaders need a little less, so that old records can still be removed.
@@ -110,14 +110,7 @@ fn is_quota_reached(was_reached: bool, used: u64, quota: u64) -> bool {
 pub(crate) fn exceeds_quota(shared: &Shared, streams: &Streams, partition: &Partition) -> bool {
     let brokers = streams.brokers.iter();
     let mut reached = brokers.filter(|(_, broker)| broker.details.is_at_quota);
-    reached.any(|(node, _)| {
-        partition.has_replica(*node)
-            && shared
-                .handle
-                .subscribe_status()
-                .borrow()
-                .is_connected(*node)
-    })
+    reached.any(|(node, _)| partition.has_replica(*node) && shared.control.is_connected(*node))
 }
 
 /// The partitions that accept no more records, as the groups of this node know them.
@@ -145,7 +138,7 @@ impl FullPartitions {
 mod tests {
     use super::*;
     use base::types::NodeId;
-    use fleet::streams::Broker;
+    use topics::Broker;
 
     #[test]
     fn a_quota_is_reached_at_90_percent_and_left_below_85() {

@@ -1,19 +1,20 @@
 //! Administration of topics: commands for the control group, and answers from its state.
 
 use crate::ClusterBroker;
+use crate::control::IsReady;
 use crate::remote::NOT_CONFIGURED;
 use crate::shared::{Shared, broker_id, leader_of};
 use base::error::{Code, Error};
-use base::types::Consistency;
 use base::types::{GroupId, NodeId};
-use fleet::streams::{Partition, Streams};
-use fleet::{Command, Fleet};
 use kafka::broker::{PartitionInfo, Shape, TopicInfo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::topics::{Refusal, check_name, is_remote};
+use topics::Command;
+use topics::StreamsView;
+use topics::{Partition, Streams};
 
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
@@ -33,7 +34,7 @@ impl ClusterBroker {
             });
         }
         // Without retries: other topics of the same request would wait, too. The client asks again.
-        self.shared.handle.fleet().streams.check_removed(name)?;
+        self.shared.control.view().streams().check_removed(name)?;
         check_name(name)?;
         self.coordinator_check.check(name, Duration::ZERO).await?;
         let creating = self.create(user, name, Shape::default(), BTreeMap::new(), false);
@@ -56,20 +57,20 @@ impl ClusterBroker {
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Result<TopicInfo, Refusal> {
-        if self.shared.handle.fleet().streams.topics.is_empty() {
+        if self.shared.control.view().streams().topics.is_empty() {
             self.wait_for_brokers().await;
         }
-        let mut fleet = self.current_fleet().await?;
-        if fleet.streams.check_removed(name).is_err() {
-            let is_free = |fleet: &Fleet| fleet.streams.check_removed(name).is_ok();
-            self.wait_for(REMOVAL_WAIT, is_free).await;
-            fleet = self.current_fleet().await?;
+        let mut view = self.current_view().await?;
+        if view.streams().check_removed(name).is_err() {
+            let is_free = |view: &dyn StreamsView| view.streams().check_removed(name).is_ok();
+            self.wait_for(REMOVAL_WAIT, &is_free).await;
+            view = self.current_view().await?;
         }
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let partitions = number(shape.partitions.unwrap_or(self.options.partitions));
         let replicas = shape.replicas.map(number);
-        let replicas = replicas.unwrap_or_else(|| fleet.streams.default_replicas());
-        let streams = &fleet.streams;
+        let replicas = replicas.unwrap_or_else(|| view.streams().default_replicas());
+        let streams = view.streams();
         streams.check_create(name, partitions, replicas, &settings)?;
         self.check_remote(&settings)?;
         self.coordinator_check.check(name, REMOVAL_WAIT).await?;
@@ -95,8 +96,8 @@ impl ClusterBroker {
         };
         self.administrate(user, create).await?;
         self.wait_for_leaders(name).await;
-        let (fleet, live) = (self.shared.handle.fleet(), self.shared.live_managers());
-        let created = info(&self.shared, &fleet.streams, name, &live);
+        let (view, live) = (self.shared.control.view(), self.shared.live_managers());
+        let created = info(&self.shared, view.streams(), name, &live);
         created.ok_or_else(|| Refusal {
             code: ErrorCode::RequestTimedOut,
             message: format!("topic {name} was created, but this manager does not know it yet"),
@@ -112,8 +113,8 @@ impl ClusterBroker {
         check_only: bool,
     ) -> Result<(), Refusal> {
         let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
-        let fleet = self.current_fleet().await?;
-        fleet.streams.check_grow(name, partitions)?;
+        let view = self.current_view().await?;
+        view.streams().check_grow(name, partitions)?;
         if check_only {
             return Ok(());
         }
@@ -130,9 +131,9 @@ impl ClusterBroker {
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Result<(), Refusal> {
-        let fleet = self.current_fleet().await?;
-        fleet.streams.check_set(topic, &settings)?;
-        if !is_remote(&fleet.streams.topic(topic)?.settings) {
+        let view = self.current_view().await?;
+        view.streams().check_set(topic, &settings)?;
+        if !is_remote(&view.streams().topic(topic)?.settings) {
             self.check_remote(&settings)?;
         }
         if check_only {
@@ -156,38 +157,32 @@ impl ClusterBroker {
 
     /// Executes a command about topics, and waits until this node has applied it.
     pub(crate) async fn administrate(&self, user: &str, command: Command) -> Result<(), Refusal> {
-        let handle = self.shared.handle.for_user(user);
-        let done = handle.command(&command, None).await;
-        let (_, outcome) = done.map_err(refusal)?;
-        self.wait_for(LEADERS_WAIT, |fleet| fleet.index >= outcome.index)
+        let done = self.shared.control.propose(user, &command).await;
+        let (_, index) = done.map_err(refusal)?;
+        self.wait_for(LEADERS_WAIT, &|view| view.index() >= index)
             .await;
         Ok(())
     }
 
     /// The state after all commands that were acknowledged before.
-    async fn current_fleet(&self) -> Result<Arc<Fleet>, Refusal> {
-        let reading = self
-            .shared
-            .handle
-            .read_fleet(Consistency::Linearizable, None);
-        let (fleet, _) = reading.await.map_err(refusal)?;
-        Ok(fleet)
+    async fn current_view(&self) -> Result<Arc<dyn StreamsView>, Refusal> {
+        self.shared.control.current_view().await.map_err(refusal)
     }
 
     /// Waits until the cluster has as many brokers as managers, or for a while.
     pub(crate) async fn wait_for_brokers(&self) {
-        let managers = self.shared.handle.status().members.len();
+        let managers = self.shared.control.status().members.len();
         // Managers without a listener for Kafka never register.
-        self.wait_for(BROKERS_WAIT, |fleet| {
-            fleet.streams.brokers.len() >= managers
+        self.wait_for(BROKERS_WAIT, &|view| {
+            view.streams().brokers.len() >= managers
         })
         .await;
     }
 
     /// Waits until this node knows the topic and the leaders of its partitions, or for a while.
     async fn wait_for_leaders(&self, name: &str) {
-        let is_complete = |fleet: &Fleet| {
-            let streams = &fleet.streams;
+        let is_complete = |view: &dyn StreamsView| {
+            let streams = view.streams();
             let has_leader = |group| {
                 let partition = streams.partitions.get(group);
                 partition.is_some_and(|one| one.leader.0 != 0)
@@ -195,13 +190,12 @@ impl ClusterBroker {
             let topic = streams.topics.get(name);
             topic.is_some_and(|topic| topic.partitions.iter().all(has_leader))
         };
-        self.wait_for(LEADERS_WAIT, is_complete).await;
+        self.wait_for(LEADERS_WAIT, &is_complete).await;
     }
 
-    /// Waits until the fleet `is_ready`, at most for `timeout`.
-    async fn wait_for(&self, timeout: Duration, is_ready: impl Fn(&Fleet) -> bool) {
-        let mut fleets = self.shared.handle.subscribe_fleet();
-        let ready = async { drop(fleets.wait_for(|fleet| is_ready(fleet)).await) };
+    /// Waits until the state `is_ready`, at most for `timeout`.
+    async fn wait_for(&self, timeout: Duration, is_ready: IsReady<'_>) {
+        let ready = self.shared.control.wait_for(is_ready);
         _ = self.shared.clock.timeout(timeout, ready).await;
     }
 }
@@ -214,7 +208,7 @@ pub(crate) fn info(
     name: &str,
     live: &BTreeSet<NodeId>,
 ) -> Option<TopicInfo> {
-    let me = shared.handle.subscribe_status().borrow().id;
+    let me = shared.control.id();
     let partition = |(group, one): (&GroupId, &Partition)| {
         // A new replica does not vote before it has caught up.
         let is_current = |node: &NodeId| one.voters.contains(node) && !one.behind.contains(node);

@@ -96,18 +96,18 @@ impl ClusterBroker {
 impl TransactionCoordinator for ClusterBroker {
     fn prepare(&self) -> Pending<'_, ()> {
         Box::pin(async {
-            if self.shared.handle.fleet().streams.offsets().is_some() {
+            if self.shared.control.view().streams().offsets().is_some() {
                 return Ok(());
             }
             self.wait_for_brokers().await;
-            let created = self.administrate("", fleet::Command::OffsetsCreate).await;
+            let created = self.administrate("", topics::Command::OffsetsCreate).await;
             created.map_err(|_| ErrorCode::CoordinatorNotAvailable)
         })
     }
 
     fn newest(&self) -> Serial {
-        let fleet = self.shared.handle.fleet();
-        let newest = fleet.streams.offsets().and_then(|(group, _)| {
+        let view = self.shared.control.view();
+        let newest = view.streams().offsets().and_then(|(group, _)| {
             let local = lock(&self.shared.locals).get(&group).cloned()?;
             let number = lock(&local.state).transactions.last_number;
             Some(Serial {
@@ -148,10 +148,10 @@ impl TransactionCoordinator for ClusterBroker {
         places: &'a [TopicPartition],
     ) -> Pending<'a, ()> {
         Box::pin(async move {
-            let (led, fleet) = (self.shared.offsets()?, self.shared.handle.fleet());
+            let (led, view) = (self.shared.offsets()?, self.shared.control.view());
             let groups = places
                 .iter()
-                .map(|place| Ok(find_group(&fleet.streams, place)?.0));
+                .map(|place| Ok(find_group(view.streams(), place)?.0));
             let groups: Vec<u64> = groups.collect::<Result<_, ErrorCode>>()?;
             if !self.wait_for_markers(&led, sender.id).await {
                 return Err(ErrorCode::ConcurrentTransactions);

@@ -3,7 +3,7 @@
 //! A connection keeps the credential of its login. It is checked again before each request and each
 //! answer. So a key that is revoked, expires or is rotated ends on open connections, too.
 
-use fleet::access::{Access, AuthMode};
+use access::{AccessSettings, AuthMode};
 use identity::api_key::ApiKeyRefused;
 use identity::rights::{Kind, Object, Role};
 use identity::{ApiKey, Grant, Grants, Needed, admin_key};
@@ -25,7 +25,7 @@ pub trait Accounts: Send + Sync {
     fn tls(&self) -> Option<Tls>;
     fn mode(&self) -> AuthMode;
     /// The settings, with the quotas.
-    fn access(&self) -> Arc<Access>;
+    fn access(&self) -> Arc<AccessSettings>;
     fn key(&self, id: &str) -> Option<ApiKey>;
     fn is_admin_key(&self, text: &str) -> bool;
     /// The time by which keys expire, milliseconds since the Unix epoch.

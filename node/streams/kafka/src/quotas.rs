@@ -4,7 +4,7 @@
 //! that has a quota. A bucket holds the tokens of one second. A request may overdraw it. Its answer
 //! then has a throttle time, and no further request of that kind is read until the debt is paid.
 
-use fleet::quota::{Quota, rate_of};
+use access::{Quota, rate_of};
 use rt::Instant;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

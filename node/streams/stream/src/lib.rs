@@ -13,7 +13,7 @@
 //! [`follow`]: the copy of a partition on a standby site.
 //!
 //! [`topics`] has the rules for names and settings of topics, [`error`] the error codes. Which
-//! topics there are is part of the fleet (`fleet::streams`).
+//! topics there are is part of the fleet (`TOPICS`).
 //!
 //! Invariants:
 //! - A refused command changes nothing but [`unknown_producers`]. It is an ordinary outcome, the

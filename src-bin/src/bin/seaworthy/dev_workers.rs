@@ -4,17 +4,17 @@
 use crate::worker::{self, ExecutorOptions};
 use ::worker::network::{NetworkConfig, NetworkMode};
 use ::worker::{RunningWorker, WorkerConfig};
+use access::Command;
 use base::config::MemberConfig;
 use base::knobs::Knobs;
 use cli::Error;
-use fleet::Command;
-use fleet::command::MachineInfo;
 use handle::Handle;
 use rt::{Clock, TaskGroup, real};
 use service::spec::Amounts;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use worker_protocol::report::MachineInfo;
 
 /// Lifetime of the token. The workers join immediately.
 const TOKEN_TTL: Duration = Duration::from_secs(600);
@@ -108,9 +108,9 @@ async fn token(handle: &Handle) -> Result<String, Error> {
     let secret = real::secret().map_err(|error| Error::local(error.to_string(), ""))?;
     let token = format!("swt-{secret}");
     let create = Command::TokenCreate {
-        hash: fleet::token_hash(&token),
+        hash: access::token_hash(&token),
         ttl_ms: u64::try_from(TOKEN_TTL.as_millis()).unwrap_or(u64::MAX),
-        role: fleet::TokenRole::Worker,
+        role: access::TokenRole::Worker,
     };
     match handle.command(&create, Some(TOKEN_WAIT)).await {
         Ok(_) => Ok(token),

@@ -11,7 +11,6 @@ use crate::start::{Running, start};
 use base::knobs::Knobs;
 use cli::backups::restore::failed;
 use cli::{Error, Exit};
-use fleet::Fleet;
 use handle::Handle;
 use identity::{ApiKey, Grants};
 use operator::sites::drill::{Check, CopyDrill, CopyResult};
@@ -20,6 +19,7 @@ use rt::Env;
 use rt::processes::{Command, KillWith};
 use service::Desired;
 use service::spec::Mode;
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -53,14 +53,14 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     result.checks.push(Check::new("services", tasks));
     result.takeover = env.clock.now().since(began);
 
-    let fleet = node.handle.fleet();
+    let cluster = node.handle.cluster();
     if backup.data_key.is_some() {
-        let secrets = open_secrets(&node.handle, &fleet).await;
+        let secrets = open_secrets(&node.handle, &cluster).await;
         result.checks.push(Check::new("secrets", secrets));
-    } else if fleet.secrets.keys().next().is_some() {
+    } else if cluster.fleet.secrets.keys().next().is_some() {
         result.notes.push("secrets were not checked".to_owned());
     }
-    result.notes.extend(volume_note(&fleet));
+    result.notes.extend(volume_note(&cluster));
     for program in &drill.checks {
         let ran = run_check(&env, &node, (program, drill.check_timeout), home.path());
         result.checks.push(Check::new(program, ran.await));
@@ -77,7 +77,7 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
 async fn wait_for_assignments(node: &Handle) -> Result<(), String> {
     let end = node.deadline(Some(ASSIGN_TIMEOUT));
     loop {
-        let waiting = without_workers(&node.fleet());
+        let waiting = without_workers(&node.cluster());
         if waiting.is_empty() {
             return Ok(());
         }
@@ -92,11 +92,16 @@ async fn wait_for_assignments(node: &Handle) -> Result<(), String> {
 }
 
 /// The services with a task that has no worker, or that lack the tasks which they need now.
-fn without_workers(fleet: &Fleet) -> Vec<String> {
-    let services = fleet.view.services.values().filter(|one| !one.removing);
+fn without_workers(cluster: &ClusterState) -> Vec<String> {
+    let services = cluster
+        .fleet
+        .view
+        .services
+        .values()
+        .filter(|one| !one.removing);
     let waiting = services.filter(|service| {
         let spec = &service.current.spec;
-        let tasks = || fleet.view.tasks.of_service(service.id);
+        let tasks = || cluster.fleet.view.tasks.of_service(service.id);
         let needs_task =
             spec.mode == Mode::Replicated && spec.replicas > 0 && spec.schedule.is_none();
         needs_task && tasks().next().is_none()
@@ -105,17 +110,22 @@ fn without_workers(fleet: &Fleet) -> Vec<String> {
     waiting.map(|one| one.current.spec.name.clone()).collect()
 }
 
-async fn open_secrets(node: &Handle, fleet: &Fleet) -> Result<(), String> {
-    for name in fleet.secrets.keys() {
-        let opened = node.open_secret(fleet, name).await;
+async fn open_secrets(node: &Handle, cluster: &ClusterState) -> Result<(), String> {
+    for name in cluster.fleet.secrets.keys() {
+        let opened = node.open_secret(cluster, name).await;
         let opened = opened.map_err(|error| format!("secret {name}: {error}"))?;
         opened.ok_or_else(|| format!("secret {name} cannot be opened"))?;
     }
     Ok(())
 }
 
-fn volume_note(fleet: &Fleet) -> Option<String> {
-    let specs = fleet.view.services.values().map(|one| &one.current.spec);
+fn volume_note(cluster: &ClusterState) -> Option<String> {
+    let specs = cluster
+        .fleet
+        .view
+        .services
+        .values()
+        .map(|one| &one.current.spec);
     let stateful = specs.filter(|spec| !spec.volumes.is_empty());
     let names: Vec<&str> = stateful.map(|spec| spec.name.as_str()).collect();
     (!names.is_empty()).then(|| {
@@ -164,7 +174,7 @@ async fn variables(
     let user = "drill".parse().expect("this name is valid");
     let created = ApiKey::create(user, all.clone(), &all, None, env.clock.wall_ms(), &mut rng);
     let (text, key) = created.expect("all rights include all rights");
-    let command = fleet::Command::ApiKeyCreate { key };
+    let command = access::Command::ApiKeyCreate { key };
     let stored = node.handle.command(&command, Some(WRITE_TIMEOUT)).await;
     stored.map_err(|error| format!("cannot create its API key: {error}"))?;
     let variables = [

@@ -5,12 +5,12 @@ use base::member::Member;
 use base::types::{Index, LeaseId, NodeId, Revision, Term};
 use base::view::View;
 use bytes::Bytes;
-use fleet::Fleet;
 use host::datadir::level;
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry};
 use replica::state_machine::{Applied, AppliedEntry, Committed, SnapshotTarget, StateMachine};
 use rt::{IoThread, IoThreads};
+use state::ClusterState;
 use state::command::{Command, Done, Op, Outcome};
 use state::{Batch, ConfEntry};
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ pub(crate) struct Changes {
     /// Whether another site is the primary; none if the state was not read.
     pub is_passive: Option<bool>,
     /// The fleet, if it changed.
-    pub fleet: Option<Arc<Fleet>>,
+    pub cluster: Option<Arc<ClusterState>>,
     /// The members, if they changed.
     pub members: Option<Vec<Member>>,
     /// Revision of the state.
@@ -86,7 +86,7 @@ pub(crate) struct ControlState {
     /// Watches the space of the store, also after it was replaced.
     keeper: SpaceKeeper,
     /// The fleet in the store; none until it is loaded.
-    fleet: Option<Arc<Fleet>>,
+    cluster: Option<Arc<ClusterState>>,
 }
 
 /// I/O threads of a store, which work while later entries are applied.
@@ -118,7 +118,7 @@ impl ControlState {
             knobs: knobs.clone(),
             threads,
             keeper,
-            fleet: None,
+            cluster: None,
         }
     }
 
@@ -141,12 +141,12 @@ impl ControlState {
     }
 
     /// The fleet, loaded from the store if necessary.
-    fn fleet(&mut self) -> Result<Arc<Fleet>, store::Error> {
-        if let Some(fleet) = &self.fleet {
-            return Ok(Arc::clone(fleet));
+    fn cluster(&mut self) -> Result<Arc<ClusterState>, store::Error> {
+        if let Some(cluster) = &self.cluster {
+            return Ok(Arc::clone(cluster));
         }
-        let fleet = Fleet::load(self.store_or_error()?)?;
-        Ok(Arc::clone(self.fleet.insert(Arc::new(fleet))))
+        let cluster = ClusterState::load(self.store_or_error()?)?;
+        Ok(Arc::clone(self.cluster.insert(Arc::new(cluster))))
     }
 
     /// Starts the flush that is due, if any, and merges what the previous ones have written.
@@ -219,7 +219,7 @@ impl StateMachine for ControlState {
             .map_err(|error| error.to_string())?;
         // The old store must close its files before a new one is created in its directory.
         self.store = None;
-        self.fleet = None;
+        self.cluster = None;
         let (store, meta) = match self.load(file) {
             Ok(loaded) => loaded,
             Err(error) if error.is_shortage() => return Ok(shortage(&error)),
@@ -230,15 +230,15 @@ impl StateMachine for ControlState {
             installed: Some(meta),
             ..Applied::default()
         };
-        let finished = self.fleet().and_then(|fleet| {
-            applied.changes.fleet = Some(fleet);
+        let finished = self.cluster().and_then(|cluster| {
+            applied.changes.cluster = Some(cluster);
             let applied = self.finish(true, applied)?;
             level::record(&self.dir, applied.changes.feature_level)?;
             Ok(applied)
         });
         if finished.as_ref().is_err_and(store::Error::is_shortage) {
             // Nobody may read a state that the replica does not know of.
-            (self.store, self.fleet) = (None, None);
+            (self.store, self.cluster) = (None, None);
         }
         self.or_retry(finished)
     }
@@ -288,9 +288,9 @@ impl ControlState {
     }
 
     fn apply_entries(&mut self, entries: &[Committed]) -> Result<Applied<Self>, store::Error> {
-        let fleet = self.fleet()?;
-        let applied = self.write_batch(self.store_or_error()?, &fleet, entries)?;
-        self.fleet = Some(applied.changes.fleet.clone().unwrap_or(fleet));
+        let cluster = self.cluster()?;
+        let applied = self.write_batch(self.store_or_error()?, &cluster, entries)?;
+        self.cluster = Some(applied.changes.cluster.clone().unwrap_or(cluster));
         Ok(applied)
     }
 
@@ -299,14 +299,14 @@ impl ControlState {
     fn write_batch(
         &self,
         view: &dyn View,
-        fleet: &Arc<Fleet>,
+        cluster: &Arc<ClusterState>,
         entries: &[Committed],
     ) -> Result<Applied<Self>, store::Error> {
         let mut applied = Applied::<Self>::default();
         let store = self.store_or_error()?;
         store.make_room()?;
         let mut batch = Batch::new(view)?
-            .with_fleet(Arc::clone(fleet))
+            .with_cluster(Arc::clone(cluster))
             .with_level_max(self.knobs.feature_level_max);
         let level = batch.meta().level();
         let mut touched = Vec::new();
@@ -355,7 +355,7 @@ impl ControlState {
         }
         self.add_meta(batch.meta(), &mut applied.changes)?;
         add_position(batch.position(), &mut applied);
-        let changed = batch.changed_fleet();
+        let changed = batch.changed_cluster();
         if batch.meta().level() != level {
             level::record(&self.dir, batch.meta().level())?;
         }
@@ -364,10 +364,10 @@ impl ControlState {
         if let Some(changed) = changed {
             // After a crash this node accepts connections before it has applied the log again. It
             // must not do that by settings that are days old.
-            if changed.has_other_access(fleet) {
+            if changed.access.accepts_others_than(&cluster.access) {
                 Self::seal(store)?;
             }
-            applied.changes.fleet = Some(changed);
+            applied.changes.cluster = Some(changed);
         }
         (applied.durable, applied.changes.store_bytes) = (store.durable(), store.disk_bytes());
         Ok(applied)
@@ -412,7 +412,7 @@ impl ControlState {
                 self.finish(false, applied)
             }
             Question::Everything => {
-                applied.changes.fleet = Some(self.fleet()?);
+                applied.changes.cluster = Some(self.cluster()?);
                 self.finish(true, applied)
             }
         }
@@ -534,8 +534,8 @@ mod tests {
     mod shortage;
 
     use super::*;
+    use access::AuthMode;
     use base::types::{ClusterId, GroupId};
-    use fleet::access::AuthMode;
     use state::command::{
         ExpiredLease, FleetCommand, LeaseExpire, LeaseGrant, Limits, Put, Txn, TxnOp, TxnStep,
     };
@@ -563,7 +563,7 @@ mod tests {
         machine
     }
 
-    fn fleet_entry(index: u64, command: &fleet::Command) -> Committed {
+    fn fleet_entry(index: u64, command: &dyn base::records::JsonCommand) -> Committed {
         let json = command.to_json();
         entry(index, Op::Fleet(FleetCommand { json }))
     }
@@ -577,8 +577,16 @@ mod tests {
     }
 
     fn names(applied: &Applied<ControlState>) -> Option<Vec<&str>> {
-        let fleet = applied.changes.fleet.as_ref()?;
-        Some(fleet.view.volumes.keys().map(String::as_str).collect())
+        let cluster = applied.changes.cluster.as_ref()?;
+        Some(
+            cluster
+                .fleet
+                .view
+                .volumes
+                .keys()
+                .map(String::as_str)
+                .collect(),
+        )
     }
 
     #[test]
@@ -592,8 +600,8 @@ mod tests {
         assert_eq!(names(&applied), None);
         let applied = machine.apply(vec![volume(4, "c")]).unwrap();
         assert_eq!(names(&applied), Some(vec!["a", "b", "c"]));
-        let loaded = Fleet::load(machine.store_or_error().unwrap()).unwrap();
-        assert_eq!(Some(&Arc::new(loaded)), applied.changes.fleet.as_ref());
+        let loaded = ClusterState::load(machine.store_or_error().unwrap()).unwrap();
+        assert_eq!(Some(&Arc::new(loaded)), applied.changes.cluster.as_ref());
     }
 
     fn entry(index: u64, op: Op) -> Committed {
@@ -661,7 +669,7 @@ mod tests {
         let mut machine = founded(&dir.path().join("store"));
         machine.apply(vec![volume(1, "a")]).unwrap();
         let mode = AuthMode::Required;
-        let required = fleet_entry(2, &fleet::Command::AuthModeSet { mode });
+        let required = fleet_entry(2, &access::Command::AuthModeSet { mode });
         machine.apply(vec![required]).unwrap();
         machine.apply(vec![volume(3, "b")]).unwrap();
         // Waits for the flush of the table before.
@@ -716,7 +724,7 @@ mod tests {
         let applied = machine.answer(Question::Everything).unwrap();
         assert_eq!(names(&applied), Some(vec![]));
         machine.apply(vec![volume(1, "a")]).unwrap();
-        machine.fleet = None;
+        machine.cluster = None;
         let applied = machine.answer(Question::Everything).unwrap();
         assert_eq!(names(&applied), Some(vec!["a"]));
     }

@@ -80,7 +80,7 @@ impl Control {
             Some(format!("manager {} ({text})", one.name))
         };
         let mut behind: Vec<String> = self.members.all.iter().filter_map(missing).collect();
-        behind.extend(workers_behind(&self.shared.fleet.fleet(), level));
+        behind.extend(workers_behind(&self.shared.cluster.cluster(), level));
         if !behind.is_empty() {
             return Err(Error::new(Code::Conflict, behind_message(level, &behind))
                 .hint("install the new version there, or remove these nodes from the cluster"));

@@ -21,11 +21,11 @@ mod promotion_tests;
 use super::Control;
 use super::responder::{Responder, respond_with_error};
 use crate::Shared;
+use access::AuthMode;
+use access::token_hash;
 use base::error::{Code, Error};
 use base::member::Member;
 use base::types::{Incarnation, NodeId, Role};
-use fleet::access::AuthMode;
-use fleet::token_hash;
 use host::Host;
 use host::failure_error;
 use prost::Message as _;
@@ -467,7 +467,14 @@ impl Control {
         self.check_joiner(join)?;
         check_lengths(&join.name, &join.peer, &join.http)?;
         let deadline = host.now().plus(OWN_CHANGE_TIMEOUT);
-        if self.shared.fleet.fleet().access.requires_certificates {
+        if self
+            .shared
+            .cluster
+            .cluster()
+            .access
+            .settings
+            .requires_certificates
+        {
             // Also for an expected member, and for one that lost its disk: it gets a certificate.
             check_token(&self.shared, join)?;
         }
@@ -506,7 +513,7 @@ impl Control {
                 .hint("two nodes are configured with the same name"));
         }
         let token = if named().any(|one| one.peer == join.peer) {
-            if self.shared.fleet.fleet().access.mode != AuthMode::Off {
+            if self.shared.cluster.cluster().access.settings.mode != AuthMode::Off {
                 // A name and an address are no secrets, and a member can create any key.
                 check_token(&self.shared, join)?;
             }
@@ -565,13 +572,13 @@ impl Control {
     /// Returns the token of `join` once the log has recorded its use; proposes that if necessary.
     fn admission(&mut self, host: &mut Host, join: &Join) -> Result<Option<u64>, Error> {
         let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
-        let fleet = self.shared.fleet.fleet();
-        if let Some(token) = fleet.admission(&hash, &join.name, incarnation) {
+        let cluster = self.shared.cluster.cluster();
+        if let Some(token) = cluster.access.admission(&hash, &join.name, incarnation) {
             return Ok(Some(token));
         }
         // The entry decides, but what is refused here would be refused there, too.
         check_token(&self.shared, join)?;
-        let admission = fleet::Command::ManagerJoin {
+        let admission = access::Command::ManagerJoin {
             name: join.name.clone(),
             incarnation,
             token_hash: hash,
@@ -639,7 +646,7 @@ impl Control {
 /// Whether the cluster requires authentication. Until that is in its state, the configuration with
 /// which it was created decides.
 fn requires_auth(shared: &Shared) -> bool {
-    let access = Arc::clone(&shared.fleet.fleet().access);
+    let access = Arc::clone(&shared.cluster.cluster().access.settings);
     let created = shared.status.borrow().created.clone();
     match access.is_set {
         true => access.mode == AuthMode::Required,
@@ -663,10 +670,12 @@ fn check_lengths(name: &str, peer: &str, http: &str) -> Result<(), Error> {
 
 /// Checks that a node has a valid manager token, as far as this leader knows.
 fn check_token(shared: &Shared, join: &Join) -> Result<(), Error> {
-    let fleet = shared.fleet.fleet();
-    let now_ms = shared.host.env.clock.wall_ms().max(fleet.newest_ms());
+    let cluster = shared.cluster.cluster();
+    let now_ms = shared.host.env.clock.wall_ms().max(cluster.newest_ms());
     let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
-    let checked = fleet.may_join(&join.name, incarnation, &hash, now_ms);
+    let checked = cluster
+        .access
+        .may_join(&join.name, incarnation, &hash, now_ms);
     checked
         .map(drop)
         .map_err(|refused| Error::new(Code::Forbidden, refused.message))

@@ -198,7 +198,7 @@ impl Control {
     pub(crate) fn finish_loading(&mut self, host: &Host) {
         if self.is_loading && self.group.replica.has_applied_known_commit() {
             self.is_loading = false;
-            self.shared.fleet.set_loaded();
+            self.shared.cluster.set_loaded();
             if self.stopping.is_none() {
                 // Other threads read the rest of the status as soon as they see the condition.
                 self.publish_status(host);
@@ -307,7 +307,7 @@ impl Control {
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
         if let Some(Op::Fleet(_) | Op::Site(_)) = command.op {
-            let least_ms = wall_ms.max(self.shared.fleet.fleet().newest_ms());
+            let least_ms = wall_ms.max(self.shared.cluster.cluster().newest_ms());
             command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
         command

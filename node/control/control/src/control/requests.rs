@@ -10,7 +10,6 @@ use crate::forwarded::{PeerRequest, PeerResponse};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use bytes::Bytes;
-use fleet::worker_protocol::Call;
 use handle::{LogEntries, QueuedCall, Request};
 use host::Host;
 use host::group::GroupResult;
@@ -27,6 +26,7 @@ use store::snapshot::SnapshotInfo;
 use tokio::sync::watch;
 use transport::Inbound;
 use transport::wire::ProbeAnswer;
+use worker_protocol::Call;
 
 /// Ticks that a former leader has to answer forwarded requests after its successor is known; 50 ms
 /// in the profile `lan`.
@@ -578,19 +578,21 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 /// leases of active clients, or fence this site. Partitions need leaders to be read, and to remove
 /// old records. A client opens a session before it deletes or compacts; their number is limited.
 fn is_allowed_when_full(command: &Command) -> bool {
-    use fleet::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
-    use fleet::Command::{BrokerUpdate, ReplicasDeleted, TopicRemove, TopicSet};
+    use topics::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
+    use topics::Command::{BrokerUpdate, ReplicasDeleted, TopicRemove, TopicSet};
     if let Some(Op::Fleet(command)) = &command.op {
         return matches!(
-            fleet::Command::from_json(&command.json),
-            Ok(TopicRemove { .. }
-                | TopicSet { .. }
-                | BrokerRegister { .. }
-                | BrokerUpdate { .. }
-                | PartitionsLead { .. }
-                | ReplicasRemoved { .. }
-                | ReplicasDeleted { .. }
-                | PartitionsBehind { .. })
+            state::ClusterCommand::from_json(&command.json),
+            Ok(state::ClusterCommand::Topics(
+                TopicRemove { .. }
+                    | TopicSet { .. }
+                    | BrokerRegister { .. }
+                    | BrokerUpdate { .. }
+                    | PartitionsLead { .. }
+                    | ReplicasRemoved { .. }
+                    | ReplicasDeleted { .. }
+                    | PartitionsBehind { .. }
+            ))
         );
     }
     if let Some(Op::Site(site)) = &command.op {

@@ -15,7 +15,7 @@ pub(super) enum Responder {
     /// A client that waits for a change of this member.
     Change(NodeId, Reply<NodeId>),
     /// A worker that waits for a call.
-    Dispatch(Reply<fleet::worker_protocol::Reply>),
+    Dispatch(Reply<worker_protocol::Reply>),
     /// A peer that forwarded a client's request.
     Remote(Reply<Bytes>),
     /// A peer that forwarded a change of this member.

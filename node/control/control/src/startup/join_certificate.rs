@@ -3,13 +3,14 @@
 //! certificate.
 
 use crate::Shared;
+use access::token_hash;
 use base::error::{Code, Error};
 use base::types::{Incarnation, NodeId};
 use bytes::Bytes;
-use fleet::{Fleet, token_hash};
 use handle::certificates::{Issuer, hosts};
 use identity::{Credentials, JoinToken, PrivateKey, SigningRequest, Subject, credentials_file};
 use rt::net::BoxFuture;
+use state::ClusterState;
 use transport::wire::{Join, Joined};
 
 /// Issues certificates for nodes that this manager admits.
@@ -26,7 +27,7 @@ impl transport::Issuer for JoinIssuer {
         let issuer = self.0.clone();
         Box::pin(async move {
             // A member that repeats its request is admitted without a token.
-            check_admission(&issuer.fleet(), &join, id, issuer.clock().wall_ms())?;
+            check_admission(&issuer.cluster(), &join, id, issuer.clock().wall_ms())?;
             let issuing = issuer.issue(Subject::Manager(id), &join.signing_request);
             issuing.await
         })
@@ -46,13 +47,18 @@ pub(crate) async fn use_saved(shared: &Shared) {
 
 /// Checks that the token of `join` is valid and has admitted this node, and that the member `id`
 /// has no certificate yet. Names and incarnations of members are public, so they prove nothing.
-fn check_admission(fleet: &Fleet, join: &Join, id: NodeId, wall_ms: u64) -> Result<(), Error> {
+fn check_admission(
+    cluster: &ClusterState,
+    join: &Join,
+    id: NodeId,
+    wall_ms: u64,
+) -> Result<(), Error> {
     let (hash, incarnation) = (token_hash(&join.token), Incarnation(join.incarnation));
-    let (name, now_ms) = (&join.name, wall_ms.max(fleet.newest_ms()));
-    let checked = fleet.may_join(name, incarnation, &hash, now_ms);
+    let (name, now_ms) = (&join.name, wall_ms.max(cluster.newest_ms()));
+    let checked = cluster.access.may_join(name, incarnation, &hash, now_ms);
     let token = checked.map_err(|refused| Error::new(Code::Forbidden, refused.message))?;
-    let holder = fleet.keyring.managers.get(&id);
-    let message = if fleet.admission(&hash, name, incarnation).is_none() {
+    let holder = cluster.access.keyring.managers.get(&id);
+    let message = if cluster.access.admission(&hash, name, incarnation).is_none() {
         format!("manager {name} is a member, but token {token} has not admitted it")
     } else if holder.is_some_and(|holder| holder.has_certificate) {
         format!("manager {name} has its certificate already")
@@ -90,8 +96,8 @@ impl PendingCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fleet::secret::Holder;
-    use fleet::{Admission, Token, TokenRole};
+    use access::Holder;
+    use access::{Admission, Token, TokenRole};
     use secrets::seal::KeyPair;
     use std::sync::Arc;
 
@@ -108,27 +114,27 @@ mod tests {
             admitted: vec![admission],
             ..Token::default()
         };
-        let mut fleet = Fleet::default();
-        fleet.tokens.insert(5, token);
-        let check = |fleet: &Fleet, id: u64| {
+        let mut cluster = ClusterState::default();
+        cluster.access.tokens.insert(5, token);
+        let check = |cluster: &ClusterState, id: u64| {
             let join = Join {
                 name: format!("n{id}"),
                 incarnation: 11 * id,
                 token: "secret".to_owned(),
                 ..Join::default()
             };
-            check_admission(fleet, &join, NodeId(id), 1).map_err(|error| error.message)
+            check_admission(cluster, &join, NodeId(id), 1).map_err(|error| error.message)
         };
-        assert!(check(&fleet, 1).unwrap_err().contains("has not admitted"));
-        assert_eq!(check(&fleet, 2), Ok(()));
+        assert!(check(&cluster, 1).unwrap_err().contains("has not admitted"));
+        assert_eq!(check(&cluster, 2), Ok(()));
         let holder = Holder {
             public_key: KeyPair::from_private(&[1; 32]).public(),
             share: None,
             has_certificate: true,
         };
-        Arc::make_mut(&mut fleet.keyring)
+        Arc::make_mut(&mut cluster.access.keyring)
             .managers
             .insert(NodeId(2), holder);
-        assert!(check(&fleet, 2).unwrap_err().contains("already"));
+        assert!(check(&cluster, 2).unwrap_err().contains("already"));
     }
 }

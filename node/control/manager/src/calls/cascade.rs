@@ -7,9 +7,9 @@
 use api_types::slo::CascadeRoot;
 use api_types::traffic::WorkerTraffic;
 use base::types::ServiceId;
-use fleet::Fleet;
 use scheduler::model::Service;
 use service::slo::Tally;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A service fails if more of its recent calls do, percent. This is the limit of the alert.
@@ -56,12 +56,12 @@ impl CallMap {
     /// The roots below the service `from`, or all. Only services that `may_read` allows take part.
     pub fn roots(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         from: Option<&str>,
         may_read: impl Fn(&str) -> bool,
     ) -> Vec<CascadeRoot> {
         let find = |id| {
-            let service = fleet.view.services.get(id)?;
+            let service = cluster.fleet.view.services.get(id)?;
             let name = service.current.spec.name.as_str();
             may_read(name).then_some((name, service))
         };
@@ -71,14 +71,14 @@ impl CallMap {
             if let Some(((caller, service), (called, _))) = find(caller).zip(find(called)) {
                 is_needed.insert(called);
                 // What an operator has stopped does not fail because of the services that it calls.
-                if fleet.switches.policy(service).admitted_percent != Some(0) {
+                if cluster.fleet.switches.policy(service).admitted_percent != Some(0) {
                     graph.add_call(caller, called);
                 }
             }
         }
         for (id, recent) in &self.recent {
             if let Some((name, service)) = find(id) {
-                let found = failure(fleet, service, *recent, is_needed.contains(name));
+                let found = failure(cluster, service, *recent, is_needed.contains(name));
                 graph.failing.extend(found.map(|found| (name, found)));
             }
         }
@@ -91,15 +91,20 @@ pub fn has_errors(Tally { calls, bad }: Tally) -> bool {
 }
 
 /// A service without tasks fails also without recent calls, if it `is_needed` by another one.
-fn failure(fleet: &Fleet, service: &Service, recent: Tally, is_needed: bool) -> Option<Failure> {
+fn failure(
+    cluster: &ClusterState,
+    service: &Service,
+    recent: Tally,
+    is_needed: bool,
+) -> Option<Failure> {
     let Tally { calls, bad } = recent;
     let has_errors = has_errors(recent);
-    let mut tasks = fleet.view.tasks.of_service(service.id);
+    let mut tasks = cluster.fleet.view.tasks.of_service(service.id);
     let is_down = !tasks.any(|task| task.is_available());
     let mut reasons = Vec::new();
     reasons.extend(has_errors.then(|| format!("{bad} of {calls} calls failed in the last minute")));
     reasons.extend(is_down.then(|| "no task runs".to_owned()));
-    for one in fleet.switches.restrictions(service) {
+    for one in cluster.fleet.switches.restrictions(service) {
         reasons.push(format!("{} % are let in: {}", one.percent, one.reason));
     }
     let reason = reasons.join("; ");
@@ -205,16 +210,16 @@ mod tests {
 
     #[test]
     fn services_that_the_caller_may_not_read_are_not_named() {
-        let (mut fleet, mut map) = (Fleet::default(), CallMap::default());
+        let (mut cluster, mut map) = (ClusterState::default(), CallMap::default());
         for (id, name) in [(ServiceId(1), "web"), (ServiceId(2), "db")] {
             let service = Service::new(id, Spec::new(name, &["a"]));
-            fleet.view.services.insert(id, service);
+            cluster.fleet.view.services.insert(id, service);
             map.recent.insert(id, Tally::of(name == "web"));
         }
         map.edges.insert((ServiceId(1), ServiceId(2)));
-        let all = map.roots(&fleet, Some("web"), |_| true);
+        let all = map.roots(&cluster, Some("web"), |_| true);
         assert_eq!((&*all[0].service, &*all[0].reason), ("db", "no task runs"));
-        let own = map.roots(&fleet, Some("web"), |name| name == "web");
+        let own = map.roots(&cluster, Some("web"), |name| name == "web");
         assert_eq!((own.len(), &*own[0].service), (1, "web"));
     }
 }

@@ -7,13 +7,14 @@ use super::ramp_trial::{Subject, Trial};
 use api_types::traffic::WorkerTraffic;
 use base::error::Error;
 use base::types::{Role, ServiceId, Term};
-use fleet::{Command, Fleet};
+use fleet::Command;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use handle::Handle;
 use rt::Clock;
 use scheduler::model::{Service, Task};
 use scheduler::ramp::{Hold, RampKind};
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,17 +33,17 @@ pub trait Workers: Send + Sync {
     /// Asks each worker that is not down, in any order. Other services may be left out.
     fn reports<'a>(
         &'a self,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         services: &BTreeSet<ServiceId>,
     ) -> BoxStream<'a, Report>;
 }
 
 /// Runs until the node stops.
 pub async fn run(handle: Handle, clock: Clock, workers: Arc<dyn Workers>) {
-    let (mut fleets, mut trials) = (handle.subscribe_fleet(), Trials::new());
+    let (mut states, mut trials) = (handle.subscribe_cluster(), Trials::new());
     loop {
-        let fleet = Arc::clone(&fleets.borrow_and_update());
-        let services = fleet.view.services.values();
+        let cluster = Arc::clone(&states.borrow_and_update());
+        let services = cluster.fleet.view.services.values();
         let holds = services.flat_map(|one| one.holds().map(|hold| (one.id, hold)));
         let holds: Vec<(ServiceId, Hold)> = holds.collect();
         let (status, mut before) = (handle.status(), std::mem::take(&mut trials));
@@ -51,10 +52,10 @@ pub async fn run(handle: Handle, clock: Clock, workers: Arc<dyn Workers>) {
             trials.insert(key, before.remove(&key).unwrap_or_default());
         }
         if trials.values().any(|trial| trial.due <= clock.now()) {
-            sample(&handle, &clock, &*workers, &fleet, &mut trials).await;
+            sample(&handle, &clock, &*workers, &cluster, &mut trials).await;
         }
-        drop(fleet);
-        if holds.is_empty() && fleets.changed().await.is_err() {
+        drop(cluster);
+        if holds.is_empty() && states.changed().await.is_err() {
             return;
         }
         clock.sleep(PAUSE).await;
@@ -66,16 +67,16 @@ async fn sample(
     handle: &Handle,
     clock: &Clock,
     workers: &dyn Workers,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     trials: &mut Trials,
 ) {
     let mut subjects = Vec::new();
     for ((_, id, hold), trial) in trials {
-        let service = &fleet.view.services[id];
-        subjects.push((service, *hold, subject(fleet, service, *hold), trial));
+        let service = &cluster.fleet.view.services[id];
+        subjects.push((service, *hold, subject(cluster, service, *hold), trial));
     }
     let services = subjects.iter().map(|(service, ..)| service.id).collect();
-    let mut reports = workers.reports(fleet, &services);
+    let mut reports = workers.reports(cluster, &services);
     let (mut asked, mut read, mut last_error) = (0, BTreeSet::new(), None);
     while let Some((worker, report)) = reports.next().await {
         asked += 1;
@@ -94,11 +95,13 @@ async fn sample(
         tracing::warn!(asked, read, %error, "ramps wait: too few workers report their calls");
     }
     // Tasks may have failed while the workers were asked.
-    let newest = handle.fleet();
+    let newest = handle.cluster();
     for (service, hold, _, trial) in subjects {
         let of = subject(&newest, service, hold);
         let is_read = |task: &Task| {
-            let worker = task.worker.and_then(|id| newest.view.workers.get(&id));
+            let worker = task
+                .worker
+                .and_then(|id| newest.fleet.view.workers.get(&id));
             worker.is_some_and(|worker| read.contains(&worker.name))
         };
         trial.count(&of, is_read);
@@ -120,10 +123,15 @@ async fn sample(
     }
 }
 
-fn subject<'a>(fleet: &'a Fleet, service: &'a Service, hold: Hold) -> Subject<'a> {
-    let tasks = fleet.view.tasks.of_service(service.id).filter(|task| {
-        hold.kind == RampKind::Resume || task.version == service.current.template_version
-    });
+fn subject<'a>(cluster: &'a ClusterState, service: &'a Service, hold: Hold) -> Subject<'a> {
+    let tasks = cluster
+        .fleet
+        .view
+        .tasks
+        .of_service(service.id)
+        .filter(|task| {
+            hold.kind == RampKind::Resume || task.version == service.current.template_version
+        });
     Subject {
         update: &service.current.spec.update,
         since_ms: hold.since_ms,
@@ -132,8 +140,8 @@ fn subject<'a>(fleet: &'a Fleet, service: &'a Service, hold: Hold) -> Subject<'a
 }
 
 /// What limits or divides the calls to a service now, one sentence each.
-pub fn controls(fleet: &Fleet, service: &Service) -> Vec<String> {
-    let restrictions = fleet.switches.restrictions(service).into_iter();
+pub fn controls(cluster: &ClusterState, service: &Service) -> Vec<String> {
+    let restrictions = cluster.fleet.switches.restrictions(service).into_iter();
     let mut lines: Vec<String> = restrictions
         .map(|one| format!("{} % of the calls are let in: {}", one.percent, one.reason))
         .collect();
@@ -141,7 +149,7 @@ pub fn controls(fleet: &Fleet, service: &Service) -> Vec<String> {
         if let Some(off) = route
             .feature
             .as_ref()
-            .filter(|one| fleet.switches.is_off(one))
+            .filter(|one| cluster.fleet.switches.is_off(one))
         {
             let name = &off.name;
             lines.push(format!(

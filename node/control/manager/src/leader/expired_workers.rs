@@ -97,7 +97,7 @@ impl LeaderState {
             .marked_down
             .increment(expired.len() as u64);
         for (worker, _) in expired {
-            let found = self.fleet.view.workers.get(worker);
+            let found = self.cluster.fleet.view.workers.get(worker);
             let name = found.map_or("", |worker| worker.name.as_str());
             let bound = self.context.knobs.worker_down;
             tracing::warn!("worker {name} marked down: no heartbeat for {bound:.1?}");

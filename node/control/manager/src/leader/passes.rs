@@ -12,7 +12,7 @@ impl LeaderState {
     /// When the next pass is due, if any.
     pub(super) fn pass_due(&self, now: Instant) -> Option<Instant> {
         let not_before = self.reconcile_timer.not_before;
-        if self.reconcile_timer.seen_index != Some(self.fleet.index) {
+        if self.reconcile_timer.seen_index != Some(self.cluster.index) {
             return Some(not_before);
         }
         if self.reconcile_timer.had_changes {
@@ -38,19 +38,25 @@ impl LeaderState {
             reported_ms: Some(self.liveness.reported_ms()),
         };
         // The scheduler never takes a lease for expired before this leader does.
-        debug_assert!(self.fleet.view.workers.keys().all(|worker| {
+        debug_assert!(self.cluster.fleet.view.workers.keys().all(|worker| {
             leader_context.leases.remaining_ms(*worker) > 0
                 || self.leases.remaining(*worker, now).is_zero()
         }));
         debug_assert!(
-            leader_context.now_ms >= self.fleet.newest_ms(),
+            leader_context.now_ms >= self.cluster.newest_ms(),
             "time stamps go back"
         );
         self.planned_at = now;
         self.in_flight.planning = true;
         let reconciler = std::mem::take(&mut self.reconciler);
-        let fleet = Arc::clone(&self.fleet);
-        jobs::reconcile(&self.context, self.term, reconciler, fleet, leader_context)
+        let cluster = Arc::clone(&self.cluster);
+        jobs::reconcile(
+            &self.context,
+            self.term,
+            reconciler,
+            cluster,
+            leader_context,
+        )
     }
 
     /// Handles a completed pass: proposes its plan.
@@ -82,10 +88,10 @@ impl LeaderState {
     fn update_metrics(&mut self, took: Duration) {
         self.pending_since_ms = self.reconciler.pending_since_ms();
         let metrics = &self.context.metrics;
-        crate::metrics::observe_pass(metrics, took, &self.fleet, &mut self.task_counts);
-        for event in self.fleet.events.range((self.counted_index + 1, 0)..) {
-            crate::metrics::observe_event(metrics, event.1, &self.fleet);
+        crate::metrics::observe_pass(metrics, took, &self.cluster, &mut self.task_counts);
+        for event in self.cluster.events.range((self.counted_index + 1, 0)..) {
+            crate::metrics::observe_event(metrics, event.1, &self.cluster);
         }
-        self.counted_index = self.fleet.index;
+        self.counted_index = self.cluster.index;
     }
 }

@@ -9,9 +9,9 @@
 //! a learner. No manager that responds is removed.
 
 use base::types::NodeId;
-use fleet::repair::{Repair, RepairChange, RepairState};
-use fleet::streams::Partition;
+use cluster_types::repair::{Repair, RepairChange, RepairState};
 use state::MemberChange;
+use topics::Partition;
 
 /// What the leader knows about a member's contact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,13 +12,14 @@ use crate::leading_term;
 use base::error::{Code, Error};
 use base::types::Consistency;
 use base::types::{NodeId, Role, Term};
+use cluster_types::repair::{RepairChange, RepairState};
 use decision::{Contact, Member, Replicas, Situation, Step};
-use fleet::repair::{RepairChange, RepairState};
-use fleet::{Command, Fleet};
 use futures::future::join_all;
 use handle::{Handle, MemberStatus, Status};
 use rt::Instant;
+use state::ClusterState;
 use state::command::Get;
+use state::{ClusterCommand, ControlCommand};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,12 @@ const LAG_MAX: u64 = 100;
 
 /// Runs until the node stops.
 pub async fn run(handle: Handle) {
-    let (mut fleets, mut status) = (handle.subscribe_fleet(), handle.subscribe_status());
-    while fleets.wait_for(|fleet| is_on(&fleet.repair)).await.is_ok() {
+    let (mut states, mut status) = (handle.subscribe_cluster(), handle.subscribe_status());
+    while states
+        .wait_for(|cluster| is_on(&cluster.repair))
+        .await
+        .is_ok()
+    {
         let term = leading_term(&status.borrow_and_update());
         let Some(term) = term else {
             handle.clock().sleep(INTERVAL).await;
@@ -111,7 +116,7 @@ impl Repairer<'_> {
     async fn run(mut self) {
         self.handle.clock().sleep(SETTLE).await;
         self.observed_at = self.handle.clock().now();
-        while is_on(&self.handle.fleet().repair) {
+        while is_on(&self.handle.cluster().repair) {
             if let Err(error) = self.step().await {
                 tracing::debug!(%error, "a step of automatic repair failed; retrying");
             }
@@ -120,7 +125,7 @@ impl Repairer<'_> {
     }
 
     async fn step(&mut self) -> Result<(), Error> {
-        let state = Arc::clone(&self.handle.fleet().repair);
+        let state = Arc::clone(&self.handle.cluster().repair);
         let status = self.observe();
         let silent = self.silent(&status, &state);
         self.probe(&status, &silent).await;
@@ -138,10 +143,11 @@ impl Repairer<'_> {
         let command = match step {
             Step::Wait(reason) => return self.record_blocked(reason, &situation.state).await,
             Step::Record(change) => self.record(change),
-            Step::MoveReplicas(node) => Command::BrokerLeave {
+            Step::MoveReplicas(node) => topics::Command::BrokerLeave {
                 node,
                 is_leaving: true,
-            },
+            }
+            .into(),
             Step::Change(change) => {
                 tracing::info!(?change, "automatic repair changes a member");
                 let changed = self.handle.change_members_in(self.term, change).await;
@@ -173,9 +179,9 @@ impl Repairer<'_> {
         self.handle.command(&command, None).await.map(drop)
     }
 
-    fn record(&self, change: RepairChange) -> Command {
+    fn record(&self, change: RepairChange) -> ClusterCommand {
         let term = self.term;
-        Command::RepairRecord { term, change }
+        ControlCommand::RepairRecord { term, change }.into()
     }
 
     /// Adds the time since the last call to the silence of the members that do not respond.
@@ -255,7 +261,7 @@ impl Repairer<'_> {
         ) {
             return Ok(None);
         }
-        let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
+        let (cluster, _) = handle.read_cluster(Consistency::Linearizable, None).await?;
         let lock = Get {
             key: state::RESTART_LOCK.into(),
             count_only: true,
@@ -266,12 +272,12 @@ impl Repairer<'_> {
         let now_ms = handle.log_time_ms();
         let hold = if locks.count > 0 {
             Some("a restart or an upgrade holds its lock")
-        } else if fleet.access.is_read_only(now_ms) {
+        } else if cluster.access.settings.is_read_only(now_ms) {
             Some("the cluster is read-only")
         } else {
             None
         };
-        let (mut replicas, now) = (self.replicas(&fleet), handle.clock().now());
+        let (mut replicas, now) = (self.replicas(&cluster), handle.clock().now());
         let since = self.deleted_since.unwrap_or(now);
         self.deleted_since = (replicas == Replicas::Deleted).then_some(since);
         if self.deleted_since.is_some() && now.since(since) >= DELETED_MAX {
@@ -281,9 +287,9 @@ impl Repairer<'_> {
         let members = status
             .members
             .iter()
-            .map(|one| self.member(one, &fleet.repair));
+            .map(|one| self.member(one, &cluster.repair));
         Ok(Some(Situation {
-            state: (*fleet.repair).clone(),
+            state: (*cluster.repair).clone(),
             members: members.collect(),
             replicas,
             hold,
@@ -310,13 +316,13 @@ impl Repairer<'_> {
         }
     }
 
-    fn replicas(&self, fleet: &Fleet) -> Replicas {
-        let Some(failed) = fleet.repair.current.as_ref().map(|repair| repair.failed) else {
+    fn replicas(&self, cluster: &ClusterState) -> Replicas {
+        let Some(failed) = cluster.repair.current.as_ref().map(|repair| repair.failed) else {
             return Replicas::None;
         };
         let is_silent = |node: NodeId| self.silence.contains_key(&node);
-        let held = fleet.streams.with_replica(failed);
-        let broker = fleet.streams.brokers.get(&failed);
+        let held = cluster.streams.with_replica(failed);
+        let broker = cluster.streams.brokers.get(&failed);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
         if let Some(replicas) = Replicas::of(held, failed, stays, is_silent) {
             replicas

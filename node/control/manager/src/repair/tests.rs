@@ -2,11 +2,11 @@
 
 use super::decision::{Contact, Member, Replicas, Situation, Step};
 use base::types::NodeId;
-use fleet::repair::{RepairChange, RepairSettings, RepairState};
-use fleet::streams::Partition;
+use cluster_types::repair::{RepairChange, RepairSettings, RepairState};
 use proptest::prelude::*;
 use state::MemberChange;
 use std::time::Duration;
+use topics::Partition;
 
 const PAUSE_MS: u64 = 60;
 const CONTACTS: [Contact; 5] = [

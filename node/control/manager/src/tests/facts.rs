@@ -9,10 +9,6 @@ use crate::assignments::newer;
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{Epoch, NodeId, Role, Term, WorkerId};
-use fleet::command::WorkerReports;
-use fleet::report::Observation;
-use fleet::report::Report;
-use fleet::worker_protocol::{Call, HeartbeatCall, Reply};
 use fleet::{Command, PutCondition};
 use scheduler::Change;
 use scheduler::model::Status;
@@ -20,6 +16,10 @@ use service::spec::Mount;
 use service::{Spec, State};
 use state::MemberChange;
 use std::time::Duration;
+use worker_protocol::report::Observation;
+use worker_protocol::report::Report;
+use worker_protocol::report::WorkerReports;
+use worker_protocol::{Call, HeartbeatCall, Reply};
 
 /// A service with a single-writer volume and a lease.
 fn writer() -> Command {
@@ -59,14 +59,14 @@ async fn new_service_gets_tasks_that_are_assigned_to_a_worker() {
     world.command(Command::ServiceCreate { spec }).await;
     world
         .until("three assignments", |behind| {
-            let tasks = behind.fleet.view.tasks.values();
+            let tasks = behind.cluster.fleet.view.tasks.values();
             tasks.filter(|task| task.worker == Some(worker)).count() == 3
         })
         .await;
     world.pass(50).await;
     assert_eq!(plans(&world.replica().commands), 1, "one plan is enough");
-    let (fleet, applied) = (world.handle.fleet(), world.handle.status().applied_index);
-    let newer = |version| newer(&fleet, applied, (worker, epoch), version).unwrap();
+    let (cluster, applied) = (world.handle.cluster(), world.handle.status().applied_index);
+    let newer = |version| newer(&cluster, applied, (worker, epoch), version).unwrap();
     let given = newer(0).unwrap();
     assert_eq!((given.epoch, given.tasks.len()), (epoch, 3));
     assert_eq!(newer(given.assignments_version), None);
@@ -83,17 +83,19 @@ async fn ended_tasks_beyond_a_limit_carry_only_the_name_of_their_service() {
     world.command(Command::ServiceCreate { spec }).await;
     world
         .until("seven assignments", |behind| {
-            behind.fleet.view.tasks.of_worker(worker).count() == 7
+            behind.cluster.fleet.view.tasks.of_worker(worker).count() == 7
         })
         .await;
-    let mut fleet = fleet::Fleet::clone(&world.handle.fleet());
-    let tasks = fleet.view.tasks.of_worker(worker);
+    let mut cluster = state::ClusterState::clone(&world.handle.cluster());
+    let tasks = cluster.fleet.view.tasks.of_worker(worker);
     for mut task in tasks.take(6).cloned().collect::<Vec<_>>() {
         task.state = State::Failed;
-        fleet.view.tasks.insert(task.id, task);
+        cluster.fleet.view.tasks.insert(task.id, task);
     }
     let applied = world.handle.status().applied_index;
-    let given = newer(&fleet, applied, (worker, epoch), 0).unwrap().unwrap();
+    let given = newer(&cluster, applied, (worker, epoch), 0)
+        .unwrap()
+        .unwrap();
     let tasks = given.tasks.iter();
     let is_whole: Vec<_> = tasks.map(|task| !task.spec.command.is_empty()).collect();
     assert_eq!(is_whole, [true, true, true, true, false, false, true]);
@@ -121,7 +123,7 @@ async fn setting_the_clock_ahead_fails_no_task() {
     world.join("w1").await;
     world
         .until("an assigned task of the new version", |behind| {
-            let mut tasks = behind.fleet.view.tasks.values();
+            let mut tasks = behind.cluster.fleet.view.tasks.values();
             tasks.any(|task| task.version == 2 && task.assigned_ms.is_some())
         })
         .await;
@@ -155,7 +157,7 @@ async fn age_of_oldest_pending_task_grows_without_events() {
     world.command(Command::ServiceCreate { spec }).await;
     world
         .until("a pending task", |behind| {
-            !behind.fleet.view.tasks.is_empty() && oldest_s() > 0.0
+            !behind.cluster.fleet.view.tasks.is_empty() && oldest_s() > 0.0
         })
         .await;
     let before = oldest_s();
@@ -208,10 +210,10 @@ async fn removed_worker_is_told_so_and_rejoins_only_with_a_newer_token() {
     };
     assert!(*which == worker && reason.contains("removed from this cluster by force"));
     assert_eq!(world.replica().commands.len(), before, "no entry is needed");
-    let (hash, ttl_ms) = (fleet::token_hash("again"), 1_000_000);
-    let role = fleet::TokenRole::Worker;
+    let (hash, ttl_ms) = (access::token_hash("again"), 1_000_000);
+    let role = access::TokenRole::Worker;
     world
-        .command(Command::TokenCreate { hash, ttl_ms, role })
+        .command(access::Command::TokenCreate { hash, ttl_ms, role })
         .await;
     let mut again = register_call("w1", worker.0, epoch.0);
     if let Call::Register(call) = &mut again {
@@ -298,7 +300,7 @@ async fn heartbeat_interval_is_a_fifth_of_a_short_timeout_and_unheard_workers_ge
         assert_eq!(heartbeat_interval_ms, wanted, "{down_ms}");
         world
             .until("down", |behind| {
-                behind.fleet.view.workers[&worker].status == Status::Down
+                behind.cluster.fleet.view.workers[&worker].status == Status::Down
             })
             .await;
         world.end().await;
@@ -317,7 +319,7 @@ async fn leases_need_a_leadership_confirmation_that_heartbeats_share() {
     world.command(writer()).await;
     world
         .until("an assignment", |behind| {
-            let mut tasks = behind.fleet.view.tasks.values();
+            let mut tasks = behind.cluster.fleet.view.tasks.values();
             tasks.any(|task| task.worker == Some(known.0))
         })
         .await;
@@ -350,6 +352,7 @@ async fn deposed_leader_grants_no_lease_even_if_its_read_succeeds() {
     world
         .until("an assignment", |behind| {
             behind
+                .cluster
                 .fleet
                 .view
                 .tasks
@@ -382,7 +385,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
     world.command(Command::ServiceCreate { spec }).await;
     world
         .until("assignments", |behind| {
-            let tasks = behind.fleet.view.tasks.values();
+            let tasks = behind.cluster.fleet.view.tasks.values();
             tasks.filter(|task| task.worker.is_some()).count() == 2
         })
         .await;
@@ -390,7 +393,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
     for (worker, epoch) in workers {
         let reports = {
             let behind = world.replica();
-            let mut tasks = behind.fleet.view.tasks.values();
+            let mut tasks = behind.cluster.fleet.view.tasks.values();
             let task = tasks.find(|task| task.worker == Some(worker)).unwrap();
             let observation = Observation {
                 state: State::Running,
@@ -404,7 +407,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
             WorkerReports {
                 worker,
                 epoch,
-                incarnation: behind.fleet.worker_details[&worker].incarnation,
+                incarnation: behind.cluster.fleet.worker_details[&worker].incarnation,
                 reports: vec![Report {
                     number: 7,
                     task: task.id,
@@ -421,7 +424,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
             "{reply:?}"
         );
     }
-    let tasks = world.replica().fleet.view.tasks.clone();
+    let tasks = world.replica().cluster.fleet.view.tasks.clone();
     assert!(tasks.values().all(|task| task.state == State::Running));
     let stale = WorkerReports {
         worker: workers[0].0,
@@ -446,7 +449,7 @@ async fn mass_failure_is_confirmed_with_other_managers() {
     world.replica().heard.insert(NodeId(2), heard);
     world
         .until("the fourth worker marked down", |behind| {
-            behind.fleet.view.workers[&workers[3]].status == Status::Down
+            behind.cluster.fleet.view.workers[&workers[3]].status == Status::Down
         })
         .await;
     for worker in &workers[..3] {
@@ -463,7 +466,7 @@ async fn mass_failure_is_confirmed_with_other_managers() {
     world.replica().heard.clear();
     world
         .until("all workers marked down", |behind| {
-            let mut all = behind.fleet.view.workers.values();
+            let mut all = behind.cluster.fleet.view.workers.values();
             all.all(|worker| worker.status == Status::Down)
         })
         .await;
@@ -479,7 +482,7 @@ async fn leader_without_majority_marks_no_mass_failure() {
     world.replica().is_cut_off = true;
     world.pass(700).await;
     let ready = |status| status == Status::Ready;
-    let all = world.replica().fleet.view.workers.clone();
+    let all = world.replica().cluster.fleet.view.workers.clone();
     assert!(all.values().all(|worker| ready(worker.status)));
     world.end().await;
 }
@@ -519,6 +522,7 @@ async fn failed_plans_are_retried() {
     world
         .until("an assignment", |behind| {
             behind
+                .cluster
                 .fleet
                 .view
                 .tasks
@@ -573,14 +577,16 @@ async fn a_thousand_heartbeats_with_leases_need_few_reads() {
                 needs_lease: true,
                 ..scheduler::model::Task::default()
             };
-            behind.fleet.view.tasks.insert(task.id, task);
+            behind.cluster.fleet.view.tasks.insert(task.id, task);
         }
     }
     // Published with the next entry. The reconciler then ends these tasks, because they have no
     // service, but they need a lease until then.
     let worker = workers[0].0;
     let labels = [("a".to_owned(), Some("b".to_owned()))].into();
-    let name = world.replica().fleet.view.workers[&worker].name.clone();
+    let name = world.replica().cluster.fleet.view.workers[&worker]
+        .name
+        .clone();
     let set = Command::WorkerSet {
         name,
         availability: None,
@@ -614,7 +620,7 @@ async fn slow_plan_does_not_delay_valid_leases() {
     let (worker, epoch) = world.join("w1").await;
     world.command(writer()).await;
     let given = |behind: &super::harness::ReplicaState| {
-        let mut tasks = behind.fleet.view.tasks.values();
+        let mut tasks = behind.cluster.fleet.view.tasks.values();
         tasks.any(|task| task.worker == Some(worker))
     };
     world.until("the writer has a worker", given).await;

@@ -3,18 +3,18 @@
 
 use base::error::{Code, Error};
 use base::knobs::Knobs;
+use base::records::EntryContext;
+use base::records::JsonCommand;
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, Revision, Role, Term, WorkerId};
-use fleet::apply::EntryContext;
-use fleet::command::MachineInfo;
-use fleet::publisher::Publisher;
-use fleet::report::{Identity, Registration};
-use fleet::worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
-use fleet::{Command, Fleet};
+use fleet::Command;
 use handle::QueuedCall;
+use handle::publisher::Publisher;
 use handle::{Handle, ReadFreshness, Request, Status};
 use rt::{Env, TaskGroup};
 use scheduler::model;
 use service::spec::Amounts;
+use state::ClusterCommand;
+use state::ClusterState;
 use state::MemberChange;
 use state::command::{Done, FleetDone, GetDone, Op, Outcome, Refused};
 use std::collections::BTreeMap;
@@ -22,16 +22,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use telemetry::Metrics;
 use tokio::sync::{mpsc, oneshot, watch};
+use worker_protocol::report::MachineInfo;
+use worker_protocol::report::{Identity, Registration};
+use worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 
 /// State of the fake replica.
 #[derive(Default)]
 pub(super) struct ReplicaState {
-    pub(super) fleet: Fleet,
+    pub(super) cluster: ClusterState,
     /// Index of the last entry.
     pub(super) index: u64,
     /// How far time stamps are ahead of the index, milliseconds.
     pub(super) ahead_ms: u64,
-    /// Committed commands, oldest first.
+    /// Committed commands of the fleet, oldest first.
     pub(super) commands: Vec<Command>,
     /// Requested membership changes.
     pub(super) changes: Vec<MemberChange>,
@@ -90,12 +93,12 @@ impl TestManager {
         (third.member.id, third.role) = (3, Role::Follower);
         picture.members.push(third);
         let (status, pictures) = watch::channel(picture);
-        let (fleet, fleets) = Publisher::new();
+        let (cluster, states) = Publisher::new();
         let metrics = Metrics::new();
         let handle = Handle::new(
             requests,
             pictures,
-            fleets,
+            states,
             env.clock.clone(),
             Duration::from_secs(2),
             Arc::new(String::new),
@@ -108,7 +111,7 @@ impl TestManager {
         tasks.spawn(serve(
             queue,
             Arc::clone(&behind),
-            fleet,
+            cluster,
             Arc::clone(&status),
             tasks.clone(),
         ));
@@ -166,19 +169,19 @@ impl TestManager {
     }
 
     /// Commits a command as an operator would.
-    pub(super) async fn command(&self, command: Command) {
+    pub(super) async fn command(&self, command: impl JsonCommand) {
         self.handle.command(&command, None).await.unwrap();
     }
 
     /// Registers a new worker with a token; returns its id and epoch.
     pub(super) async fn join(&self, name: &str) -> (WorkerId, Epoch) {
-        let hash = fleet::token_hash("secret");
-        if self.replica().fleet.tokens.is_empty() {
+        let hash = access::token_hash("secret");
+        if self.replica().cluster.access.tokens.is_empty() {
             let ttl_ms = 1_000_000;
-            self.command(Command::TokenCreate {
+            self.command(access::Command::TokenCreate {
                 hash,
                 ttl_ms,
-                role: fleet::TokenRole::Worker,
+                role: access::TokenRole::Worker,
             })
             .await;
         }
@@ -191,7 +194,13 @@ impl TestManager {
 
     /// The heartbeat of a worker.
     pub(super) fn heartbeat(&self, (worker, epoch): (WorkerId, Epoch)) -> Call {
-        let note = self.replica().fleet.worker_details.get(&worker).cloned();
+        let note = self
+            .replica()
+            .cluster
+            .fleet
+            .worker_details
+            .get(&worker)
+            .cloned();
         Call::Heartbeat(HeartbeatCall {
             worker,
             number: 1,
@@ -213,7 +222,7 @@ impl TestManager {
 
     /// The status of a worker in the applied state.
     pub(super) fn status_of(&self, worker: WorkerId) -> model::Status {
-        self.replica().fleet.view.workers[&worker].status
+        self.replica().cluster.fleet.view.workers[&worker].status
     }
 
     pub(super) async fn end(self) {
@@ -258,7 +267,7 @@ pub(super) fn register_call(name: &str, worker: u64, epoch: u64) -> Call {
 async fn serve(
     mut queue: mpsc::Receiver<Request>,
     behind: Arc<Mutex<ReplicaState>>,
-    fleet: Publisher,
+    cluster: Publisher,
     status: Arc<watch::Sender<Status>>,
     tasks: TaskGroup,
 ) {
@@ -274,8 +283,8 @@ async fn serve(
             Request::Propose { command, reply, .. } => {
                 let term = status.borrow().term;
                 let result = behind.propose(command.op, term);
-                let published = fleet.publish(Arc::new(behind.fleet.clone()));
-                fleet.notify(published);
+                let published = cluster.publish(Arc::new(behind.cluster.clone()));
+                cluster.notify(published);
                 status.send_modify(|status| status.applied_index.0 = behind.index);
                 reply.send(result).ok();
             }
@@ -304,7 +313,7 @@ async fn serve(
                 let unreachable = || Error::new(Code::Unreachable, "no answer");
                 let heard = heard.cloned().map(|ago_ms| Reply::LastSeen {
                     ago_ms,
-                    fleet_index: None,
+                    fleet_index: 0,
                 });
                 reply.send(heard.ok_or_else(unreachable)).ok();
             }
@@ -327,8 +336,8 @@ fn is_plan(op: &Option<Op>) -> bool {
     let Some(Op::Fleet(command)) = op else {
         return false;
     };
-    let command: Command = serde_json::from_slice(&command.json).unwrap();
-    matches!(command, Command::Plan { .. })
+    let command = ClusterCommand::from_json(&command.json).unwrap();
+    matches!(command, ClusterCommand::Fleet(Command::Plan { .. }))
 }
 
 impl ReplicaState {
@@ -339,14 +348,14 @@ impl ReplicaState {
         let Some(Op::Fleet(command)) = op else {
             panic!("{op:?}");
         };
-        let command: Command = serde_json::from_slice(&command.json).unwrap();
+        let command = ClusterCommand::from_json(&command.json).unwrap();
         self.index += 1;
         let at = EntryContext {
             index: self.index,
             term,
             time_ms: self.index + self.ahead_ms,
         };
-        let done = match self.fleet.apply(&command, at) {
+        let done = match self.cluster.apply(&command, at) {
             Ok(done) => Done::Fleet(FleetDone {
                 json: serde_json::to_vec(&done).unwrap().into(),
             }),
@@ -356,7 +365,9 @@ impl ReplicaState {
                 current: None,
             }),
         };
-        self.commands.push(command);
+        if let ClusterCommand::Fleet(command) = command {
+            self.commands.push(command);
+        }
         Ok(Outcome {
             revision: 0,
             index: self.index,

@@ -55,11 +55,13 @@ async fn workers_are_answered_during_a_pass() {
 
     let worker = world.join("w1").await;
     world.send_heartbeat(worker).await;
-    assert_eq!(world.replica().fleet.view.tasks.len(), 0);
+    assert_eq!(world.replica().cluster.fleet.view.tasks.len(), 0);
 
     drop(stall);
     world
-        .until("a task", |behind| behind.fleet.view.tasks.len() == 1)
+        .until("a task", |behind| {
+            behind.cluster.fleet.view.tasks.len() == 1
+        })
         .await;
     world.end().await;
 }

@@ -1,9 +1,9 @@
 //! Messages of sites. They are in the log, in the store, and on the wire between two clusters, so
 //! field numbers never change their meaning.
 
+use crate::cluster::SiteChange;
 use crate::command::{KeyEvent, KeyValue, Nothing};
 use bytes::Bytes;
-use fleet::site::SiteChange;
 use prost::Message;
 
 /// A command of a site.
@@ -85,7 +85,7 @@ pub struct SiteMeta {
     /// find those of another client here.
     #[prost(uint64, tag = "3")]
     pub id_offset: u64,
-    /// [`fleet::site::SiteState::version`].
+    /// [`cluster_types::site::SiteState::version`].
     #[prost(uint64, tag = "4")]
     pub version: u64,
     /// Whether the site is a standby.

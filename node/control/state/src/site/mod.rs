@@ -1,4 +1,4 @@
-//! The state of a cluster that is one of two sites ([`fleet::site`]).
+//! The state of a cluster that is one of two sites ([`cluster_types::site`]).
 //!
 //! Reading order: `messages`; `feed`, what a standby reads from the primary; `follow`, how it
 //! applies that; `seed`, a full copy from a backup. Here: the command, and which commands a site
@@ -17,12 +17,13 @@ pub use messages::{
 pub use seed::{Seed, SeedReader, is_seeding};
 
 use crate::apply::{Abort, Batch, CommandContext, refuse};
+use crate::cluster::{KeySummary, SiteChange};
 use crate::command::{Command, Done, Nothing, Op};
 use base::error::Refusal;
+use base::records::EntryContext;
 use base::types::Term;
 use base::view::Error;
-use fleet::apply::EntryContext;
-use fleet::site::{KeySummary, REVISION_GAP, Site, SiteChange, SiteRole};
+use cluster_types::site::{REVISION_GAP, Site, SiteRole};
 
 /// Range of [`SiteMeta::id_offset`]. Ids stay exact in JSON.
 const ID_SPREAD: u64 = 500 * REVISION_GAP;
@@ -50,8 +51,8 @@ impl Batch<'_> {
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
             // The export of a fenced site needs the history.
             Some(Op::Compact(compact)) => !site.follows && compact.revision > self.meta.compacted,
-            Some(Op::Fleet(fleet)) => {
-                fleet::Command::from_json(&fleet.json).is_ok_and(|one| one.needs_primary())
+            Some(Op::Fleet(command)) => {
+                crate::ClusterCommand::from_json(&command.json).is_ok_and(|one| one.needs_primary())
             }
             _ => false,
         };
@@ -122,10 +123,10 @@ impl Batch<'_> {
             revision: self.meta.revision,
             count: self.meta.keys,
         };
-        let (before, result, after) = self.change_fleet(|fleet| {
-            let before = fleet.site.as_ref().map(|site| site.state.version);
-            let result = fleet.change_site(&context.user, change, keys, at);
-            (before, result, fleet.site.clone())
+        let (before, result, after) = self.change_cluster(|cluster| {
+            let before = cluster.site.as_ref().map(|site| site.state.version);
+            let result = cluster.change_site(&context.user, change, keys, at);
+            (before, result, cluster.site.clone())
         })?;
         result.map_err(|refused| refuse(refused.why, refused.message))?;
         self.set_site(after.as_deref())?;
@@ -174,13 +175,13 @@ impl Batch<'_> {
                 primary_revision,
                 ..
             } if is_copying || self.meta.revision < *primary_revision => {
-                match self.change_fleet(|fleet| fleet.site.as_ref()?.synced_ms)? {
+                match self.change_cluster(|cluster| cluster.site.as_ref()?.synced_ms)? {
                     Some(_) => Ok(()),
                     None => Err(refuse(Refusal::Conflict, "the copy is not complete")),
                 }
             }
             SiteChange::EndPromotion { is_complete } => {
-                let promotion = self.change_fleet(|fleet| fleet.site.as_ref()?.promotion)?;
+                let promotion = self.change_cluster(|cluster| cluster.site.as_ref()?.promotion)?;
                 match *is_complete || promotion.is_some_and(|one| one.accept_loss) {
                     true => self.check_installed(),
                     false => Ok(()),

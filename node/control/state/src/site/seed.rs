@@ -6,12 +6,12 @@
 use super::feed::lease_ttl;
 use super::messages::{CopiedKey, Cursor, KeyBatch, LeaseTtl, Phase};
 use crate::apply::{Abort, Batch, CommandContext, refuse};
+use crate::cluster::SiteChange;
 use crate::keys;
 use crate::record::{Meta, StoredKey, decode};
 use base::error::Refusal;
 use base::view::{Bounds, Error};
 use bytes::Bytes;
-use fleet::site::SiteChange;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a seed keeps the standby from reading the primary after each step, milliseconds.

@@ -3,9 +3,10 @@
 use super::*;
 use base::feature_level::{MAX, Release};
 use base::types::{Epoch, Incarnation};
-use fleet::command::{MachineInfo, WorkerRegistration};
-use fleet::report::{Identity, Registration};
+use fleet::command::WorkerRegistration;
 use std::collections::BTreeMap;
+use worker_protocol::report::MachineInfo;
+use worker_protocol::report::{Identity, Registration};
 
 const NEXT: u32 = MAX + 1;
 
@@ -27,7 +28,7 @@ fn message(outcome: &Outcome) -> &str {
     }
 }
 
-fn fleet_op(command: &fleet::Command) -> Op {
+fn fleet_op(command: &dyn base::records::JsonCommand) -> Op {
     Op::Fleet(FleetCommand {
         json: command.to_json(),
     })
@@ -61,10 +62,10 @@ fn register(level_max: u32) -> Op {
 
 fn with_token() -> TestState {
     let mut state = TestState::new();
-    let created = state.op(fleet_op(&fleet::Command::TokenCreate {
+    let created = state.op(fleet_op(&access::Command::TokenCreate {
         hash: "a".repeat(64),
         ttl_ms: 1_000_000,
-        role: fleet::TokenRole::Worker,
+        role: access::TokenRole::Worker,
     }));
     assert!(matches!(created.done, Some(Done::Fleet(_))), "{created:?}");
     state

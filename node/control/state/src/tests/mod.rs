@@ -17,6 +17,7 @@ use super::*;
 use base::error::Code;
 use base::error::Refusal;
 use base::member::Member;
+use base::records::JsonCommand;
 use base::types::{ClusterId, Index, LeaseId, NodeId, Revision, Term};
 use base::view::Error;
 use base::view::{Memory, Writes, applied, full_hash};
@@ -579,17 +580,17 @@ fn members_follow_the_configuration() {
 #[test]
 fn a_removed_manager_can_only_rejoin_with_a_newer_token() {
     let mut m = TestState::new();
-    let fleet = |m: &mut TestState, command: fleet::Command| {
+    let cluster = |m: &mut TestState, command: access::Command| {
         let json = serde_json::to_vec(&command).unwrap();
         let outcome = m.op(Op::Fleet(FleetCommand { json: json.into() }));
         refusal(&outcome)
     };
-    let token = |letter: &str| fleet::Command::TokenCreate {
+    let token = |letter: &str| access::Command::TokenCreate {
         hash: letter.repeat(64),
         ttl_ms: 1_000_000,
-        role: fleet::TokenRole::Manager,
+        role: access::TokenRole::Manager,
     };
-    let join = |name: &str, letter: &str| fleet::Command::ManagerJoin {
+    let join = |name: &str, letter: &str| access::Command::ManagerJoin {
         name: name.to_owned(),
         incarnation: base::types::Incarnation(77),
         token_hash: letter.repeat(64),
@@ -608,7 +609,7 @@ fn a_removed_manager_can_only_rejoin_with_a_newer_token() {
         let writes = batch.finish();
         m.0.write(&writes);
     };
-    assert_eq!(fleet(&mut m, token("a")), None);
+    assert_eq!(cluster(&mut m, token("a")), None);
     // A new member with another disk replaces n2, so the name still belongs to a member.
     let next = Member {
         name: "n2".to_owned(),
@@ -616,15 +617,19 @@ fn a_removed_manager_can_only_rejoin_with_a_newer_token() {
     };
     change(&mut m, Some(next), None);
     change(&mut m, None, Some(NodeId(2)));
-    assert_eq!(fleet(&mut m, join("n2", "a")), None);
+    assert_eq!(cluster(&mut m, join("n2", "a")), None);
     change(&mut m, None, Some(NodeId(4)));
-    assert_eq!(fleet(&mut m, join("n2", "a")), Some(Refusal::Forbidden));
-    assert_eq!(fleet(&mut m, join("n9", "a")), None);
-    assert_eq!(fleet(&mut m, token("b")), None);
-    assert_eq!(fleet(&mut m, join("n2", "b")), None);
+    assert_eq!(cluster(&mut m, join("n2", "a")), Some(Refusal::Forbidden));
+    assert_eq!(cluster(&mut m, join("n9", "a")), None);
+    assert_eq!(cluster(&mut m, token("b")), None);
+    assert_eq!(cluster(&mut m, join("n2", "b")), None);
     // The records hold it too.
-    let loaded = fleet::Fleet::load(&m.0).unwrap();
-    let removed = loaded.tokens.values().map(|token| token.removed.clone());
+    let loaded = crate::ClusterState::load(&m.0).unwrap();
+    let removed = loaded
+        .access
+        .tokens
+        .values()
+        .map(|token| token.removed.clone());
     assert_eq!(removed.collect::<Vec<_>>(), [vec!["n2".to_owned()], vec![]]);
 }
 
@@ -639,13 +644,13 @@ fn a_read_only_cluster_refuses_changes_until_its_time_is_over() {
         };
         refusal(&m.run(command))
     };
-    let fleet = |command: fleet::Command| {
-        let json = serde_json::to_vec(&command).unwrap();
-        Op::Fleet(FleetCommand { json: json.into() })
+    let cluster = |command: &dyn JsonCommand| {
+        let json = command.to_json();
+        Op::Fleet(FleetCommand { json })
     };
-    let set = |read_only, ttl_ms| fleet(fleet::Command::ReadOnlySet { read_only, ttl_ms });
+    let set = |read_only, ttl_ms| cluster(&access::Command::ReadOnlySet { read_only, ttl_ms });
     let volume = |name: &str| {
-        fleet(fleet::Command::VolumeCreate {
+        cluster(&fleet::Command::VolumeCreate {
             name: name.to_owned(),
             worker: None,
         })

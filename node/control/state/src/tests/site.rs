@@ -5,10 +5,11 @@ mod malformed;
 mod seed;
 
 use super::*;
+use crate::ClusterState;
+use crate::cluster::{Pairing, SiteChange};
 use crate::site::{FeedQuery, Phase, SiteCommand, SiteStep, feed};
 use base::view::View;
-use fleet::Fleet;
-use fleet::site::{Pairing, Promotion, SiteChange, SitePeer, SiteRole, SiteState, SiteWitness};
+use cluster_types::site::{Promotion, SitePeer, SiteRole, SiteState, SiteWitness};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -52,7 +53,7 @@ impl TestState {
     }
 
     fn site_state(&self) -> SiteState {
-        Fleet::load(&self.0).unwrap().site.unwrap().state
+        ClusterState::load(&self.0).unwrap().site.unwrap().state
     }
 
     /// Applies the next batch of `primary`. True if this standby is complete.
@@ -215,9 +216,10 @@ fn standby_has_no_rollout_and_pulls_only_for_prepared_services() {
         }
     }
     let images = |site: &TestState, containers| {
-        let mut fleet = Fleet::load(&site.0).unwrap();
+        let mut cluster = ClusterState::load(&site.0).unwrap();
         assert!(
-            fleet
+            cluster
+                .fleet
                 .view
                 .services
                 .values()
@@ -228,8 +230,8 @@ fn standby_has_no_rollout_and_pulls_only_for_prepared_services() {
             ..Default::default()
         };
         let id = worker.id;
-        fleet.view.workers.insert(id, worker);
-        Vec::from_iter(fleet.pulls(id).into_iter().map(|pull| pull.image))
+        cluster.fleet.view.workers.insert(id, worker);
+        Vec::from_iter(cluster.fleet.pulls(id).into_iter().map(|pull| pull.image))
     };
     assert_eq!(images(&standby, true), ["new-prepared"]);
     assert!(images(&standby, false).is_empty());
@@ -362,7 +364,7 @@ fn ids_of_a_standby_differ_from_those_of_other_sites_and_are_exact_in_json() {
     };
     assert_eq!(first_id(7, true), 2);
     let ids = [1, 7, 1 << 60, u64::MAX].map(|cluster_id| first_id(cluster_id, false));
-    let allowed = fleet::site::REVISION_GAP..1 << 53;
+    let allowed = cluster_types::site::REVISION_GAP..1 << 53;
     for (at, id) in ids.iter().enumerate() {
         assert!(allowed.contains(id) && !ids[..at].contains(id), "{ids:?}");
     }
@@ -395,7 +397,12 @@ fn standby_with_a_copy_leaves_its_pair_only_by_a_failover() {
         standby.try_site(SiteChange::Remove),
         Some(Refusal::Conflict)
     );
-    let peer = Fleet::load(&standby.0).unwrap().site.unwrap().peer.clone();
+    let peer = ClusterState::load(&standby.0)
+        .unwrap()
+        .site
+        .unwrap()
+        .peer
+        .clone();
     let refusals = [9, 8].map(|cluster| {
         standby.try_site(SiteChange::Pair(Box::new(Pairing {
             pair: 2,
@@ -454,7 +461,7 @@ fn standby_does_not_raise_its_revision_by_itself() {
 #[test]
 fn automatic_failover_counts_the_last_lease_as_loss() {
     let (_, mut standby) = synced_pair(Some(10_000));
-    let site = Fleet::load(&standby.0).unwrap().site.unwrap();
+    let site = ClusterState::load(&standby.0).unwrap().site.unwrap();
     let last_ms = site.synced_ms.unwrap() + LOSS_MAX_MS - 10_000;
     assert_eq!(site.automatic_refusal(last_ms), None);
     assert!(site.automatic_refusal(last_ms + 1).is_some());

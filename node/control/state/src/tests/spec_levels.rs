@@ -6,11 +6,12 @@
 //! while `ci/previous-release` names no release, `SEAWORTHY_GOLDEN=1 cargo test -p state
 //! spec_levels` adds it to level 1 instead.
 
+use crate::cluster::SiteChange;
 use crate::command::{Command, FleetCommand, Op};
 use crate::level::needed;
 use crate::site::SiteCommand;
 use base::feature_level::MAX;
-use fleet::site::SiteChange;
+use base::records::JsonCommand;
 use serde_json::Value;
 use service::Spec;
 use std::collections::BTreeSet;

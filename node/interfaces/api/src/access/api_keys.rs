@@ -8,6 +8,8 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::{commit, not_found, read};
 use crate::workers::nodes::commit_command;
+use access::AuthMode;
+use access::Command;
 use api_types::access::{
     ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, KeysRequest,
     RotateRequest,
@@ -16,8 +18,6 @@ use api_types::header::WriteHeader;
 use api_types::params::API_KEY;
 use base::error::{Code, Error};
 use base::types::Consistency;
-use fleet::Command;
-use fleet::access::AuthMode;
 use identity::api_key::{ApiKey, ApiKeyText};
 use identity::{Grants, MissingRight, UserName};
 use rand_chacha::ChaCha8Rng;
@@ -27,8 +27,8 @@ use std::time::Duration;
 const OVERLAP_MS: u64 = 3_600_000;
 
 pub(crate) async fn show_auth(call: ApiRequest) -> Result<Reply<AuthAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let authority = fleet.usable_authority();
+    let (cluster, fresh) = read(&call).await?;
+    let authority = cluster.access.usable_authority();
     let handle = &call.api.handle;
     reply(AuthAnswer {
         mode: handle.auth_mode(),
@@ -78,10 +78,13 @@ async fn check_managers_are_ready(call: &ApiRequest) -> Result<(), Error> {
 /// and its tasks.
 async fn check_nodes_are_ready(call: &ApiRequest) -> Result<(), Error> {
     let handle = &call.api.handle;
-    let (fleet, _) = handle
-        .read_fleet(Consistency::Linearizable, call.timeout())
+    let (cluster, _) = handle
+        .read_cluster(Consistency::Linearizable, call.timeout())
         .await?;
-    if !fleet.has_administrator(None, call.api.clock.wall_ms()) {
+    if !cluster
+        .access
+        .has_administrator(None, call.api.clock.wall_ms())
+    {
         let message = "nobody could administer the cluster";
         let hint = "first create an API key with all rights that does not expire: seaworthy key create NAME --all";
         return Err(Error::new(Code::Conflict, message).hint(hint));
@@ -134,11 +137,11 @@ pub(crate) async fn rotate(
 ) -> Result<Reply<ApiKeyCreated>, Error> {
     let id = call.required(&API_KEY);
     let handle = &call.api.handle;
-    let (fleet, _) = handle
-        .read_fleet(Consistency::Linearizable, call.timeout())
+    let (cluster, _) = handle
+        .read_cluster(Consistency::Linearizable, call.timeout())
         .await?;
-    let ids = || fleet.api_keys.keys().map(String::as_str);
-    let known = fleet.api_keys.get(&id);
+    let ids = || cluster.access.api_keys.keys().map(String::as_str);
+    let known = cluster.access.api_keys.get(&id);
     let known = known.ok_or_else(|| not_found("API key", &id, ids()))?;
     let (caller, now_ms) = (caller_grants(&call)?, call.api.clock.wall_ms());
     let overlap_ms = body.overlap_ms.unwrap_or(OVERLAP_MS);
@@ -179,8 +182,8 @@ fn generate(
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ApiKeysAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let keys = fleet.api_keys.iter();
+    let (cluster, fresh) = read(&call).await?;
+    let keys = cluster.access.api_keys.iter();
     let (keys, next_page) = page(&call, keys.map(|(id, key)| (id.clone(), key_info(key))))?;
     reply(ApiKeysAnswer {
         keys,

@@ -1,4 +1,4 @@
-//! Writes to the audit log ([`fleet::audit`]) what has no event: refusals, issued tokens and
+//! Writes to the audit log ([`state::cluster::audit`]) what has no event: refusals, issued tokens and
 //! certificates, and requests that change something outside the fleet, such as the members.
 //!
 //! No request fails because of this: a backup must work without a leader. Entries wait in memory
@@ -8,14 +8,13 @@
 use crate::Api;
 use crate::access::caller;
 use crate::server::request::ApiRequest;
+use access::AuthMode;
 use api_types::Route;
 use api_types::operations::Id;
 use api_types::upgrade::UpgradeRequest;
 use base::error::{Code, Error};
-use fleet::Command;
-use fleet::access::AuthMode;
-use fleet::audit::AuditEntry;
 use http::{Method, Uri};
+use state::cluster::audit::AuditEntry;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -247,7 +246,7 @@ async fn commit(
     entries: Vec<AuditEntry>,
     timeout: Option<Duration>,
 ) -> Result<(), Error> {
-    let command = Command::AuditRecord { entries };
+    let command = state::ControlCommand::AuditRecord { entries };
     api.handle.command(&command, timeout).await.map(drop)
 }
 

@@ -8,17 +8,17 @@ use crate::access::http_tests::{send_with, set_up};
 use crate::server::contract_tests::sample;
 use crate::services::tests::{create_sample_secret, load_sample_fleet};
 use crate::test_server::{TestServer, WriteFault};
+use access::AuthMode;
 use api_types::Role;
 use api_types::operation::{Class, ExtraRight};
 use api_types::operations::{Id, ROUTES};
-use fleet::access::AuthMode;
-use fleet::audit::AuditLog;
+use state::cluster::audit::AuditLog;
 use std::time::Duration;
 
 /// Waits until the audit log is as expected; false if that does not happen.
 async fn wait_for(world: &TestServer, is_done: impl Fn(&AuditLog) -> bool) -> bool {
     for _ in 0..1_000 {
-        if is_done(&world.fleet.fleet().audit) {
+        if is_done(&world.cluster.cluster().audit) {
             return true;
         }
         world.env.clock.sleep(Duration::from_millis(10)).await;
@@ -32,7 +32,7 @@ async fn every_administrative_change_is_recorded_with_its_user() {
     crate::topics::tests::create_sample_streams(&world).await;
     load_sample_fleet(&world).await;
     create_sample_secret(&world).await;
-    world.fleet(|fleet| fleet.is_sole_site = true);
+    world.cluster(|cluster| cluster.is_sole_site = true);
     world.add_brokers();
     let key = set_up(&world, AuthMode::Warn, &[]);
     let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
@@ -57,9 +57,9 @@ async fn every_administrative_change_is_recorded_with_its_user() {
         crate::server::contract_tests::prepare_sample(&world, route.id);
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.
-            world.fleet(|fleet| fleet.streams.partitions = Default::default());
+            world.cluster(|cluster| cluster.streams.partitions = Default::default());
         }
-        let before = world.fleet.fleet();
+        let before = world.cluster.cluster();
         let (target, body) = sample(route.id);
         let method = route.method.as_str();
         let sending = world.request_with_headers(method, &target, &headers, body.as_bytes());
@@ -72,7 +72,7 @@ async fn every_administrative_change_is_recorded_with_its_user() {
         };
         let changes_nothing = || {
             let user = world.replica.lock().unwrap().user.clone();
-            user == "shop" && world.fleet.fleet().index == before.index
+            user == "shop" && world.cluster.cluster().index == before.index
         };
         let has_entry = crate::access::audit::kind_of(route).is_some();
         if (has_entry || !changes_nothing()) && !wait_for(&world, is_recorded).await {

@@ -7,11 +7,11 @@
 use crate::server::request::ApiRequest;
 use base::error::{Code, Error};
 use base::types::Consistency;
-use fleet::Fleet;
 use identity::admin_key::{self, AdminKeyRefused};
 use identity::api_key::{ApiKeyRefused, SecretId, id_of};
 use identity::signed_token::{self, TokenRefused};
 use identity::{ApiKey, Grants, Rejection, Subject};
+use state::ClusterState;
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -62,12 +62,15 @@ impl From<Refused> for Error {
 }
 
 /// The caller, by the credential of the request. A wrong one is an error.
-pub(crate) fn identify<'a>(fleet: &'a Fleet, call: &ApiRequest) -> Result<Caller<'a>, Refused> {
+pub(crate) fn identify<'a>(
+    cluster: &'a ClusterState,
+    call: &ApiRequest,
+) -> Result<Caller<'a>, Refused> {
     let credential = match call.bearer() {
         Some(text) if text.starts_with(admin_key::PREFIX) => check_admin_key(call, &text)?,
-        Some(text) if text.starts_with(signed_token::PREFIX) => check_token(fleet, call, &text)?,
-        Some(text) => check_api_key(fleet, call, &text)?,
-        None => check_certificate(fleet, call)?,
+        Some(text) if text.starts_with(signed_token::PREFIX) => check_token(cluster, call, &text)?,
+        Some(text) => check_api_key(cluster, call, &text)?,
+        None => check_certificate(cluster, call)?,
     };
     let grants = match credential {
         Credential::None => Cow::Owned(Grants::default()),
@@ -79,8 +82,8 @@ pub(crate) fn identify<'a>(fleet: &'a Fleet, call: &ApiRequest) -> Result<Caller
 
 /// Who sends a request; empty without a valid credential.
 pub(crate) fn user(call: &ApiRequest) -> String {
-    let fleet = call.api.handle.fleet();
-    match identify(&fleet, call).map(|caller| caller.credential) {
+    let cluster = call.api.handle.cluster();
+    match identify(&cluster, call).map(|caller| caller.credential) {
         Ok(Credential::ApiKey(key) | Credential::Derived { key, .. }) => key.user.to_string(),
         Ok(Credential::AdminKey(manager)) => format!("admin of {manager}"),
         Ok(Credential::None) | Err(_) => String::new(),
@@ -89,18 +92,18 @@ pub(crate) fn user(call: &ApiRequest) -> String {
 
 /// A state that is new enough to refuse the credential of the request. Without a leader, the error
 /// lets the client try again.
-pub(crate) async fn deciding_fleet(call: &ApiRequest) -> Result<Arc<Fleet>, Error> {
+pub(crate) async fn deciding_fleet(call: &ApiRequest) -> Result<Arc<ClusterState>, Error> {
     let handle = &call.api.handle;
-    let fleet = handle.fleet();
-    if !identify(&fleet, call).is_err_and(|refused| refused.may_be_new) {
-        return Ok(fleet);
+    let cluster = handle.cluster();
+    if !identify(&cluster, call).is_err_and(|refused| refused.may_be_new) {
+        return Ok(cluster);
     }
     let wait = call
         .timeout()
         .unwrap_or(Duration::MAX)
         .min(NEW_KEY_WAIT_MAX);
     match handle
-        .read_fleet(Consistency::Linearizable, Some(wait))
+        .read_cluster(Consistency::Linearizable, Some(wait))
         .await
     {
         Ok((newest, _)) => Ok(newest),
@@ -115,12 +118,12 @@ pub(crate) async fn deciding_fleet(call: &ApiRequest) -> Result<Arc<Fleet>, Erro
 }
 
 fn check_api_key<'a>(
-    fleet: &'a Fleet,
+    cluster: &'a ClusterState,
     call: &ApiRequest,
     text: &str,
 ) -> Result<Credential<'a>, Refused> {
     let id = id_of(text).ok_or_else(|| Refused::new(ApiKeyRefused::Wrong, false))?;
-    let key = fleet.api_keys.get(id).ok_or(ApiKeyRefused::Wrong);
+    let key = cluster.access.api_keys.get(id).ok_or(ApiKeyRefused::Wrong);
     let now_ms = call.api.handle.log_time_ms();
     let checked = key.and_then(|key| key.check(text, now_ms).map(|()| key));
     // A known key may have a new secret.
@@ -141,7 +144,7 @@ fn check_admin_key<'a>(call: &ApiRequest, text: &str) -> Result<Credential<'a>, 
 }
 
 fn check_token<'a>(
-    fleet: &'a Fleet,
+    cluster: &'a ClusterState,
     call: &ApiRequest,
     text: &str,
 ) -> Result<Credential<'a>, Refused> {
@@ -149,37 +152,40 @@ fn check_token<'a>(
     let claims = signed_token::check(text, trust.as_ref(), now_ms)
         .map_err(|why| Refused::new(why, why == TokenRefused::UnknownAuthority))?;
     let end_ms = claims.end_ms();
-    check_secret(fleet, call, "token", claims.secret, end_ms)
+    check_secret(cluster, call, "token", claims.secret, end_ms)
 }
 
 /// The handshake has verified the certificate. Those of nodes give no rights.
-fn check_certificate<'a>(fleet: &'a Fleet, call: &ApiRequest) -> Result<Credential<'a>, Refused> {
+fn check_certificate<'a>(
+    cluster: &'a ClusterState,
+    call: &ApiRequest,
+) -> Result<Credential<'a>, Refused> {
     let peer = call.connected.peer.as_ref();
     let secret = peer.and_then(|peer| SecretId::of(&peer.identity.subject));
     let Some((peer, secret)) = peer.zip(secret) else {
         return Ok(Credential::None);
     };
     // The connection may be older than the end of the certificate.
-    if !peer.is_current(call.api.clock.wall_ms()) || fleet.is_revoked(peer) {
+    if !peer.is_current(call.api.clock.wall_ms()) || cluster.access.is_revoked(peer) {
         return Err(Refused::new(
             "the certificate has expired or was revoked",
             false,
         ));
     }
     let end_ms = peer.certificate.valid_until_ms();
-    check_secret(fleet, call, "certificate", secret, end_ms)
+    check_secret(cluster, call, "certificate", secret, end_ms)
 }
 
 /// Checks the API key behind a verified token or certificate, which `what` names.
 fn check_secret<'a>(
-    fleet: &'a Fleet,
+    cluster: &'a ClusterState,
     call: &ApiRequest,
     what: &str,
     secret: SecretId,
     end_ms: u64,
 ) -> Result<Credential<'a>, Refused> {
     let (id, now_ms) = (secret.key_id(), call.api.handle.log_time_ms());
-    let key = fleet.api_keys.get(id).ok_or(ApiKeyRefused::Wrong);
+    let key = cluster.access.api_keys.get(id).ok_or(ApiKeyRefused::Wrong);
     let checked = key.and_then(|key| key.check_secret_id(&secret, now_ms).map(|()| key));
     let key = checked.map_err(|why| {
         let state = match why {

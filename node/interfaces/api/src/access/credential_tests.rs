@@ -8,9 +8,9 @@ use crate::access::http_tests::set_up;
 use crate::server::contract_tests::{assert_matches_schema, sample};
 use crate::services::tests::create_sample_secret;
 use crate::test_server::TestServer;
+use access::{AuthMode, StoredAuthority};
 use api_types::operations::Id;
 use base::types::WorkerId;
-use fleet::access::{AuthMode, StoredAuthority};
 use handle::testing::status;
 use identity::{
     ApiKey, Authority, Credentials, Grants, Peer, PrivateKey, SigningRequest, Subject, request,
@@ -38,10 +38,10 @@ pub(crate) async fn create_authority(world: &TestServer) {
     let pair = world.vault.pair().await.unwrap();
     let mut rng = Rngs::from_seed([5; 32]).stream("test");
     let authority = Authority::new(PrivateKey::generate(&mut rng));
-    world.fleet(|fleet| {
-        let key = world.vault.data_key(&pair, fleet, status().id).unwrap();
-        Arc::make_mut(&mut fleet.access).authority = Some(StoredAuthority {
-            data_key: fleet.keyring.id,
+    world.cluster(|cluster| {
+        let key = world.vault.data_key(&pair, cluster, status().id).unwrap();
+        Arc::make_mut(&mut cluster.access.settings).authority = Some(StoredAuthority {
+            data_key: cluster.access.keyring.id,
             record: authority.seal(&key, &mut rng),
         });
     });
@@ -128,9 +128,9 @@ async fn cluster(mode: AuthMode) -> (TestServer, String) {
 }
 
 fn change_key(world: &TestServer, change: impl FnOnce(&ApiKey) -> ApiKey) {
-    world.fleet(|fleet| {
-        let key = change(fleet.api_keys.values().next().unwrap());
-        fleet.api_keys.insert(key.id.clone(), key);
+    world.cluster(|cluster| {
+        let key = change(cluster.access.api_keys.values().next().unwrap());
+        cluster.access.api_keys.insert(key.id.clone(), key);
     });
 }
 
@@ -160,8 +160,8 @@ async fn tokens_and_certificates_get_nothing_that_outlasts_them() {
         }
         let (status, answer) = send(&world, &header, Id::CreateVolume, None).await;
         assert_eq!(status, 201, "{answer}");
-        let fleet = world.fleet.fleet();
-        let (_, event) = fleet.events.last_key_value().unwrap();
+        let cluster = world.cluster.cluster();
+        let (_, event) = cluster.events.last_key_value().unwrap();
         assert_eq!(event.user.as_deref(), Some("shop"));
         world.stop().await;
     }

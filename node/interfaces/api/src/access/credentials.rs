@@ -107,8 +107,8 @@ fn issuer(call: &ApiRequest) -> Result<Issuer, Error> {
 impl Terms {
     /// For the secret with which the caller has proven who they are, and no longer than that proof.
     async fn of(call: &ApiRequest, lifetime: Duration) -> Result<Self, Error> {
-        let fleet = caller::deciding_fleet(call).await?;
-        let (key, secret, own_end_ms) = match identify(&fleet, call)?.credential {
+        let cluster = caller::deciding_fleet(call).await?;
+        let (key, secret, own_end_ms) = match identify(&cluster, call)?.credential {
             Credential::ApiKey(key) => {
                 let secret = key.secret_id(&call.bearer().unwrap_or_default());
                 (key, secret, key.expires_ms.unwrap_or(u64::MAX))

@@ -2,7 +2,7 @@
 //! for that. The manager keeps serving: a restart with a new address must not stop a cluster.
 
 use crate::Api;
-use fleet::access::AuthMode;
+use access::AuthMode;
 use handle::Condition;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) fn problem(api: &Api) -> Option<String> {
     }
     let uptime = api.clock.now().since(api.started_at);
     let lacks_certificates =
-        uptime > CERTIFICATES_WAIT && !handle.fleet().access.requires_certificates;
+        uptime > CERTIFICATES_WAIT && !handle.cluster().access.settings.requires_certificates;
     let addresses = &api.options.addresses_that_need_auth;
     describe(addresses, handle.auth_mode(), lacks_certificates)
 }

@@ -9,16 +9,16 @@ use crate::server::bounds_tests::event;
 use crate::server::contract_tests::sample;
 use crate::services::tests::{create_sample_secret, load_sample_fleet};
 use crate::test_server::TestServer;
+use access::{AuthMode, StoredAuthority};
+use access::{Holder, Keyring};
 use api_types::Role;
 use api_types::operation::{Class, ExtraRight};
 use api_types::operations::{Id, ROUTES};
 use api_types::params::OF_SERVICE;
 use base::types::{Incarnation, NodeId, WorkerId};
-use fleet::Fleet;
-use fleet::access::{AuthMode, StoredAuthority};
-use fleet::secret::{Holder, Keyring};
 use identity::{ApiKey, Authority, Grant, Grants, PrivateKey, Subject, rights};
 use secrets::seal::{DataKey, KeyPair};
+use state::ClusterState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +30,10 @@ pub(crate) fn set_up(world: &TestServer, mode: AuthMode, grants: &[&str]) -> Str
     let user = "shop".parse().unwrap();
     let made = ApiKey::create(user, grants, &Grants::all(), None, 0, &mut rng);
     let (text, key) = made.unwrap();
-    world.fleet(|fleet| {
-        let access = Arc::make_mut(&mut fleet.access);
+    world.cluster(|cluster| {
+        let access = Arc::make_mut(&mut cluster.access.settings);
         (access.mode, access.is_set) = (mode, true);
-        fleet.api_keys.insert(key.id.clone(), key.clone());
+        cluster.access.api_keys.insert(key.id.clone(), key.clone());
     });
     text.to_string()
 }
@@ -76,10 +76,10 @@ async fn check_every_operation_in(
         let state = || {
             let fake = world.replica.lock().unwrap();
             // Refusals are written to the audit log at any time.
-            let (mut fleet, audits) = (fake.fleet.clone(), fake.audit_writes);
-            (fleet.audit, fleet.index) = Default::default();
-            drop(fleet.take_changes());
-            (fake.index - audits, fake.others - audits, fleet)
+            let (mut cluster, audits) = (fake.cluster.clone(), fake.audit_writes);
+            (cluster.audit, cluster.index) = Default::default();
+            drop(cluster.take_changes());
+            (fake.index - audits, fake.others - audits, cluster)
         };
         let before = state();
         let (target, body) = sample(route.id);
@@ -222,8 +222,8 @@ async fn with_certificate_of_w1() -> TestServer {
     let mut world = TestServer::new().await;
     load_sample_fleet(&world).await;
     set_up(&world, AuthMode::Required, &[]);
-    world.fleet(|fleet| {
-        let known = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
+    world.cluster(|cluster| {
+        let known = cluster.fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
         known.incarnation = Incarnation(7);
     });
     world.certify(Subject::Worker(WorkerId(1)));
@@ -241,8 +241,8 @@ async fn workers_of_all_former_clusters_may_ask_to_register() {
     let (target, body) = sample(Id::RegisterWorker);
     let (status, text) = world.request("POST", &target, body.as_bytes()).await;
     assert_eq!(status, 403, "{text}");
-    world.fleet(|fleet| fleet.backup.former.extend([first]));
-    let mut call: fleet::worker_protocol::RegisterCall = serde_json::from_str(&body).unwrap();
+    world.cluster(|state| state.backup.former.extend([first]));
+    let mut call: worker_protocol::RegisterCall = serde_json::from_str(&body).unwrap();
     // It must not deny its cluster: that would skip the adoption.
     for (cluster, expected) in [(0, 403), (first.0 + 100, 403), (first.0, 200)] {
         call.worker_state.identity.cluster.0 = cluster;
@@ -443,9 +443,9 @@ async fn rollback_needs_the_rights_for_the_previous_version() {
     load_sample_fleet(&world).await;
     let key = set_up(&world, AuthMode::Required, &["operate"]);
     let mut name = String::new();
-    world.fleet(|fleet| {
+    world.cluster(|cluster| {
         let (id, mut service) = {
-            let (id, service) = fleet.view.services.iter().next().unwrap();
+            let (id, service) = cluster.fleet.view.services.iter().next().unwrap();
             (*id, service.clone())
         };
         name.clone_from(&service.current.spec.name);
@@ -455,7 +455,7 @@ async fn rollback_needs_the_rights_for_the_previous_version() {
             ..(*previous.spec).clone()
         });
         service.previous = Some(previous);
-        fleet.view.services.insert(id, service);
+        cluster.fleet.view.services.insert(id, service);
     });
     let target = format!("/v1/services/{name}/rollback");
     let (status, text) = send_with(&world, &key, "POST", &target).await;
@@ -486,7 +486,7 @@ async fn revoked_keys_end_their_streams() {
     let watching = world.raw(request.as_bytes());
     let revoking = async {
         world.env.clock.sleep(Duration::from_millis(500)).await;
-        world.fleet(|fleet| fleet.api_keys = Default::default());
+        world.cluster(|cluster| cluster.access.api_keys = Default::default());
     };
     let (seen, ()) = tokio::join!(watching, revoking);
     assert!(seen.contains("event: progress"), "{seen}");
@@ -501,12 +501,12 @@ async fn keys_end_by_the_time_of_the_log() {
     let world = TestServer::new().await;
     let key = set_up(&world, AuthMode::Required, &["read"]);
     let later_ms = world.env.clock.wall_ms() + 10 * 365 * 24 * 3_600_000;
-    world.fleet(|fleet| {
-        let (id, known) = fleet.api_keys.iter().next().unwrap();
+    world.cluster(|cluster| {
+        let (id, known) = cluster.access.api_keys.iter().next().unwrap();
         let (id, mut known) = (id.clone(), known.clone());
         known.expires_ms = Some(later_ms + 1_000);
-        fleet.api_keys.insert(id, known);
-        fleet.events.insert((1, 0), event(later_ms, None));
+        cluster.access.api_keys.insert(id, known);
+        cluster.events.insert((1, 0), event(later_ms, None));
     });
     let (status, text) = send_with(&world, &key, "GET", "/v1/services").await;
     assert_eq!(status, 200, "{text}");
@@ -533,14 +533,14 @@ async fn rotation_does_not_end_while_a_manager_has_no_new_certificate() {
         has_certificate,
     };
     let publish = |is_ready: bool| {
-        world.fleet(|fleet| {
+        world.cluster(|cluster| {
             let authority = StoredAuthority {
                 data_key: 1,
                 record: record.clone(),
             };
-            Arc::make_mut(&mut fleet.access).authority = Some(authority);
+            Arc::make_mut(&mut cluster.access.settings).authority = Some(authority);
             let managers = [(NodeId(1), holder(true)), (NodeId(2), holder(is_ready))];
-            fleet.keyring = Arc::new(Keyring {
+            cluster.access.keyring = Arc::new(Keyring {
                 id: 1,
                 managers: managers.into(),
                 previous: None,
@@ -552,8 +552,13 @@ async fn rotation_does_not_end_while_a_manager_has_no_new_certificate() {
         world.json("POST", &target, r#"{"finish":true}"#).await
     };
     let is_rotating = || {
-        let fleet = &world.replica.lock().unwrap().fleet;
-        fleet.usable_authority().unwrap().previous.is_some()
+        let cluster = &world.replica.lock().unwrap().cluster;
+        cluster
+            .access
+            .usable_authority()
+            .unwrap()
+            .previous
+            .is_some()
     };
     publish(false);
     let (status, error) = finish().await;
@@ -576,11 +581,11 @@ async fn rotation_does_not_end_while_a_manager_has_no_new_certificate() {
 async fn newer_data_is_not_returned_by_older_rights() {
     let world = TestServer::new().await;
     let key = set_up(&world, AuthMode::Required, &["read"]);
-    let learn = |fleet: &Fleet| {
-        world.replica.lock().unwrap().learned_by_read = Some(fleet.clone());
+    let learn = |cluster: &ClusterState| {
+        world.replica.lock().unwrap().learned_by_read = Some(cluster.clone());
     };
-    let mut newest = world.replica.lock().unwrap().fleet.clone();
-    newest.api_keys = Default::default();
+    let mut newest = world.replica.lock().unwrap().cluster.clone();
+    newest.access.api_keys = Default::default();
     learn(&newest);
     let (status, text) = send_with(&world, &key, "GET", "/v1/kv").await;
     assert_eq!(status, 403, "{text}");
@@ -596,8 +601,8 @@ async fn newer_data_is_not_returned_by_older_rights() {
 async fn a_new_key_is_valid_at_all_managers_at_once() {
     let world = TestServer::new().await;
     let key = set_up(&world, AuthMode::Required, &["read"]);
-    let newest = world.replica.lock().unwrap().fleet.clone();
-    world.fleet(|fleet| fleet.api_keys = Default::default());
+    let newest = world.replica.lock().unwrap().cluster.clone();
+    world.cluster(|cluster| cluster.access.api_keys = Default::default());
     world.replica.lock().unwrap().learned_by_read = Some(newest);
     let (status, text) = send_with(&world, &key, "GET", "/v1/kv").await;
     assert_eq!(status, 200, "{text}");
@@ -632,8 +637,8 @@ async fn a_manager_that_may_be_behind_neither_accepts_nor_refuses_an_unknown_key
     expect("rubbish", 403).await;
 
     // It has just joined: it knows the mode only from the configuration of the founding members.
-    let newest = world.replica.lock().unwrap().fleet.clone();
-    world.fleet(|fleet| *fleet = Fleet::default());
+    let newest = world.replica.lock().unwrap().cluster.clone();
+    world.cluster(|cluster| *cluster = ClusterState::default());
     world.status.send_modify(|status| {
         status.created.get_or_insert_default().requires_auth = true;
     });
@@ -649,9 +654,9 @@ async fn a_manager_that_may_be_behind_neither_accepts_nor_refuses_an_unknown_key
 #[tokio::test]
 async fn the_certificate_of_a_replaced_disk_gets_no_assignments() {
     let mut world = TestServer::new().await;
-    world.fleet(|fleet| {
-        *fleet = crate::services::tests::sample_fleet();
-        let details = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
+    world.cluster(|cluster| {
+        *cluster = crate::services::tests::sample_fleet();
+        let details = cluster.fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
         (details.incarnation, details.assignments_version) = (Incarnation(8), 1);
     });
     set_up(&world, AuthMode::Required, &[]);
@@ -674,7 +679,7 @@ async fn a_starting_manager_decides_nothing() {
     let loading = async {
         world.env.clock.sleep(Duration::from_millis(300)).await;
         set_up(&world, AuthMode::Required, &[]);
-        world.fleet.set_loaded();
+        world.cluster.set_loaded();
     };
     let ((status, text), ()) = tokio::join!(early, loading);
     assert_eq!(status, 403, "{text}");

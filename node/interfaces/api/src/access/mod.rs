@@ -37,6 +37,8 @@ use crate::keys::txn::txn_command;
 use crate::server::request::ApiRequest;
 use crate::services::secrets;
 use crate::workers::access as worker_access;
+use access::AuthMode;
+use access::TokenRole;
 use api_types::operation::ExtraRight;
 use api_types::operations::Id;
 use api_types::params::{
@@ -49,8 +51,6 @@ use api_types::txn::TxnRequest;
 use api_types::{Role, Route};
 use base::error::{Code, Error};
 use bytes::Bytes;
-use fleet::access::AuthMode;
-use fleet::{Fleet, TokenRole};
 pub(crate) use handle::Checked;
 use handle::Handle;
 use http::Method;
@@ -59,6 +59,7 @@ use identity::{Grant, Grants, MissingRight, Needed};
 use serde::Deserialize;
 use service::Spec;
 use state::Access;
+use state::ClusterState;
 
 /// The name in the body of a request that creates something.
 #[derive(Deserialize)]
@@ -84,16 +85,16 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
         return Ok(Scope::Everything);
     }
     wait_for_current_rights(call).await?;
-    let fleet = call.api.handle.fleet();
+    let cluster = call.api.handle.cluster();
     match call.api.handle.auth_mode() {
         AuthMode::Off => Ok(Scope::Everything),
-        AuthMode::Required => match authorize(&fleet, call) {
+        AuthMode::Required => match authorize(&cluster, call) {
             // `check_caller` lets everybody pass while this node has not applied the mode.
             Err(_) => authorize(&*caller::deciding_fleet(call).await?, call),
             permitted => permitted,
         },
         AuthMode::Warn => {
-            if let Err(error) = authorize(&fleet, call) {
+            if let Err(error) = authorize(&cluster, call) {
                 call.api.warn_unauthorized(call.route.name, &error);
             }
             Ok(Scope::Everything)
@@ -115,10 +116,10 @@ async fn wait_for_current_rights(call: &ApiRequest) -> Result<(), Error> {
 
 /// Checks the rights for a stream again.
 pub(crate) fn check_again(call: &ApiRequest) -> Result<(), Error> {
-    let fleet = call.api.handle.fleet();
+    let cluster = call.api.handle.cluster();
     match call.api.handle.auth_mode() {
         AuthMode::Off | AuthMode::Warn => Ok(()),
-        AuthMode::Required => authorize(&fleet, call).map(|_| ()),
+        AuthMode::Required => authorize(&cluster, call).map(|_| ()),
     }
 }
 
@@ -135,19 +136,19 @@ pub(crate) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Er
         return worker_access::check_caller(call);
     };
     let by_address = || Some(call.connected.connection.address_as_owner());
-    let mut fleet = handle.fleet();
-    let is_required = |fleet: &Fleet| fleet.access.mode == AuthMode::Required;
-    if !is_required(&fleet) {
+    let mut cluster = handle.cluster();
+    let is_required = |cluster: &ClusterState| cluster.access.settings.mode == AuthMode::Required;
+    if !is_required(&cluster) {
         return Ok(by_address());
     }
-    if let Some(owner) = identify(&fleet, call).ok().and_then(|one| one.owner()) {
+    if let Some(owner) = identify(&cluster, call).ok().and_then(|one| one.owner()) {
         return Ok(Some(owner));
     }
-    fleet = caller::deciding_fleet(call).await?;
-    if !is_required(&fleet) {
+    cluster = caller::deciding_fleet(call).await?;
+    if !is_required(&cluster) {
         return Ok(by_address());
     }
-    let caller = identify(&fleet, call)?;
+    let caller = identify(&cluster, call)?;
     if !caller.is_known() {
         caller.check(&Needed::Role(role, Object::Cluster))?;
     }
@@ -166,10 +167,10 @@ fn role_of(call: &ApiRequest) -> Option<rights::Role> {
 
 /// What the caller may give to others: everything until requests need rights.
 pub(crate) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
-    let fleet = call.api.handle.fleet();
+    let cluster = call.api.handle.cluster();
     match call.api.handle.auth_mode() {
         AuthMode::Off | AuthMode::Warn => Ok(Grants::all()),
-        AuthMode::Required => Ok(identify(&fleet, call)?.grants.into_owned()),
+        AuthMode::Required => Ok(identify(&cluster, call)?.grants.into_owned()),
     }
 }
 
@@ -183,13 +184,13 @@ pub(crate) fn forbidden(missing: &MissingRight) -> Error {
     Error::new(Code::Forbidden, missing.to_string())
 }
 
-fn authorize(fleet: &Fleet, call: &ApiRequest) -> Result<Scope, Error> {
-    let caller = identify(fleet, call)?;
+fn authorize(cluster: &ClusterState, call: &ApiRequest) -> Result<Scope, Error> {
+    let caller = identify(cluster, call)?;
     let Some(role) = role_of(call) else {
         return Ok(Scope::Everything);
     };
-    let scope = check_role(fleet, call, &caller, role)?;
-    check_extra_right(fleet, call, &caller)?;
+    let scope = check_role(cluster, call, &caller, role)?;
+    check_extra_right(cluster, call, &caller)?;
     if gives_lasting_access(call.route) && matches!(caller.credential, Credential::Derived { .. }) {
         let message = "a token or certificate cannot do this: the result would outlast it";
         return Err(Error::new(Code::Forbidden, message).hint("use the API key itself"));
@@ -209,7 +210,7 @@ fn gives_lasting_access(route: &Route) -> bool {
 }
 
 fn check_role(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     call: &ApiRequest,
     caller: &Caller<'_>,
     role: rights::Role,
@@ -227,7 +228,7 @@ fn check_role(
         Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
         // Whoever may write keys may also repeat writes safely.
         Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
-        _ => match object(fleet, call)? {
+        _ => match object(cluster, call)? {
             Some((kind, name)) => caller.check(&Needed::Role(role, Object::Named(kind, &name)))?,
             None => caller.check(&everything)?,
         },
@@ -237,13 +238,13 @@ fn check_role(
 
 /// The object of a request, or the prefix of the names of several; none for the cluster. The list
 /// of operations has its kind, and parameters or the body have its name.
-fn object(fleet: &Fleet, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
+fn object(cluster: &ClusterState, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
     let Some(kind) = call.route.kind else {
         return Ok(None);
     };
     let name = match kind {
         Kind::Key => Some(keys(call)?),
-        Kind::Service => service_name(fleet, call)?.map(Bytes::from),
+        Kind::Service => service_name(cluster, call)?.map(Bytes::from),
         Kind::Secret => Some(Bytes::from(name(call, &SECRET)?)),
         Kind::Volume => Some(Bytes::from(name(call, &VOLUME)?)),
         Kind::Topic => Some(Bytes::from(name(call, &TOPIC)?)),
@@ -271,10 +272,10 @@ fn name(call: &ApiRequest, in_path: &Param<String>) -> Result<String, Error> {
 
 /// As [`name`]; for requests about tasks and events, the name of their service. None if they are
 /// about those of all services.
-fn service_name(fleet: &Fleet, call: &ApiRequest) -> Result<Option<String>, Error> {
+fn service_name(cluster: &ClusterState, call: &ApiRequest) -> Result<Option<String>, Error> {
     if call.route.has(&TASK.info) {
-        let task = fleet.view.tasks.get(&call.required(&TASK));
-        let service = task.and_then(|task| fleet.view.services.get(&task.service));
+        let task = cluster.fleet.view.tasks.get(&call.required(&TASK));
+        let service = task.and_then(|task| cluster.fleet.view.services.get(&task.service));
         return Ok(service.map(|one| one.current.spec.name.clone()));
     }
     if call.route.has(&OF_SERVICE.info) {
@@ -326,13 +327,17 @@ fn check_transaction(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error
 }
 
 /// Checks what the operation needs besides its role.
-fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error> {
+fn check_extra_right(
+    cluster: &ClusterState,
+    call: &ApiRequest,
+    caller: &Caller<'_>,
+) -> Result<(), Error> {
     let Some(right) = call.route.extra_right else {
         return Ok(());
     };
     let check_new_spec = |spec: &Spec| {
         check_spec(spec, caller)?;
-        let Some(port) = reserved_ports::find(spec, fleet, &call.api) else {
+        let Some(port) = reserved_ports::find(spec, cluster, &call.api) else {
             return Ok(());
         };
         let checked = caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()));
@@ -342,16 +347,16 @@ fn check_extra_right(fleet: &Fleet, call: &ApiRequest, caller: &Caller<'_>) -> R
     match right {
         ExtraRight::Spec => check_new_spec(&call.json()?),
         ExtraRight::PreviousSpec => {
-            let service = fleet.service(&call.required(&SERVICE));
+            let service = cluster.fleet.service(&call.required(&SERVICE));
             let target = service.and_then(|service| match call.get(&TO_VERSION) {
-                Some(version) => fleet.specs.get(&(service.id, version)),
+                Some(version) => cluster.fleet.specs.get(&(service.id, version)),
                 None => service.rollback_target().map(|target| &target.spec),
             });
             target.map_or(Ok(()), |spec| check_new_spec(spec))
         }
         ExtraRight::Exec => {
-            let task = fleet.view.tasks.get(&call.required(&TASK));
-            let spec = task.and_then(|task| fleet.specs.get(&(task.service, task.version)));
+            let task = cluster.fleet.view.tasks.get(&call.required(&TASK));
+            let spec = task.and_then(|task| cluster.fleet.specs.get(&(task.service, task.version)));
             // A task that this node does not know yet may be any task.
             let Some(spec) = spec else {
                 return check_all_rights(caller);

@@ -4,8 +4,8 @@
 //! such a machine restarts, the service would get its port, and the credentials of its clients.
 
 use crate::Api;
-use fleet::Fleet;
 use service::Spec;
+use state::ClusterState;
 
 /// Only root may listen below this port.
 const PRIVILEGED_END: u16 = 1_024;
@@ -13,13 +13,17 @@ const PRIVILEGED_END: u16 = 1_024;
 const WEB: [u16; 2] = [80, 443];
 
 /// The first port of `spec` that is privileged, or that a manager or worker uses.
-pub(crate) fn find(spec: &Spec, fleet: &Fleet, api: &Api) -> Option<u16> {
+pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16> {
     let status = api.handle.status();
     let members = status.members.iter().map(|one| &one.member);
     let managers = members.flat_map(|one| [&one.http, &one.peer, &one.etcd]);
-    let brokers = fleet.streams.brokers.values();
+    let brokers = cluster.streams.brokers.values();
     let brokers = brokers.flat_map(|one| one.details.listeners.values().chain([&one.address]));
-    let workers = fleet.worker_details.values().map(|one| &one.address);
+    let workers = cluster
+        .fleet
+        .worker_details
+        .values()
+        .map(|one| &one.address);
     let of_nodes: Vec<u16> = (managers.chain(brokers).chain(workers))
         .chain(&api.options.listen)
         .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())

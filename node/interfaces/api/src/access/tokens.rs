@@ -6,12 +6,13 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::{commit, read, unexpected_outcome};
 use crate::workers::nodes::commit_command;
+use access::Command;
+use access::token_hash;
 use api_types::header::WriteHeader;
 use api_types::params::TOKEN;
 use api_types::tokens::{TOKEN_PREFIX, TokenCreated, TokenInfo, TokenRequest, TokensAnswer};
 use base::error::Error;
-use fleet::token_hash;
-use fleet::{Command, CommandResult};
+use base::records::CommandResult;
 use identity::JoinToken;
 use rand_core::RngCore;
 
@@ -62,8 +63,8 @@ fn generate_token(call: &ApiRequest) -> String {
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TokensAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let tokens = fleet.tokens.iter().map(|(&id, token)| TokenInfo {
+    let (cluster, fresh) = read(&call).await?;
+    let tokens = cluster.access.tokens.iter().map(|(&id, token)| TokenInfo {
         id,
         created_ms: token.created_ms,
         expires_ms: token.expires_ms,

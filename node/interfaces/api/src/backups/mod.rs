@@ -18,16 +18,16 @@ use base::types::Consistency;
 use base::types::Term;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use fleet::Command;
+
 use secrets::PublicKey;
 
 pub(crate) async fn settings(call: ApiRequest) -> Result<Reply<BackupSettingsAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
-    let key = fleet.backup.recovery_key;
+    let (cluster, _) = read(&call).await?;
+    let key = cluster.backup.recovery_key;
     reply(BackupSettingsAnswer {
         recovery_key: key.map(|key| key.public_key.to_string()),
         recovery_key_ms: key.map(|key| key.created_ms),
-        restored_from: fleet.backup.restored.map(|from| RestoredFromInfo {
+        restored_from: cluster.backup.restored.map(|from| RestoredFromInfo {
             cluster_id: from.cluster,
             index: from.index,
             time_ms: from.time_ms,
@@ -42,12 +42,12 @@ pub(crate) async fn set_key(
 ) -> Result<Reply<WriteHeader>, Error> {
     let public_key = serde_json::from_value::<PublicKey>(body.public_key.into())
         .map_err(|error| invalid(format!("`public_key`: {error}")))?;
-    commit_command(&call, Command::RecoveryKeySet { public_key }).await
+    commit_command(&call, state::ControlCommand::RecoveryKeySet { public_key }).await
 }
 
 pub(crate) async fn adopt(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
     let from = call.get(&ALSO_FROM);
-    commit_command(&call, Command::WorkersAdopt { from }).await
+    commit_command(&call, state::ControlCommand::WorkersAdopt { from }).await
 }
 
 /// Responds when the snapshot is durable.
@@ -55,15 +55,15 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
     let handle = &call.api.handle;
     let started_ms = Some(handle.clock().wall_ms());
     // A backup contains everything that was acknowledged before it was requested.
-    let reading = handle.read_fleet(Consistency::Linearizable, None);
+    let reading = handle.read_cluster(Consistency::Linearizable, None);
     reading.await?;
     // First, because a manager that cannot open the data key must not take a snapshot in vain.
     let sealed = handle.sealed_keys().await?;
     let done = handle.snapshot().await?;
     handle.hold_snapshot((done.index, done.term)).await?;
-    let (status, fleet) = (handle.status(), handle.fleet());
+    let (status, cluster) = (handle.status(), handle.cluster());
     let members = status.members.iter().map(|one| one.member.name.clone());
-    let key = fleet.backup.recovery_key;
+    let key = cluster.backup.recovery_key;
     reply(BackupSnapshot {
         cluster_id: status.cluster_id,
         node: status.name.clone(),
@@ -75,23 +75,24 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
         started_ms,
         bytes: done.bytes,
         checksum: done.checksum,
-        secrets: fleet
+        secrets: cluster
+            .fleet
             .secrets
             .keys()
-            .filter(|name| *name != fleet::site::PEER_KEY_SECRET)
+            .filter(|name| *name != cluster_types::site::PEER_KEY_SECRET)
             .count() as u64,
         recovery_key: key.map(|key| key.public_key.to_string()),
         sealed: (sealed.iter())
             .map(|(name, sealed)| (name.clone(), sealed.as_str().to_owned()))
             .collect(),
-        partitions: topics::partitions(&call, &fleet.streams),
+        partitions: topics::partitions(&call, &cluster.streams),
     })
 }
 
 pub(crate) async fn log(call: ApiRequest) -> Result<Reply<BackupLogPart>, Error> {
     let handle = &call.api.handle;
     // An archive contains everything that was acknowledged before the request.
-    let reading = handle.read_fleet(Consistency::Linearizable, None);
+    let reading = handle.read_cluster(Consistency::Linearizable, None);
     reading.await?;
     let read = handle.read_log(call.required(&FIRST_ENTRY)).await?;
     reply(BackupLogPart {

@@ -9,10 +9,10 @@ use base::error::Error;
 use base::types::Consistency;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use fleet::streams::{OFFSETS, Streams};
 use kafka::Broker;
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
+use topics::{OFFSETS, Streams};
 
 pub(crate) fn partitions(call: &ApiRequest, streams: &Streams) -> Vec<BackupPartition> {
     let members = call.api.handle.status().members;
@@ -59,7 +59,10 @@ pub(crate) async fn records(call: ApiRequest) -> Result<Reply<BackupRecords>, Er
 
 /// A topic that this manager does not know yet must not look like a removed one.
 async fn wait_for_topics(call: &ApiRequest) -> Result<(), Error> {
-    let reading = call.api.handle.read_fleet(Consistency::Linearizable, None);
+    let reading = call
+        .api
+        .handle
+        .read_cluster(Consistency::Linearizable, None);
     reading.await.map(drop)
 }
 

@@ -10,13 +10,13 @@ use crate::topics::topic_info;
 use api_types::cluster::{DiskSpace, REMOVED};
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
 use base::types::{ServiceId, WorkerId};
-use fleet::Fleet;
-use fleet::site::SiteRole;
+use cluster_types::site::SiteRole;
 use handle::{Condition, Status};
 use rt::Instant;
 use rt::budget::Purpose;
 use scheduler::model::{Service, Status as WorkerStatus};
 use service::policy::DegradationLevel;
+use state::ClusterState;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -66,18 +66,18 @@ pub(crate) async fn observe(api: Arc<Api>) {
     let none = BTreeMap::new();
     loop {
         api.clock.sleep(INTERVAL).await;
-        let (fleet, now) = (api.handle.fleet(), api.clock.now());
+        let (cluster, now) = (api.handle.cluster(), api.clock.now());
         let usage = Purpose::ALL.map(|purpose| api.options.budget.usage(purpose));
         let sample = Sample {
             requests: RequestKind::ALL.map(|kind| api.metrics.outcomes(kind)),
             shortages: usage.iter().map(|one| one.shortages).sum(),
         };
         let (mut found, mut without_tasks) =
-            (of_all_but_services(&api, &fleet, &none), BTreeMap::new());
-        for service in fleet.view.services.values() {
+            (of_all_but_services(&api, &cluster, &none), BTreeMap::new());
+        for service in cluster.fleet.view.services.values() {
             let since = observed(&api).without_tasks.get(&service.id).copied();
             let since = since.unwrap_or(now);
-            let standing = Standing::of(&fleet, service, &|_| false);
+            let standing = Standing::of(&cluster, service, &|_| false);
             without_tasks.extend(standing.is_without_tasks.then_some((service.id, since)));
             found.extend(standing.condition(service, now.since(since)));
             if standing.counts.desired > YIELD_TASKS {
@@ -132,10 +132,10 @@ pub(crate) fn disk(api: &Api) -> Option<DiskSpace> {
 
 /// The conditions of this manager itself, the worst first. Anybody may read them.
 pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
-    let (status, fleet) = (api.handle.status(), api.handle.fleet());
+    let (status, cluster) = (api.handle.status(), api.handle.cluster());
     let mut found = of_status(&status);
     let mut add = |kind: Kind, message: String| found.push(kind.of(&status.name, message));
-    if let Some(broker) = fleet.streams.brokers.get(&status.id) {
+    if let Some(broker) = cluster.streams.brokers.get(&status.id) {
         if broker.is_full {
             let message = "it refuses records, because its disk is nearly full";
             add(Kind::BrokerFull, message.to_owned());
@@ -144,19 +144,23 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
             add(Kind::BrokerFull, message.to_owned());
         }
     }
-    if fleet.access.is_read_only(api.handle.log_time_ms()) {
+    if cluster
+        .access
+        .settings
+        .is_read_only(api.handle.log_time_ms())
+    {
         add(
             Kind::ReadOnly,
             "read-only: an operator has set it".to_owned(),
         );
     }
-    let role = fleet.site.as_ref().map(|site| site.state.role);
+    let role = cluster.site.as_ref().map(|site| site.state.role);
     if matches!(role, Some(SiteRole::Primary | SiteRole::Fenced))
         && let Some(reason) = api.handle.not_primary()
     {
         add(Kind::SiteNotWritable, reason);
     }
-    let level = fleet.switches.level;
+    let level = cluster.fleet.switches.level;
     if level != DegradationLevel::Normal {
         let message =
             format!("the degradation level is {level}: services of lower classes refuse calls");
@@ -272,22 +276,22 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
 /// late, with the time since the last one.
 pub(crate) fn of_cluster(
     api: &Api,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
-    let mut found = of_all_but_services(api, fleet, silent);
+    let mut found = of_all_but_services(api, cluster, silent);
     let (without_tasks, now) = (observed(api).without_tasks.clone(), api.clock.now());
     let is_silent = |worker| silent.get(&worker).is_some_and(|time| *time >= DOWN_AFTER);
-    found.extend(fleet.view.services.values().filter_map(|service| {
+    found.extend(cluster.fleet.view.services.values().filter_map(|service| {
         let since = without_tasks.get(&service.id).copied().unwrap_or(now);
-        Standing::of(fleet, service, &is_silent).condition(service, now.since(since))
+        Standing::of(cluster, service, &is_silent).condition(service, now.since(since))
     }));
     found
 }
 
 fn of_all_but_services(
     api: &Api,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
     let mut found = of_topics(api);
@@ -299,14 +303,14 @@ fn of_all_but_services(
         let message = "the cluster has two voters: it accepts no writes if one of them fails";
         found.push(Kind::TwoVoters.of("", message));
     }
-    let restored = fleet.backup.restored.filter(|from| !from.adopts_workers);
-    for worker in fleet.view.workers.values() {
+    let restored = cluster.backup.restored.filter(|from| !from.adopts_workers);
+    for worker in cluster.fleet.view.workers.values() {
         let name = &worker.name;
         // Workers that have joined after the restore have higher ids.
         let (kind, state) = if restored.is_some_and(|from| worker.id.0 <= from.index.0) {
             (Kind::AwaitsAdoption, "awaits adoption".to_owned())
         } else if worker.status == WorkerStatus::Down {
-            let details = fleet.worker_details.get(&worker.id);
+            let details = cluster.fleet.worker_details.get(&worker.id);
             let since_ms = details.map_or(0, |details| details.changed_ms);
             let seconds = api.handle.log_time_ms().saturating_sub(since_ms) / 1_000;
             (Kind::WorkerDown, format!("is down, for {}", rough(seconds)))
@@ -329,15 +333,19 @@ struct Standing {
 }
 
 impl Standing {
-    fn of(fleet: &Fleet, service: &Service, is_silent: &dyn Fn(WorkerId) -> bool) -> Standing {
+    fn of(
+        cluster: &ClusterState,
+        service: &Service,
+        is_silent: &dyn Fn(WorkerId) -> bool,
+    ) -> Standing {
         let (counts, mut tasks) = (
-            count_tasks(fleet, service),
-            fleet.view.tasks.of_service(service.id),
+            count_tasks(cluster, service),
+            cluster.fleet.view.tasks.of_service(service.id),
         );
         let serves = counts.running > 0
             && tasks.any(|task| task.is_available() && !task.worker.is_some_and(is_silent));
         let is_wanted = !service.removing
-            && !fleet.view.is_suspended
+            && !cluster.fleet.view.is_suspended
             && service.current.spec.schedule.is_none()
             && counts.completed < counts.desired;
         let is_without_tasks = is_wanted && !serves;
@@ -364,9 +372,9 @@ impl Standing {
 }
 
 fn of_topics(api: &Api) -> Vec<HealthCondition> {
-    let (mut found, fleet) = (Vec::new(), api.handle.fleet());
+    let (mut found, cluster) = (Vec::new(), api.handle.cluster());
     for topic in api.streams.iter().flat_map(|broker| broker.topics(None)) {
-        let topic = topic_info(&fleet, &topic);
+        let topic = topic_info(&cluster, &topic);
         let (kind, count, what) = if topic.without_leader > 0 {
             let what = "cannot be used: they have no leader";
             (Kind::TopicUnavailable, topic.without_leader, what)

@@ -46,17 +46,17 @@ pub(crate) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
             unreachable,
         }
     });
-    let fleet = api.handle.fleet();
+    let cluster = api.handle.cluster();
     let (managers, contacts, failing, of_workers) = futures::join!(
         futures::future::join_all(asked),
         LastContacts::ask(&call),
-        traffic::failing_services(api, &fleet),
-        traffic::worker_conditions(api, &fleet),
+        traffic::failing_services(api, &cluster),
+        traffic::worker_conditions(api, &cluster),
     );
     let mut found = of_managers(&managers);
     found.extend(conditions::of_cluster(
         api,
-        &api.handle.fleet(),
+        &api.handle.cluster(),
         &contacts.silent(),
     ));
     found.extend(failing.into_iter().chain(of_workers));

@@ -23,11 +23,11 @@ use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
 use base::error::{Code, Error};
 use base::types::Consistency;
 use base::types::{NodeId, Role};
-use fleet::Command;
-use fleet::streams::Streams;
 use state::MemberChange;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use topics::Command;
+use topics::Streams;
 
 /// A manager that was not connected for this time is taken for lost.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ClusterAnswer>, Error> {
     let handle = &call.api.handle;
     if call.flag(&LINEARIZABLE) {
-        handle.read_fleet(Consistency::Linearizable, None).await?;
+        handle.read_cluster(Consistency::Linearizable, None).await?;
     }
     reply(cluster_answer(&handle.status()))
 }
@@ -95,10 +95,10 @@ async fn remove_member(
 async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> {
     let handle = handle_for(call);
     let deadline = handle.deadline(call.timeout());
-    let (mut fleet, _) = handle
-        .read_fleet(Consistency::Linearizable, call.timeout())
+    let (mut cluster, _) = handle
+        .read_cluster(Consistency::Linearizable, call.timeout())
         .await?;
-    if !fleet.streams.brokers.contains_key(&id) {
+    if !cluster.streams.brokers.contains_key(&id) {
         return Ok(());
     }
     if handle.status().leader == id {
@@ -124,8 +124,8 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         if responds {
             unreachable_since = now;
         }
-        let lost = topics(&fleet.streams, true);
-        let deleted = deleted_topics(&fleet.streams, id);
+        let lost = topics(&cluster.streams, true);
+        let deleted = deleted_topics(&cluster.streams, id);
         if deleted.is_empty() {
             confirmed_at = Some(now);
         }
@@ -138,12 +138,12 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             handle.command(&leave, call.timeout()).await?;
             is_leaving = true;
         }
-        fleet = handle.fleet();
+        cluster = handle.cluster();
         // A manager cancels its leaving when it starts, and then gets new partitions again.
-        let broker = fleet.streams.brokers.get(&id);
+        let broker = cluster.streams.brokers.get(&id);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
-        let is_empty = fleet.streams.with_replica(id).next().is_none();
-        if !stays && is_empty && deleted_topics(&fleet.streams, id).is_empty() {
+        let is_empty = cluster.streams.with_replica(id).next().is_none();
+        if !stays && is_empty && deleted_topics(&cluster.streams, id).is_empty() {
             return Ok(());
         }
         is_leaving &= !stays;
@@ -176,7 +176,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
     }
     let message = format!(
         "replicas of {} are still moving away from manager {id}",
-        topics(&fleet.streams, false)
+        topics(&cluster.streams, false)
     );
     let error = Error::new(Code::Conflict, message)
         .hint("repeat the command; if nothing moves, `seaworthy broker ls` may show no other active broker");

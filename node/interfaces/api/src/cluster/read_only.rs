@@ -4,15 +4,19 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::read;
 use crate::workers::nodes::commit_command;
+use access::Command;
 use api_types::access::{ReadOnlyAnswer, ReadOnlyRequest};
 use api_types::header::WriteHeader;
 use base::error::Error;
-use fleet::Command;
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ReadOnlyAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
+    let (cluster, fresh) = read(&call).await?;
     let now_ms = call.api.handle.log_time_ms();
-    let mode = fleet.access.read_only.filter(|mode| mode.is_on(now_ms));
+    let mode = cluster
+        .access
+        .settings
+        .read_only
+        .filter(|mode| mode.is_on(now_ms));
     reply(ReadOnlyAnswer {
         read_only: mode.is_some(),
         since_ms: mode.map(|mode| mode.since_ms),

@@ -13,7 +13,6 @@ use api_types::repair::{
 use base::error::{Code, Error};
 use base::types::Consistency;
 use base::types::{Index, NodeId, Role, WorkerId};
-use fleet::Command;
 use futures::future::join_all;
 use handle::Status;
 use kafka::verify::RecordsDigest;
@@ -21,8 +20,8 @@ use std::collections::BTreeMap;
 
 pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error> {
     let handle = &call.api.handle;
-    let (status, fleet) = (handle.status(), handle.fleet());
-    let workers: Vec<WorkerId> = fleet.view.workers.keys().copied().collect();
+    let (status, cluster) = (handle.status(), handle.cluster());
+    let workers: Vec<WorkerId> = cluster.fleet.view.workers.keys().copied().collect();
     let ids: Vec<NodeId> = (status.members.iter())
         .map(|one| NodeId(one.member.id))
         .collect();
@@ -42,11 +41,16 @@ pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error>
         is_voter: one.role != Role::Learner,
         error: (probe.err()).map(|error| one.refusal.clone().unwrap_or(error.message)),
     });
-    let workers = fleet.view.workers.iter().map(|(id, worker)| WorkerLink {
-        name: worker.name.clone(),
-        manager: last_calls.get(id).map(|last| last.1),
-        silent_ms: last_calls.get(id).map(|last| last.0),
-    });
+    let workers = cluster
+        .fleet
+        .view
+        .workers
+        .iter()
+        .map(|(id, worker)| WorkerLink {
+            name: worker.name.clone(),
+            manager: last_calls.get(id).map(|last| last.1),
+            silent_ms: last_calls.get(id).map(|last| last.0),
+        });
     reply(LinksAnswer {
         cluster_id: status.cluster_id,
         id: status.id,
@@ -64,14 +68,18 @@ pub(crate) async fn verify(
 ) -> Result<Reply<VerifyAnswer>, Error> {
     let handle = &call.api.handle;
     // The hashes cover everything that was acknowledged before the request.
-    let reading = handle.read_fleet(Consistency::Linearizable, None);
-    let (fleet, _) = reading.await?;
+    let reading = handle.read_cluster(Consistency::Linearizable, None);
+    let (cluster, _) = reading.await?;
     let damage = match body.scan {
         true => handle.scan_store().await?,
         false => None,
     };
     let hashes = handle.state_hashes().await?.into_iter();
-    let partitions = fleet.streams.partitions.iter().filter(|_| body.partitions);
+    let partitions = cluster
+        .streams
+        .partitions
+        .iter()
+        .filter(|_| body.partitions);
     let partitions = partitions.map(|(group, one)| VerifyPartition {
         topic: one.topic.clone(),
         partition: one.number,
@@ -123,8 +131,8 @@ fn hex(index: u64, hash: u64) -> StateHash {
 }
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<RepairAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let state = (*fleet.repair).clone();
+    let (cluster, fresh) = read(&call).await?;
+    let state = (*cluster.repair).clone();
     reply(RepairAnswer { state, fresh })
 }
 
@@ -134,13 +142,13 @@ pub(crate) async fn set(
 ) -> Result<Reply<WriteHeader>, Error> {
     let (handle, settings) = (&call.api.handle, body.settings);
     // A spare may have been demoted a moment ago.
-    let reading = handle.read_fleet(Consistency::Linearizable, call.timeout());
+    let reading = handle.read_cluster(Consistency::Linearizable, call.timeout());
     reading.await?;
     let status = handle.status();
     for spare in settings.iter().flat_map(|settings| &settings.spares) {
         check_spare(&status, *spare)?;
     }
-    commit_command(&call, Command::RepairSet { settings }).await
+    commit_command(&call, state::ControlCommand::RepairSet { settings }).await
 }
 
 fn check_spare(status: &Status, id: NodeId) -> Result<(), Error> {

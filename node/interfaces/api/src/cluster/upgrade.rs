@@ -40,11 +40,11 @@ pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<RestartAnswer>, Er
 
 pub(crate) async fn restart_worker(call: ApiRequest) -> Result<Reply<RestartAnswer>, Error> {
     let (name, handle) = (call.required(&NODE), &call.api.handle);
-    let (fleet, _) = handle
-        .read_fleet(Consistency::Linearizable, call.timeout())
+    let (cluster, _) = handle
+        .read_cluster(Consistency::Linearizable, call.timeout())
         .await?;
-    let worker = nodes::worker(&fleet, &handle.status(), &name)?.id;
-    let details = fleet.worker_details.get(&worker);
+    let worker = nodes::worker(&cluster, &handle.status(), &name)?.id;
+    let details = cluster.fleet.worker_details.get(&worker);
     let details =
         details.ok_or_else(|| Error::new(Code::Conflict, format!("{name} has no address")))?;
     tracing::info!(

@@ -8,16 +8,17 @@ use crate::access::http_tests::set_up;
 use crate::server::contract_tests::sample;
 use crate::services::tests::load_sample_fleet;
 use crate::test_server::TestServer;
+use access::AuthMode;
 use api_types::operations::Id;
 use base::config::Limits;
+use base::records::Event;
 use base::types::{ServiceId, TaskId, WorkerId};
-use fleet::access::AuthMode;
-use fleet::{EVENTS_MAX, Event};
 use rt::Stream;
 use scheduler::model::{Service, Status, Task, Worker};
 use serde_json::{Value, json};
 use service::Spec;
 use service::spec::{Mode, Mount};
+use state::cluster::EVENTS_MAX;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -185,7 +186,7 @@ async fn worker_with_4000_tasks_can_register() {
 /// A full cluster: 500 workers without free capacity, and 5,000 pending tasks.
 async fn fill_cluster(world: &TestServer) {
     load_sample_fleet(world).await;
-    world.fleet(|fleet| {
+    world.cluster(|cluster| {
         for id in 1_000..1_500 {
             let worker = Worker {
                 id: WorkerId(id),
@@ -193,9 +194,9 @@ async fn fill_cluster(world: &TestServer) {
                 status: Status::Ready,
                 ..Worker::default()
             };
-            fleet.view.workers.insert(worker.id, worker);
+            cluster.fleet.view.workers.insert(worker.id, worker);
         }
-        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+        let service = cluster.fleet.view.services.get_mut(&ServiceId(3)).unwrap();
         let spec = std::sync::Arc::make_mut(&mut service.current.spec);
         spec.resources.reservations.cpu_milli = 1_000_000;
         for slot in 1_000..6_000 {
@@ -206,7 +207,7 @@ async fn fill_cluster(world: &TestServer) {
                 version: 1,
                 ..Task::default()
             };
-            fleet.view.tasks.insert(task.id, task);
+            cluster.fleet.view.tasks.insert(task.id, task);
         }
     });
 }
@@ -241,8 +242,8 @@ async fn explanation_of_5000_pending_tasks_is_short() {
 async fn explanation_of_tasks_with_own_volumes_and_a_long_constraint_is_short() {
     let world = TestServer::new().await;
     fill_cluster(&world).await;
-    world.fleet(|fleet| {
-        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+    world.cluster(|cluster| {
+        let service = cluster.fleet.view.services.get_mut(&ServiceId(3)).unwrap();
         let spec = std::sync::Arc::make_mut(&mut service.current.spec);
         spec.image = None;
         spec.placement.constraints = vec![format!("node.name=={}", "a".repeat(2_000))];
@@ -322,7 +323,7 @@ fn thread_cpu_time() -> Duration {
 async fn lists_do_not_scan_all_tasks_for_each_row() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
-    world.fleet(|fleet| {
+    world.cluster(|cluster| {
         let spec = Spec::new("many", &["a"]);
         for id in 1_000..5_000 {
             let worker = Worker {
@@ -330,9 +331,9 @@ async fn lists_do_not_scan_all_tasks_for_each_row() {
                 name: format!("w{id}"),
                 ..Worker::default()
             };
-            fleet.view.workers.insert(worker.id, worker);
+            cluster.fleet.view.workers.insert(worker.id, worker);
             let service = Service::new(ServiceId(id), spec.clone());
-            fleet.view.services.insert(service.id, service);
+            cluster.fleet.view.services.insert(service.id, service);
         }
         for id in 1_000..21_000 {
             let task = Task {
@@ -341,7 +342,7 @@ async fn lists_do_not_scan_all_tasks_for_each_row() {
                 worker: Some(WorkerId(1_000 + id % 4_000)),
                 ..Task::default()
             };
-            fleet.view.tasks.insert(task.id, task);
+            cluster.fleet.view.tasks.insert(task.id, task);
         }
     });
     for path in ["/v1/nodes", "/v1/services"] {
@@ -358,18 +359,18 @@ async fn lists_do_not_scan_all_tasks_for_each_row() {
 #[tokio::test]
 async fn global_service_does_not_scan_its_tasks_for_each_worker() {
     let world = TestServer::new().await;
-    world.fleet(|fleet| {
+    world.cluster(|cluster| {
         let mut spec = Spec::new("agent", &["a"]);
         spec.mode = Mode::Global;
         let service = Service::new(ServiceId(1_000), spec);
-        fleet.view.services.insert(service.id, service);
+        cluster.fleet.view.services.insert(service.id, service);
         for id in 1_000..21_000 {
             let worker = Worker {
                 id: WorkerId(id),
                 status: Status::Down,
                 ..Worker::default()
             };
-            fleet.view.workers.insert(worker.id, worker);
+            cluster.fleet.view.workers.insert(worker.id, worker);
         }
         for id in 1_000..11_000 {
             let task = Task {
@@ -379,7 +380,7 @@ async fn global_service_does_not_scan_its_tasks_for_each_worker() {
                 worker: Some(WorkerId(id)),
                 ..Task::default()
             };
-            fleet.view.tasks.insert(task.id, task);
+            cluster.fleet.view.tasks.insert(task.id, task);
         }
     });
     let began = thread_cpu_time();
@@ -399,6 +400,7 @@ pub(crate) fn event(at: u64, service: Option<ServiceId>) -> Event {
         service_name: service.map(|_| "gone".to_owned()),
         task: None,
         worker: None,
+        topic: None,
         user: None,
         message: format!("at {at}"),
     }
@@ -407,7 +409,7 @@ pub(crate) fn event(at: u64, service: Option<ServiceId>) -> Event {
 #[tokio::test]
 async fn event_stream_reports_gaps() {
     let world = TestServer::new().await;
-    world.fleet(|fleet| drop(fleet.events.insert((10, 0), event(10, None))));
+    world.cluster(|cluster| drop(cluster.events.insert((10, 0), event(10, None))));
     let ask = b"GET /v1/events/follow?after=9 HTTP/1.1\r\nhost: x\r\n\r\n";
     let mut stream = send(&world, ask).await;
     let mut text = String::new();
@@ -418,8 +420,8 @@ async fn event_stream_reports_gaps() {
     }
     assert!(!text.contains("event: gap"), "{text}");
     // A burst that drops events which this client has not seen.
-    world.fleet(|fleet| {
-        fleet.events = (0..EVENTS_MAX as u64)
+    world.cluster(|cluster| {
+        cluster.events = (0..EVENTS_MAX as u64)
             .map(|at| ((20 + at, 0), event(at, None)))
             .collect();
     });
@@ -445,11 +447,12 @@ async fn events_of_a_removed_service_are_found_by_its_name() {
         .replica
         .lock()
         .unwrap()
+        .cluster
         .fleet
         .service("short")
         .unwrap()
         .id;
-    world.fleet(|fleet| fleet.view.services.remove(&id));
+    world.cluster(|cluster| cluster.fleet.view.services.remove(&id));
     let (_, list) = world.json("GET", "/v1/events?service=short", "").await;
     assert_eq!(list["events"][0]["service"], "short", "{list}");
     world.stop().await;

@@ -150,9 +150,9 @@ pub(crate) fn sample(id: Id) -> (String, String) {
 /// Adds to the sample fleet what only this operation needs.
 pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
     if id == Id::AdmitCalls {
-        world.fleet(|fleet| {
-            let id = fleet.service("web").unwrap().id;
-            let web = &mut fleet.view.services.get_mut(&id).unwrap().current;
+        world.cluster(|cluster| {
+            let id = cluster.fleet.service("web").unwrap().id;
+            let web = &mut cluster.fleet.view.services.get_mut(&id).unwrap().current;
             std::sync::Arc::make_mut(&mut web.spec).expose = vec![80];
         });
     }
@@ -189,7 +189,7 @@ async fn every_documented_request_gets_a_documented_response() {
     crate::topics::tests::create_sample_streams(&world).await;
     crate::services::tests::load_sample_fleet(&world).await;
     crate::services::tests::create_sample_secret(&world).await;
-    world.fleet(|fleet| fleet.is_sole_site = true);
+    world.cluster(|cluster| cluster.is_sole_site = true);
     world.add_brokers();
     let document = crate::openapi();
     for route in ROUTES {
@@ -203,7 +203,7 @@ async fn every_documented_request_gets_a_documented_response() {
         prepare_sample(&world, route.id);
         if route.id == Id::RemoveMember {
             // It would wait for replicas that no leader moves here.
-            world.fleet(|fleet| fleet.streams.partitions = Default::default());
+            world.cluster(|cluster| cluster.streams.partitions = Default::default());
         }
         let (target, body) = sample(route.id);
         let method = route.method.as_str();

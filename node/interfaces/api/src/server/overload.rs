@@ -101,7 +101,7 @@ mod tests {
     use crate::access::http_tests::set_up;
     use crate::server::contract_tests::sample;
     use crate::test_server::TestServer;
-    use fleet::access::AuthMode;
+    use ::access::AuthMode;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// The burst is used up much faster than it returns.

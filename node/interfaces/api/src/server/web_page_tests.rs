@@ -5,8 +5,8 @@
 )]
 
 use crate::test_server::TestServer;
+use access::AuthMode;
 use api_types::cluster::ManagersHealthAnswer;
-use fleet::access::AuthMode;
 use std::sync::Arc;
 
 async fn ask(world: &TestServer, request_line: &str, headers: &str) -> String {
@@ -19,7 +19,7 @@ const HOST: &str = "host: 10.0.0.1:8001\r\n";
 #[tokio::test]
 async fn page_needs_no_right_but_its_requests_do() {
     let world = TestServer::new().await;
-    world.fleet(|fleet| Arc::make_mut(&mut fleet.access).mode = AuthMode::Required);
+    world.cluster(|cluster| Arc::make_mut(&mut cluster.access.settings).mode = AuthMode::Required);
     for asset in web::ASSETS {
         let answer = ask(&world, &format!("GET {}", asset.path), HOST).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");

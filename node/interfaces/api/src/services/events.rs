@@ -16,10 +16,12 @@ use api_types::operations::Id;
 use api_types::params::{AFTER_EVENT, EVENTS_LIMIT, LAST_EVENT_ID, OF_SERVICE, OF_TASK, ON_NODE};
 use axum::response::Response;
 use base::error::Error;
+use base::records::Event;
 use base::types::TaskId;
-use fleet::audit::Events;
-use fleet::{EVENTS_MAX, Event, Fleet};
 use serde_json::json;
+use state::ClusterState;
+use state::cluster::EVENTS_MAX;
+use state::cluster::audit::Events;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,32 +51,32 @@ impl Filter {
         }
     }
 
-    fn matches(&self, fleet: &Fleet, event: &Event) -> bool {
+    fn matches(&self, cluster: &ClusterState, event: &Event) -> bool {
         let service = self.service.as_ref().is_none_or(|wanted| {
             let id = event.service;
-            let name = event_service(fleet, event).unwrap_or_default();
+            let name = event_service(cluster, event).unwrap_or_default();
             id.is_some_and(|id| is_called(wanted, id.0, &name))
         });
         let node = self.node.as_ref().is_none_or(|wanted| {
             let id = event.worker;
-            id.is_some_and(|id| is_called(wanted, id.0, &worker_name(fleet, id)))
+            id.is_some_and(|id| is_called(wanted, id.0, &worker_name(cluster, id)))
         });
         service && node && (self.task.is_none() || event.task == self.task)
     }
 
     /// Where the events are, each with the number that it keeps.
-    fn sources<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a Events, usize)> {
+    fn sources<'a>(&self, cluster: &'a ClusterState) -> Vec<(&'a Events, usize)> {
         match self.is_audit {
-            true => fleet.audit.parts().to_vec(),
-            false => vec![(&fleet.events, EVENTS_MAX)],
+            true => cluster.audit.parts().to_vec(),
+            false => vec![(&cluster.events, EVENTS_MAX)],
         }
     }
 
     /// Matching events after the entry `after`, oldest first.
-    fn after<'a>(&self, fleet: &'a Fleet, after: u64) -> Vec<((u64, u32), &'a Event)> {
-        let sources = self.sources(fleet).into_iter();
+    fn after<'a>(&self, cluster: &'a ClusterState, after: u64) -> Vec<((u64, u32), &'a Event)> {
+        let sources = self.sources(cluster).into_iter();
         let newer = sources.flat_map(|(events, _)| events.range((after.saturating_add(1), 0)..));
-        let matching = newer.filter(|(_, event)| self.matches(fleet, event));
+        let matching = newer.filter(|(_, event)| self.matches(cluster, event));
         let mut found: Vec<_> = matching.map(|(&key, event)| (key, event)).collect();
         found.sort_by_key(|(key, _)| *key);
         found
@@ -82,8 +84,8 @@ impl Filter {
 
     /// The oldest entry whose events are all stored, if events after the entry `after` may have
     /// been dropped.
-    fn oldest_complete_entry(&self, fleet: &Fleet, after: u64) -> Option<u64> {
-        let sources = self.sources(fleet).into_iter();
+    fn oldest_complete_entry(&self, cluster: &ClusterState, after: u64) -> Option<u64> {
+        let sources = self.sources(cluster).into_iter();
         let full = sources.filter(|(events, len_max)| events.len() >= *len_max);
         let &(index, number) = full.filter_map(|(events, _)| events.keys().next()).max()?;
         let oldest = if number == 0 { index } else { index + 1 };
@@ -99,8 +101,8 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<EventsAnswer>, Error>
         .get(&EVENTS_LIMIT)
         .map_or(LIMIT_MAX, |limit| limit.get());
     let limit = usize::try_from(limit.min(LIMIT_MAX)).unwrap_or(usize::MAX);
-    let (fleet, fresh) = read(&call).await?;
-    let mut found = filter.after(&fleet, after.unwrap_or(0));
+    let (cluster, fresh) = read(&call).await?;
+    let mut found = filter.after(&cluster, after.unwrap_or(0));
     let more = after.is_some() && found.len() > limit;
     match after {
         Some(_) => truncate_to_entry(&mut found, limit),
@@ -108,12 +110,12 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<EventsAnswer>, Error>
     }
     let events = found
         .into_iter()
-        .map(|(key, event)| event_info(&fleet, key, event))
+        .map(|(key, event)| event_info(&cluster, key, event))
         .collect();
     reply(EventsAnswer {
         events,
         more,
-        gap: after.is_some_and(|after| filter.oldest_complete_entry(&fleet, after).is_some()),
+        gap: after.is_some_and(|after| filter.oldest_complete_entry(&cluster, after).is_some()),
         fresh,
     })
 }
@@ -141,7 +143,7 @@ struct NewEvents {
 pub(crate) async fn follow(call: ApiRequest) -> Result<Response, Error> {
     let filter = Filter::of(&call);
     let (seen, asked) = (call.get(&LAST_EVENT_ID), call.get(&AFTER_EVENT));
-    let now = call.api.handle.fleet().index;
+    let now = call.api.handle.cluster().index;
     let after = seen.or(asked).unwrap_or(now);
     Ok(respond(call.api, NewEvents { filter, after }, false))
 }
@@ -150,19 +152,23 @@ impl Source for NewEvents {
     const PAUSE: Duration = Duration::ZERO;
 
     /// New events as text. If events were dropped before they were sent, a `gap` event comes first.
-    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
+    fn new_events(&mut self, cluster: &Arc<ClusterState>) -> Result<String, Error> {
         let mut text = String::new();
-        if let Some(oldest) = self.filter.oldest_complete_entry(fleet, self.after) {
+        if let Some(oldest) = self.filter.oldest_complete_entry(cluster, self.after) {
             let data = json!({ "after": self.after, "oldest": oldest });
             write_event(&mut text, None, "gap", &data);
         }
-        let mut found = self.filter.after(fleet, self.after).into_iter().peekable();
+        let mut found = self
+            .filter
+            .after(cluster, self.after)
+            .into_iter()
+            .peekable();
         while let Some((key, event)) = found.next() {
             let last = found.peek().is_none_or(|((next, _), _)| *next != key.0);
-            let data = event_info(fleet, key, event);
+            let data = event_info(cluster, key, event);
             write_event(&mut text, last.then_some(key.0), &event.kind, &data);
         }
-        let sources = self.filter.sources(fleet).into_iter();
+        let sources = self.filter.sources(cluster).into_iter();
         let newest = sources.filter_map(|(events, _)| events.last_key_value());
         self.after = newest.fold(self.after, |after, (key, _)| after.max(key.0));
         Ok(text)

@@ -14,8 +14,8 @@ use api_types::params::{EXEC, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::{Call, CallParts};
 use base::error::{Code, Error};
 use base::types::Consistency;
-use fleet::Fleet;
 use serde::de::DeserializeOwned;
+use state::ClusterState;
 
 pub(crate) async fn start(
     call: ApiRequest,
@@ -25,15 +25,15 @@ pub(crate) async fn start(
         return Err(invalid("`command` must begin with a program".to_owned()));
     };
     let task = call.required(&TASK);
-    let (fleet, _) = call
+    let (cluster, _) = call
         .api
         .handle
-        .read_fleet(Consistency::Linearizable, call.timeout())
+        .read_cluster(Consistency::Linearizable, call.timeout())
         .await?;
     // Without the arguments, which may contain passwords.
     tracing::info!(user = user(&call), %task, ?program, "starting a program in a task");
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
-    let started = forward(&call, &fleet, request.into_parts()).await;
+    let started = forward(&call, &cluster, request.into_parts()).await;
     reply(started.map_err(once_only)?)
 }
 
@@ -41,31 +41,33 @@ pub(crate) async fn input(
     call: ApiRequest,
     body: ExecInput,
 ) -> Result<Reply<ExecInputWritten>, Error> {
-    let (fleet, _) = read(&call).await?;
+    let (cluster, _) = read(&call).await?;
     let request = Call::<WriteExecInput>::new()
         .with(&TASK, call.required(&TASK))
         .with(&EXEC, call.required(&EXEC));
-    reply(forward(&call, &fleet, request.body(&body).into_parts()).await?)
+    reply(forward(&call, &cluster, request.body(&body).into_parts()).await?)
 }
 
 pub(crate) async fn output(call: ApiRequest) -> Result<Reply<ExecOutput>, Error> {
-    let (fleet, _) = read(&call).await?;
+    let (cluster, _) = read(&call).await?;
     let request = Call::<ShowExec>::new()
         .with(&TASK, call.required(&TASK))
         .with(&EXEC, call.required(&EXEC))
         .with_some(&STDOUT_OFFSET, call.get(&STDOUT_OFFSET))
         .with_some(&STDERR_OFFSET, call.get(&STDERR_OFFSET));
-    reply(forward(&call, &fleet, request.into_parts()).await?)
+    reply(forward(&call, &cluster, request.into_parts()).await?)
 }
 
 /// Sends a request to the worker of the task, which has the same routes.
 async fn forward<T: DeserializeOwned>(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     parts: CallParts,
 ) -> Result<T, Error> {
-    let task = find_task(fleet, call.required(&TASK))?;
-    let details = task.worker.and_then(|id| fleet.worker_details.get(&id));
+    let task = find_task(cluster, call.required(&TASK))?;
+    let details = task
+        .worker
+        .and_then(|id| cluster.fleet.worker_details.get(&id));
     let Some((worker, details)) = task.worker.zip(details) else {
         let error = Error::new(Code::Conflict, format!("task {} is not on a node", task.id));
         return Err(error.hint("`seaworthy service ps` lists the running tasks"));
@@ -77,6 +79,6 @@ async fn forward<T: DeserializeOwned>(
         head: head.header(INCARNATION_HEADER, details.incarnation.0),
         body: parts.body,
     };
-    let node = worker_name(fleet, worker);
+    let node = worker_name(cluster, worker);
     ask_json(call, (worker, &node, &details.address), request).await
 }

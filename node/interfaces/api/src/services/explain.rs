@@ -10,15 +10,16 @@ use api_types::params::SERVICE;
 use api_types::services::TaskInfo;
 use base::error::Error;
 use base::types::{NodeId, TaskId};
-use fleet::Fleet;
-use fleet::report::exit_reason;
 use manager::dry_run::leader_clock;
-use scheduler::model::{Phase, Service, Task};
+use scheduler::model::{Service, Task};
 use scheduler::{Explainer, Explanation};
+use service::status::Phase;
 use service::{Desired, State};
+use state::ClusterState;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use worker_protocol::report::exit_reason;
 
 /// Maximum number of events listed per task, and for the service itself. The newest are listed.
 const LISTED_EVENTS_MAX: usize = 50;
@@ -41,19 +42,19 @@ struct TaskReason<'a> {
 }
 
 pub(crate) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let service = find(&fleet, &call.required(&SERVICE))?;
-    let (roots, unread) = crate::traffic::roots(&call, &fleet, service).await?;
-    let leader_context = leader_clock(call.api.clock.wall_ms().max(fleet.newest_ms()));
+    let (cluster, fresh) = read(&call).await?;
+    let service = find(&cluster, &call.required(&SERVICE))?;
+    let (roots, unread) = crate::traffic::roots(&call, &cluster, service).await?;
+    let leader_context = leader_clock(call.api.clock.wall_ms().max(cluster.newest_ms()));
     let leaderless = call.api.handle.status().leader == NodeId(0);
-    let mut explainer = Explainer::new(&fleet.view, &leader_context);
-    let tasks = tasks_of(&fleet, Some(service.id));
+    let mut explainer = Explainer::new(&cluster.fleet.view, &leader_context);
+    let tasks = tasks_of(&cluster, Some(service.id));
     let stories: Vec<TaskReason> = tasks
         .into_iter()
-        .map(|task| TaskReason::of(&fleet, &mut explainer, service, task))
+        .map(|task| TaskReason::of(&cluster, &mut explainer, service, task))
         .collect();
-    let mut summary = summary(&fleet, service, &stories, leaderless);
-    summary.extend(manager::calls::ramps::controls(&fleet, service));
+    let mut summary = summary(&cluster, service, &stories, leaderless);
+    summary.extend(manager::calls::ramps::controls(&cluster, service));
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {
         summary.push(format!(
@@ -61,12 +62,12 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Er
         ));
     }
     let (selected, left_out) = select_tasks(service, stories);
-    let mut events = events_of(&fleet, service);
+    let mut events = events_of(&cluster, service);
     let about = events.remove(&None).unwrap_or_default();
     reply(ExplainAnswer {
         summary,
         roots,
-        tasks: explain_tasks(&fleet, selected, events),
+        tasks: explain_tasks(&cluster, selected, events),
         left_out,
         events: about,
         fresh,
@@ -100,7 +101,7 @@ fn select_tasks<'a>(
 /// Builds the list of tasks. Tasks that are pending for the same reason share one list of
 /// unsuitable nodes.
 fn explain_tasks(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     stories: Vec<TaskReason>,
     mut events: BTreeMap<Option<TaskId>, Vec<EventInfo>>,
 ) -> Vec<TaskExplained> {
@@ -109,7 +110,7 @@ fn explain_tasks(
         let known = seen.contains(&explanation);
         let unfit = explanation.workers.iter().filter(|_| !known);
         let nodes = unfit.map(|(worker, reason)| RejectedNode {
-            node: worker_name(fleet, *worker),
+            node: worker_name(cluster, *worker),
             reason: reason.to_string(),
         });
         let nodes: Vec<RejectedNode> = nodes.collect();
@@ -126,13 +127,16 @@ fn explain_tasks(
 }
 
 /// The newest events of a service, by task. `None` holds the events of the service itself.
-fn events_of(fleet: &Fleet, service: &Service) -> BTreeMap<Option<TaskId>, Vec<EventInfo>> {
+fn events_of(
+    cluster: &ClusterState,
+    service: &Service,
+) -> BTreeMap<Option<TaskId>, Vec<EventInfo>> {
     let mut found: BTreeMap<_, Vec<EventInfo>> = BTreeMap::new();
-    for (&key, event) in fleet.events.iter().rev() {
+    for (&key, event) in cluster.events.iter().rev() {
         if event.service == Some(service.id) {
             let events = found.entry(event.task).or_default();
             if events.len() < LISTED_EVENTS_MAX {
-                events.push(event_info(fleet, key, event));
+                events.push(event_info(cluster, key, event));
             }
         }
     }
@@ -141,10 +145,15 @@ fn events_of(fleet: &Fleet, service: &Service) -> BTreeMap<Option<TaskId>, Vec<E
 }
 
 impl<'a> TaskReason<'a> {
-    fn of(fleet: &Fleet, explainer: &mut Explainer, service: &Service, task: &'a Task) -> Self {
+    fn of(
+        cluster: &ClusterState,
+        explainer: &mut Explainer,
+        service: &Service,
+        task: &'a Task,
+    ) -> Self {
         let waits = task.state == State::Pending && task.desired == Desired::Run;
         let waits = waits.then(|| explainer.explain(task));
-        let info = task_info(fleet, task);
+        let info = task_info(cluster, task);
         let reason = match &waits {
             Some(explanation) => format!("waiting for a node: {}", explanation.summary),
             None => describe_task(service, task, &info),
@@ -206,17 +215,17 @@ fn describe_task(service: &Service, task: &Task, info: &TaskInfo) -> String {
 }
 
 fn summary(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     service: &Service,
     tasks: &[TaskReason],
     leaderless: bool,
 ) -> Vec<String> {
-    let info = service_info(fleet, service);
+    let info = service_info(cluster, service);
     let mut lines = vec![format!(
         "{} of {} tasks running",
         info.running_tasks, info.desired_tasks
     )];
-    if !fleet.view.runs(service) {
+    if !cluster.fleet.view.runs(service) {
         lines.push("no task runs here: another site is the primary".to_owned());
     }
     if leaderless {

@@ -8,8 +8,8 @@ use crate::keys::watch::{end_error, event_stream, is_stopping, last_event};
 use axum::response::Response;
 use base::error::{Code, Error};
 use base::types::Revision;
-use fleet::Fleet;
 use handle::Status;
+use state::ClusterState;
 use state::HistoryQuery;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) trait Source: Send + 'static {
     const PAUSE: Duration;
 
     /// Events about everything that is new in `fleet`. Empty: nothing. An error ends the stream.
-    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error>;
+    fn new_events(&mut self, cluster: &Arc<ClusterState>) -> Result<String, Error>;
 
     /// An event that shows that the stream is alive.
     fn progress(&self) -> String;
@@ -31,7 +31,7 @@ struct FleetStream<S> {
     api: Arc<Api>,
     source: S,
     /// Signals changes.
-    fleet: watch::Receiver<Arc<Fleet>>,
+    cluster: watch::Receiver<Arc<ClusterState>>,
     /// Signals that the node stops.
     status: watch::Receiver<Status>,
     /// Whether the client asked for the state of this node, however old it is.
@@ -47,7 +47,7 @@ struct FleetStream<S> {
 pub(crate) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Response {
     let mut stream = FleetStream {
         source,
-        fleet: api.handle.subscribe_fleet(),
+        cluster: api.handle.subscribe_cluster(),
         status: api.handle.subscribe_status(),
         is_local,
         first: None,
@@ -67,8 +67,8 @@ pub(crate) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Re
 
 impl<S: Source> FleetStream<S> {
     fn new_events(&mut self) -> Result<String, Error> {
-        let fleet = Arc::clone(&self.fleet.borrow_and_update());
-        self.source.new_events(&fleet)
+        let cluster = Arc::clone(&self.cluster.borrow_and_update());
+        self.source.new_events(&cluster)
     }
 
     /// The next chunk; `None` at the end of the stream.
@@ -96,7 +96,7 @@ impl<S: Source> FleetStream<S> {
             }
             let gone = tokio::select! {
                 biased; // Events first: a client that receives events needs no progress event.
-                changed = self.fleet.changed() => {
+                changed = self.cluster.changed() => {
                     if !S::PAUSE.is_zero() {
                         self.api.clock.sleep(S::PAUSE).await;
                     }

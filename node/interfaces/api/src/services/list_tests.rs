@@ -189,16 +189,16 @@ async fn watches_end_on_a_node_that_is_cut_off_unless_they_are_local() {
 async fn watch_of_tasks_follows_its_filter() {
     let world = TestServer::new().await;
     crate::services::tests::load_sample_fleet(&world).await;
-    world.fleet(|fleet| fleet.index = 1);
+    world.cluster(|cluster| cluster.index = 1);
     let mut all = Events::open(&world, "/v1/watch/tasks?after=0&node=w1").await;
     let text = all.until(&world, "event: progress").await;
     assert_eq!(text.matches("event: put").count(), 2, "{text}");
     let mut new = Events::open(&world, "/v1/watch/tasks?service=web").await;
     let text = new.until(&world, "event: progress").await;
     assert!(!text.contains("event: put"), "{text}");
-    world.fleet(|fleet| {
-        fleet.index = 2;
-        fleet.view.tasks.remove(&base::types::TaskId(6));
+    world.cluster(|cluster| {
+        cluster.index = 2;
+        cluster.fleet.view.tasks.remove(&base::types::TaskId(6));
     });
     for events in [&mut all, &mut new] {
         events

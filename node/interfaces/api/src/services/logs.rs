@@ -6,6 +6,7 @@ use crate::server::request::ApiRequest;
 use crate::services::responses::worker_name;
 use crate::services::{find_task, read};
 use crate::workers::nodes;
+use access::AuthMode;
 use api_types::Call;
 use api_types::logs::LogsAnswer;
 use api_types::nodes::WorkerTasksAnswer;
@@ -15,8 +16,7 @@ use api_types::text::to_text;
 use base::error::{Code, Error};
 use base::types::{ClusterId, TaskId, WorkerId};
 use bytes::Bytes;
-use fleet::access::AuthMode;
-use fleet::backup::BackupSettings;
+use cluster_types::backup::BackupSettings;
 use handle::certificates::Issuer;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -79,8 +79,8 @@ pub(crate) struct NodeResponse {
 
 pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
     let id = call.required(&TASK);
-    let (fleet, _) = read(&call).await?;
-    let task = find_task(&fleet, id)?;
+    let (cluster, _) = read(&call).await?;
+    let task = find_task(&cluster, id)?;
     let Some(worker) = task.worker else {
         let error = Error::new(
             Code::NotFound,
@@ -88,8 +88,8 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         );
         return Err(error.hint("`seaworthy service explain` shows why it is pending"));
     };
-    let node = worker_name(&fleet, worker);
-    let details = fleet.worker_details.get(&worker);
+    let node = worker_name(&cluster, worker);
+    let details = cluster.fleet.worker_details.get(&worker);
     let Some(address) = details.map(|details| details.address.clone()) else {
         let message = format!("the output of task {id} is gone: its node {node} was removed");
         return Err(Error::new(Code::NotFound, message));
@@ -100,14 +100,14 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
 }
 
 pub(crate) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
+    let (cluster, _) = read(&call).await?;
     let name = call.required(&NODE);
-    let worker = nodes::worker(&fleet, &call.api.handle.status(), &name)?.id;
-    let details = fleet.worker_details.get(&worker);
+    let worker = nodes::worker(&cluster, &call.api.handle.status(), &name)?.id;
+    let details = cluster.fleet.worker_details.get(&worker);
     let address = details.map_or("", |details| details.address.as_str());
     // The worker's list has the same path as that of managers.
     let target = Call::<ListTasks>::new().into_parts().target;
-    let clusters = Clusters::for_task_list(&fleet.backup, worker);
+    let clusters = Clusters::for_task_list(&cluster.backup, worker);
     let response = ask(&call.api, (worker, &name, address), target.into(), clusters).await?;
     reply(decode(&name, address, response)?)
 }
@@ -342,7 +342,7 @@ mod tests {
         let mut backup = BackupSettings::default();
         backup.former.insert(ClusterId(8));
         let mut allows = |adopts_workers, worker, cluster| {
-            backup.restored = Some(fleet::backup::RestoredFrom {
+            backup.restored = Some(cluster_types::backup::RestoredFrom {
                 cluster: ClusterId(8),
                 index: base::types::Index(5),
                 time_ms: 1,

@@ -35,10 +35,13 @@ use api_types::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
 };
 use base::error::{Code, Error};
+use base::records::CommandResult;
+use base::records::JsonCommand;
 use base::types::{Index, ServiceId, TaskId};
-use fleet::{Command, CommandResult, Fleet, PutCondition};
+use fleet::{Command, PutCondition};
 use scheduler::model::{Service, Task};
 use service::{Spec, State};
+use state::ClusterState;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -101,13 +104,14 @@ pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>,
         return write_service(&call, name, command).await;
     };
     let handle = &call.api.handle;
-    let reading = handle.read_fleet(base::types::Consistency::Linearizable, call.timeout());
-    let (fleet, _) = reading.await?;
+    let reading = handle.read_cluster(base::types::Consistency::Linearizable, call.timeout());
+    let (cluster, _) = reading.await?;
     // The rights were checked for the versions in an older state.
     crate::access::check_again(&call)?;
-    let service = find(&fleet, &name)?;
-    let Some(earlier) = fleet.specs.get(&(service.id, wanted)) else {
-        let kept: Vec<String> = fleet
+    let service = find(&cluster, &name)?;
+    let Some(earlier) = cluster.fleet.specs.get(&(service.id, wanted)) else {
+        let kept: Vec<String> = cluster
+            .fleet
             .versions(service.id)
             .map(|one| one.to_string())
             .collect();
@@ -131,12 +135,12 @@ pub(crate) async fn rebalance(call: ApiRequest) -> Result<Reply<ServiceWritten>,
 
 pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
     let name = call.required(&SERVICE);
-    let (fleet, _) = call
+    let (cluster, _) = call
         .api
         .handle
-        .read_fleet(base::types::Consistency::Linearizable, call.timeout())
+        .read_cluster(base::types::Consistency::Linearizable, call.timeout())
         .await?;
-    let service = find(&fleet, &name)?;
+    let service = find(&cluster, &name)?;
     let mut spec = Spec::clone(&service.current.spec);
     if spec.schedule.is_some() {
         let error = Error::new(
@@ -204,7 +208,7 @@ pub(crate) async fn write_service(
 /// Commits and applies an orchestration command.
 pub(crate) async fn commit(
     call: &ApiRequest,
-    command: &Command,
+    command: &dyn JsonCommand,
 ) -> Result<(CommandResult, WriteHeader), Error> {
     let handle = handle_for(call);
     let (done, outcome) = handle.command(command, call.timeout()).await?;
@@ -218,14 +222,14 @@ pub(crate) fn unexpected_outcome(done: &CommandResult) -> Error {
 
 /// The fleet with the requested consistency. `applied_index` is its last change: the node may have
 /// applied later entries, but has not published their changes yet. A watch from there misses none.
-pub(crate) async fn read(call: &ApiRequest) -> Result<(Arc<Fleet>, ReadHeader), Error> {
+pub(crate) async fn read(call: &ApiRequest) -> Result<(Arc<ClusterState>, ReadHeader), Error> {
     let (consistency, timeout) = (call.consistency()?, call.timeout());
-    let (fleet, stamp) = call.api.handle.read_fleet(consistency, timeout).await?;
+    let (cluster, stamp) = call.api.handle.read_cluster(consistency, timeout).await?;
     let fresh = ReadHeader {
-        applied_index: Index(fleet.index),
+        applied_index: Index(cluster.index),
         ..read_header(stamp)
     };
-    Ok((fleet, fresh))
+    Ok((cluster, fresh))
 }
 
 /// Selects services by the parameters of a list or watch.
@@ -255,12 +259,12 @@ impl ServiceFilter {
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
+    let (cluster, fresh) = read(&call).await?;
     let filter = ServiceFilter::of(&call);
-    let services = fleet.view.services.values();
+    let services = cluster.fleet.view.services.values();
     let services = services.filter(|one| filter.matches(one));
     let (services, next_page) = page(&call, services.map(|one| ([one.id.0], one)))?;
-    let services = services.into_iter().map(|one| service_info(&fleet, one));
+    let services = services.into_iter().map(|one| service_info(&cluster, one));
     reply(ServicesAnswer {
         services: services.collect(),
         next_page,
@@ -269,19 +273,19 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Erro
 }
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ServiceAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let service = service_info(&fleet, find(&fleet, &call.required(&SERVICE))?);
+    let (cluster, fresh) = read(&call).await?;
+    let service = service_info(&cluster, find(&cluster, &call.required(&SERVICE))?);
     let (id, version) = (service.id, service.version);
     Ok(reply(ServiceAnswer { service, fresh })?.etag(ETag { id, version }))
 }
 
 /// The service with this name.
-pub(crate) fn find<'a>(fleet: &'a Fleet, name: &str) -> Result<&'a Service, Error> {
-    fleet.service(name).ok_or_else(|| {
-        let services = fleet.view.services.values();
+pub(crate) fn find<'a>(cluster: &'a ClusterState, name: &str) -> Result<&'a Service, Error> {
+    cluster.fleet.service(name).ok_or_else(|| {
+        let services = cluster.fleet.view.services.values();
         let names = services.map(|service| service.current.spec.name.as_str());
         let error = not_found("service", name, names);
-        match fleet.suggest_service(name) {
+        match cluster.fleet.suggest_service(name) {
             Some(suggestion) => error.hint(suggestion),
             None => error,
         }
@@ -325,9 +329,9 @@ impl TaskFilter {
         }
     }
 
-    pub(crate) fn matches(&self, fleet: &Fleet, task: &Task) -> bool {
-        self.matches_service(task.service, || service_name(fleet, task.service))
-            && is_on_node(fleet, task, self.node.as_deref())
+    pub(crate) fn matches(&self, cluster: &ClusterState, task: &Task) -> bool {
+        self.matches_service(task.service, || service_name(cluster, task.service))
+            && is_on_node(cluster, task, self.node.as_deref())
     }
 
     pub(crate) fn matches_service(&self, id: ServiceId, name: impl FnOnce() -> String) -> bool {
@@ -336,34 +340,34 @@ impl TaskFilter {
     }
 }
 
-fn is_on_node(fleet: &Fleet, task: &Task, wanted: Option<&str>) -> bool {
+fn is_on_node(cluster: &ClusterState, task: &Task, wanted: Option<&str>) -> bool {
     wanted.is_none_or(|wanted| {
         let worker = task.worker;
-        worker.is_some_and(|id| is_called(wanted, id.0, &worker_name(fleet, id)))
+        worker.is_some_and(|id| is_called(wanted, id.0, &worker_name(cluster, id)))
     })
 }
 
 pub(crate) async fn tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error> {
-    let (fleet, fresh, last_contacts) = read_with_last_contacts(&call).await?;
-    let service = find(&fleet, &call.required(&SERVICE))?.id;
+    let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
+    let service = find(&cluster, &call.required(&SERVICE))?.id;
     let node = call.get(&ON_NODE);
-    let mut tasks = tasks_of(&fleet, Some(service));
-    tasks.retain(|task| is_on_node(&fleet, task, node.as_deref()));
-    task_page(&call, &fleet, tasks, fresh, &last_contacts)
+    let mut tasks = tasks_of(&cluster, Some(service));
+    tasks.retain(|task| is_on_node(&cluster, task, node.as_deref()));
+    task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
 
 pub(crate) async fn all_tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error> {
-    let (fleet, fresh, last_contacts) = read_with_last_contacts(&call).await?;
+    let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let filter = TaskFilter::of(&call);
-    let mut tasks = tasks_of(&fleet, None);
-    tasks.retain(|task| filter.matches(&fleet, task));
-    task_page(&call, &fleet, tasks, fresh, &last_contacts)
+    let mut tasks = tasks_of(&cluster, None);
+    tasks.retain(|task| filter.matches(&cluster, task));
+    task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
 
 /// The requested page of `tasks`, of those in the requested state.
 fn task_page(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     tasks: Vec<&Task>,
     fresh: ReadHeader,
     last_contacts: &LastContacts,
@@ -375,7 +379,7 @@ fn task_page(
     let key = |task: &Task| [task.service.0, task.slot, u64::MAX - task.id.0];
     let (tasks, next_page) = page(call, tasks.map(|task| (key(task), task)))?;
     let tasks = tasks.into_iter();
-    let tasks = tasks.map(|task| last_contacts.of_task(task_info(fleet, task)));
+    let tasks = tasks.map(|task| last_contacts.of_task(task_info(cluster, task)));
     reply(TasksAnswer {
         tasks: tasks.collect(),
         next_page,
@@ -384,8 +388,8 @@ fn task_page(
 }
 
 /// Tasks of one service, or of all. Sorted by service and slot, newest task of a slot first.
-pub(crate) fn tasks_of(fleet: &Fleet, service: Option<ServiceId>) -> Vec<&Task> {
-    let all = &fleet.view.tasks;
+pub(crate) fn tasks_of(cluster: &ClusterState, service: Option<ServiceId>) -> Vec<&Task> {
+    let all = &cluster.fleet.view.tasks;
     let mut tasks: Vec<&Task> = match service {
         Some(service) => all.of_service(service).collect(),
         None => all.values().collect(),
@@ -395,14 +399,14 @@ pub(crate) fn tasks_of(fleet: &Fleet, service: Option<ServiceId>) -> Vec<&Task> 
 }
 
 pub(crate) async fn task(call: ApiRequest) -> Result<Reply<TaskAnswer>, Error> {
-    let (fleet, fresh, last_contacts) = read_with_last_contacts(&call).await?;
-    let task = find_task(&fleet, call.required(&TASK))?;
-    let task = last_contacts.of_task(task_info(&fleet, task));
+    let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
+    let task = find_task(&cluster, call.required(&TASK))?;
+    let task = last_contacts.of_task(task_info(&cluster, task));
     reply(TaskAnswer { task, fresh })
 }
 
-pub(crate) fn find_task(fleet: &Fleet, id: TaskId) -> Result<&Task, Error> {
-    let task = fleet.view.tasks.get(&id);
+pub(crate) fn find_task(cluster: &ClusterState, id: TaskId) -> Result<&Task, Error> {
+    let task = cluster.fleet.view.tasks.get(&id);
     task.ok_or_else(|| {
         Error::new(Code::NotFound, format!("task {id} not found"))
             .hint("ended tasks are removed after a while; GET /v1/events shows their history")

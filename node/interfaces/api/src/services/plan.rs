@@ -25,10 +25,10 @@ pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswe
                 .hint("retry later, or use another node"),
         );
     };
-    let (fleet, fresh) = read(&call).await?;
-    let now_ms = call.api.clock.wall_ms().max(fleet.newest_ms());
-    let mut forecast = DryRun::new(&fleet, spec, now_ms)?;
-    drop(fleet);
+    let (cluster, fresh) = read(&call).await?;
+    let now_ms = call.api.clock.wall_ms().max(cluster.newest_ms());
+    let mut forecast = DryRun::new(&cluster, spec, now_ms)?;
+    drop(cluster);
     while forecast.step() {
         // A long rollout takes many passes: let other requests run in between.
         tokio::task::yield_now().await;
@@ -44,11 +44,18 @@ mod tests {
     fn the_plan_of_a_ramp_includes_all_its_holds() {
         let mut spec = Spec::new("web", &["sleep", "2"]);
         (spec.expose, spec.update.ramp) = (vec![80], Some(Default::default()));
-        let mut fleet = crate::services::tests::sample_fleet();
-        let id = fleet.service("web").unwrap().id;
-        let old = &mut fleet.view.services.get_mut(&id).unwrap().current.spec;
+        let mut cluster = crate::services::tests::sample_fleet();
+        let id = cluster.fleet.service("web").unwrap().id;
+        let old = &mut cluster
+            .fleet
+            .view
+            .services
+            .get_mut(&id)
+            .unwrap()
+            .current
+            .spec;
         std::sync::Arc::make_mut(old).expose = vec![80];
-        let mut run = DryRun::new(&fleet, spec, 1_000).unwrap();
+        let mut run = DryRun::new(&cluster, spec, 1_000).unwrap();
         while run.step() {}
         let answer = run.answer(Default::default());
         assert_eq!((answer.complete, answer.starts, answer.stops), (true, 1, 1));

@@ -5,14 +5,16 @@ use api_types::nodes::{NodeInfo, NodeRole, WorkerInfo};
 use api_types::secrets::{SecretInfo, SecretUse};
 use api_types::services::{RolloutInfo, ServiceInfo, TaskInfo};
 use api_types::volumes::VolumeInfo;
+use base::records::Event;
 use base::types::{ServiceId, TaskId, WorkerId};
 use fleet::secret::Secret;
-use fleet::{Event, Fleet};
 use handle::MemberStatus;
 use scheduler::count_done;
 use scheduler::filter::Requirements;
-use scheduler::model::{Availability, ClusterView, Phase, Service, Status, Task, Worker};
+use scheduler::model::{ClusterView, Service, Status, Task, Worker};
 use service::spec::{Amounts, Mode, Spec};
+use service::status::{Availability, Phase};
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The numbers of a service's tasks.
@@ -22,13 +24,13 @@ pub(crate) struct TaskCounts {
     pub(crate) completed: u64,
 }
 
-pub(crate) fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
-    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
+pub(crate) fn count_tasks(cluster: &ClusterState, service: &Service) -> TaskCounts {
+    let tasks: Vec<&Task> = cluster.fleet.view.tasks.of_service(service.id).collect();
     let count = |holds: fn(&Task) -> bool| tasks.iter().filter(|task| holds(task)).count() as u64;
     TaskCounts {
         desired: match service.current.spec.schedule {
             Some(_) => count(Task::is_live),
-            None => count_desired(&fleet.view, service),
+            None => count_desired(&cluster.fleet.view, service),
         },
         running: count(Task::is_available),
         // Sorting the tasks into their slots takes far longer than this.
@@ -40,14 +42,15 @@ pub(crate) fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
 }
 
 /// A service and its status.
-pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
-    let note = fleet
+pub(crate) fn service_info(cluster: &ClusterState, service: &Service) -> ServiceInfo {
+    let note = cluster
+        .fleet
         .service_details
         .get(&service.id)
         .copied()
         .unwrap_or_default();
     let current = &service.current;
-    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
+    let tasks: Vec<&Task> = cluster.fleet.view.tasks.of_service(service.id).collect();
     let count = |holds: &dyn Fn(&Task) -> bool| {
         let found = tasks.iter().filter(|task| holds(task)).count();
         u64::try_from(found).unwrap_or(u64::MAX)
@@ -58,7 +61,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         desired: desired_tasks,
         running,
         completed,
-    } = count_tasks(fleet, service);
+    } = count_tasks(cluster, service);
     let updated = count(&|task| task.is_available() && right(task));
     let unfinished = count(&|task| !task.state.is_end());
     let rollout = service.rollout;
@@ -89,7 +92,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         },
         admitted: service.admitted,
         previous_version: service.rollback_target().map(|target| target.version),
-        versions: fleet.versions(service.id).collect(),
+        versions: cluster.fleet.versions(service.id).collect(),
         created_ms: note.created_ms,
         updated_ms: note.updated_ms,
         spec: Spec::clone(&current.spec),
@@ -132,19 +135,20 @@ fn by_state(tasks: &[&Task]) -> BTreeMap<String, u64> {
     counts
 }
 
-pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
-    let note = fleet
+pub(crate) fn task_info(cluster: &ClusterState, task: &Task) -> TaskInfo {
+    let note = cluster
+        .fleet
         .task_details
         .get(&task.id)
         .cloned()
         .unwrap_or_default();
     TaskInfo {
         id: task.id,
-        service: service_name(fleet, task.service),
+        service: service_name(cluster, task.service),
         service_id: task.service,
         slot: task.slot,
         version: task.version,
-        node: task.worker.map(|worker| worker_name(fleet, worker)),
+        node: task.worker.map(|worker| worker_name(cluster, worker)),
         node_id: task.worker,
         state: task.state,
         restarting: task.restarting,
@@ -162,18 +166,19 @@ pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
 }
 
 /// The name of a service, or its id if it was removed.
-pub(crate) fn service_name(fleet: &Fleet, id: ServiceId) -> String {
-    let service = fleet.view.services.get(&id);
+pub(crate) fn service_name(cluster: &ClusterState, id: ServiceId) -> String {
+    let service = cluster.fleet.view.services.get(&id);
     service.map_or_else(|| id.to_string(), |one| one.current.spec.name.clone())
 }
 
 /// The name of a worker, even if it was removed.
-pub(crate) fn worker_name(fleet: &Fleet, id: WorkerId) -> String {
-    fleet.view.worker_name(id)
+pub(crate) fn worker_name(cluster: &ClusterState, id: WorkerId) -> String {
+    cluster.fleet.view.worker_name(id)
 }
 
-pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
-    let note = fleet
+pub(crate) fn worker_info(cluster: &ClusterState, worker: &Worker) -> NodeInfo {
+    let note = cluster
+        .fleet
         .worker_details
         .get(&worker.id)
         .cloned()
@@ -192,7 +197,7 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
         last_seen_ms_ago: None,
         suspected: false,
     };
-    let tasks = fleet.view.tasks.of_worker(worker.id);
+    let tasks = cluster.fleet.view.tasks.of_worker(worker.id);
     for task in tasks.filter(|task| task.state.is_on_worker()) {
         info.tasks += 1;
         info.reserved.cpu_milli += task.reservations.cpu_milli;
@@ -236,19 +241,20 @@ pub(crate) struct VolumeUsers<'a> {
 }
 
 impl<'a> VolumeUsers<'a> {
-    pub(crate) fn of(fleet: &'a Fleet) -> Self {
+    pub(crate) fn of(cluster: &'a ClusterState) -> Self {
         let mut users = VolumeUsers::default();
-        for service in fleet.view.services.values() {
+        for service in cluster.fleet.view.services.values() {
             let spec = &service.current.spec;
             for mount in &spec.volumes {
                 let services = users.services.entry(&mount.volume).or_default();
                 services.insert(&spec.name);
             }
         }
-        let tasks = fleet.view.tasks.values();
+        let tasks = cluster.fleet.view.tasks.values();
         for task in tasks.filter(|task| task.state.is_on_worker()) {
             for mount in &task.volumes {
-                if let Some(service) = fleet
+                if let Some(service) = cluster
+                    .fleet
                     .view
                     .services
                     .get(&task.service)
@@ -269,36 +275,40 @@ impl<'a> VolumeUsers<'a> {
 }
 
 pub(crate) fn volume_info(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     users: &VolumeUsers,
     name: &str,
     node: Option<WorkerId>,
 ) -> VolumeInfo {
     let services = users.services.get(name).into_iter().flatten();
     let tasks = users.tasks.get(name).into_iter().flatten();
-    let volume = fleet.view.volumes.get(name);
+    let volume = cluster.fleet.view.volumes.get(name);
     VolumeInfo {
         name: name.to_owned(),
-        node: node.map(|id| worker_name(fleet, id)),
+        node: node.map(|id| worker_name(cluster, id)),
         node_id: node,
         first_task: volume.and_then(|volume| volume.first_task),
-        node_removed: node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
+        node_removed: node.is_some_and(|id| !cluster.fleet.view.workers.contains_key(&id)),
         services: services.map(|&name| name.to_owned()).collect(),
         tasks: tasks.copied().collect(),
     }
 }
 
 /// Converts `event`; the names come from `fleet`.
-pub(crate) fn event_info(fleet: &Fleet, (index, number): (u64, u32), event: &Event) -> EventInfo {
+pub(crate) fn event_info(
+    cluster: &ClusterState,
+    (index, number): (u64, u32),
+    event: &Event,
+) -> EventInfo {
     EventInfo {
         index,
         number,
         time_ms: event.time_ms,
         kind: event.kind.clone(),
-        service: event_service(fleet, event),
+        service: event_service(cluster, event),
         service_id: event.service,
         task: event.task,
-        node: event.worker.map(|id| worker_name(fleet, id)),
+        node: event.worker.map(|id| worker_name(cluster, id)),
         node_id: event.worker,
         user: event.user.clone(),
         message: event.message.clone(),
@@ -306,14 +316,14 @@ pub(crate) fn event_info(fleet: &Fleet, (index, number): (u64, u32), event: &Eve
 }
 
 /// The name of an event's service, even if the service was removed.
-pub(crate) fn event_service(fleet: &Fleet, event: &Event) -> Option<String> {
+pub(crate) fn event_service(cluster: &ClusterState, event: &Event) -> Option<String> {
     let id = event.service?;
     let name = event.service_name.clone();
-    Some(name.unwrap_or_else(|| service_name(fleet, id)))
+    Some(name.unwrap_or_else(|| service_name(cluster, id)))
 }
 
-pub(crate) fn secret_info(fleet: &Fleet, name: &str, secret: &Secret) -> SecretInfo {
-    let tasks = fleet.view.tasks.values();
+pub(crate) fn secret_info(cluster: &ClusterState, name: &str, secret: &Secret) -> SecretInfo {
+    let tasks = cluster.fleet.view.tasks.values();
     let living = tasks.filter(|task| !task.state.is_end());
     let users = living.filter_map(|task| {
         let version = *task.secrets.get(name)?;
@@ -321,7 +331,7 @@ pub(crate) fn secret_info(fleet: &Fleet, name: &str, secret: &Secret) -> SecretI
         Some(SecretUse { task, version })
     });
     let newest = secret.versions.last_key_value().map(|(_, one)| one);
-    let keyring = &fleet.keyring;
+    let keyring = &cluster.access.keyring;
     let readable = |key: u64| keyring.can_open(key);
     SecretInfo {
         name: name.to_owned(),
@@ -330,7 +340,8 @@ pub(crate) fn secret_info(fleet: &Fleet, name: &str, secret: &Secret) -> SecretI
         created_ms: secret.created_ms,
         updated_ms: secret.updated_ms,
         readable: newest.is_some_and(|one| readable(one.key)),
-        services: fleet
+        services: cluster
+            .fleet
             .secret_users(name)
             .into_iter()
             .map(str::to_owned)

@@ -51,9 +51,10 @@ async fn put(
 pub(crate) async fn compare(call: ApiRequest) -> Result<Reply<SecretCompared>, Error> {
     let name = call.required(&SECRET);
     let value = decode(&name, body::<SecretValue>(&call)?.value)?;
-    let (fleet, _) = read(&call).await?;
-    let names = || fleet.secrets.keys().map(|key| &**key);
-    let secret = fleet
+    let (cluster, _) = read(&call).await?;
+    let names = || cluster.fleet.secrets.keys().map(|key| &**key);
+    let secret = cluster
+        .fleet
         .secrets
         .get(&name)
         .ok_or_else(|| not_found("secret", &name, names()))?;
@@ -61,7 +62,7 @@ pub(crate) async fn compare(call: ApiRequest) -> Result<Reply<SecretCompared>, E
     let equal = call
         .api
         .handle
-        .secret_equals(&fleet, newest, &value)
+        .secret_equals(&cluster, newest, &value)
         .await?;
     reply(SecretCompared { equal })
 }
@@ -85,16 +86,17 @@ pub(crate) fn body<T: DeserializeOwned>(call: &ApiRequest) -> Result<T, Error> {
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
+    let (cluster, fresh) = read(&call).await?;
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
-    let secrets = fleet
+    let secrets = cluster
+        .fleet
         .secrets
         .iter()
-        .filter(|(name, _)| *name != fleet::site::PEER_KEY_SECRET);
+        .filter(|(name, _)| *name != cluster_types::site::PEER_KEY_SECRET);
     let secrets = secrets.filter(|(name, _)| name.starts_with(&prefix));
     let (secrets, next_page) = page(&call, secrets.map(|one| (one.0.clone(), one)))?;
     let secrets = secrets.into_iter();
-    let secrets = secrets.map(|(name, secret)| secret_info(&fleet, name, secret));
+    let secrets = secrets.map(|(name, secret)| secret_info(&cluster, name, secret));
     reply(SecretsAnswer {
         secrets: secrets.collect(),
         next_page,
@@ -104,11 +106,11 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SecretAnswer>, Error> {
     let name = call.required(&SECRET);
-    let (fleet, fresh) = read(&call).await?;
-    let secret = fleet.secrets.get(&name);
-    let names = || fleet.secrets.keys().map(|key| &**key);
+    let (cluster, fresh) = read(&call).await?;
+    let secret = cluster.fleet.secrets.get(&name);
+    let names = || cluster.fleet.secrets.keys().map(|key| &**key);
     let secret = secret.ok_or_else(|| not_found("secret", &name, names()))?;
-    let secret = secret_info(&fleet, &name, secret);
+    let secret = secret_info(&cluster, &name, secret);
     reply(SecretAnswer { secret, fresh })
 }
 

@@ -7,33 +7,40 @@
 use crate::server::contract_tests::assert_matches_schema;
 use crate::test_server::TestServer;
 
+use access::Token;
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
-use fleet::Fleet;
-use fleet::report::Exit;
-use fleet::{Token, WorkerDetails};
+use fleet::WorkerDetails;
 use identity::{ApiKey, Grants};
 use scheduler::model::{Status, Task, Volume, Worker};
 use serde_json::{Value, json};
 use service::spec::{Amounts, Mount};
 use service::{Spec, State};
+use state::ClusterState;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use worker_protocol::report::Exit;
 
 /// Loads a fleet with one object of each kind, and starts a worker that returns each request line
 /// as task output.
 pub(crate) async fn load_sample_fleet(world: &TestServer) {
     let mut listener = world.env.net.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_address();
-    world.fleet(|fleet| {
-        *fleet = sample_fleet();
-        let task = &fleet.view.tasks[&TaskId(7)];
-        let spec = fleet.view.services[&task.service].current.spec.clone();
-        fleet.specs.insert((task.service, task.version), spec);
-        let w1 = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
+    world.cluster(|cluster| {
+        *cluster = sample_fleet();
+        let task = &cluster.fleet.view.tasks[&TaskId(7)];
+        let spec = cluster.fleet.view.services[&task.service]
+            .current
+            .spec
+            .clone();
+        cluster
+            .fleet
+            .specs
+            .insert((task.service, task.version), spec);
+        let w1 = cluster.fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
         w1.address.clone_from(&address);
         let key = sample_api_key();
-        fleet.api_keys.insert(key.id.clone(), key);
+        cluster.access.api_keys.insert(key.id.clone(), key);
     });
     world.tasks.spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -87,8 +94,8 @@ async fn secret_values_are_never_returned() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
     create_sample_secret(&world).await;
-    world.fleet(|fleet| {
-        let task = fleet.view.tasks.get_mut(&TaskId(7)).unwrap();
+    world.cluster(|cluster| {
+        let task = cluster.fleet.view.tasks.get_mut(&TaskId(7)).unwrap();
         task.secrets.insert("key".to_owned(), 1);
     });
     let value = r#"{"value":"aGVsbG8gYWdhaW4="}"#;
@@ -170,16 +177,16 @@ async fn secret_values_are_never_returned() {
         .request("PUT", "/v1/secrets/key", body.as_bytes())
         .await;
     assert!(code == 400 && text.contains("65536"), "{code} {text}");
-    let fleet = world.replica.lock().unwrap().fleet.clone();
-    let kept = serde_json::to_string(&fleet.secrets["key"].versions).unwrap();
+    let cluster = world.replica.lock().unwrap().cluster.clone();
+    let kept = serde_json::to_string(&cluster.fleet.secrets["key"].versions).unwrap();
     assert!(!kept.contains("hello") && !kept.contains("aGVsbG8"));
     world.stop().await;
 }
 
 /// Two workers, the second one down; `web` with a running task and one that failed; a volume and a
 /// token.
-pub(crate) fn sample_fleet() -> Fleet {
-    let mut fleet = Fleet::default();
+pub(crate) fn sample_fleet() -> ClusterState {
+    let mut applied = ClusterState::default();
     for (id, status) in [(1, Status::Ready), (2, Status::Down)] {
         let id = WorkerId(id);
         let worker = Worker {
@@ -195,14 +202,14 @@ pub(crate) fn sample_fleet() -> Fleet {
             epoch: Epoch(1),
             ..Worker::default()
         };
-        fleet.view.workers.insert(id, worker);
+        applied.fleet.view.workers.insert(id, worker);
         let note = WorkerDetails {
             address: "127.0.0.1:1".to_owned(),
             ..WorkerDetails::default()
         };
-        fleet.worker_details.insert(id, note);
+        applied.fleet.worker_details.insert(id, note);
     }
-    fleet.backup.restored = Some(fleet::backup::RestoredFrom {
+    applied.backup.restored = Some(cluster_types::backup::RestoredFrom {
         cluster: base::types::ClusterId(5),
         index: base::types::Index(9),
         time_ms: 1,
@@ -216,11 +223,15 @@ pub(crate) fn sample_fleet() -> Fleet {
         ..Default::default()
     });
     let web = scheduler::model::Service::new(ServiceId(3), spec.clone());
-    fleet.view.services.insert(web.id, web);
-    fleet
+    applied.fleet.view.services.insert(web.id, web);
+    applied
+        .fleet
         .service_details
         .insert(ServiceId(3), Default::default());
-    fleet.specs.insert((ServiceId(3), 1), spec.clone().into());
+    applied
+        .fleet
+        .specs
+        .insert((ServiceId(3), 1), spec.clone().into());
     for (id, state) in [(6, State::Failed), (7, State::Running)] {
         let task = Task {
             id: TaskId(id),
@@ -237,8 +248,8 @@ pub(crate) fn sample_fleet() -> Fleet {
             },
             ..Task::default()
         };
-        fleet.view.tasks.insert(task.id, task);
-        let note = fleet.task_details.or_default(TaskId(id));
+        applied.fleet.view.tasks.insert(task.id, task);
+        let note = applied.fleet.task_details.or_default(TaskId(id));
         note.attempts = 1;
         note.message = format!("story of {id}");
         note.exit = (state == State::Failed).then_some(Exit {
@@ -246,21 +257,21 @@ pub(crate) fn sample_fleet() -> Fleet {
             ..Exit::UNKNOWN
         });
     }
-    fleet.view.next_task = TaskId(8);
+    applied.fleet.view.next_task = TaskId(8);
     let volume = Volume {
         name: "data".to_owned(),
         worker: Some(WorkerId(1)),
         first_task: None,
         is_lost: false,
     };
-    fleet.view.volumes.insert("data".to_owned(), volume);
+    applied.fleet.view.volumes.insert("data".to_owned(), volume);
     let token = Token {
         hash: "00".repeat(32),
         expires_ms: 5_000,
         ..Token::default()
     };
-    fleet.tokens.insert(5, token);
-    fleet
+    applied.access.tokens.insert(5, token);
+    applied
 }
 
 #[tokio::test]
@@ -379,7 +390,10 @@ async fn token_is_returned_once_and_stored_as_hash() {
     let hash = base16ct::lower::encode_string(&Sha256::digest(text.as_bytes()));
     {
         let fake = world.replica.lock().unwrap();
-        assert_eq!(fake.fleet.tokens.values().next().unwrap().hash, hash);
+        assert_eq!(
+            fake.cluster.access.tokens.values().next().unwrap().hash,
+            hash
+        );
     }
     let (_, listed) = world.json("GET", "/v1/tokens", "").await;
     assert_eq!(listed["tokens"].as_array().map(Vec::len), Some(1));
@@ -425,8 +439,8 @@ async fn logs_come_from_the_worker_and_errors_name_it() {
         (&page["from_offset"], &page["next_offset"]),
         (&json!(3), &json!(9))
     );
-    world.fleet(|fleet| {
-        let w1 = fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
+    world.cluster(|cluster| {
+        let w1 = cluster.fleet.worker_details.get_mut(&WorkerId(1)).unwrap();
         w1.address = "127.0.0.1:1".to_owned();
     });
     let (status, error) = world.json("GET", "/v1/tasks/7/logs", "").await;
@@ -445,10 +459,10 @@ async fn logs_come_from_the_worker_and_errors_name_it() {
 async fn explain_names_a_rejected_task_as_the_cause_of_a_missing_one() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
-    world.fleet(|fleet| {
-        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+    world.cluster(|cluster| {
+        let service = cluster.fleet.view.services.get_mut(&ServiceId(3)).unwrap();
         Arc::make_mut(&mut service.current.spec).replicas = 2;
-        fleet.view.tasks.get_mut(&TaskId(6)).unwrap().state = State::Rejected;
+        cluster.fleet.view.tasks.get_mut(&TaskId(6)).unwrap().state = State::Rejected;
     });
     let (_, answer) = world.json("GET", "/v1/services/web/explain", "").await;
     let summary = answer["summary"].to_string();
@@ -460,8 +474,8 @@ async fn explain_names_a_rejected_task_as_the_cause_of_a_missing_one() {
 async fn explain_shows_why_tasks_wait_and_how_they_ended() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
-    world.fleet(|fleet| {
-        let service = fleet.view.services.get_mut(&ServiceId(3)).unwrap();
+    world.cluster(|cluster| {
+        let service = cluster.fleet.view.services.get_mut(&ServiceId(3)).unwrap();
         let rule = "node.labels.zone == north";
         let spec = Arc::make_mut(&mut service.current.spec);
         spec.placement.constraints = vec![rule.to_owned()];
@@ -473,7 +487,7 @@ async fn explain_shows_why_tasks_wait_and_how_they_ended() {
             version: 1,
             ..Task::default()
         };
-        fleet.view.tasks.insert(task.id, task);
+        cluster.fleet.view.tasks.insert(task.id, task);
     });
     let (_, answer) = world.json("GET", "/v1/services/web/explain", "").await;
     assert_matches_schema("ExplainAnswer", &answer);
@@ -490,11 +504,11 @@ async fn explain_shows_why_tasks_wait_and_how_they_ended() {
     assert_eq!(why(6), "failed on w1: exited on signal 9: story of 6");
     assert_eq!(answer["tasks"][2]["nodes"][1]["node"], "w2");
     let tells = async |attempts, message: &str| {
-        world.fleet(|fleet| {
-            let task = fleet.view.tasks.get_mut(&TaskId(7)).unwrap();
+        world.cluster(|cluster| {
+            let task = cluster.fleet.view.tasks.get_mut(&TaskId(7)).unwrap();
             task.state = State::Running;
             task.restarting = !message.is_empty();
-            let note = fleet.task_details.get_mut(&TaskId(7)).unwrap();
+            let note = cluster.fleet.task_details.get_mut(&TaskId(7)).unwrap();
             note.attempts = attempts;
             note.message = message.to_owned();
             note.exit = (attempts > 1).then_some(Exit {
@@ -523,11 +537,11 @@ async fn explain_shows_why_tasks_wait_and_how_they_ended() {
 async fn plan_shows_changes_and_makes_none() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;
-    world.fleet(|fleet| {
-        let w2 = fleet.view.workers.get_mut(&WorkerId(2)).unwrap();
+    world.cluster(|cluster| {
+        let w2 = cluster.fleet.view.workers.get_mut(&WorkerId(2)).unwrap();
         w2.status = Status::Ready;
     });
-    let before = world.replica.lock().unwrap().fleet.clone();
+    let before = world.replica.lock().unwrap().cluster.clone();
     let new = r#"{"name":"new","command":["a"],"replicas":4}"#;
     let (status, plan) = world.json("POST", "/v1/plan", new).await;
     assert_eq!(status, 200, "{plan}");
@@ -560,7 +574,7 @@ async fn plan_shows_changes_and_makes_none() {
         .json("POST", "/v1/plan", r#"{"name":"Not A Name"}"#)
         .await;
     assert_eq!(status, 400);
-    assert_eq!(world.replica.lock().unwrap().fleet, before);
+    assert_eq!(world.replica.lock().unwrap().cluster, before);
     world.stop().await;
 }
 
@@ -616,21 +630,22 @@ async fn events_are_listed_in_pages_and_streamed() {
 async fn assignments_are_batched_for_a_worker_that_polls_without_pause() {
     let world = TestServer::new().await;
     let revise = |revision: u64| {
-        world.fleet(|fleet| {
-            fleet
+        world.cluster(|cluster| {
+            cluster
+                .fleet
                 .worker_details
                 .get_mut(&WorkerId(1))
                 .unwrap()
                 .assignments_version = revision
         });
     };
-    world.fleet(|fleet| {
-        *fleet = sample_fleet();
+    world.cluster(|cluster| {
+        *cluster = sample_fleet();
         // Enough tasks for the longest pause: 100 ms.
         for id in 100..400 {
-            let task = Task::clone(&fleet.view.tasks[&TaskId(7)]);
+            let task = Task::clone(&cluster.fleet.view.tasks[&TaskId(7)]);
             let id = TaskId(id);
-            fleet.view.tasks.insert(id, Task { id, ..task });
+            cluster.fleet.view.tasks.insert(id, Task { id, ..task });
         }
     });
     let clock = &world.env.clock;
@@ -692,7 +707,7 @@ async fn assignments_are_batched_for_a_worker_that_polls_without_pause() {
 
 #[test]
 fn reply_to_a_removed_worker_matches_its_schema() {
-    let removed = fleet::worker_protocol::Reply::Removed {
+    let removed = worker_protocol::Reply::Removed {
         worker: WorkerId(4),
         reason: "worker w1 was removed".to_owned(),
     };

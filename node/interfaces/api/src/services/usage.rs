@@ -10,29 +10,29 @@ use api_types::operations::ShowUsage;
 use api_types::usage::UsageAnswer;
 use base::error::Error;
 use base::types::{TaskId, WorkerId};
-use fleet::Fleet;
 use futures::{StreamExt, stream};
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Workers that are asked at the same time.
 const ASKED_MAX: usize = 32;
 
 pub(crate) async fn usage(call: ApiRequest) -> Result<Reply<UsageAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
+    let (cluster, _) = read(&call).await?;
     let filter = TaskFilter::of(&call);
     let mut wanted: BTreeMap<WorkerId, BTreeSet<TaskId>> = BTreeMap::new();
-    for task in fleet.view.tasks.values() {
+    for task in cluster.fleet.view.tasks.values() {
         if let Some(worker) = task.worker
             && !task.state.is_end()
             && !task.is_lost()
-            && filter.matches(&fleet, task)
+            && filter.matches(&cluster, task)
         {
             wanted.entry(worker).or_default().insert(task.id);
         }
     }
     let mut asking = Vec::new();
     for (worker, tasks) in wanted {
-        asking.push(of_worker(&call, &fleet, worker, tasks));
+        asking.push(of_worker(&call, &cluster, worker, tasks));
     }
     let mut answers = stream::iter(asking).buffered(ASKED_MAX);
     let mut all = UsageAnswer::default();
@@ -47,14 +47,14 @@ pub(crate) async fn usage(call: ApiRequest) -> Result<Reply<UsageAnswer>, Error>
 
 async fn of_worker(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     worker: WorkerId,
     mut tasks: BTreeSet<TaskId>,
 ) -> Result<UsageAnswer, Error> {
-    let details = fleet.worker_details.get(&worker);
+    let details = cluster.fleet.worker_details.get(&worker);
     let address = details.map_or("", |details| details.address.as_str());
     let (node, target) = (
-        worker_name(fleet, worker),
+        worker_name(cluster, worker),
         Call::<ShowUsage>::new().into_parts().target,
     );
     let mut answer: UsageAnswer = ask_json(call, (worker, &node, address), target).await?;

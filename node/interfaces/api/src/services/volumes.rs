@@ -13,10 +13,10 @@ use base::error::Error;
 use fleet::Command;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let users = VolumeUsers::of(&fleet);
-    let volumes = fleet.view.volumes.values();
-    let volumes = volumes.map(|one| volume_info(&fleet, &users, &one.name, one.worker));
+    let (cluster, fresh) = read(&call).await?;
+    let users = VolumeUsers::of(&cluster);
+    let volumes = cluster.fleet.view.volumes.values();
+    let volumes = volumes.map(|one| volume_info(&cluster, &users, &one.name, one.worker));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let node = call.get(&ON_NODE);
     let is_on = |volume: &VolumeInfo, wanted: &String| match (volume.node_id, &volume.node) {
@@ -36,12 +36,12 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<VolumeAnswer>, Error> {
     let name = call.required(&VOLUME);
-    let (fleet, fresh) = read(&call).await?;
-    let volumes = &fleet.view.volumes;
+    let (cluster, fresh) = read(&call).await?;
+    let volumes = &cluster.fleet.view.volumes;
     let volume = volumes.get(&name);
     let volume =
         volume.ok_or_else(|| not_found("volume", &name, volumes.keys().map(|key| &**key)))?;
-    let volume = volume_info(&fleet, &VolumeUsers::of(&fleet), &name, volume.worker);
+    let volume = volume_info(&cluster, &VolumeUsers::of(&cluster), &name, volume.worker);
     reply(VolumeAnswer { volume, fresh })
 }
 

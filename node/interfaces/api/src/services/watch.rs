@@ -7,7 +7,7 @@
 //! A stream compares the state that the client knows with the newest one. A client that continues
 //! may know a state that this manager never had, because managers apply entries in different
 //! batches. So it first receives everything that was touched since
-//! ([`Fleet::recent`](fleet::Fleet::recent)), even if it looks unchanged. If that is not known any
+//! ([`Fleet::recent`](state::ClusterState::recent)), even if it looks unchanged. If that is not known any
 //! more, the response is a `compacted` error, and the client lists again.
 
 use crate::keys::watch::write_event;
@@ -20,10 +20,10 @@ use api_types::services::{FleetProgress, ServiceInfo, ServiceRemoved, TaskInfo, 
 use axum::response::Response;
 use base::error::{Code, Error};
 use base::types::{Index, ServiceId, TaskId};
-use fleet::Fleet;
 use fleet::recent::Touched;
 use serde::Serialize;
 use service::spec::Mode;
+use state::ClusterState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,18 +41,18 @@ pub(crate) async fn tasks(call: ApiRequest) -> Result<Response, Error> {
 async fn watch(call: ApiRequest, filter: impl Filter) -> Result<Response, Error> {
     let (consistency, timeout) = (call.consistency()?, call.timeout());
     let is_local = matches!(consistency, base::types::Consistency::Local);
-    let (fleet, fresh) = call.api.handle.read_fleet(consistency, timeout).await?;
+    let (cluster, fresh) = call.api.handle.read_cluster(consistency, timeout).await?;
     let applied = fresh.applied_index;
     let seen = call.get(&LAST_EVENT_ID).map(Index);
     let (index, known) = match seen.or(call.get(&AFTER_INDEX)) {
-        None => (Index(fleet.index), Some(fleet)),
+        None => (Index(cluster.index), Some(cluster)),
         Some(Index(0)) => (Index(0), Some(Arc::default())),
         Some(after) if after > applied => {
             let message = format!("this node has applied entry {applied}, not yet entry {after}");
             let error = Error::new(Code::TooStale, message);
             return Err(error.hint("retry later, or use another node"));
         }
-        Some(after) if !fleet.recent.covers(after.0) => return Err(compacted(after)),
+        Some(after) if !cluster.fleet.recent.covers(after.0) => return Err(compacted(after)),
         Some(after) => (after, None),
     };
     let source = Changes {
@@ -75,10 +75,18 @@ trait Filter: Send + 'static {
     type Removed: Serialize;
 
     /// The selected objects that differ, by id.
-    fn changes(&self, before: &Fleet, now: &Fleet) -> Vec<Change<Self::Info, Self::Removed>>;
+    fn changes(
+        &self,
+        before: &ClusterState,
+        now: &ClusterState,
+    ) -> Vec<Change<Self::Info, Self::Removed>>;
 
     /// The touched objects. Those that are not selected count as deleted.
-    fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<Self::Info, Self::Removed>>;
+    fn touched(
+        &self,
+        touched: &Touched,
+        now: &ClusterState,
+    ) -> Vec<Change<Self::Info, Self::Removed>>;
 }
 
 /// What happened to an object, from the client's point of view.
@@ -105,11 +113,15 @@ impl Filter for ServiceFilter {
     type Info = ServiceInfo;
     type Removed = ServiceRemoved;
 
-    fn changes(&self, before: &Fleet, now: &Fleet) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
-        let info = |fleet: &Fleet, id: ServiceId| {
-            let service = fleet.view.services.get(&id);
+    fn changes(
+        &self,
+        before: &ClusterState,
+        now: &ClusterState,
+    ) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
+        let info = |cluster: &ClusterState, id: ServiceId| {
+            let service = cluster.fleet.view.services.get(&id);
             let service = service.filter(|service| self.matches(service));
-            service.map(|service| service_info(fleet, service))
+            service.map(|service| service_info(cluster, service))
         };
         let removed = |service: ServiceInfo| ServiceRemoved {
             id: service.id,
@@ -120,7 +132,11 @@ impl Filter for ServiceFilter {
             .collect()
     }
 
-    fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
+    fn touched(
+        &self,
+        touched: &Touched,
+        now: &ClusterState,
+    ) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
         // Names with another prefix never matched. The client may not be allowed to see them.
         let deleted = touched.deleted.iter();
         let deleted = deleted.filter(|(_, name)| self.has_prefix(name));
@@ -128,7 +144,7 @@ impl Filter for ServiceFilter {
             let name = name.clone();
             Change::Delete(ServiceRemoved { id, name })
         });
-        let services = now.view.services.values();
+        let services = now.fleet.view.services.values();
         let services = services.filter(|service| {
             let needs_workers = service.current.spec.mode == Mode::Global;
             let is_touched = touched.services.contains(&service.id);
@@ -147,17 +163,29 @@ impl Filter for ServiceFilter {
 }
 
 /// Services whose information may differ: it also counts their tasks.
-fn changed_services(before: &Fleet, now: &Fleet) -> BTreeSet<ServiceId> {
-    let services = before.view.services.differences(&now.view.services);
-    let times = before.service_details.differences(&now.service_details);
+fn changed_services(before: &ClusterState, now: &ClusterState) -> BTreeSet<ServiceId> {
+    let services = before
+        .fleet
+        .view
+        .services
+        .differences(&now.fleet.view.services);
+    let times = before
+        .fleet
+        .service_details
+        .differences(&now.fleet.service_details);
     let mut found: BTreeSet<ServiceId> = services.into_iter().chain(times).copied().collect();
-    for id in before.view.tasks.differences(&now.view.tasks) {
-        let task = now.view.tasks.get(id).or_else(|| before.view.tasks.get(id));
+    for id in before.fleet.view.tasks.differences(&now.fleet.view.tasks) {
+        let task = now
+            .fleet
+            .view
+            .tasks
+            .get(id)
+            .or_else(|| before.fleet.view.tasks.get(id));
         found.extend(task.map(|task| task.service));
     }
-    if !before.view.workers.is_shared(&now.view.workers) {
+    if !before.fleet.view.workers.is_shared(&now.fleet.view.workers) {
         // A global service has a task on each suitable worker.
-        let services = now.view.services.values();
+        let services = now.fleet.view.services.values();
         let global = services.filter(|one| one.current.spec.mode == Mode::Global);
         found.extend(global.map(|one| one.id));
     }
@@ -168,14 +196,21 @@ impl Filter for TaskFilter {
     type Info = TaskInfo;
     type Removed = TaskRemoved;
 
-    fn changes(&self, before: &Fleet, now: &Fleet) -> Vec<Change<TaskInfo, TaskRemoved>> {
-        let info = |fleet: &Fleet, id: TaskId| {
-            let task = fleet.view.tasks.get(&id);
-            let task = task.filter(|task| self.matches(fleet, task));
-            task.map(|task| task_info(fleet, task))
+    fn changes(
+        &self,
+        before: &ClusterState,
+        now: &ClusterState,
+    ) -> Vec<Change<TaskInfo, TaskRemoved>> {
+        let info = |cluster: &ClusterState, id: TaskId| {
+            let task = cluster.fleet.view.tasks.get(&id);
+            let task = task.filter(|task| self.matches(cluster, task));
+            task.map(|task| task_info(cluster, task))
         };
-        let tasks = before.view.tasks.differences(&now.view.tasks);
-        let details = before.task_details.differences(&now.task_details);
+        let tasks = before.fleet.view.tasks.differences(&now.fleet.view.tasks);
+        let details = before
+            .fleet
+            .task_details
+            .differences(&now.fleet.task_details);
         let ids: BTreeSet<TaskId> = tasks.into_iter().chain(details).copied().collect();
         let removed = |task: TaskInfo| TaskRemoved { id: task.id };
         ids.into_iter()
@@ -183,9 +218,9 @@ impl Filter for TaskFilter {
             .collect()
     }
 
-    fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<TaskInfo, TaskRemoved>> {
+    fn touched(&self, touched: &Touched, now: &ClusterState) -> Vec<Change<TaskInfo, TaskRemoved>> {
         let change = |&id: &TaskId| {
-            let task = now.view.tasks.get(&id);
+            let task = now.fleet.view.tasks.get(&id);
             let task = task.filter(|task| self.matches(now, task));
             task.map_or(Change::Delete(TaskRemoved { id }), |task| {
                 Change::Put(task_info(now, task))
@@ -193,7 +228,7 @@ impl Filter for TaskFilter {
         };
         // Tasks of other services never matched. The client may not be allowed to see them.
         let is_of_service = |id: &&TaskId| {
-            let existing = now.view.tasks.get(*id).map(|task| &task.service);
+            let existing = now.fleet.view.tasks.get(*id).map(|task| &task.service);
             let service = existing.or_else(|| touched.deleted_tasks.get(*id));
             service.is_none_or(|&service| {
                 let deleted = touched.deleted.get(&service).cloned();
@@ -216,25 +251,25 @@ struct Changes<F> {
     /// The client knows everything up to this entry.
     index: Index,
     /// The state that the client knows. None: this manager may never have had it.
-    known: Option<Arc<Fleet>>,
+    known: Option<Arc<ClusterState>>,
     filter: F,
 }
 
 impl<F: Filter> Source for Changes<F> {
     const PAUSE: Duration = Duration::from_millis(50);
 
-    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
+    fn new_events(&mut self, cluster: &Arc<ClusterState>) -> Result<String, Error> {
         let changes = match &self.known {
-            Some(known) => self.filter.changes(known, fleet),
-            None if fleet.index <= self.index.0 => return Ok(String::new()),
+            Some(known) => self.filter.changes(known, cluster),
+            None if cluster.index <= self.index.0 => return Ok(String::new()),
             None => {
-                let touched = fleet.recent.after(self.index.0);
+                let touched = cluster.fleet.recent.after(self.index.0);
                 let touched = touched.ok_or_else(|| compacted(self.index))?;
-                self.filter.touched(&touched, fleet)
+                self.filter.touched(&touched, cluster)
             }
         };
-        self.known = Some(Arc::clone(fleet));
-        self.index = self.index.max(Index(fleet.index));
+        self.known = Some(Arc::clone(cluster));
+        self.index = self.index.max(Index(cluster.index));
         let mut text = String::new();
         let mut changes = changes.into_iter().peekable();
         while let Some(change) = changes.next() {
@@ -269,8 +304,8 @@ mod tests {
 
     #[test]
     fn a_resumed_watch_names_no_tasks_of_other_services() {
-        let fleet = crate::services::tests::sample_fleet();
-        let (web, gone) = (fleet.view.tasks[&TaskId(7)].service, ServiceId(99));
+        let cluster = crate::services::tests::sample_fleet();
+        let (web, gone) = (cluster.fleet.view.tasks[&TaskId(7)].service, ServiceId(99));
         let touched = Touched {
             tasks: [7, 20, 21].map(TaskId).into(),
             deleted_tasks: [(TaskId(20), web), (TaskId(21), gone)].into(),
@@ -282,7 +317,7 @@ mod tests {
                 service: Some(service.to_owned()),
                 node: None,
             };
-            let changes = filter.touched(&touched, &fleet).into_iter();
+            let changes = filter.touched(&touched, &cluster).into_iter();
             let named = changes.map(|change| match change {
                 Change::Put(task) => task.id.0,
                 Change::Delete(task) => task.id.0,

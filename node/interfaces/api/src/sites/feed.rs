@@ -14,10 +14,10 @@ use base::types::Consistency;
 use base::view::record_hash;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use fleet::Fleet;
-use fleet::site::PEER_KEY_SECRET;
+use cluster_types::site::PEER_KEY_SECRET;
 use handle::Handle;
 use secrets::{PublicKey, Sealed};
+use state::ClusterState;
 use state::site::{Cursor, Feed, FeedQuery};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,11 +84,11 @@ pub(crate) async fn catalog(
     call: ApiRequest,
     body: SiteCatalogRequest,
 ) -> Result<Reply<SiteCatalogAnswer>, Error> {
-    let (fleet, source) = current(&call.api.handle).await?;
-    let digest = stamps(&fleet).fold(0u64, |sum, (_, name, stamp)| {
+    let (cluster, source) = current(&call.api.handle).await?;
+    let digest = stamps(&cluster).fold(0u64, |sum, (_, name, stamp)| {
         sum.wrapping_add(record_hash(name.as_bytes(), &stamp.to_le_bytes()))
     });
-    let named = stamps(&fleet).map(|(prefix, name, stamp)| (format!("{prefix}{name}"), stamp));
+    let named = stamps(&cluster).map(|(prefix, name, stamp)| (format!("{prefix}{name}"), stamp));
     let objects = (body.digest != Some(digest)).then(|| named.collect());
     reply(SiteCatalogAnswer {
         source,
@@ -98,13 +98,19 @@ pub(crate) async fn catalog(
 }
 
 /// Kind and name of each object, and a number that changes with it.
-fn stamps(fleet: &Fleet) -> impl Iterator<Item = (&'static str, &str, u64)> {
-    let services = fleet.view.services.values().filter(|one| !one.removing);
+fn stamps(cluster: &ClusterState) -> impl Iterator<Item = (&'static str, &str, u64)> {
+    let services = cluster
+        .fleet
+        .view
+        .services
+        .values()
+        .filter(|one| !one.removing);
     let services = services.map(|one| {
         let stamp = record_hash(&one.id.0.to_le_bytes(), &one.current.version.to_le_bytes());
         (SERVICE_PREFIX, one.current.spec.name.as_str(), stamp)
     });
-    let secrets = fleet
+    let secrets = cluster
+        .fleet
         .secrets
         .iter()
         .filter(|(name, _)| *name != PEER_KEY_SECRET);
@@ -130,11 +136,14 @@ pub(crate) async fn objects(
         )));
     }
     let handle = &call.api.handle;
-    let (fleet, source) = current(handle).await?;
+    let (cluster, source) = current(handle).await?;
     let (mut services, mut secrets) = (BTreeMap::new(), BTreeMap::new());
     for name in &body.names {
         if let Some(name) = name.strip_prefix(SERVICE_PREFIX) {
-            let service = fleet.service(name).filter(|service| !service.removing);
+            let service = cluster
+                .fleet
+                .service(name)
+                .filter(|service| !service.removing);
             services.extend(service.map(|one| (name.to_owned(), (*one.current.spec).clone())));
             continue;
         }
@@ -143,12 +152,17 @@ pub(crate) async fn objects(
                 "a name must start with `service/` or `secret/`".to_owned(),
             ));
         };
-        if let Some(secret) = fleet.secrets.get(name).filter(|_| name != PEER_KEY_SECRET) {
+        if let Some(secret) = cluster
+            .fleet
+            .secrets
+            .get(name)
+            .filter(|_| name != PEER_KEY_SECRET)
+        {
             let secret = SiteSecret {
                 version: secret.newest(),
                 updated_ms: secret.updated_ms,
                 sealed: match body.public_key {
-                    Some(key) => seal(handle, &fleet, name, key).await?,
+                    Some(key) => seal(handle, &cluster, name, key).await?,
                     None => None,
                 },
             };
@@ -164,15 +178,15 @@ pub(crate) async fn objects(
 
 async fn seal(
     handle: &Handle,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     name: &str,
     key: PublicKey,
 ) -> Result<Option<Sealed>, Error> {
-    if fleet.site.is_none() {
+    if cluster.site.is_none() {
         let message = "this cluster is not paired with another site, so it gives out no secrets";
         return Err(Error::new(Code::Conflict, message));
     }
-    let Some((version, value)) = handle.open_secret(fleet, name).await? else {
+    let Some((version, value)) = handle.open_secret(cluster, name).await? else {
         return Ok(None);
     };
     let sealed = handle.vault()?.seal_for_site(key, (name, version), &value);
@@ -181,21 +195,21 @@ async fn seal(
         .ok_or_else(|| invalid("`public_key` is not a usable key".to_owned()))
 }
 
-pub(crate) async fn current(handle: &Handle) -> Result<(Arc<Fleet>, SiteSource), Error> {
+pub(crate) async fn current(handle: &Handle) -> Result<(Arc<ClusterState>, SiteSource), Error> {
     let now_ms = handle.clock().wall_ms();
-    let (fleet, _) = handle.read_fleet(Consistency::Linearizable, None).await?;
+    let (cluster, _) = handle.read_cluster(Consistency::Linearizable, None).await?;
     let synced_ms = match handle.not_primary() {
         None => Some(now_ms),
-        Some(_) => fleet.site.as_ref().and_then(|site| site.synced_ms),
+        Some(_) => cluster.site.as_ref().and_then(|site| site.synced_ms),
     };
     let source = SiteSource {
         synced_ms,
         cluster_id: handle.status().cluster_id,
-        state: fleet.site.as_ref().map(|site| site.state),
-        lease_ms: fleet.site.as_ref().and_then(|site| site.lease_ms),
+        state: cluster.site.as_ref().map(|site| site.state),
+        lease_ms: cluster.site.as_ref().and_then(|site| site.lease_ms),
         feature_level: handle.subscribe_status().borrow().feature_level,
     };
-    Ok((fleet, source))
+    Ok((cluster, source))
 }
 
 /// Reads the role first: if it is `yielding`, the feed has the site's last write.

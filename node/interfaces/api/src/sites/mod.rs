@@ -14,8 +14,9 @@ use api_types::site::{
     PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SeedRequest, SiteAnswer, SiteInfo,
 };
 use base::error::{Code, Error};
-use fleet::site::{PEER_KEY_SECRET, Pairing, SiteChange};
+use cluster_types::site::PEER_KEY_SECRET;
 use identity::Fingerprint;
+use state::cluster::{Pairing, SiteChange};
 use state::site::{Feed, FeedQuery, Phase, SiteCommand, SiteStep};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -30,10 +31,10 @@ const ENDPOINTS_MAX: usize = 16;
 const TEXT_LEN_MAX: usize = 260;
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
+    let (cluster, fresh) = read(&call).await?;
     let handle = &call.api.handle;
     let position = handle.site_feed(FeedQuery::Position).await?;
-    let site = fleet.site.as_deref().cloned().map(|site| {
+    let site = cluster.site.as_deref().cloned().map(|site| {
         let follows = site.state.role.follows();
         let synced_ms = site.synced_ms.filter(|_| follows);
         let topics = crate::sites::topics::info(&site, call.api.clock.wall_ms());
@@ -70,7 +71,7 @@ pub(crate) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Er
     }
     // Anybody may ask, so the error does not name the other site.
     // A cluster that was rebuilt or restored at the addresses of a lost site must get no clients.
-    let is_site = handle.site().is_some() || handle.fleet().is_sole_site;
+    let is_site = handle.site().is_some() || handle.cluster().is_sole_site;
     if !is_site || handle.not_primary().is_some() {
         return Err(Error::new(
             Code::NotLeader,
@@ -85,7 +86,7 @@ pub(crate) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> 
     let body: PairRequest = crate::services::secrets::body(&call)?;
     check_pair(&body).map_err(invalid)?;
     if !body.topics.is_empty() {
-        fleet::site_topics::check_patterns(&body.topics).map_err(invalid)?;
+        ::topics::site::check_patterns(&body.topics).map_err(invalid)?;
         crate::topics::streams::broker(&call)?;
     }
     let keys = match body.witness_token {

@@ -8,12 +8,13 @@ use crate::services::responses::service_info;
 use api_types::site::{SiteServicesAnswer, StandbyService};
 use base::error::Error;
 use base::types::WorkerId;
-use fleet::Fleet;
-use fleet::pulls::{PullResults, may_run_on};
+use fleet::pulls::may_run_on;
 use futures::{StreamExt, stream};
 use scheduler::model::{Service, Status, Worker};
 use service::spec::Standby;
+use state::ClusterState;
 use std::collections::BTreeMap;
+use worker_protocol::assignment::PullResults;
 
 /// Workers that are asked at the same time.
 const ASKED_MAX: usize = 32;
@@ -21,23 +22,30 @@ const ASKED_MAX: usize = 32;
 type Reports = BTreeMap<WorkerId, Result<PullResults, Error>>;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
-    if !fleet.view.is_standby {
+    let (cluster, _) = read(&call).await?;
+    if !cluster.fleet.view.is_standby {
         return reply(SiteServicesAnswer::default());
     }
-    let services = || fleet.view.services.values().filter(|one| !one.removing);
+    let services = || {
+        cluster
+            .fleet
+            .view
+            .services
+            .values()
+            .filter(|one| !one.removing)
+    };
     let has_images = services().any(|one| one.current.spec.image.is_some());
     let mut asking = Vec::new();
-    for worker in fleet.view.workers.values() {
+    for worker in cluster.fleet.view.workers.values() {
         if has_images && worker.containers && worker.status != Status::Down {
-            asking.push(report(&call, &fleet, worker));
+            asking.push(report(&call, &cluster, worker));
         }
     }
     let reports: Reports = stream::iter(asking).buffered(ASKED_MAX).collect().await;
     let described = services().map(|service| StandbyService {
         name: service.current.spec.name.clone(),
         standby: service.current.spec.standby,
-        problem: problem(&fleet, service, &reports),
+        problem: problem(&cluster, service, &reports),
     });
     reply(SiteServicesAnswer {
         services: described.collect(),
@@ -46,21 +54,21 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, 
 
 async fn report(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     worker: &Worker,
 ) -> (WorkerId, Result<PullResults, Error>) {
-    let details = fleet.worker_details.get(&worker.id);
+    let details = cluster.fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
     (worker.id, ask_json(call, to, "/v1/images".to_owned()).await)
 }
 
-fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String> {
+fn problem(cluster: &ClusterState, service: &Service, reports: &Reports) -> Option<String> {
     let spec = &service.current.spec;
     if spec.standby == Standby::Cold {
         return None;
     }
-    let (matches, workers) = (may_run_on(service), fleet.view.workers.values());
+    let (matches, workers) = (may_run_on(service), cluster.fleet.view.workers.values());
     let workers: Vec<&Worker> = workers
         .filter(|worker| worker.status != Status::Down && matches(worker))
         .collect();
@@ -68,7 +76,7 @@ fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String
         return Some("no worker can run it".to_owned());
     }
     if spec.standby == Standby::Warm {
-        let info = service_info(fleet, service);
+        let info = service_info(cluster, service);
         let (running, desired) = (info.updated_tasks, info.desired_tasks);
         return (running < desired).then(|| format!("{running} of {desired} tasks run"));
     }
@@ -94,13 +102,13 @@ fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String
 fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
     let mut spec = service::Spec::new("web", &[]);
     spec.image = Some("web:1".to_owned());
-    let (service, mut fleet) = (
+    let (service, mut cluster) = (
         Service::new(base::types::ServiceId(1), spec),
-        Fleet::default(),
+        ClusterState::default(),
     );
     let mut reports = Reports::new();
     assert_eq!(
-        problem(&fleet, &service, &reports).unwrap(),
+        problem(&cluster, &service, &reports).unwrap(),
         "no worker can run it"
     );
     for (id, containers) in [(1, true), (2, true), (3, false)] {
@@ -110,11 +118,11 @@ fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
             containers,
             ..Worker::default()
         };
-        fleet.view.workers.insert(WorkerId(id), worker);
+        cluster.fleet.view.workers.insert(WorkerId(id), worker);
     }
     let problems = [(1, Ok(())), (2, Err("denied".to_owned())), (2, Ok(()))].map(|(id, result)| {
         reports.insert(WorkerId(id), Ok([("web:1".to_owned(), result)].into()));
-        problem(&fleet, &service, &reports)
+        problem(&cluster, &service, &reports)
     });
     let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
     assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);

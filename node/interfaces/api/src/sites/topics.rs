@@ -18,13 +18,13 @@ use base::error::{Code, Error, Leader};
 use base::types::{GroupId, NodeId};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use fleet::site::Site;
-use fleet::streams::PARTITIONS_MAX;
+use cluster_types::site::Site;
 use kafka::Broker;
 use kafka::broker::SiteFeed;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use telemetry::CopyLag;
+use topics::PARTITIONS_MAX;
 
 const RECORDS_BYTES_MAX: u64 = 4 << 20;
 /// Records may come from remote storage.
@@ -60,20 +60,20 @@ pub(crate) fn lags(site: Option<&Site>, now_ms: u64) -> BTreeMap<String, CopyLag
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteTopicsAnswer>, Error> {
-    let (fleet, source) = current(&call.api.handle).await?;
-    let shared = fleet.site.as_ref().map(|site| site.topics.clone());
+    let (cluster, source) = current(&call.api.handle).await?;
+    let shared = cluster.site.as_ref().map(|site| site.topics.clone());
     let shared = shared.unwrap_or_default();
     let partition = |group: &GroupId| {
-        let leader = fleet.streams.partitions.get(group).map(|one| one.leader);
+        let leader = cluster.streams.partitions.get(group).map(|one| one.leader);
         SitePartition {
             group: *group,
             leader: leader.unwrap_or_default(),
         }
     };
-    let topics = fleet.followed_topics().map(|(name, topic)| {
+    let topics = cluster.followed_topics().map(|(name, topic)| {
         let topic = SiteTopic {
             id: topic.id,
-            origin: shared.origin(source.cluster_id, name, topic),
+            origin: shared.origin(source.cluster_id, name, topic.id),
             replicas: topic.replicas,
             settings: topic.settings.clone(),
             partitions: topic.partitions.iter().map(partition).collect(),
@@ -84,7 +84,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteTopicsAnswer>, Er
         source,
         topics: topics.collect(),
         patterns: shared.patterns,
-        counters: fleet.topic_counters(),
+        counters: cluster.streams.topic_counters(),
     })
 }
 

@@ -14,14 +14,14 @@ use api_types::params::MEMBER;
 use base::error::{Code, Error};
 use base::types::Consistency;
 use base::types::NodeId;
-use fleet::Command;
-use fleet::placement::Assignments;
-use fleet::streams::Streams;
 use handle::Status;
+use topics::Command;
+use topics::Streams;
+use topics::placement::Assignments;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let (streams, status) = (&fleet.streams, call.api.handle.status());
+    let (cluster, fresh) = read(&call).await?;
+    let (streams, status) = (&cluster.streams, call.api.handle.status());
     let partitions = || streams.partitions.values();
     let brokers = streams.brokers.iter().map(|(&id, broker)| {
         let replicas = partitions().filter(|one| one.has_replica(id));
@@ -62,8 +62,12 @@ pub(crate) async fn activate(call: ApiRequest) -> Result<Reply<WriteHeader>, Err
 }
 
 pub(crate) async fn show_rebalance(call: ApiRequest) -> Result<Reply<RebalanceAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
-    reply(describe(&call, &fleet.streams, remaining(&fleet.streams)))
+    let (cluster, _) = read(&call).await?;
+    reply(describe(
+        &call,
+        &cluster.streams,
+        remaining(&cluster.streams),
+    ))
 }
 
 /// Responds with what the rebalance has to do when the request arrives.
@@ -72,9 +76,9 @@ pub(crate) async fn rebalance(
     body: RebalanceRequest,
 ) -> Result<Reply<RebalanceAnswer>, Error> {
     let handle = handle_for(&call);
-    let reading = handle.read_fleet(Consistency::Linearizable, call.timeout());
-    let (fleet, _) = reading.await?;
-    let streams = &fleet.streams;
+    let reading = handle.read_cluster(Consistency::Linearizable, call.timeout());
+    let (cluster, _) = reading.await?;
+    let streams = &cluster.streams;
     let plan = plan(streams);
     let is_new = streams.counters.rebalance.is_none();
     if is_new && !body.dry_run {

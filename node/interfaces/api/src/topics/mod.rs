@@ -59,7 +59,7 @@ pub(crate) async fn create(
     let user = caller::user(&call);
     let creating = broker.create_topic(&user, &body.name, shape, body.settings, false);
     let topic = within(&call, creating).await?.map_err(refused)?;
-    reply(topic_info(&call.api.handle.fleet(), &topic))
+    reply(topic_info(&call.api.handle.cluster(), &topic))
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TopicsAnswer>, Error> {
@@ -68,8 +68,8 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TopicsAnswer>, Error>
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let topics = broker.topics(None).into_iter();
     let topics = topics.filter(|one| one.name.starts_with(&prefix));
-    let fleet = call.api.handle.fleet();
-    let topics = topics.map(|one| (one.name.clone(), topic_info(&fleet, &one)));
+    let cluster = call.api.handle.cluster();
+    let topics = topics.map(|one| (one.name.clone(), topic_info(&cluster, &one)));
     let (topics, next_page) = page(&call, topics)?;
     reply(TopicsAnswer {
         topics,
@@ -97,7 +97,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<TopicAnswer>, Error> 
     });
     reply(TopicAnswer {
         partitions: partitions.collect(),
-        replicas: topic_info(&call.api.handle.fleet(), &topic).replicas,
+        replicas: topic_info(&call.api.handle.cluster(), &topic).replicas,
         settings: settings(&*broker, &topic.name)?,
         name: topic.name,
         fresh,
@@ -137,7 +137,7 @@ pub(crate) async fn add_partitions(
     let growing = broker.grow_topic(&user, &name, body.partitions as usize, false);
     within(&call, growing).await?.map_err(refused)?;
     let topic = find_topic(&*broker, &name).map_err(Error::with_unknown_outcome)?;
-    reply(topic_info(&call.api.handle.fleet(), &topic))
+    reply(topic_info(&call.api.handle.cluster(), &topic))
 }
 
 pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Error> {
@@ -252,8 +252,8 @@ pub(crate) async fn runbook_health(
 }
 
 pub(crate) async fn runbook_metadata(call: ApiRequest) -> Result<Reply<RunbookMetadata>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let streams = &fleet.streams;
+    let (cluster, fresh) = read(&call).await?;
+    let streams = &cluster.streams;
     let brokers = streams.brokers.iter().map(|(id, broker)| RunbookBroker {
         id: *id,
         address: broker.address.clone(),
@@ -364,7 +364,7 @@ pub(crate) async fn extents(
     found
 }
 
-pub(crate) fn topic_info(fleet: &fleet::Fleet, topic: &broker::TopicInfo) -> TopicInfo {
+pub(crate) fn topic_info(cluster: &state::ClusterState, topic: &broker::TopicInfo) -> TopicInfo {
     let partitions = &topic.partitions;
     let count = |is_so: fn(&broker::PartitionInfo) -> bool| {
         partitions.iter().filter(|one| is_so(one)).count() as u32
@@ -379,7 +379,7 @@ pub(crate) fn topic_info(fleet: &fleet::Fleet, topic: &broker::TopicInfo) -> Top
         replicas: replicas.unwrap_or(0) as u32,
         under_replicated: count(broker::PartitionInfo::is_under_replicated),
         without_leader: count(|one| one.leader.is_none()),
-        full: fleet.streams.count_full(&topic.name),
+        full: cluster.streams.count_full(&topic.name),
     }
 }
 

@@ -4,15 +4,15 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::read;
 use crate::workers::nodes::commit_command;
+use access::Command;
+use access::Quota;
 use api_types::header::WriteHeader;
 use api_types::quotas::{QuotaRequest, QuotasAnswer};
 use base::error::Error;
-use fleet::Command;
-use fleet::quota::Quota;
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<QuotasAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let quotas = fleet.access.quotas.clone();
+    let (cluster, fresh) = read(&call).await?;
+    let quotas = cluster.access.settings.quotas.clone();
     reply(QuotasAnswer { quotas, fresh })
 }
 

@@ -5,8 +5,8 @@
 )]
 
 use crate::test_server::TestServer;
+use access::AuthMode;
 use bytes::Bytes;
-use fleet::access::AuthMode;
 use kafka::Broker;
 use kafka::broker::Shape;
 use serde_json::{Value, json};
@@ -269,26 +269,26 @@ async fn partition_of_another_manager_names_it() {
 #[tokio::test]
 async fn paths_of_the_runbooks_export_topics_remove_a_manager_and_stop_writes() {
     use base::types::{GroupId, NodeId};
-    use fleet::streams::{Broker, Partition, Topic};
+    use topics::{Broker, Partition, Topic};
     let world = TestServer::with_streams().await;
-    world.fleet(|fleet| {
+    world.cluster(|cluster| {
         let broker = Broker {
             address: "h:9092".to_owned(),
             ..Broker::default()
         };
-        fleet.streams.brokers.insert(NodeId(1), broker);
+        cluster.streams.brokers.insert(NodeId(1), broker);
         let partition = Partition {
             replicas: vec![NodeId(1)],
             ..Partition::default()
         };
-        fleet.streams.partitions.insert(GroupId(4), partition);
+        cluster.streams.partitions.insert(GroupId(4), partition);
         let topic = Topic {
             id: 1,
             replicas: 3,
             partitions: vec![GroupId(4)],
             settings: [("retention.ms".to_owned(), "5".to_owned())].into(),
         };
-        fleet.streams.topics.insert("a".to_owned(), topic);
+        cluster.streams.topics.insert("a".to_owned(), topic);
     });
     let exported = get(&world, "/admin/metadata/export").await;
     assert_eq!(exported["brokers"][0]["address"], "h:9092");
@@ -481,9 +481,9 @@ async fn rights_are_limited_to_topics_and_groups() {
 
 #[tokio::test]
 async fn a_manager_that_may_serve_a_deleted_topic_is_only_removed_on_request() {
-    use fleet::streams::{Broker, RemovedReplica};
+    use topics::{Broker, RemovedReplica};
     let world = TestServer::with_streams().await;
-    world.fleet(|fleet| {
+    world.cluster(|cluster| {
         let removed = RemovedReplica {
             topic: "orders".to_owned(),
             ..RemovedReplica::default()
@@ -493,7 +493,10 @@ async fn a_manager_that_may_serve_a_deleted_topic_is_only_removed_on_request() {
             removing: vec![removed],
             ..Broker::default()
         };
-        fleet.streams.brokers.insert(base::types::NodeId(9), broker);
+        cluster
+            .streams
+            .brokers
+            .insert(base::types::NodeId(9), broker);
     });
     let path = "/v1/cluster/members/9?timeout_ms=500";
     let (status, answer) = loop {

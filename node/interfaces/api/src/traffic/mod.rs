@@ -15,7 +15,6 @@ use api_types::slo::{CascadeRoot, Percentiles};
 use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
 use base::error::Error;
 use base::types::ServiceId;
-use fleet::Fleet;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
 use identity::rights::{Kind, Needed, Object, Role};
@@ -26,6 +25,7 @@ use scheduler::model::{Service, Status, Worker};
 use serde::de::DeserializeOwned;
 use service::latency::Histogram;
 use service::slo::Tally;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -48,11 +48,11 @@ const TARGET: &str = "/v1/traffic";
 type Report<T = WorkerTraffic> = (String, Result<T, Error>);
 
 pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
-    let found = find(&fleet, &call.required(&SERVICE))?;
+    let (cluster, _) = read(&call).await?;
+    let found = find(&cluster, &call.required(&SERVICE))?;
     let (service, mut budgets) = (found.id, Budgets::default());
     let (mut nodes, mut sums) = (Vec::new(), Sums::default());
-    let mut reports = reports(&call.api, &fleet);
+    let mut reports = reports(&call.api, &cluster);
     while let Some((node, response)) = reports.next().await {
         let error = response.as_ref().err().map(|error| error.message.clone());
         let response = response.unwrap_or_default();
@@ -70,7 +70,7 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
     }
     sums.keep_those_of(service);
     let may_read = readable_services(&call)?;
-    let calls = sums.named(|id| name_of(&fleet, id).filter(|name| may_read(name)));
+    let calls = sums.named(|id| name_of(&cluster, id).filter(|name| may_read(name)));
     let mut latency = Histogram::default();
     for one in nodes.iter().flat_map(|node| &node.traffic) {
         latency += one.outcomes.recent_latency;
@@ -80,7 +80,7 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
         calls,
         latency: Percentiles::of(&latency),
         budget: budgets.of(found),
-        controls: ramps::controls(&fleet, found),
+        controls: ramps::controls(&cluster, found),
     })
 }
 
@@ -96,14 +96,14 @@ fn readable_services(call: &ApiRequest) -> Result<impl Fn(&str) -> bool + use<>,
 /// The roots of failing calls at or below a service, and the number of workers that were not read.
 pub(crate) async fn roots(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     service: &Service,
 ) -> Result<(Vec<CascadeRoot>, usize), Error> {
     let spec = &service.current.spec;
     if !spec.is_reachable() && spec.upstreams.is_empty() {
         return Ok((Vec::new(), 0));
     }
-    let asking = requests::<WorkerTraffic>(&call.api, fleet, TARGET.to_owned());
+    let asking = requests::<WorkerTraffic>(&call.api, cluster, TARGET.to_owned());
     let (mut map, mut unread) = (CallMap::default(), asking.len());
     let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
@@ -113,15 +113,15 @@ pub(crate) async fn roots(
             unread -= 1;
         }
     }
-    let roots = map.roots(fleet, Some(&spec.name), readable_services(call)?);
+    let roots = map.roots(cluster, Some(&spec.name), readable_services(call)?);
     Ok((roots, unread))
 }
 
 pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error> {
-    let (fleet, _) = read(&call).await?;
+    let (cluster, _) = read(&call).await?;
     let (mut problems, mut sums) = (Vec::new(), Sums::default());
     let (mut budgets, mut map) = (Budgets::default(), CallMap::default());
-    let mut reports = reports(&call.api, &fleet);
+    let mut reports = reports(&call.api, &cluster);
     while let Some((_, response)) = reports.next().await {
         match response {
             Ok(response) => {
@@ -132,24 +132,24 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
             Err(error) => problems.push(error.message),
         }
     }
-    let calls = sums.named(|id| name_of(&fleet, id));
-    let services = fleet.view.services.values();
+    let calls = sums.named(|id| name_of(&cluster, id));
+    let services = cluster.fleet.view.services.values();
     reply(CallsAnswer {
         calls,
         problems,
         budgets: services.filter_map(|one| budgets.of(one)).collect(),
-        roots: map.roots(&fleet, None, |_| true),
+        roots: map.roots(&cluster, None, |_| true),
     })
 }
 
 /// What only the workers themselves know: their disks, and their ports.
-pub(crate) async fn worker_conditions(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
+pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<HealthCondition> {
     #[derive(Default, serde::Deserialize)]
     struct Health {
         disk: Option<String>,
         unpublished: Vec<String>,
     }
-    let asking = requests::<Health>(api, fleet, "/health".to_owned());
+    let asking = requests::<Health>(api, cluster, "/health".to_owned());
     let answers = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let (mut answers, mut found) = (answers.take_until(api.clock.sleep(HEALTH_STEP)), Vec::new());
     while let Some((name, health)) = answers.next().await {
@@ -171,19 +171,24 @@ pub(crate) async fn worker_conditions(api: &Api, fleet: &Fleet) -> Vec<HealthCon
 
 /// The services whose calls fail now. Workers count by the minute, so a second look tells whether
 /// the failures go on.
-pub(crate) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCondition> {
-    let mut specs = fleet.view.services.values().map(|one| &one.current.spec);
+pub(crate) async fn failing_services(api: &Api, cluster: &ClusterState) -> Vec<HealthCondition> {
+    let mut specs = cluster
+        .fleet
+        .view
+        .services
+        .values()
+        .map(|one| &one.current.spec);
     if !specs.any(|spec| spec.is_reachable()) {
         return Vec::new();
     }
-    let first = count_calls(api, fleet).await;
+    let first = count_calls(api, cluster).await;
     if first.values().all(|(_, recent, _)| recent.bad == 0) {
         return Vec::new();
     }
     api.clock.sleep(HEALTH_STEP).await;
     let mut sums: BTreeMap<ServiceId, [Tally; 2]> = BTreeMap::new();
     let mut hanging = BTreeSet::new();
-    for (key, (all, recent, hangs)) in count_calls(api, fleet).await {
+    for (key, (all, recent, hangs)) in count_calls(api, cluster).await {
         let before = first.get(&key).map_or(all, |(before, ..)| *before);
         hanging.extend(hangs.then_some(key.1));
         let [now, minute] = sums.entry(key.1).or_default();
@@ -197,7 +202,7 @@ pub(crate) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCond
         // Without new calls, a service that has only failed still does.
         let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
         let fails = (goes_on || hanging.contains(&id)) && minute.bad >= FAILED_CALLS_MIN;
-        let (name, Tally { calls, bad }) = (name_of(fleet, id).filter(|_| fails)?, minute);
+        let (name, Tally { calls, bad }) = (name_of(cluster, id).filter(|_| fails)?, minute);
         let message = format!("calls to service {name} fail: {bad} of {calls} in the last minute");
         Some(ConditionKind::CallsFail.of(name, message))
     };
@@ -208,10 +213,10 @@ pub(crate) async fn failing_services(api: &Api, fleet: &Fleet) -> Vec<HealthCond
 /// the last calls have failed, but slowly, so a second may pass without a failure.
 async fn count_calls(
     api: &Api,
-    fleet: &Fleet,
+    cluster: &ClusterState,
 ) -> BTreeMap<(String, ServiceId), (Tally, Tally, bool)> {
     let mut counts: BTreeMap<_, (Tally, Tally, bool)> = BTreeMap::new();
-    let reports = api.reports(fleet, &BTreeSet::new());
+    let reports = api.reports(cluster, &BTreeSet::new());
     let mut reports = reports.take_until(api.clock.sleep(HEALTH_STEP));
     while let Some((worker, report)) = reports.next().await {
         for called in report.unwrap_or_default().services {
@@ -228,14 +233,14 @@ async fn count_calls(
 }
 
 /// Asks each worker that is not down.
-pub(crate) fn reports(api: &Api, fleet: &Fleet) -> impl Stream<Item = Report> + Unpin {
-    stream::iter(requests(api, fleet, TARGET.to_owned())).buffered(ASKED_MAX)
+pub(crate) fn reports(api: &Api, cluster: &ClusterState) -> impl Stream<Item = Report> + Unpin {
+    stream::iter(requests(api, cluster, TARGET.to_owned())).buffered(ASKED_MAX)
 }
 
 impl Workers for Api {
     fn reports<'a>(
         &'a self,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         services: &BTreeSet<ServiceId>,
     ) -> BoxStream<'a, Report> {
         let ids: Vec<String> = services.iter().map(|id| id.0.to_string()).collect();
@@ -245,39 +250,39 @@ impl Workers for Api {
             TARGET.to_owned()
         };
         // In any order: a silent worker does not delay those after it.
-        let asking = stream::iter(requests(self, fleet, target));
+        let asking = stream::iter(requests(self, cluster, target));
         asking.buffer_unordered(ASKED_MAX).boxed()
     }
 }
 
 fn requests<T: DeserializeOwned>(
     api: &Api,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     target: String,
 ) -> Vec<impl Future<Output = Report<T>>> {
-    let workers = fleet.view.workers.values();
+    let workers = cluster.fleet.view.workers.values();
     let mut asking = Vec::new();
     for worker in workers.filter(|worker| worker.status != Status::Down) {
-        asking.push(report(api, fleet, worker, target.clone()));
+        asking.push(report(api, cluster, worker, target.clone()));
     }
     asking
 }
 
 async fn report<T: DeserializeOwned>(
     api: &Api,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     worker: &Worker,
     target: String,
 ) -> Report<T> {
-    let details = fleet.worker_details.get(&worker.id);
+    let details = cluster.fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
     let response = read_json(api, to, target).await;
     (worker.name.clone(), response)
 }
 
-fn name_of(fleet: &Fleet, id: ServiceId) -> Option<&str> {
-    Some(&fleet.view.services.get(&id)?.current.spec.name)
+fn name_of(cluster: &ClusterState, id: ServiceId) -> Option<&str> {
+    Some(&cluster.fleet.view.services.get(&id)?.current.spec.name)
 }
 
 /// Calls and errors of all workers, by caller and service.

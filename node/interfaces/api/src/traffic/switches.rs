@@ -16,8 +16,9 @@ use api_types::switches::{
 use axum::response::Response;
 use base::error::Error;
 use base::types::Index;
-use fleet::{Command, Fleet};
+use fleet::Command;
 use service::policy::Feature;
+use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +56,8 @@ pub(crate) async fn set_feature(
 }
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SwitchesAnswer>, Error> {
-    let (fleet, fresh) = read(&call).await?;
-    let switches = info(&fleet);
+    let (cluster, fresh) = read(&call).await?;
+    let switches = info(&cluster);
     reply(SwitchesAnswer { switches, fresh })
 }
 
@@ -76,15 +77,15 @@ struct Watch {
 impl Source for Watch {
     const PAUSE: Duration = Duration::from_millis(250);
 
-    fn new_events(&mut self, fleet: &Arc<Fleet>) -> Result<String, Error> {
+    fn new_events(&mut self, cluster: &Arc<ClusterState>) -> Result<String, Error> {
         let mut text = String::new();
         // A stream also looks after each change of the node's status.
-        if self.sent.is_none() || self.index.0 != fleet.index {
-            let now = Some(info(fleet));
+        if self.sent.is_none() || self.index.0 != cluster.index {
+            let now = Some(info(cluster));
             if self.sent != now {
                 write_event(&mut text, None, "put", &now);
             }
-            (self.index, self.sent) = (Index(fleet.index), now);
+            (self.index, self.sent) = (Index(cluster.index), now);
         }
         Ok(text)
     }
@@ -96,11 +97,17 @@ impl Source for Watch {
     }
 }
 
-fn info(fleet: &Fleet) -> SwitchesInfo {
-    let switches = &fleet.switches;
+fn info(cluster: &ClusterState) -> SwitchesInfo {
+    let switches = &cluster.fleet.switches;
     let mut users: BTreeMap<Feature, BTreeSet<String>> = BTreeMap::new();
     let mut degraded = Vec::new();
-    for spec in fleet.view.services.values().map(|one| &one.current.spec) {
+    for spec in cluster
+        .fleet
+        .view
+        .services
+        .values()
+        .map(|one| &one.current.spec)
+    {
         for feature in spec.features() {
             let services = users.entry(feature.clone()).or_default();
             services.insert(spec.name.clone());
@@ -139,15 +146,15 @@ mod tests {
     /// N-F13.
     #[test]
     fn a_watch_sends_the_switches_first_and_then_only_after_a_change() {
-        let (mut watch, mut fleet) = (Watch::default(), Fleet::default());
-        let mut next = |fleet: &mut Fleet| {
-            fleet.index += 1;
-            watch.new_events(&Arc::new(fleet.clone())).unwrap()
+        let (mut watch, mut cluster) = (Watch::default(), ClusterState::default());
+        let mut next = |cluster: &mut ClusterState| {
+            cluster.index += 1;
+            watch.new_events(&Arc::new(cluster.clone())).unwrap()
         };
-        assert!(next(&mut fleet).starts_with("event: put\ndata: {\"level\":\"normal\""));
-        assert_eq!(next(&mut fleet), "");
-        let off = &mut Arc::make_mut(&mut fleet.switches).features_off;
+        assert!(next(&mut cluster).starts_with("event: put\ndata: {\"level\":\"normal\""));
+        assert_eq!(next(&mut cluster), "");
+        let off = &mut Arc::make_mut(&mut cluster.fleet.switches).features_off;
         off.insert("search".to_owned());
-        assert!(next(&mut fleet).contains(r#"{"name":"search","enabled":false"#));
+        assert!(next(&mut cluster).contains(r#"{"name":"search","enabled":false"#));
     }
 }

@@ -4,16 +4,17 @@
 
 use crate::access::Scope;
 use crate::server::request::ApiRequest;
+use access::AuthMode;
+use access::token_hash;
 use api_types::operations::Id;
 use api_types::params::{INCARNATION, WORKER};
 use base::error::{Code, Error};
 use base::types::{ClusterId, WorkerId};
-use fleet::access::AuthMode;
-use fleet::worker_protocol::RegisterCall;
-use fleet::{Fleet, token_hash};
 use identity::{Identity, Peer, Subject};
 use scheduler::model::Worker;
 use serde::Deserialize;
+use state::ClusterState;
+use worker_protocol::RegisterCall;
 
 /// What a connection has proven about its caller.
 pub(crate) struct Connected {
@@ -33,10 +34,10 @@ struct Sender {
 pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
     let handle = &call.api.handle;
     handle.wait_until_loaded(call.timeout()).await?;
-    let fleet = handle.fleet();
+    let cluster = handle.cluster();
     // `cluster auth required` names the workers without a certificate, so `warn` logs nothing here.
     if handle.auth_mode() == AuthMode::Required {
-        authorize(&fleet, call)?;
+        authorize(&cluster, call)?;
     }
     Ok(Scope::Everything)
 }
@@ -47,7 +48,7 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
 pub(crate) fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
     let peer = call.connected.peer.as_ref();
     let node = peer.map(|peer| &peer.identity.subject);
-    let is_required = || call.api.handle.fleet().access.mode == AuthMode::Required;
+    let is_required = || call.api.handle.cluster().access.settings.mode == AuthMode::Required;
     match node.filter(|subject| subject.is_node()) {
         Some(node) => Ok(Some(node.to_string())),
         None if !is_required() => {
@@ -63,10 +64,14 @@ pub(crate) fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
 /// same id, but only it knows its incarnation. `fleet` must have the caller's epoch.
 pub(crate) fn check_incarnation(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     worker: WorkerId,
 ) -> Result<(), Error> {
-    let known = fleet.worker_details.get(&worker).map(|one| one.incarnation);
+    let known = cluster
+        .fleet
+        .worker_details
+        .get(&worker)
+        .map(|one| one.incarnation);
     if call.api.handle.auth_mode() != AuthMode::Required || call.get(&INCARNATION) == known {
         return Ok(());
     }
@@ -94,8 +99,8 @@ pub(crate) fn proven_authority(call: &ApiRequest, worker: WorkerId) -> u64 {
     let Some(peer) = peer.filter(|_| is_proven(call, worker)) else {
         return 0;
     };
-    let fleet = call.api.handle.fleet();
-    let authority = fleet.access.authority.as_ref();
+    let cluster = call.api.handle.cluster();
+    let authority = cluster.access.settings.authority.as_ref();
     let issuer = authority.filter(|authority| {
         let trust = authority.record.trust(own_cluster(call));
         trust.is_current_issuer(&peer.certificate)
@@ -113,16 +118,16 @@ fn own_cluster(call: &ApiRequest) -> ClusterId {
     call.api.handle.status().cluster_id
 }
 
-fn authorize(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
+fn authorize(state: &ClusterState, call: &ApiRequest) -> Result<(), Error> {
     if call.route.id == Id::RegisterWorker {
-        return check_registration(fleet, call);
+        return check_registration(state, call);
     }
     let worker = match call.route.id {
         Id::PollAssignments | Id::PollEndpoints => call.required(&WORKER),
         _ => call.json::<Sender>()?.worker,
     };
     let refuse = |message: String| Err(not_registered(message));
-    if fleet.view.removed.contains_key(&worker) {
+    if state.fleet.view.removed.contains_key(&worker) {
         return refuse(format!("worker {worker} was removed from this cluster"));
     }
     match &call.connected.peer {
@@ -142,13 +147,13 @@ fn authorize(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
 
 /// Checks that a registration comes from the worker that it would change, or with a join token. An
 /// expired certificate is enough: it allows its own renewal.
-fn check_registration(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
+fn check_registration(state: &ClusterState, call: &ApiRequest) -> Result<(), Error> {
     let body: RegisterCall = call.json()?;
     let identity = body.worker_state.identity;
-    let known = fleet.view.workers.get(&identity.worker);
-    let known = known.or_else(|| fleet.worker(&body.machine.name));
+    let known = state.fleet.view.workers.get(&identity.worker);
+    let known = known.or_else(|| state.fleet.worker(&body.machine.name));
     let has_incarnation = |worker: &&Worker| {
-        let details = fleet.worker_details.get(&worker.id);
+        let details = state.fleet.worker_details.get(&worker.id);
         details.is_some_and(|details| details.incarnation == identity.incarnation)
     };
     // Without the incarnation of a known worker, the log asks for a token itself. It tells a
@@ -159,18 +164,22 @@ fn check_registration(fleet: &Fleet, call: &ApiRequest) -> Result<(), Error> {
     // cluster, or none, would adopt itself.
     let own = own_cluster(call);
     let asks = identity.cluster.0 != 0 && identity.cluster != own;
-    let former = fleet.backup.former.iter().copied();
-    let former = former.filter(|cluster| asks || fleet.backup.adopts_from(*cluster));
+    let former = state.backup.former.iter().copied();
+    let former = former.filter(|cluster| asks || state.backup.adopts_from(*cluster));
     let mut clusters = former.chain([own]);
     let is_own = |peer: &Peer| clusters.any(|cluster| holds(peer, cluster, changed));
     match call.connected.peer.as_ref().is_some_and(is_own) {
         true => Ok(()),
-        false => check_token(fleet, call, body.token.as_deref()),
+        false => check_token(state, call, body.token.as_deref()),
     }
 }
 
 /// Checks the join token of a worker without a certificate of its own.
-fn check_token(fleet: &Fleet, call: &ApiRequest, token: Option<&str>) -> Result<(), Error> {
+fn check_token(
+    cluster: &ClusterState,
+    call: &ApiRequest,
+    token: Option<&str>,
+) -> Result<(), Error> {
     let hint = "start the worker with a new token: seaworthy cluster token";
     let refuse = |message: &str| Err(Error::new(Code::Forbidden, message).hint(hint));
     if !call.connected.encrypted {
@@ -180,7 +189,7 @@ fn check_token(fleet: &Fleet, call: &ApiRequest, token: Option<&str>) -> Result<
         return refuse("the worker has neither its certificate nor a join token");
     };
     let now_ms = call.api.handle.log_time_ms();
-    match fleet.may_join_worker(&token_hash(token), now_ms) {
+    match cluster.access.may_join_worker(&token_hash(token), now_ms) {
         Ok(_) => Ok(()),
         Err(refused) => refuse(&refused.message),
     }

@@ -6,16 +6,16 @@ use crate::Api;
 use crate::services::logs::exchange;
 use base::error::{Code, Error};
 use bytes::Bytes;
-use fleet::Fleet;
-use fleet::command::MachineInfo;
-use fleet::worker_protocol::RegisterCall;
 use http::Request;
 use http::header::HOST;
 use proxy::allowed_ips;
 use rt::connection::{Connection, Outgoing};
 use serde_json::Value;
+use state::ClusterState;
 use std::net::IpAddr;
 use std::time::Duration;
+use worker_protocol::RegisterCall;
+use worker_protocol::report::MachineInfo;
 
 /// How long a worker may take to answer at its address.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,13 +28,13 @@ pub(crate) fn check_address(
     call: &RegisterCall,
     caller: &str,
     managers: &[String],
-    fleet: &Fleet,
+    cluster: &ClusterState,
 ) -> Result<bool, Error> {
     let (machine, identity) = (&call.machine, call.worker_state.identity);
     let is_manager = |from| managers.iter().any(|one| ip(one) == Some(from));
     let is_remote = ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from));
     // A worker that has joined over loopback learns the other addresses of the managers.
-    let details = fleet.worker_details.get(&identity.worker);
+    let details = cluster.fleet.worker_details.get(&identity.worker);
     let is_known = details.is_some_and(|one| {
         one.incarnation == identity.incarnation && one.address == machine.address
     });
@@ -110,12 +110,12 @@ mod tests {
     fn a_worker_on_another_machine_cannot_advertise_loopback() {
         let (_, body) = crate::server::contract_tests::sample(Id::RegisterWorker);
         let call: RegisterCall = serde_json::from_str(&body).unwrap();
-        let is_accepted = |address: &str, caller: &str, fleet: &Fleet| {
+        let is_accepted = |address: &str, caller: &str, cluster: &ClusterState| {
             let mut call = call.clone();
             call.machine.address = address.to_owned();
-            check_address(&call, caller, &["10.0.0.1:8001".to_owned()], fleet).is_ok()
+            check_address(&call, caller, &["10.0.0.1:8001".to_owned()], cluster).is_ok()
         };
-        let (mut fleet, remote) = (Fleet::default(), "10.0.0.9:40000");
+        let (mut cluster, remote) = (ClusterState::default(), "10.0.0.9:40000");
         for host in [
             "127.0.0.2",
             "[::1]",
@@ -124,13 +124,13 @@ mod tests {
             "a.LocalHost.",
         ] {
             let address = format!("{host}:8200");
-            assert!(!is_accepted(&address, remote, &fleet), "{host}");
+            assert!(!is_accepted(&address, remote, &cluster), "{host}");
             for local in ["127.0.0.1:5", "[::ffff:127.0.0.1]:5", "10.0.0.1:5"] {
-                assert!(is_accepted(&address, local, &fleet), "{host}, {local}");
+                assert!(is_accepted(&address, local, &cluster), "{host}, {local}");
             }
         }
-        assert!(is_accepted("10.0.0.9:8200", remote, &fleet));
-        assert!(is_accepted("w1:8200", remote, &fleet));
+        assert!(is_accepted("10.0.0.9:8200", remote, &cluster));
+        assert!(is_accepted("w1:8200", remote, &cluster));
 
         let identity = call.worker_state.identity;
         let details = fleet::WorkerDetails {
@@ -138,8 +138,11 @@ mod tests {
             incarnation: identity.incarnation,
             ..fleet::WorkerDetails::default()
         };
-        fleet.worker_details.insert(identity.worker, details);
-        assert!(is_accepted("127.0.0.1:8200", remote, &fleet));
-        assert!(!is_accepted("127.0.0.1:22", remote, &fleet));
+        cluster
+            .fleet
+            .worker_details
+            .insert(identity.worker, details);
+        assert!(is_accepted("127.0.0.1:8200", remote, &cluster));
+        assert!(!is_accepted("127.0.0.1:22", remote, &cluster));
     }
 }

@@ -9,19 +9,19 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use crate::workers::access::{check_incarnation, proven_authority};
 use crate::workers::address::{check_address, confirm_address};
+use ::access::AuthMode;
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
 use base::types::WorkerId;
-use fleet::access::AuthMode;
-use fleet::command::WorkerReports;
-use fleet::report::Observation;
-use fleet::worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
-use fleet::{Fleet, worker_protocol};
 use handle::certificates::Issuer;
 use handle::{Handle, manager_addresses};
 use identity::Subject;
 use manager::assignments;
+use state::ClusterState;
 use std::time::Duration;
+use worker_protocol::report::Observation;
+use worker_protocol::report::WorkerReports;
+use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
 
 const WAIT_MS_MAX: u64 = 60_000;
 
@@ -45,7 +45,7 @@ pub(crate) async fn register(
         &body,
         call.connected.connection.address(),
         &managers,
-        &handle.fleet(),
+        &handle.cluster(),
     )?;
     // Otherwise anybody can run anything on the workers.
     if is_unproven && handle.auth_mode() == AuthMode::Required {
@@ -144,22 +144,22 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     let status = handle.subscribe_status();
     let mut waited = call.api.clock.sleep(Duration::from_millis(wait));
     let at_once = {
-        let (fleet, applied) = (handle.fleet(), status.borrow().applied_index);
+        let (cluster, applied) = (handle.cluster(), status.borrow().applied_index);
         let has_changes =
-            assignments::newer_record(&fleet, applied, (worker, epoch), assignments_version)?;
+            assignments::newer_record(&cluster, applied, (worker, epoch), assignments_version)?;
         let has_changes = has_changes.filter(|_| assignments_version > 0);
-        has_changes.map(|_| fleet.view.tasks.of_worker(worker).count())
+        has_changes.map(|_| cluster.fleet.view.tasks.of_worker(worker).count())
     };
     if let Some(tasks) = at_once {
         wait_for_more(&call, tasks).await?;
     }
     let found = loop {
         workers.mark_unchanged();
-        let fleet = handle.fleet();
+        let cluster = handle.cluster();
         let applied = status.borrow().applied_index;
-        let newer = assignments::newer(&fleet, applied, (worker, epoch), assignments_version)?;
+        let newer = assignments::newer(&cluster, applied, (worker, epoch), assignments_version)?;
         if let Some(newer) = newer {
-            break Some((fleet, newer));
+            break Some((cluster, newer));
         }
         tokio::select! {
             biased; // Shutdown first, and new assignments before the timeout.
@@ -170,8 +170,8 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     };
     let found = match found {
         None => None,
-        Some((fleet, mut given)) => {
-            check_incarnation(&call, &fleet, worker)?;
+        Some((cluster, mut given)) => {
+            check_incarnation(&call, &cluster, worker)?;
             let node = status.borrow().id;
             if given
                 .tasks
@@ -180,7 +180,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
             {
                 let vault = handle.vault()?;
                 vault
-                    .add_secrets(&fleet, (node, worker), &mut given)
+                    .add_secrets(&cluster, (node, worker), &mut given)
                     .await?;
             }
             Some(given)
@@ -198,14 +198,17 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
 }
 
 /// The images that a worker of a standby must have.
-async fn pulls(call: &ApiRequest, worker: WorkerId) -> Result<Vec<fleet::pulls::Pull>, Error> {
-    let (handle, fleet) = (&call.api.handle, call.api.handle.fleet());
-    let mut pulls = fleet.pulls(worker);
+async fn pulls(
+    call: &ApiRequest,
+    worker: WorkerId,
+) -> Result<Vec<worker_protocol::assignment::Pull>, Error> {
+    let (handle, cluster) = (&call.api.handle, call.api.handle.cluster());
+    let mut pulls = cluster.fleet.pulls(worker);
     if !pulls.is_empty() {
-        check_incarnation(call, &fleet, worker)?;
+        check_incarnation(call, &cluster, worker)?;
         if let Ok(vault) = handle.vault() {
             let to = (handle.status().id, worker);
-            vault.add_credentials(&fleet, to, &mut pulls).await;
+            vault.add_credentials(&cluster, to, &mut pulls).await;
         }
     }
     Ok(pulls)
@@ -218,15 +221,15 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
     let wait = call.get(&WAIT_MS).unwrap_or(0).min(WAIT_MS_MAX);
     let handle = &call.api.handle;
     handle.wait_until_loaded(call.timeout()).await?;
-    let mut fleets = handle.subscribe_fleet();
+    let mut states = handle.subscribe_cluster();
     let mut waited = call.api.clock.sleep(Duration::from_millis(wait));
     loop {
-        let fleet = fleets.borrow_and_update().clone();
-        if let Some(mut answer) = newer_endpoints(&call, &fleet, worker, after) {
+        let cluster = states.borrow_and_update().clone();
+        if let Some(mut answer) = newer_endpoints(&call, &cluster, worker, after) {
             if let Ok(vault) = handle.vault() {
                 let node = handle.status().id;
                 vault
-                    .add_certificates(&fleet, (node, worker), &mut answer)
+                    .add_certificates(&cluster, (node, worker), &mut answer)
                     .await;
             }
             return reply(answer);
@@ -234,7 +237,7 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
         tokio::select! {
             biased; // Shutdown first, and changes before the timeout.
             () = call.api.closing.cancelled() => return Err(stopping()),
-            changed = fleets.changed() => changed.map_err(|_| stopping())?,
+            changed = states.changed() => changed.map_err(|_| stopping())?,
             () = &mut waited => {
                 let unchanged = EndpointsAnswer { index: after, ..EndpointsAnswer::default() };
                 return reply(unchanged);
@@ -247,13 +250,13 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
 
 fn newer_endpoints(
     call: &ApiRequest,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     worker: WorkerId,
     after: u64,
 ) -> Option<EndpointsAnswer> {
     let endpoints = call.api.endpoints.lock();
     let mut endpoints = endpoints.expect("no code panics while it holds this lock");
-    endpoints.update(fleet);
+    endpoints.update(cluster);
     endpoints.newer(worker, after)
 }
 

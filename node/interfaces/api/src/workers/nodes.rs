@@ -10,23 +10,26 @@ use api_types::nodes::{LabelsRequest, NodeAnswer, NodeInfo, NodeRole, NodesAnswe
 use api_types::params::{FORCE, NAME_PREFIX, NODE, OF_ROLE, WITH_LABEL};
 use api_types::services::TaskInfo;
 use base::error::{Code, Error};
+use base::records::JsonCommand;
 use base::types::Consistency;
 use base::types::WorkerId;
-use fleet::worker_protocol;
-use fleet::worker_protocol::LastContact;
-use fleet::{Command, Fleet};
+
+use fleet::Command;
 use handle::Status;
-use scheduler::model::{Availability, Worker};
+use scheduler::model::Worker;
+use service::status::Availability;
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use worker_protocol::LastContact;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> {
-    let (fleet, fresh, silences) = read_with_last_contacts(&call).await?;
+    let (cluster, fresh, silences) = read_with_last_contacts(&call).await?;
     let status = call.api.handle.status();
     let managers = status.members.iter().map(manager_info);
-    let workers = fleet.view.workers.values();
-    let workers = workers.map(|worker| silences.of_node(worker_info(&fleet, worker)));
+    let workers = cluster.fleet.view.workers.values();
+    let workers = workers.map(|worker| silences.of_node(worker_info(&cluster, worker)));
     let (role, label) = (call.get(&OF_ROLE), call.get(&WITH_LABEL));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let has = |node: &NodeInfo, label: &String| {
@@ -51,17 +54,17 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> 
 /// The worker with this name, or else the manager.
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<NodeAnswer>, Error> {
     let name = call.required(&NODE);
-    let (fleet, fresh, silences) = read_with_last_contacts(&call).await?;
+    let (cluster, fresh, silences) = read_with_last_contacts(&call).await?;
     let status = call.api.handle.status();
-    let (node, tasks) = match fleet.worker(&name) {
+    let (node, tasks) = match cluster.fleet.worker(&name) {
         Some(worker) => {
-            let here = fleet.view.tasks.of_worker(worker.id);
+            let here = cluster.fleet.view.tasks.of_worker(worker.id);
             let here = here.filter(|task| !task.state.is_end());
-            let tasks = here.map(|task| silences.of_task(task_info(&fleet, task)));
-            let node = silences.of_node(worker_info(&fleet, worker));
+            let tasks = here.map(|task| silences.of_task(task_info(&cluster, task)));
+            let node = silences.of_node(worker_info(&cluster, worker));
             (node, tasks.collect())
         }
-        None => (manager(&fleet, &status, &name)?, Vec::new()),
+        None => (manager(&cluster, &status, &name)?, Vec::new()),
     };
     reply(NodeAnswer { node, tasks, fresh })
 }
@@ -78,15 +81,15 @@ pub(crate) struct LastContacts(BTreeMap<WorkerId, LastContact>);
 /// The fleet with the requested consistency, and the leader's last contact with each worker.
 pub(crate) async fn read_with_last_contacts(
     call: &ApiRequest,
-) -> Result<(Arc<Fleet>, ReadHeader, LastContacts), Error> {
+) -> Result<(Arc<ClusterState>, ReadHeader, LastContacts), Error> {
     if let Consistency::Local = call.consistency()? {
         // A local read sends no request to other nodes.
-        let (fleet, fresh) = read(call).await?;
-        return Ok((fleet, fresh, LastContacts::default()));
+        let (cluster, fresh) = read(call).await?;
+        return Ok((cluster, fresh, LastContacts::default()));
     }
     let (read, silences) = futures::future::join(read(call), LastContacts::ask(call)).await;
-    let (fleet, fresh) = read?;
-    Ok((fleet, fresh, silences))
+    let (cluster, fresh) = read?;
+    Ok((cluster, fresh, silences))
 }
 
 impl LastContacts {
@@ -136,29 +139,29 @@ impl LastContacts {
 }
 
 /// The manager with this name.
-fn manager(fleet: &Fleet, status: &Status, name: &str) -> Result<NodeInfo, Error> {
+fn manager(cluster: &ClusterState, status: &Status, name: &str) -> Result<NodeInfo, Error> {
     let mut members = status.members.iter();
     let found = members.find(|one| one.member.name == name);
     found.map(manager_info).ok_or_else(|| {
         let members = status.members.iter().map(|one| one.member.name.as_str());
-        let workers = fleet.view.workers.values();
+        let workers = cluster.fleet.view.workers.values();
         not_found("node", name, members.chain(workers.map(|one| &*one.name)))
     })
 }
 
 /// The worker with this name. If a manager has the name, the error says so.
 pub(crate) fn worker<'a>(
-    fleet: &'a Fleet,
+    cluster: &'a ClusterState,
     status: &Status,
     name: &str,
 ) -> Result<&'a Worker, Error> {
-    fleet.worker(name).ok_or_else(|| {
+    cluster.fleet.worker(name).ok_or_else(|| {
         let mut members = status.members.iter();
         if members.any(|one| one.member.name == name) {
             return Error::new(Code::Conflict, format!("{name} is a manager, not a worker"))
                 .hint("use `seaworthy cluster members` for managers");
         }
-        let workers = fleet.view.workers.values();
+        let workers = cluster.fleet.view.workers.values();
         not_found("worker", name, workers.map(|one| one.name.as_str()))
     })
 }
@@ -202,8 +205,8 @@ async fn set(
 /// worker's registration yet, so an unknown name is no error here.
 async fn worker_from_path(call: &ApiRequest) -> Result<String, Error> {
     let name = call.required(&NODE);
-    let (fleet, status) = (call.api.handle.fleet(), call.api.handle.status());
-    match worker(&fleet, &status, &name) {
+    let (cluster, status) = (call.api.handle.cluster(), call.api.handle.status());
+    match worker(&cluster, &status, &name) {
         Err(error) if error.code == Code::Conflict => Err(error),
         _ => Ok(name),
     }
@@ -212,7 +215,7 @@ async fn worker_from_path(call: &ApiRequest) -> Result<String, Error> {
 /// Commits a command without a result of its own.
 pub(crate) async fn commit_command(
     call: &ApiRequest,
-    command: Command,
+    command: impl JsonCommand + Send,
 ) -> Result<Reply<WriteHeader>, Error> {
     let (_, place) = commit(call, &command).await?;
     reply(place)

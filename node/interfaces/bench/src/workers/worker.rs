@@ -12,12 +12,6 @@ use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_M
 use base::error::{Code, Error};
 use base::feature_level::Release;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
-use fleet::assignment::Assignments;
-use fleet::command::{MachineInfo, WorkerReports};
-use fleet::report::Observation;
-use fleet::report::Report;
-use fleet::report::{Identity, Registration};
-use fleet::worker_protocol::{HeartbeatCall, RegisterCall, Reply};
 use http_client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
@@ -28,6 +22,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
+use worker_protocol::assignment::Assignments;
+use worker_protocol::report::Observation;
+use worker_protocol::report::Report;
+use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::{HeartbeatCall, RegisterCall, Reply};
 
 /// Heartbeat interval.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -413,9 +413,9 @@ fn unexpected(reply: &Reply) -> Error {
 mod tests {
     use super::*;
     use base::types::ServiceId;
-    use fleet::assignment::Assignment;
     use service::Spec;
     use std::collections::BTreeSet;
+    use worker_protocol::assignment::Assignment;
 
     fn given(assignments_version: u64, tasks: &[(u64, Desired)]) -> Assignments {
         let tasks = tasks.iter().map(|(id, desired)| Assignment {

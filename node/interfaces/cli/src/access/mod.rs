@@ -13,6 +13,7 @@ use crate::context::{CommandOutput, Context, HostCommand};
 use crate::exit::Exit;
 use crate::services::spec_flags::to_millis;
 use crate::table;
+use access::AuthMode;
 use api_types::Call;
 use api_types::access::{
     ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, AuthRequest, CertificateRequest, KeysRequest,
@@ -25,7 +26,6 @@ use api_types::operations::{
 use api_types::params::API_KEY;
 use base::config::TokenText;
 use client::remote::Remote;
-use fleet::access::AuthMode;
 use identity::{
     Credentials, Grants, PrivateKey, SigningRequest, Subject, admin_key, credentials_file, request,
 };

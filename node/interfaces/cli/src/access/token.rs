@@ -5,12 +5,12 @@ use crate::access::args::Token;
 use crate::context::{CommandOutput, Context};
 use crate::services::spec_flags::to_millis;
 use crate::table;
+use access::TokenRole;
 use api_types::Call;
 use api_types::operations::{CreateToken, ListTokens, RevokeToken};
 use api_types::params::TOKEN;
 use api_types::tokens::TokenRequest;
 use client::remote::Remote;
-use fleet::TokenRole;
 use serde_json::Value;
 
 /// Default time to live of a token, milliseconds: 24 hours.

@@ -6,7 +6,6 @@ use crate::table;
 use backup::Manifest;
 use backup::archive::ListedBackup;
 use backup::log::{LogPart, after};
-use fleet::streams::OFFSETS;
 use operator::backups::Created;
 use operator::backups::adopt::Adoption;
 use operator::backups::archive::Archived;
@@ -14,6 +13,7 @@ use operator::backups::fetch::Verified;
 use operator::backups::topics::names;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use topics::OFFSETS;
 
 pub(crate) fn created(created: &Created) -> CommandOutput {
     let Created {

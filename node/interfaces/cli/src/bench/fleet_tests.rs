@@ -16,9 +16,9 @@ use std::time::Duration;
 
 /// Number of services, workers and tokens in the cluster.
 async fn left(handle: &Handle) -> (usize, usize, usize) {
-    let read = handle.read_fleet(Consistency::Linearizable, None).await;
-    let (fleet, _) = read.unwrap();
-    let (snapshot, tokens) = (&fleet.view, &fleet.tokens);
+    let read = handle.read_cluster(Consistency::Linearizable, None).await;
+    let (cluster, _) = read.unwrap();
+    let (snapshot, tokens) = (&cluster.fleet.view, &cluster.access.tokens);
     (
         snapshot.services.len(),
         snapshot.workers.len(),

@@ -26,8 +26,8 @@ use base::types::NodeId;
 use client::remote::Remote;
 use client::remote::leader_of;
 use futures::future::join_all;
-use scheduler::model::Availability;
 use serde_json::{Value, json};
+use service::status::Availability;
 
 /// Maximum number of problems of a kind that are listed.
 const PROBLEMS_MAX: usize = 10;

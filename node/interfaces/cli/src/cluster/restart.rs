@@ -121,7 +121,7 @@ mod tests {
     use api_types::nodes::NodeInfo;
     use base::error::{self, Code};
     use clap::Parser;
-    use scheduler::model::Availability;
+    use service::status::Availability;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     fn node(name: &str, id: u64, status: &str) -> NodeInfo {

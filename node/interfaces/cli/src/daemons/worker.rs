@@ -7,13 +7,13 @@ use api_types::tokens::TOKEN_PREFIX;
 use base::feature_level::Release;
 use clap::{Args, Subcommand};
 use client::remote;
-use fleet::command::MachineInfo;
 use service::spec::Amounts;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use worker::WorkerConfig;
 use worker::network::{Ipv4Net, NetworkConfig, NetworkMode};
+use worker_protocol::report::MachineInfo;
 
 /// Environment variable with a join token.
 pub(crate) const TOKEN_VARIABLE: &str = "SEAWORTHY_TOKEN";

@@ -34,14 +34,14 @@ use api_types::services::{ScaleRequest, ServiceInfo, TaskInfo};
 use api_types::{Call, Operation};
 use base::error;
 use client::remote::Remote;
-use fleet::report::exit_reason;
 use rt::Instant;
-use scheduler::model::Phase;
 use serde_json::{Value, json};
 use service::Spec;
 use service::spec::Mode;
+use service::status::Phase;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use worker_protocol::report::exit_reason;
 
 /// Poll interval of `--wait`.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -6,7 +6,7 @@ use crate::sites::args::Follow;
 use crate::sites::{member, topics as site_topics};
 use crate::{Error, table};
 use api_types::site::SiteInfo;
-use fleet::site::FOLLOWER_USER_PREFIX;
+use cluster_types::site::FOLLOWER_USER_PREFIX;
 use serde_json::json;
 
 pub(crate) async fn run(

@@ -26,9 +26,9 @@ use client::remote::Remote;
 use compose::project::{Condition, Dependency, Project, Stack};
 use futures::{StreamExt, TryStreamExt, stream};
 use rt::Instant;
-use scheduler::model::Phase;
 use serde_json::{Value, json};
 use service::Spec;
+use service::status::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The label with [`Stack::origin`].

@@ -20,8 +20,8 @@ use api_types::params::{FORCE, NODE};
 use api_types::volumes::VolumeInfo;
 use client::remote::Remote;
 use operator::restart::wait_until_empty;
-use scheduler::model::Availability;
 use service::spec::Amounts;
+use service::status::Availability;
 use std::collections::BTreeMap;
 
 pub async fn run(

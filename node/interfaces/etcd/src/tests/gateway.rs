@@ -1,7 +1,7 @@
 //! The JSON gateway, and through it locks, elections and the progress of watches.
 
 use super::server::TestServer;
-use fleet::access::AuthMode;
+use access::AuthMode;
 use rt::Stream;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -122,8 +122,8 @@ async fn other_sites_and_callers_without_a_key_are_refused() {
         let error = send(&server, head, r#"{"key":"YQ=="}"#).await.next().await;
         assert_eq!(error["code"], code, "{head}");
     }
-    server.change_fleet(|fleet| {
-        let access = std::sync::Arc::make_mut(&mut fleet.access);
+    server.change_cluster(|cluster| {
+        let access = std::sync::Arc::make_mut(&mut cluster.access.settings);
         (access.mode, access.is_set) = (AuthMode::Required, true);
     });
     for path in [

@@ -3,10 +3,10 @@
 use super::server::{Stream, TestServer};
 use super::{gateway, op, put, range};
 use crate::messages::*;
+use access::AuthMode;
 use base::config::Limits;
 use base::error::{Code, Error};
 use base::types::Revision;
-use fleet::access::AuthMode;
 use identity::{ApiKey, Grants};
 use rt::budget::Purpose;
 use serde_json::json;
@@ -21,10 +21,10 @@ fn require_key(server: &TestServer, right: &str) -> Option<String> {
     let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");
     let user = "shop".parse().unwrap();
     let (text, key) = ApiKey::create(user, grants, &Grants::all(), None, 0, &mut rng).unwrap();
-    server.change_fleet(|fleet| {
-        let access = Arc::make_mut(&mut fleet.access);
+    server.change_cluster(|cluster| {
+        let access = Arc::make_mut(&mut cluster.access.settings);
         (access.mode, access.is_set) = (AuthMode::Required, true);
-        fleet.api_keys.insert(key.id.clone(), key);
+        cluster.access.api_keys.insert(key.id.clone(), key);
     });
     Some(text.to_string())
 }
@@ -252,7 +252,7 @@ async fn a_key_that_is_revoked_before_the_request_arrives_writes_nothing() {
     let mut delayed = client.open("etcdserverpb.KV/Put").await;
     // The server has seen the head of the first call when it answers this one.
     let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
-    server.change_fleet(|fleet| fleet.api_keys = Default::default());
+    server.change_cluster(|cluster| cluster.access.api_keys = Default::default());
     delayed.send(&put("b", ""));
     assert_eq!(delayed.next::<PutResponse>().await.unwrap_err().0, 16);
     server.stop().await;
@@ -263,7 +263,7 @@ async fn an_unknown_key_is_refused_only_if_a_leader_confirms_the_state() {
     let server = TestServer::new().await;
     let mut client = server.client().await;
     let key = require_key(&server, "read").unwrap();
-    server.change_fleet(|fleet| fleet.api_keys = Default::default());
+    server.change_cluster(|cluster| cluster.access.api_keys = Default::default());
     let login = AuthenticateRequest {
         name: identity::api_key::id_of(&key).unwrap().to_owned(),
         password: key.clone(),
@@ -359,10 +359,10 @@ async fn watches_leave_room_for_writes_in_the_queue_of_the_replica() {
     let (env, tasks) = (rt::real::env("test").unwrap(), rt::TaskGroup::default());
     let (requests, queue) = tokio::sync::mpsc::channel(8);
     let (_told, status) = tokio::sync::watch::channel(handle::testing::status());
-    let (_publisher, fleet) = fleet::publisher::Publisher::new();
+    let (_publisher, cluster) = handle::publisher::Publisher::new();
     let (clock, timeout) = (env.clock.clone(), Duration::from_secs(60));
     let metrics = Arc::new(String::new);
-    let handle = handle::Handle::new(requests, status, fleet, clock, timeout, metrics);
+    let handle = handle::Handle::new(requests, status, cluster, clock, timeout, metrics);
     for _ in 0..20 {
         let handle = handle.clone();
         let query = state::HistoryQuery::new(Revision(1), "a", "");

@@ -9,8 +9,8 @@ mod limits;
 mod server;
 
 use crate::messages::*;
+use access::AuthMode;
 use bytes::Bytes;
-use fleet::access::AuthMode;
 use identity::{ApiKey, Grants};
 use server::TestServer;
 use std::sync::Arc;
@@ -272,10 +272,10 @@ async fn a_cluster_that_requires_authentication_accepts_only_keys_with_the_right
     let user = "shop".parse().unwrap();
     let made = ApiKey::create(user, grants, &Grants::all(), None, 0, &mut rng);
     let (text, key) = made.unwrap();
-    server.change_fleet(|fleet| {
-        let access = Arc::make_mut(&mut fleet.access);
+    server.change_cluster(|cluster| {
+        let access = Arc::make_mut(&mut cluster.access.settings);
         (access.mode, access.is_set) = (AuthMode::Required, true);
-        fleet.api_keys.insert(key.id.clone(), key.clone());
+        cluster.access.api_keys.insert(key.id.clone(), key.clone());
     });
     let mut client = server.client().await;
     let refused = client

@@ -5,16 +5,16 @@ use base::config::Limits;
 use base::types::{ClusterId, Index, Revision, Term};
 use base::view::Memory;
 use bytes::{BufMut, Bytes, BytesMut};
-use fleet::Fleet;
-use fleet::publisher::Publisher;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use handle::memory::cover;
+use handle::publisher::Publisher;
 use handle::testing::status;
 use handle::{Handle, LeaseStatus, ReadFreshness, Request, Status};
 use prost::Message;
 use rt::budget::Budget;
 use rt::{Env, TaskGroup};
+use state::ClusterState;
 use state::command::{Limits as StateLimits, Outcome};
 use state::{Batch, Entry, Genesis, genesis};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -88,10 +88,10 @@ impl TestServer {
         }
     }
 
-    pub(super) fn change_fleet(&self, change: impl FnOnce(&mut Fleet)) {
-        let mut fleet = Fleet::clone(&self.publisher.fleet());
-        change(&mut fleet);
-        let published = self.publisher.publish(Arc::new(fleet));
+    pub(super) fn change_cluster(&self, change: impl FnOnce(&mut ClusterState)) {
+        let mut cluster = ClusterState::clone(&self.publisher.cluster());
+        change(&mut cluster);
+        let published = self.publisher.publish(Arc::new(cluster));
         self.publisher.notify(published);
     }
 

@@ -15,9 +15,9 @@ use api_types::volumes::VolumeInfo;
 use base::error::{self, Code};
 use base::types::ClusterId;
 use client::remote::{Error, Remote};
-use fleet::assignment::volume_dir;
 use service::Desired;
 use std::collections::{BTreeMap, BTreeSet};
+use worker_protocol::assignment::volume_dir;
 
 /// What happens to a task when its worker registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

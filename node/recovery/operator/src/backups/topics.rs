@@ -13,7 +13,6 @@ use backup::{Manifest, Storage};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
-use fleet::streams::OFFSETS;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -21,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use stream::backup::{Checkpoint, CompactionBounds};
 use stream::compaction::Compaction;
+use topics::OFFSETS;
 
 /// Checkpoints that are requested at the same time.
 const CHECKPOINTS_MAX: usize = 32;

@@ -15,7 +15,7 @@ use base::error::{self, Code};
 use client::remote::{Error, Remote};
 use lock::RestartLock;
 use managers::{PAUSE, STEP_MAX};
-use scheduler::model::Availability;
+use service::status::Availability;
 use std::time::Duration;
 
 /// What happens to the tasks of a worker that restarts.

@@ -16,8 +16,8 @@ use api_types::site::{
     Failover, PairRequest, Promotion, SiteAnswer, SiteInfo, SitePeer, SiteRole, SiteWitness,
 };
 use client::remote::{Error, Remote};
-use fleet::site::{FOLLOWER_USER_PREFIX, PEER_USER};
-use fleet::site_topics::matches;
+use cluster_types::site::{FOLLOWER_USER_PREFIX, PEER_USER};
+use cluster_types::site_topics::matches;
 use rand_core::RngCore;
 use rt::Env;
 use serde_json::json;

@@ -16,15 +16,16 @@ use api_types::site_topics::{SiteTopic, SiteTopicsAnswer};
 use base::error::Error;
 use base::types::GroupId;
 use broker::ClusterBroker;
-use fleet::Fleet;
-use fleet::site::{SiteChange, SiteRole};
-use fleet::site_topics::{FollowedTopic, TopicChange, TopicCopies, TopicCopy};
-use fleet::streams::Topic;
+use cluster_types::site::SiteRole;
+use cluster_types::site_topics::{FollowedTopic, TopicChange, TopicCopies, TopicCopy};
 use offsets::Offsets;
 use records::{Link, Partitions};
+use state::ClusterState;
+use state::cluster::SiteChange;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::follow::Fence;
+use topics::Topic;
 
 /// A round copies records for this time.
 const ROUND_TIME: Duration = Duration::from_secs(1);
@@ -124,8 +125,8 @@ impl Follower<'_> {
             && primary.peer_version == context.site.state.version;
         let fence = has_yielded.then_some(primary.version);
         let matched = match_topics(context, &list).await;
-        let fleet = context.handle.fleet();
-        let topics = followed(context, &fleet, &list);
+        let cluster = context.handle.cluster();
+        let topics = followed(context, &cluster, &list);
         // First the offsets: their fence ends the transactions, whose markers the records need.
         let read = match topics.is_empty() {
             true => Ok(()),
@@ -208,18 +209,21 @@ fn known_copy(known: &TopicCopies, topic: &Followed) -> TopicCopy {
 
 /// Creates, changes and removes topics until they are those of the primary.
 async fn match_topics(context: &Context, list: &SiteTopicsAnswer) -> Result<(), Error> {
-    let fleet = context.handle.fleet();
-    if !fleet.is_above(list.counters) {
+    let cluster = context.handle.cluster();
+    if !cluster
+        .streams
+        .is_above(cluster.site.as_deref(), list.counters)
+    {
         commit(context, TopicChange::Raise(list.counters)).await?;
     }
     let mut changes = Vec::new();
-    for (name, own) in fleet.followed_topics() {
+    for (name, own) in cluster.followed_topics() {
         let primary = list.topics.get(name);
-        if !primary.is_some_and(|primary| is_copy(context, &fleet, name, own, primary)) {
+        if !primary.is_some_and(|primary| is_copy(context, &cluster, name, own, primary)) {
             changes.push((name.clone(), TopicChange::Remove(name.clone())));
         }
     }
-    for topic in followed(context, &fleet, list) {
+    for topic in followed(context, &cluster, list) {
         let (name, primary) = (topic.name.to_owned(), topic.primary);
         if topic.own.is_none_or(|own| own.settings != primary.settings) {
             let wanted = FollowedTopic {
@@ -255,12 +259,12 @@ async fn match_topics(context: &Context, list: &SiteTopicsAnswer) -> Result<(), 
 
 fn followed<'a>(
     context: &Context,
-    fleet: &'a Fleet,
+    cluster: &'a ClusterState,
     list: &'a SiteTopicsAnswer,
 ) -> Vec<Followed<'a>> {
     let topics = list.topics.iter().map(|(name, primary)| {
-        let own = fleet.streams.topics.get(name).filter(|own| {
-            is_copy(context, fleet, name, own, primary)
+        let own = cluster.streams.topics.get(name).filter(|own| {
+            is_copy(context, cluster, name, own, primary)
                 && own.partitions.len() == primary.partitions.len()
         });
         Followed { name, primary, own }
@@ -269,10 +273,16 @@ fn followed<'a>(
 }
 
 /// Whether the topic `own` is a copy of `primary`, or can grow into one.
-fn is_copy(context: &Context, fleet: &Fleet, name: &str, own: &Topic, primary: &SiteTopic) -> bool {
+fn is_copy(
+    context: &Context,
+    cluster: &ClusterState,
+    name: &str,
+    own: &Topic,
+    primary: &SiteTopic,
+) -> bool {
     let cluster_id = context.handle.subscribe_status().borrow().cluster_id;
-    let site = fleet.site.as_ref();
-    site.is_some_and(|site| site.topics.origin(cluster_id, name, own) == primary.origin)
+    let site = cluster.site.as_ref();
+    site.is_some_and(|site| site.topics.origin(cluster_id, name, own.id) == primary.origin)
         && own.partitions.len() <= primary.partitions.len()
 }
 
@@ -294,6 +304,6 @@ fn own_fence(context: &Context) -> Fence {
 
 /// The partition of this site that has the committed offsets.
 fn offsets_group(context: &Context) -> Option<GroupId> {
-    let fleet = context.handle.fleet();
-    fleet.streams.offsets().map(|(group, _)| group)
+    let cluster = context.handle.cluster();
+    cluster.streams.offsets().map(|(group, _)| group)
 }

@@ -11,7 +11,7 @@ use api_types::site_topics::{
 };
 use base::error::Error;
 use base::types::{GroupId, NodeId};
-use fleet::site_topics::{TopicChange, TopicCopy};
+use cluster_types::site_topics::{TopicChange, TopicCopy};
 use futures::StreamExt;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -274,8 +274,8 @@ async fn write(
 /// Removes the copy of a topic. The next round creates it again.
 async fn begin_again(context: &Context, link: &Link) -> Error {
     let error = link.error("the copy has missed tombstones, so the topic is copied again");
-    let fleet = context.handle.fleet();
-    if fleet.streams.partitions.contains_key(&link.own) {
+    let cluster = context.handle.cluster();
+    if cluster.streams.partitions.contains_key(&link.own) {
         tracing::warn!(%error, "this standby is too far behind");
         // After a failure, the next read leads here again.
         commit(context, TopicChange::Remove(link.topic.clone()))

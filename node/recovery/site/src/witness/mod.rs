@@ -17,8 +17,8 @@ pub use server::run;
 use crate::Context;
 use crate::peer::conflict;
 use base::error::{Code, Error};
-use fleet::Fleet;
-use fleet::site::Site;
+use cluster_types::site::Site;
+use state::ClusterState;
 use std::time::Duration;
 
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -38,14 +38,14 @@ pub(crate) fn interval(site: &Site) -> Duration {
 /// never hears of a role that the site had before it got this witness.
 pub(crate) async fn ask(
     context: &Context,
-    fleet: &Fleet,
+    cluster: &ClusterState,
     request: fn(&Site, u64) -> Request,
 ) -> Result<Answer, Error> {
-    let site = fleet.site.as_deref();
+    let site = cluster.site.as_deref();
     let Some((site, witness)) = site.and_then(|site| Some((site, site.witness.as_ref()?))) else {
         return Err(conflict("this site has no witness".to_owned()));
     };
-    let text = context.credentials(fleet).await?.witness_token;
+    let text = context.credentials(cluster).await?.witness_token;
     let Some((token, pairing)) = text.as_deref().and_then(split_token) else {
         let message = "the token of the witness is lost or incomplete: run `site pair` again";
         return Err(conflict(message.to_owned()));

@@ -3,7 +3,7 @@
 //! Each run of `site pair` is a new pairing, with a random number. A standby never takes back its
 //! report to a witness that it has left, so that report must not count for a later pairing.
 
-use fleet::site::{Site, SiteRole};
+use cluster_types::site::{Site, SiteRole};
 use rt::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -22,7 +22,14 @@ async fn clients_get_the_addresses_of_the_listener_through_which_they_came() {
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
     cluster.create_with_replicas("a", 3, 1).await;
-    let brokers = cluster.any().running.handle.fleet().streams.brokers.clone();
+    let brokers = cluster
+        .any()
+        .running
+        .handle
+        .cluster()
+        .streams
+        .brokers
+        .clone();
     for broker in brokers.values() {
         let stored = serde_json::to_value(broker).unwrap();
         assert_eq!(stored, serde_json::json!({ "address": broker.address }));
@@ -42,8 +49,8 @@ async fn clients_get_the_addresses_of_the_listener_through_which_they_came() {
     }
     let node = cluster.any();
     let outside = |id| {
-        let fleet = node.running.handle.fleet();
-        let broker = fleet.streams.brokers.get(&NodeId(id))?;
+        let state = node.running.handle.cluster();
+        let broker = state.streams.brokers.get(&NodeId(id))?;
         broker.details.listeners.get("outside").cloned()
     };
     let is_so = async || outside(1).and(outside(2)).is_some();

@@ -25,13 +25,13 @@ async fn records_survive_the_replacement_of_all_disks() {
             .id;
         let clock = cluster.any().env.clock.clone();
         let has_replicas = |node: &Node| {
-            let (status, fleet) = (node.running.handle.status(), node.running.handle.fleet());
+            let (status, state) = (node.running.handle.status(), node.running.handle.cluster());
             let voters = status
                 .members
                 .iter()
                 .filter(|one| one.role != Role::Learner);
-            let partitions = fleet.streams.partitions.values();
-            let has_one = |one: &&fleet::streams::Partition| one.voters.contains(&id);
+            let partitions = state.streams.partitions.values();
+            let has_one = |one: &&topics::Partition| one.voters.contains(&id);
             voters.count() == 3 && partitions.filter(|one| has_one(one)).count() == 2
         };
         let moved = async {

@@ -36,12 +36,12 @@ impl Cluster<'_> {
             if replicas == expected && answer.moving == 0 {
                 return answer;
             }
-            let fleet = self.any().running.handle.fleet();
-            for partition in fleet.streams.partitions.values() {
-                let wanted = fleet.streams.wanted_replicas(partition) as usize;
+            let cluster = self.any().running.handle.cluster();
+            for partition in cluster.streams.partitions.values() {
+                let wanted = cluster.streams.wanted_replicas(partition) as usize;
                 assert!(partition.voters.len() >= wanted, "{partition:?}");
             }
-            assert!(clock.now() < deadline, "{answer:?} {:?}", fleet.streams);
+            assert!(clock.now() < deadline, "{answer:?} {:?}", cluster.streams);
             clock.sleep(Duration::from_millis(50)).await;
         }
     }

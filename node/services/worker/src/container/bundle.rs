@@ -10,7 +10,6 @@ use super::permanent_error;
 use crate::process::{PATH, volume_variable};
 use crate::secret_files::{IN_CONTAINER, VARIABLE};
 use crate::task_types::ExecutorError;
-use fleet::assignment::Assignment;
 use rt::process::ContainerRuntime;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,6 +17,7 @@ use service::Spec;
 use service::spec::{Mount, StopSignal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use worker_protocol::assignment::Assignment;
 
 /// The annotation with the signal for a graceful stop.
 pub(super) const STOP_SIGNAL: &str = "seaworthy.stop-signal";

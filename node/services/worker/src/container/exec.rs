@@ -5,8 +5,8 @@ use super::{ContainerExecutor, on_io_thread};
 use crate::exec::Launch;
 use api_types::exec::ExecRequest;
 use base::error::{Code, Error};
-use fleet::assignment::Assignment;
 use std::sync::Arc;
+use worker_protocol::assignment::Assignment;
 
 impl ContainerExecutor {
     pub(super) async fn launch_exec(

@@ -2,11 +2,11 @@
 
 use super::key::Key;
 use super::{ContainerExecutor, on_io_thread, write};
-use fleet::assignment::Assignment;
 use rt::processes::Command;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
+use worker_protocol::assignment::Assignment;
 
 impl ContainerExecutor {
     /// Runs a program in a container. After the timeout it is killed.

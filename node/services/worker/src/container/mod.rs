@@ -80,8 +80,6 @@ use base::knobs::Knobs;
 use base::types::TaskId;
 use bundle::{Bundle, STOP_SIGNAL};
 use files::disk_error;
-use fleet::assignment::Assignment;
-use fleet::report::Exit;
 use key::{Key, handle, parse_handle};
 use locks::{ImageLocks, Preparing};
 use rt::net::BoxFuture;
@@ -97,6 +95,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use store::{RECORD_FILE, Store, TaskImage};
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
 
 /// Timeout of all runtime commands except running a container.
 const RUNTIME_TIME: Duration = Duration::from_secs(20);

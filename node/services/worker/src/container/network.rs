@@ -7,13 +7,13 @@ use super::store::{self, RECORD_FILE, TaskImage};
 use super::{ContainerExecutor, permanent_error, temporary_error};
 use crate::network::{Attachment, Networking};
 use crate::task_types::ExecutorError;
-use fleet::assignment::Assignment;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use worker_protocol::assignment::Assignment;
 
 const HOSTS: &str = "/etc/hosts";
 const RESOLVERS: &str = "/etc/resolv.conf";

@@ -5,12 +5,12 @@ use super::{ContainerExecutor, on_io_thread, overlay, temporary_error};
 use crate::network::Attachment;
 use crate::secret_files::SecretFile;
 use crate::task_types::{ExecutorError, ProcessHandle};
-use fleet::assignment::Assignment;
 use rt::processes;
 use rt::processes::{Command, ExitInfo, ProcessId};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
+use worker_protocol::assignment::Assignment;
 
 /// First and longest pause between two checks whether a container has started.
 const BEGIN_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));

@@ -108,7 +108,7 @@ impl BundleOptions {
     /// `dir` is the worker's directory.
     pub(super) fn of(
         dir: &Path,
-        assignment: &fleet::assignment::Assignment,
+        assignment: &worker_protocol::assignment::Assignment,
     ) -> Result<Self, ExecutorError> {
         let volumes = assignment
             .spec

@@ -4,8 +4,8 @@ use super::{Channel, Failure, ManagerClient, Registered, millis};
 use api_types::Call;
 use api_types::operations::PollEndpoints;
 use api_types::params::{CLUSTER, ENDPOINTS_INDEX, WAIT_MS, WORKER};
-use fleet::worker_protocol::EndpointsAnswer;
 use std::time::Duration;
+use worker_protocol::EndpointsAnswer;
 
 /// Longest wait of one poll. A manager that hangs delays the news by little more.
 const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -8,8 +8,8 @@ use super::environment::{ManagerMode, TestCluster};
 use super::{assignment, writer};
 use crate::task_types::{ProcessHandle, Signal};
 use base::types::TaskId;
-use fleet::assignment::Assignment;
 use service::{Desired, Spec, State};
+use worker_protocol::assignment::Assignment;
 
 fn web(id: u64) -> Assignment {
     let mut spec = Spec::new("web", &["web"]);

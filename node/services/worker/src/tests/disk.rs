@@ -9,13 +9,13 @@ use crate::core::Worker;
 use crate::disk::{Decoded, Disk, Error, decode, encode};
 use crate::worker_types::{Input, PersistentState};
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
-use fleet::assignment::Assignments;
 use proptest::prelude::*;
 use rt::{IoThread, real};
 use rustix::fs::{Mode, OFlags};
 use service::Spec;
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use worker_protocol::assignment::Assignments;
 
 /// A worker's state with all kinds of contents.
 fn full() -> PersistentState {

@@ -4,8 +4,8 @@ use super::model::Model;
 use super::{assignment, kind};
 use crate::worker_types::{Input, PersistentState};
 use base::types::{ClusterId, Epoch, WorkerId};
-use fleet::assignment::Assignments;
 use service::Desired;
+use worker_protocol::assignment::Assignments;
 
 impl Model {
     pub(super) fn want_less(&mut self, a: u16, b: u16) {

@@ -19,10 +19,10 @@ mod task;
 use super::task_types::Timing;
 use base::knobs::Knobs;
 use base::types::{ServiceId, TaskId};
-use fleet::assignment::Assignment;
 use service::spec::{Health, HealthCheck, Mount, RestartCondition};
 use service::{Desired, Spec};
 use std::collections::{BTreeMap, BTreeSet};
+use worker_protocol::assignment::Assignment;
 
 /// Default timing parameters.
 fn timing() -> Timing {

@@ -9,10 +9,10 @@ use crate::task_types;
 use crate::task_types::{ExecutorError, NO_LEASE_NEEDED, ProcessHandle, Signal};
 use crate::worker_types::{Effect, Input, PersistentState, RunningAttempt};
 use base::types::{Incarnation, TaskId};
-use fleet::report::Exit;
-use fleet::report::Report;
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use worker_protocol::report::Exit;
+use worker_protocol::report::Report;
 
 /// A random action: its kind, and two numbers as parameters.
 pub(super) type Op = (u8, u16, u16);

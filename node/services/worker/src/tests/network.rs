@@ -7,11 +7,11 @@
 use super::environment::TestCluster;
 use crate::network::{Attachment, Network, Networking};
 use base::types::TaskId;
-use fleet::assignment::Assignment;
 use rt::net::BoxFuture;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use worker_protocol::assignment::Assignment;
 
 /// A network for no containers, which records when it is resumed and closed.
 #[derive(Default)]

@@ -8,10 +8,10 @@ use crate::task_types;
 use crate::task_types::{Effect, ExecutorError, NO_LEASE_NEEDED, ProcessHandle};
 use crate::worker_types::{Input, PersistentState};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
-use fleet::assignment::Assignments;
-use fleet::report::Exit;
 use proptest::prelude::*;
 use service::{Desired, State};
+use worker_protocol::assignment::Assignments;
+use worker_protocol::report::Exit;
 
 /// Random sequences of actions.
 fn ops(len_max: usize) -> impl Strategy<Value = Vec<Op>> {
@@ -42,7 +42,7 @@ fn task_input() -> impl Strategy<Value = task_types::Input> {
         6 => (attempt, 0_u32..20, any::<bool>())
             .prop_map(|(attempt, number, healthy)| task_types::Input::Checked { attempt, number, healthy }),
         1 => proptest::option::of(handle).prop_map(|found| task_types::Input::Resumed {
-            found: found.ok_or(fleet::report::Exit::UNKNOWN),
+            found: found.ok_or(worker_protocol::report::Exit::UNKNOWN),
         }),
         1 => (0_u64..20_000).prop_map(|grace_max_ms| task_types::Input::Shutdown { grace_max_ms }),
     ]

@@ -11,14 +11,14 @@ use crate::process::ProcessExecutor;
 use crate::task_types::{ProcessHandle, Signal};
 use base::knobs::Knobs;
 use base::types::TaskId;
-use fleet::assignment::Assignment;
-use fleet::report::Exit;
 use rt::{Env, real};
 use service::Spec;
 use service::spec::{Health, HealthCheck, StopSignal};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
 
 /// Timeout of every operation.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

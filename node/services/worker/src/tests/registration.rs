@@ -6,11 +6,11 @@ use crate::task_types::{Effect, Input, ProcessHandle, Signal};
 use crate::worker_types;
 use crate::worker_types::{PersistentState, RunningAttempt};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
-use fleet::assignment::Assignment;
-use fleet::assignment::{Assignments, SealedSecret};
-use fleet::report::Exit;
-use fleet::report::Identity;
 use service::{Desired, Spec, State};
+use worker_protocol::assignment::Assignment;
+use worker_protocol::assignment::{Assignments, SealedSecret};
+use worker_protocol::report::Exit;
+use worker_protocol::report::Identity;
 
 const INCARNATION: Incarnation = Incarnation(5);
 

@@ -7,19 +7,20 @@
 
 use crate::secret_files::open;
 use base::error::Code;
+use base::records::EntryContext;
 use base::types::{Epoch, NodeId, TaskId, WorkerId};
-use fleet::apply::EntryContext;
-use fleet::assignment::Assignment;
-use fleet::assignment::Assignments;
 use fleet::secret::Version;
-use fleet::{Command, Fleet, WorkerDetails};
+use fleet::{Command, WorkerDetails};
 use handle::vault::Vault;
 use rt::real;
 use scheduler::model::Task;
 use secrets::seal::{KEY_BYTES, KeyPair};
 use service::Spec;
 use service::spec::SecretMount;
+use state::ClusterState;
 use std::path::Path;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::assignment::Assignments;
 use zeroize::Zeroizing;
 
 const VALUE: &[u8] = b"correct horse battery staple";
@@ -27,7 +28,7 @@ const WORKER: WorkerId = WorkerId(40);
 
 /// The replicated state, and the data directories of the managers.
 struct World {
-    fleet: Fleet,
+    cluster: ClusterState,
     index: u64,
     home: tempfile::TempDir,
 }
@@ -35,20 +36,23 @@ struct World {
 impl World {
     fn new() -> World {
         World {
-            fleet: Fleet::default(),
+            cluster: ClusterState::default(),
             index: 10,
             home: tempfile::tempdir().unwrap(),
         }
     }
 
-    fn run(&mut self, command: Command) -> Result<fleet::CommandResult, String> {
+    fn run(
+        &mut self,
+        command: impl Into<state::ClusterCommand>,
+    ) -> Result<base::records::CommandResult, String> {
         self.index += 1;
         let at = EntryContext {
             index: self.index,
             time_ms: 1_000,
             ..EntryContext::default()
         };
-        let done = self.fleet.apply(&command, at);
+        let done = self.cluster.apply(&command.into(), at);
         done.map_err(|refused| refused.message)
     }
 
@@ -67,7 +71,7 @@ impl World {
         let share = vault
             .share(&vault.generate_key(), node, public_key)
             .unwrap();
-        self.run(Command::KeyringCreate {
+        self.run(access::Command::KeyringCreate {
             node,
             public_key,
             share,
@@ -80,12 +84,16 @@ impl World {
     async fn share(&mut self, from: (&Vault, u64), to: (&Vault, u64)) {
         let node = NodeId(to.1);
         let public_key = to.0.pair().await.unwrap().public();
-        self.run(Command::KeyringJoin { node, public_key }).unwrap();
+        self.run(access::Command::KeyringJoin { node, public_key })
+            .unwrap();
         let pair = from.0.pair().await.unwrap();
-        let key = from.0.data_key(&pair, &self.fleet, NodeId(from.1)).unwrap();
+        let key = from
+            .0
+            .data_key(&pair, &self.cluster, NodeId(from.1))
+            .unwrap();
         let share = from.0.share(&key, node, public_key).unwrap();
-        let key = self.fleet.keyring.id;
-        self.run(Command::KeyringShare {
+        let key = self.cluster.access.keyring.id;
+        self.run(access::Command::KeyringShare {
             key,
             node,
             public_key,
@@ -96,11 +104,11 @@ impl World {
 
     async fn put(&mut self, by: (&Vault, u64), name: &str, version: u64) -> Result<(), String> {
         let pair = by.0.pair().await.unwrap();
-        let key = by.0.data_key(&pair, &self.fleet, NodeId(by.1)).unwrap();
+        let key = by.0.data_key(&pair, &self.cluster, NodeId(by.1)).unwrap();
         let value = Zeroizing::new(VALUE.to_vec());
         let sealed = by.0.seal(&key, name, version, &value);
         let data = Version {
-            key: self.fleet.keyring.id,
+            key: self.cluster.access.keyring.id,
             bytes: VALUE.len() as u64,
             sealed,
         };
@@ -119,7 +127,7 @@ impl World {
             public_key: Some(pair.public()),
             ..WorkerDetails::default()
         };
-        self.fleet.worker_details.insert(WORKER, note);
+        self.cluster.fleet.worker_details.insert(WORKER, note);
         let mut spec = Spec::new("web", &["run"]);
         spec.secrets.push(SecretMount::new("db"));
         let task = Task {
@@ -127,7 +135,7 @@ impl World {
             secrets: [("db".to_owned(), 1)].into(),
             ..Task::default()
         };
-        self.fleet.view.tasks.insert(task.id, task);
+        self.cluster.fleet.view.tasks.insert(task.id, task);
         let given = Assignment {
             task: TaskId(1),
             service: Default::default(),
@@ -155,7 +163,7 @@ async fn delivered(
     mut given: Assignments,
 ) -> Result<Assignment, Code> {
     let to = (NodeId(by.1), WORKER);
-    let done = by.0.add_secrets(&world.fleet, to, &mut given).await;
+    let done = by.0.add_secrets(&world.cluster, to, &mut given).await;
     done.map_err(|error| error.code)?;
     Ok(given.tasks.remove(0))
 }
@@ -199,7 +207,7 @@ async fn every_manager_decrypts_secrets_even_after_losing_its_disk() {
     let task = delivered(&world, (&first, 1), given).await.unwrap();
     assert!(open(&pair, WORKER, &task).is_ok());
     assert!(!holds_clear_text(world.home.path()));
-    let records: Vec<_> = world.fleet.take_changes();
+    let records: Vec<_> = world.cluster.take_changes();
     assert!(!records.is_empty());
     let texts = records.into_iter().filter_map(|record| record.value);
     assert!(!texts.into_iter().any(|value| contains(&value)));
@@ -211,7 +219,7 @@ async fn lost_data_key_is_reported_and_replaced() {
     let pair = KeyPair::from_private(&[9; KEY_BYTES]);
     let first = world.make(1).await;
     world.put((&first, 1), "db", 1).await.unwrap();
-    let refused = world.run(Command::KeyringCreate {
+    let refused = world.run(access::Command::KeyringCreate {
         node: NodeId(2),
         public_key: pair.public(),
         share: first
@@ -222,7 +230,7 @@ async fn lost_data_key_is_reported_and_replaced() {
     std::fs::remove_dir_all(world.home.path().join("1")).unwrap();
     let first = world.vault(1);
     let public_key = first.pair().await.unwrap().public();
-    let join = Command::KeyringJoin {
+    let join = access::Command::KeyringJoin {
         node: NodeId(1),
         public_key,
     };
@@ -246,7 +254,7 @@ async fn lost_data_key_is_reported_and_replaced() {
         message_of(&task)
     );
     world.put((&first, 1), "db", 2).await.unwrap();
-    let living = world.fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
+    let living = world.cluster.fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
     living.secrets.insert("db".to_owned(), 2);
     let task = delivered(&world, (&first, 1), given).await.unwrap();
     assert!(open(&pair, WORKER, &task).is_ok());
@@ -268,8 +276,12 @@ async fn versions_used_by_tasks_are_kept() {
     for version in 2..5 {
         world.put(by, "db", version).await.unwrap();
     }
-    let kept: Vec<u64> = world.fleet.secrets["db"].versions.keys().copied().collect();
+    let kept: Vec<u64> = world.cluster.fleet.secrets["db"]
+        .versions
+        .keys()
+        .copied()
+        .collect();
     assert_eq!(kept, [1, 4], "the version of the task and the newest one");
-    let loaded = world.fleet.view.secrets["db"];
+    let loaded = world.cluster.fleet.view.secrets["db"];
     assert_eq!(loaded, 4);
 }

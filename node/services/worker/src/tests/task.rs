@@ -3,9 +3,9 @@
 use super::{assignment, checked, timing, writer};
 use crate::task::Task;
 use crate::task_types::{Effect, ExecutorError, Input, NO_LEASE_NEEDED, ProcessHandle, Signal};
-use fleet::report::Exit;
 use service::spec::{RestartCondition, StopSignal};
 use service::{Desired, Spec, State};
+use worker_protocol::report::Exit;
 
 /// A task with its time.
 struct TestTask {

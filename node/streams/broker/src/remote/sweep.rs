@@ -67,8 +67,8 @@ impl Sweeper {
 
     /// The coordinator of consumer groups does this for the cluster.
     async fn sweep_deleted(&mut self) -> Result<(), Error> {
-        let fleet = self.store.shared.handle.fleet();
-        let streams = &fleet.streams;
+        let view = self.store.shared.control.view();
+        let streams = view.streams();
         let existing = streams.partitions.len() as u64;
         let deleted = Some(streams.counters.groups.saturating_sub(existing));
         if self.deleted == deleted || self.store.shared.offsets().is_err() {

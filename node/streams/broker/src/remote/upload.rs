@@ -7,7 +7,6 @@ use crate::local::lock;
 use crate::shared::Led;
 use base::types::{GroupId, NodeId};
 use bytes::Bytes;
-use handle::{Condition, Status};
 use rt::objects::Error;
 use rt::{Instant, IoThread};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,10 +51,8 @@ impl Uploader {
     /// Runs as long as the broker. Uploads one segment at a time, the partitions in turn.
     pub(crate) async fn run(mut self) {
         let shared = Arc::clone(&self.store.shared);
-        let mut status = shared.handle.subscribe_status();
         // Before that, it may know neither its id nor that of the cluster.
-        let is_running = |status: &Status| status.condition == Condition::Running;
-        if status.wait_for(is_running).await.is_err() {
+        if !shared.control.wait_until_running().await {
             return;
         }
         loop {
@@ -103,7 +100,7 @@ impl Uploader {
 
     /// Shows the other managers that this one uses the same store.
     async fn register(&mut self) -> Result<(), String> {
-        let status = self.store.shared.handle.status();
+        let status = self.store.shared.control.status();
         if !self.managers.contains(&status.id) {
             let name = format!("{}/{}", self.managers_dir(), status.id.0);
             let written = self.store.put(&name, Bytes::new()).await;
@@ -131,8 +128,8 @@ impl Uploader {
     /// Checks that all brokers are among `managers`: a replica can move to any of them. If each had
     /// a directory on its own disk, records would have only one copy.
     fn check_brokers(&self, managers: &BTreeSet<NodeId>) -> Result<(), String> {
-        let fleet = self.store.shared.handle.fleet();
-        let mut brokers = fleet.streams.brokers.keys();
+        let view = self.store.shared.control.view();
+        let mut brokers = view.streams().brokers.keys();
         match brokers.find(|node| !managers.contains(node)) {
             None => Ok(()),
             Some(node) => Err(format!(

@@ -2,8 +2,8 @@
 
 use crate::access::Accounts;
 use crate::broker::*;
+use access::{AccessSettings, AuthMode};
 use bytes::Bytes;
-use fleet::access::{Access, AuthMode};
 use identity::ApiKey;
 use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -271,7 +271,7 @@ impl TransactionCoordinator for OneTopic {
 /// A cluster with at most one API key.
 #[derive(Default)]
 pub(crate) struct OneKey {
-    pub(crate) access: Mutex<Access>,
+    pub(crate) access: Mutex<AccessSettings>,
     pub(crate) key: Mutex<Option<ApiKey>>,
     pub(crate) is_cut_off: AtomicBool,
 }
@@ -285,7 +285,7 @@ impl Accounts for OneKey {
         self.access().mode
     }
 
-    fn access(&self) -> Arc<Access> {
+    fn access(&self) -> Arc<AccessSettings> {
         Arc::new(self.access.lock().unwrap().clone())
     }
 

@@ -38,7 +38,7 @@ impl Control {
             .iter()
             .map(|one| one.id)
             .eq(founders.iter().map(|one| one.id))
-            && self.shared.fleet.fleet().backup.restored.is_none()
+            && self.shared.cluster.cluster().backup.restored.is_none()
             && u128::from(age_ms) < NEW_CLUSTER_AGE_MAX.as_millis();
         if !is_new || self.members.older_cluster.is_some() {
             return self.shared.set_older_cluster_warning(None);

@@ -1,10 +1,12 @@
 //! Tests of the authority, API keys, revoked certificates and the audit log.
 
 use super::*;
+use crate::cluster::audit::{ACCESS_MAX, AuditEntry};
+use ::access::Command;
+use ::access::{AuthMode, StoredAuthority};
+use ::access::{KeyRotation, PreviousKey};
 use ::secrets::seal::{DataKey, SealContext};
-use fleet::access::{AuthMode, StoredAuthority};
-use fleet::audit::{ACCESS_MAX, AuditEntry};
-use fleet::secret::{KeyRotation, PreviousKey, Version};
+use fleet::secret::Version;
 use identity::{ApiKey, Authority, Grants, PrivateKey};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -42,27 +44,27 @@ fn cluster_has_one_authority_per_data_key() {
     let why = test.refused(create(1, 0), "not the cluster's data key");
     assert_eq!(why, Refusal::Conflict);
     test.keyring();
-    let data_key = test.fleet.keyring.id;
+    let data_key = test.cluster.access.keyring.id;
     test.apply_ok(create(1, data_key));
     assert_eq!(test.event_kinds(), ["authority.created"]);
-    assert!(test.fleet.usable_authority().is_some());
+    assert!(test.cluster.access.usable_authority().is_some());
     test.refused(create(2, data_key), "already has an authority");
 
     // Restored without the data key: the managers need another authority for their certificates.
-    let mut restored = test.fleet.clone();
-    let from = fleet::backup::RestoredFrom {
+    let mut restored = test.cluster.clone();
+    let from = cluster_types::backup::RestoredFrom {
         cluster: base::types::ClusterId(1),
         index: base::types::Index(1),
         time_ms: 1,
         adopts_workers: false,
     };
-    let at = fleet::apply::EntryContext {
+    let at = base::records::EntryContext {
         index: 1_000,
         term: base::types::Term(9),
         time_ms: 1,
     };
     restored.restart(from, 1, (base::types::NodeId(1), None), at);
-    assert!(restored.usable_authority().is_none());
+    assert!(restored.access.usable_authority().is_none());
 }
 
 #[test]
@@ -71,7 +73,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
     test.keyring();
     let (mut rng, old) = (rng(4), DataKey::from_plaintext(&[2; 32]).unwrap());
     let authority = Authority::new(PrivateKey::generate(&mut rng));
-    let first = test.fleet.keyring.id;
+    let first = test.cluster.access.keyring.id;
     let record = authority.seal(&old, &mut rng);
     test.apply_ok(Command::AuthorityCreate {
         authority: StoredAuthority {
@@ -86,7 +88,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
         bytes: 1,
         sealed: sealed.clone(),
     };
-    test.apply_ok(Command::SecretPut {
+    test.apply_ok(fleet::Command::SecretPut {
         name: "db".to_owned(),
         version: 1,
         data: data(first),
@@ -97,7 +99,14 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
             id: first,
             sealed: sealed.clone(),
         },
-        managers: test.fleet.keyring.managers.clone().into_iter().collect(),
+        managers: test
+            .cluster
+            .access
+            .keyring
+            .managers
+            .clone()
+            .into_iter()
+            .collect(),
         authority: Some(record.rotate(next, (&old, &old), &mut rng).unwrap()),
     };
     let rotate = Command::KeysRotate {
@@ -106,32 +115,54 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
     let create_token = |letter: &str| Command::TokenCreate {
         hash: letter.repeat(64),
         ttl_ms: 100_000,
-        role: fleet::TokenRole::Worker,
+        role: ::access::TokenRole::Worker,
     };
     test.apply_ok(create_token("c"));
     test.apply_ok(rotate.clone());
     test.apply_ok(create_token("b"));
-    let second = test.fleet.keyring.id;
-    assert!(second > first && test.fleet.keyring.can_open(first));
-    assert!(test.fleet.usable_authority().unwrap().previous.is_some());
+    let second = test.cluster.access.keyring.id;
+    assert!(second > first && test.cluster.access.keyring.can_open(first));
+    assert!(
+        test.cluster
+            .access
+            .usable_authority()
+            .unwrap()
+            .previous
+            .is_some()
+    );
     test.refused(rotate.clone(), "the last rotation");
 
-    test.apply_ok(Command::PreviousKeyDrop { id: first });
-    assert!(test.fleet.keyring.can_open(first), "a secret needs it");
-    assert_eq!(test.fleet.sealed_with(first), Some(("db", 1)));
-    test.apply_ok(Command::SecretReseal {
+    test.apply_ok(crate::ControlCommand::PreviousKeyDrop { id: first });
+    assert!(
+        test.cluster.access.keyring.can_open(first),
+        "a secret needs it"
+    );
+    assert_eq!(test.cluster.fleet.sealed_with(first), Some(("db", 1)));
+    test.apply_ok(fleet::Command::SecretReseal {
         name: "db".to_owned(),
         version: 1,
         from: first,
         data: data(second),
     });
-    test.apply_ok(Command::PreviousKeyDrop { id: first });
-    assert!(!test.fleet.keyring.can_open(first));
+    test.apply_ok(crate::ControlCommand::PreviousKeyDrop { id: first });
+    assert!(!test.cluster.access.keyring.can_open(first));
     test.refused(rotate, "have changed");
     test.apply_ok(Command::AuthorityRetire);
     assert_eq!(test.last_event().kind, "authority.retired");
-    assert!(test.fleet.usable_authority().unwrap().previous.is_none());
-    let left = test.fleet.tokens.values().map(|token| token.hash.as_str());
+    assert!(
+        test.cluster
+            .access
+            .usable_authority()
+            .unwrap()
+            .previous
+            .is_none()
+    );
+    let left = test
+        .cluster
+        .access
+        .tokens
+        .values()
+        .map(|token| token.hash.as_str());
     assert_eq!(left.collect::<Vec<_>>(), ["b".repeat(64)]);
 }
 
@@ -141,7 +172,7 @@ fn last_administrator_keeps_the_api_key_while_auth_is_required() {
     let set = |mode| Command::AuthModeSet { mode };
     test.apply_ok(set(AuthMode::Warn));
     assert_eq!(test.last_event().message, "auth set to warn, was off");
-    assert!(!test.fleet.has_administrator(None, test.now_ms));
+    assert!(!test.cluster.access.has_administrator(None, test.now_ms));
     let create = |expires_ms, seed: u8| {
         let (grants, user) = (Grants::all(), "root".parse().unwrap());
         let made = ApiKey::create(user, grants, &Grants::all(), expires_ms, 0, &mut rng(seed));
@@ -150,12 +181,12 @@ fn last_administrator_keeps_the_api_key_while_auth_is_required() {
         }
     };
     test.apply_ok(create(Some(HOUR_MS), 1));
-    assert!(!test.fleet.has_administrator(None, test.now_ms));
+    assert!(!test.cluster.access.has_administrator(None, test.now_ms));
     test.apply_ok(create(None, 2));
-    assert!(test.fleet.has_administrator(None, test.now_ms));
+    assert!(test.cluster.access.has_administrator(None, test.now_ms));
     test.apply_ok(set(AuthMode::Required));
-    assert_eq!(test.fleet.access.mode, AuthMode::Required);
-    let keys = test.fleet.api_keys.values();
+    assert_eq!(test.cluster.access.settings.mode, AuthMode::Required);
+    let keys = test.cluster.access.api_keys.values();
     let lasting = keys.filter(|key| key.expires_ms.is_none());
     let id = lasting.map(|key| key.id.clone()).next().unwrap();
     test.refused(Command::ApiKeyRevoke { id }, "nobody could administer");
@@ -166,12 +197,12 @@ fn managers_need_certificates_as_long_as_auth_is_required() {
     let mut test = TestFleet::new();
     let set = |mode| Command::AuthModeSet { mode };
     test.apply_ok(Command::CertificatesRequire);
-    assert!(!test.fleet.access.requires_certificates);
+    assert!(!test.cluster.access.settings.requires_certificates);
     test.apply_ok(set(AuthMode::Required));
     test.apply_ok(Command::CertificatesRequire);
-    assert!(test.fleet.access.requires_certificates);
+    assert!(test.cluster.access.settings.requires_certificates);
     test.apply_ok(set(AuthMode::Warn));
-    assert!(!test.fleet.access.requires_certificates);
+    assert!(!test.cluster.access.settings.requires_certificates);
 }
 
 #[test]
@@ -181,7 +212,7 @@ fn times_of_api_keys_follow_the_log() {
     let id = key.id.clone();
     test.apply_ok(Command::ApiKeyCreate { key: key.clone() });
     let created = test.now_ms;
-    let stored = &test.fleet.api_keys[&id];
+    let stored = &test.cluster.access.api_keys[&id];
     assert_eq!(stored.created_ms, created);
     assert_eq!(stored.check(&text, created + HOUR_MS - 1), Ok(()));
     assert!(stored.check(&text, created + HOUR_MS).is_err());
@@ -202,7 +233,7 @@ fn rotation_cannot_revive_a_revoked_api_key() {
         overlap_ms: HOUR_MS,
     };
     test.apply_ok(rotate.clone());
-    let (stored, now_ms) = (&test.fleet.api_keys[&id], test.now_ms);
+    let (stored, now_ms) = (&test.cluster.access.api_keys[&id], test.now_ms);
     assert_eq!(stored.check(&old, now_ms), Ok(()));
     assert_eq!(stored.check(&new, now_ms), Ok(()));
     assert!(stored.check(&old, now_ms + HOUR_MS).is_err());
@@ -210,7 +241,11 @@ fn rotation_cannot_revive_a_revoked_api_key() {
     test.apply_ok(revoke.clone());
     assert_eq!(test.event_kinds(), ["api_key.revoked"]);
     test.refused(rotate, "was revoked");
-    assert!(test.fleet.api_keys[&id].check(&new, now_ms).is_err());
+    assert!(
+        test.cluster.access.api_keys[&id]
+            .check(&new, now_ms)
+            .is_err()
+    );
     test.apply_ok(revoke);
     assert!(
         test.event_kinds().is_empty(),
@@ -225,16 +260,20 @@ fn events_say_who_caused_them() {
         index,
         ..EntryContext::default()
     };
-    let remove = |name: &str| Command::VolumeRemove {
+    let remove = |name: &str| fleet::Command::VolumeRemove {
         name: name.to_owned(),
     };
-    let create = Command::VolumeCreate {
+    let create = fleet::Command::VolumeCreate {
         name: "data".to_owned(),
         worker: None,
     };
-    test.fleet.apply_for("ann", &create, at(200)).unwrap();
+    test.cluster
+        .apply_for("ann", &create.into(), at(200))
+        .unwrap();
     assert_eq!(test.last_event().user.as_deref(), Some("ann"));
-    test.fleet.apply_for("", &remove("data"), at(201)).unwrap();
+    test.cluster
+        .apply_for("", &remove("data").into(), at(201))
+        .unwrap();
     assert_eq!(test.last_event().user, None);
 }
 
@@ -247,7 +286,7 @@ fn audit_log_keeps_changes_whatever_is_refused() {
         ..EntryContext::default()
     };
     let create = Command::ApiKeyCreate { key };
-    test.fleet.apply_for("ann", &create, at).unwrap();
+    test.cluster.apply_for("ann", &create.into(), at).unwrap();
     let refusal = AuditEntry {
         time_ms: 1,
         kind: "access.refused".to_owned(),
@@ -256,9 +295,9 @@ fn audit_log_keeps_changes_whatever_is_refused() {
     };
     let entries = vec![refusal; ACCESS_MAX + 1];
     let at = EntryContext { index: 201, ..at };
-    let record = Command::AuditRecord { entries };
-    test.fleet.apply(&record, at).unwrap();
-    let audit = &test.fleet.audit;
+    let record = crate::ControlCommand::AuditRecord { entries };
+    test.cluster.apply(&record.into(), at).unwrap();
+    let audit = &test.cluster.audit;
     assert_eq!(audit.access.len(), ACCESS_MAX);
     assert_eq!(audit.access.keys().next(), Some(&(201, 1)));
     let change = &audit.changes[&(200, 0)];
@@ -279,6 +318,11 @@ fn revocations_of_nodes_are_never_forgotten() {
     test.apply_ok(revoke("42", "user/ann", Some(soon)));
     test.now_ms = soon;
     test.apply_ok(revoke("43", "user/bob", Some(soon + HOUR_MS)));
-    let kept = test.fleet.revocations.keys().map(ToString::to_string);
+    let kept = test
+        .cluster
+        .access
+        .revocations
+        .keys()
+        .map(ToString::to_string);
     assert_eq!(kept.collect::<Vec<_>>(), ["41", "43"]);
 }

@@ -12,7 +12,8 @@ fn large(replicas: u32) -> Spec {
 }
 
 fn assigned(test: &TestFleet, worker: &str) -> usize {
-    test.fleet
+    test.cluster
+        .fleet
         .view
         .tasks
         .of_worker(test.worker(worker).id)
@@ -28,7 +29,8 @@ fn tasks_stay_pending_if_the_assignments_of_all_workers_are_too_large() {
         test.create(spec);
         test.converge();
         assert_eq!(assigned(&test, "w1"), 65);
-        let why = Explainer::new(&test.fleet.view, &test.leader_context).explain(test.task(100));
+        let why =
+            Explainer::new(&test.cluster.fleet.view, &test.leader_context).explain(test.task(100));
         assert!(why.summary.contains("exceed 64 MiB"), "{}", why.summary);
         test.report(1, State::Failed);
         test.converge();

@@ -13,23 +13,27 @@ mod services;
 mod traffic;
 mod workers;
 
+use crate::ClusterCommand;
+use crate::ClusterState;
 use base::error::Refusal;
 use base::feature_level::Release;
+use base::records::Changed;
+use base::records::CommandResult;
+use base::records::Event;
+use base::records::JsonCommand;
+use base::records::{EntryContext, Refused};
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, Term, WorkerId};
 use base::view::{Memory, Writes};
-use fleet::apply::{EntryContext, Refused};
-use fleet::command::{
-    Command, CommandResult, MachineInfo, PutCondition, WorkerRegistration, WorkerReports,
-};
-use fleet::records::Changed;
-use fleet::report::Observation;
-use fleet::report::Report;
-use fleet::report::{Identity, Registration};
-use fleet::{Event, Fleet};
+use fleet::command::WorkerRegistration;
+use fleet::{Command, PutCondition};
 use scheduler::model::{LeaderContext, Status, Task, Worker};
 use scheduler::{Change, reconcile};
 use service::spec::Amounts;
 use service::{Spec, State};
+use worker_protocol::report::Observation;
+use worker_protocol::report::Report;
+use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{MachineInfo, WorkerReports};
 
 /// The hash of the test token `letter`.
 fn hash(letter: char) -> String {
@@ -49,7 +53,7 @@ fn seen(state: State) -> Observation {
 }
 
 struct TestFleet {
-    fleet: Fleet,
+    cluster: ClusterState,
     records: Memory,
     index: u64,
     term: Term,
@@ -61,17 +65,17 @@ impl TestFleet {
     /// An empty fleet with the token `a`, valid for a day.
     fn new() -> Self {
         let mut test = TestFleet {
-            fleet: Fleet::default(),
+            cluster: ClusterState::default(),
             records: Memory::default(),
             index: 100,
             term: Term(3),
             now_ms: 1_000_000,
             leader_context: LeaderContext::default(),
         };
-        test.apply_ok(Command::TokenCreate {
+        test.apply_ok(::access::Command::TokenCreate {
             hash: hash('a'),
             ttl_ms: 86_400_000,
-            role: fleet::TokenRole::Worker,
+            role: ::access::TokenRole::Worker,
         });
         test
     }
@@ -85,7 +89,8 @@ impl TestFleet {
         test
     }
 
-    fn run(&mut self, command: Command) -> Result<CommandResult, Refused> {
+    fn run(&mut self, command: impl Into<ClusterCommand>) -> Result<CommandResult, Refused> {
+        let command = command.into();
         self.index += 1;
         self.now_ms += 10;
         let at = EntryContext {
@@ -93,28 +98,28 @@ impl TestFleet {
             term: self.term,
             time_ms: self.now_ms,
         };
-        let read = Command::from_json(&command.to_json()).unwrap();
+        let read = ClusterCommand::from_json(&command.to_json()).unwrap();
         assert_eq!(read, command);
-        let before = self.fleet.clone();
-        let result = self.fleet.apply(&command, at);
+        let before = self.cluster.clone();
+        let result = self.cluster.apply(&command, at);
         if result.is_err() {
-            assert_eq!(self.fleet, before, "a refused command changes nothing");
+            assert_eq!(self.cluster, before, "a refused command changes nothing");
         }
         let mut writes = Writes::default();
-        for Changed { key, value, .. } in self.fleet.take_changes() {
+        for Changed { key, value, .. } in self.cluster.take_changes() {
             writes.set(key, value);
         }
         self.records.write(&writes);
-        assert_eq!(Fleet::load(&self.records).unwrap(), self.fleet);
+        assert_eq!(ClusterState::load(&self.records).unwrap(), self.cluster);
         result
     }
 
-    fn apply_ok(&mut self, command: Command) -> CommandResult {
+    fn apply_ok(&mut self, command: impl Into<ClusterCommand>) -> CommandResult {
         self.run(command).unwrap()
     }
 
     /// Runs a command that must be refused with `expected` in the message; returns the reason.
-    fn refused(&mut self, command: Command, expected: &str) -> Refusal {
+    fn refused(&mut self, command: impl Into<ClusterCommand>, expected: &str) -> Refusal {
         let refused = self.run(command).unwrap_err();
         assert!(refused.message.contains(expected), "{}", refused.message);
         refused.why
@@ -136,7 +141,7 @@ impl TestFleet {
     fn converge(&mut self) {
         for _ in 0..20 {
             self.leader_context.now_ms = self.now_ms;
-            let plan = reconcile(&self.fleet.view, &self.leader_context);
+            let plan = reconcile(&self.cluster.fleet.view, &self.leader_context);
             if plan.changes.is_empty() {
                 return;
             }
@@ -146,19 +151,19 @@ impl TestFleet {
     }
 
     fn service(&self, name: &str) -> &scheduler::model::Service {
-        self.fleet.service(name).unwrap()
+        self.cluster.fleet.service(name).unwrap()
     }
 
     fn worker(&self, name: &str) -> &Worker {
-        self.fleet.worker(name).unwrap()
+        self.cluster.fleet.worker(name).unwrap()
     }
 
     fn task(&self, id: u64) -> &Task {
-        &self.fleet.view.tasks[&TaskId(id)]
+        &self.cluster.fleet.view.tasks[&TaskId(id)]
     }
 
     fn states(&self) -> Vec<(u64, State)> {
-        let tasks = self.fleet.view.tasks.values();
+        let tasks = self.cluster.fleet.view.tasks.values();
         tasks.map(|task| (task.id.0, task.state)).collect()
     }
 
@@ -176,13 +181,13 @@ impl TestFleet {
             tasks: Default::default(),
             newest_report: 0,
         };
-        if let Some(worker) = self.fleet.worker(name) {
-            let details = &self.fleet.worker_details[&worker.id];
+        if let Some(worker) = self.cluster.fleet.worker(name) {
+            let details = &self.cluster.fleet.worker_details[&worker.id];
             worker_state.identity.worker = worker.id;
             worker_state.identity.incarnation = details.incarnation;
             worker_state.epoch = worker.epoch;
             worker_state.newest_report = details.acknowledged;
-            let tasks = self.fleet.view.tasks.values();
+            let tasks = self.cluster.fleet.view.tasks.values();
             let tasks = tasks.filter(|task| task.worker == Some(worker.id));
             let on_disk = tasks.filter(|task| task.state.rank() > State::Assigned.rank());
             worker_state.tasks = on_disk.map(|task| (task.id, seen(task.state))).collect();
@@ -232,7 +237,7 @@ impl TestFleet {
 
     fn report_as(&mut self, task: u64, observation: Observation) {
         let worker = self.task(task).worker.unwrap();
-        let number = self.fleet.worker_details[&worker].acknowledged + 1;
+        let number = self.cluster.fleet.worker_details[&worker].acknowledged + 1;
         self.report_numbered(worker, number, task, observation);
     }
 
@@ -250,8 +255,8 @@ impl TestFleet {
         }];
         let batch = vec![WorkerReports {
             worker,
-            epoch: self.fleet.view.workers[&worker].epoch,
-            incarnation: self.fleet.worker_details[&worker].incarnation,
+            epoch: self.cluster.fleet.view.workers[&worker].epoch,
+            incarnation: self.cluster.fleet.worker_details[&worker].incarnation,
             reports,
         }];
         self.apply_ok(Command::WorkerReports { batch });
@@ -265,17 +270,17 @@ impl TestFleet {
     }
 
     fn assignments_version(&self, name: &str) -> u64 {
-        self.fleet.worker_details[&self.worker(name).id].assignments_version
+        self.cluster.fleet.worker_details[&self.worker(name).id].assignments_version
     }
 
     /// Kinds of the events of the last entry.
     fn event_kinds(&self) -> Vec<&str> {
-        let events = self.fleet.events.range((self.index, 0)..);
+        let events = self.cluster.events.range((self.index, 0)..);
         events.map(|(_, event)| event.kind.as_str()).collect()
     }
 
     fn last_event(&self) -> &Event {
-        self.fleet.events.last_key_value().unwrap().1
+        self.cluster.events.last_key_value().unwrap().1
     }
 }
 

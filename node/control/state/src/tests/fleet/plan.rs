@@ -1,13 +1,13 @@
 //! Plans are checked again when they are applied.
 
 use super::*;
-use scheduler::model::Availability;
 use service::Desired;
+use service::status::Availability;
 
 /// Creates a pending task of `spec`.
 fn pending(test: &mut TestFleet, spec: Spec) -> TaskId {
     let service = test.create(spec);
-    let task = test.fleet.view.next_task;
+    let task = test.cluster.fleet.view.next_task;
     test.plan(vec![create(task, service)]);
     task
 }
@@ -35,13 +35,13 @@ fn assign(test: &TestFleet, task: TaskId, name: &str) -> Change {
 fn plan_of_another_term_is_ignored() {
     let mut test = TestFleet::with_workers(&["w1"]);
     let service = test.create(spec("web", 1));
-    let index = test.fleet.index;
+    let index = test.cluster.index;
     test.apply_ok(Command::Plan {
         term: Term(2),
         changes: vec![create(TaskId(1), service)],
     });
-    assert!(test.fleet.view.tasks.is_empty());
-    assert_eq!(test.fleet.index, index);
+    assert!(test.cluster.fleet.view.tasks.is_empty());
+    assert_eq!(test.cluster.index, index);
 }
 
 #[test]
@@ -200,20 +200,20 @@ fn task_ids_far_beyond_the_counter_are_ignored() {
     let service = test.create(spec("web", 1));
     test.plan(vec![create(TaskId(u64::MAX), service)]);
     test.plan(vec![create(TaskId(1 << 40), service)]);
-    assert!(test.fleet.view.tasks.is_empty());
+    assert!(test.cluster.fleet.view.tasks.is_empty());
 }
 
 #[test]
 fn number_of_events_is_limited() {
     let mut test = TestFleet::new();
     let service = test.create(spec("web", 1));
-    let max = fleet::EVENTS_MAX as u64;
+    let max = crate::cluster::EVENTS_MAX as u64;
     let changes = (1..=max + 10)
         .map(|id| create(TaskId(id), service))
         .collect();
     test.plan(changes);
-    assert_eq!(test.fleet.events.len(), fleet::EVENTS_MAX);
-    assert!(test.fleet.events.keys().all(|key| key.0 == test.index));
+    assert_eq!(test.cluster.events.len(), crate::cluster::EVENTS_MAX);
+    assert!(test.cluster.events.keys().all(|key| key.0 == test.index));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn completed_rollout_emits_an_event() {
     test.report(1, State::Stopped);
     test.converge();
     let kinds: Vec<&str> = test
-        .fleet
+        .cluster
         .events
         .values()
         .map(|event| event.kind.as_str())

@@ -8,13 +8,14 @@ use super::*;
 use crate::command;
 use crate::command::{FleetCommand, Op, Outcome};
 use crate::{Batch, Entry, Genesis, genesis};
+use ::access::TokenRole;
 use base::types::{ClusterId, Index};
 use base::view::full_hash;
-use fleet::TokenRole;
 use proptest::prelude::*;
 use prost::Message;
-use scheduler::model::{Availability, Leases, Limits};
+use scheduler::model::{Leases, Limits};
 use service::spec::{OnFailure, Rebalance};
+use service::status::Availability;
 use std::sync::Arc;
 
 const NAMES: [&str; 3] = ["web", "db", "each"];
@@ -127,7 +128,7 @@ struct Pair {
     /// Records of the first replica.
     records: Memory,
     /// Fleet of the first replica.
-    fleet: Arc<Fleet>,
+    cluster: Arc<ClusterState>,
     /// Entries that the second replica has not applied.
     waiting: Vec<Entry>,
     /// Records of the second replica.
@@ -154,14 +155,14 @@ impl Pair {
         let mut pair = Pair {
             second: records.clone(),
             records,
-            fleet: Arc::default(),
+            cluster: Arc::default(),
             waiting: Vec::new(),
             term: Term(1),
             index: 0,
             now_ms: 1_000_000,
             late: Vec::new(),
         };
-        pair.propose(&Command::TokenCreate {
+        pair.propose(&::access::Command::TokenCreate {
             hash: hash('a'),
             ttl_ms: 100_000_000,
             role: TokenRole::Worker,
@@ -169,8 +170,8 @@ impl Pair {
         pair
     }
 
-    fn propose(&mut self, command: &Command) -> Outcome {
-        self.propose_json(serde_json::to_vec(command).unwrap())
+    fn propose(&mut self, command: &dyn JsonCommand) -> Outcome {
+        self.propose_json(command.to_json().into())
     }
 
     fn propose_json(&mut self, json: Vec<u8>) -> Outcome {
@@ -188,21 +189,21 @@ impl Pair {
         };
         self.waiting.push(entry.clone());
         let batch = Batch::new(&self.records).unwrap();
-        let mut batch = batch.with_fleet(Arc::clone(&self.fleet));
+        let mut batch = batch.with_cluster(Arc::clone(&self.cluster));
         let outcome = batch.apply(&entry).unwrap();
-        let changed = batch.changed_fleet();
+        let changed = batch.changed_cluster();
         let writes = batch.finish();
         if matches!(outcome.done, Some(command::Done::Refused(_))) {
             assert!(changed.is_none(), "a refused command changes nothing");
         }
         // A command without effect writes only the position and its metadata.
         if changed.is_none() {
-            let (start, end) = fleet::keys::range();
-            assert!(writes.iter().all(|(key, _)| key < &start || key >= &end));
+            let families = 0x60..0x80;
+            assert!(writes.iter().all(|(key, _)| !families.contains(&key[0])));
         }
         self.records.write(&writes);
-        if let Some(fleet) = changed {
-            self.fleet = fleet;
+        if let Some(cluster) = changed {
+            self.cluster = cluster;
         }
         assert_eq!(
             outcome.revision, 0,
@@ -235,16 +236,22 @@ impl Pair {
     }
 
     /// The command for a step. None if the step is not possible now.
-    fn command(&mut self, step: &Step) -> Option<Command> {
+    fn command(&mut self, step: &Step) -> Option<ClusterCommand> {
         let name = |at: &usize| NAMES[*at].to_owned();
         let worker = |at: &usize| WORKERS[*at].to_owned();
         let term = self.term;
-        Some(match step {
+        let command = match step {
             Step::Create(at, count) => Command::ServiceCreate {
                 spec: service(*at, *count, 0),
             },
             Step::Update(at, number) => {
-                let replicas = self.fleet.service(NAMES[*at])?.current.spec.replicas;
+                let replicas = self
+                    .cluster
+                    .fleet
+                    .service(NAMES[*at])?
+                    .current
+                    .spec
+                    .replicas;
                 Command::ServicePut {
                     spec: service(*at, replicas, *number),
                     condition: PutCondition::None,
@@ -269,7 +276,7 @@ impl Pair {
                 percent: *percent,
             },
             Step::Verdict(at, has_passed) => {
-                let service = self.fleet.service(NAMES[*at])?;
+                let service = self.cluster.fleet.service(NAMES[*at])?;
                 Command::RampVerdict {
                     service: service.id,
                     version: service.current.version,
@@ -292,7 +299,7 @@ impl Pair {
                 self.reports(WORKERS[*at], *task, *number, REPORTED[*state])?
             }
             Step::Down(at, right) => {
-                let worker = self.fleet.worker(WORKERS[*at])?;
+                let worker = self.cluster.fleet.worker(WORKERS[*at])?;
                 let epoch = Epoch(worker.epoch.0 + u64::from(!right));
                 Command::WorkerStatus {
                     term,
@@ -312,7 +319,7 @@ impl Pair {
                 force: *force,
             },
             Step::Plan => {
-                let changes = reconcile(&self.fleet.view, &self.leader_context()).changes;
+                let changes = reconcile(&self.cluster.fleet.view, &self.leader_context()).changes;
                 self.late.clone_from(&changes);
                 Command::Plan { term, changes }
             }
@@ -325,7 +332,15 @@ impl Pair {
                 worker: None,
             },
             Step::Volume(false, at) => Command::VolumeRemove { name: name(at) },
-            Step::Token(ttl_ms) => Command::TokenCreate {
+            Step::Token(..) | Step::Manager(..) | Step::Revoke => return self.token_command(step),
+            Step::Term | Step::Wait(_) | Step::Unreadable => return None,
+        };
+        Some(command.into())
+    }
+
+    fn token_command(&self, step: &Step) -> Option<ClusterCommand> {
+        let command = match step {
+            Step::Token(ttl_ms) => ::access::Command::TokenCreate {
                 hash: format!("{:064x}", self.index),
                 ttl_ms: *ttl_ms,
                 role: match ttl_ms % 2 {
@@ -333,29 +348,33 @@ impl Pair {
                     _ => TokenRole::Manager,
                 },
             },
-            Step::Manager(at, incarnation) => Command::ManagerJoin {
+            Step::Manager(at, incarnation) => ::access::Command::ManagerJoin {
                 name: format!("n{incarnation}"),
                 incarnation: Incarnation(*incarnation),
-                token_hash: self.fleet.tokens.values().nth(*at)?.hash.clone(),
+                token_hash: self.cluster.access.tokens.values().nth(*at)?.hash.clone(),
             },
-            Step::Revoke if self.fleet.tokens.len() < 2 => Command::AuditRecord {
-                entries: vec![fleet::audit::AuditEntry {
-                    time_ms: self.index,
-                    kind: "access.refused".to_owned(),
-                    user: None,
-                    message: "DELETE /v1/tokens/1".to_owned(),
-                }],
+            Step::Revoke if self.cluster.access.tokens.len() < 2 => {
+                let record = crate::ControlCommand::AuditRecord {
+                    entries: vec![crate::cluster::audit::AuditEntry {
+                        time_ms: self.index,
+                        kind: "access.refused".to_owned(),
+                        user: None,
+                        message: "DELETE /v1/tokens/1".to_owned(),
+                    }],
+                };
+                return Some(record.into());
+            }
+            Step::Revoke => ::access::Command::TokenRevoke {
+                id: *self.cluster.access.tokens.keys().nth(1)?,
             },
-            Step::Revoke => Command::TokenRevoke {
-                id: *self.fleet.tokens.keys().nth(1)?,
-            },
-            Step::Term | Step::Wait(_) | Step::Unreadable => return None,
-        })
+            _ => return None,
+        };
+        Some(command.into())
     }
 
     fn register(&self, name: &str, kind: RegistrationKind) -> Command {
         let mut test = TestFleet::new();
-        test.fleet = (*self.fleet).clone();
+        test.cluster = (*self.cluster).clone();
         let mut registration = test.registration_of(name);
         let worker_state = &mut registration.worker_state;
         match kind {
@@ -376,9 +395,9 @@ impl Pair {
     }
 
     fn reports(&self, name: &str, task: usize, number: u64, state: State) -> Option<Command> {
-        let worker = self.fleet.worker(name)?;
-        let details = &self.fleet.worker_details[&worker.id];
-        let tasks = self.fleet.view.tasks.values();
+        let worker = self.cluster.fleet.worker(name)?;
+        let details = &self.cluster.fleet.worker_details[&worker.id];
+        let tasks = self.cluster.fleet.view.tasks.values();
         let own: Vec<_> = tasks.filter(|one| one.worker == Some(worker.id)).collect();
         let task = own.get(task % own.len().max(1))?;
         let report = Report {
@@ -397,15 +416,31 @@ impl Pair {
     }
 
     fn check(&self) {
-        let fleet = &*self.fleet;
-        let loaded = Fleet::load(&self.records).unwrap();
-        assert_eq!(loaded, *fleet, "the loaded fleet equals the one in memory");
-        let snapshot = &fleet.view;
-        assert!(snapshot.tasks.keys().eq(fleet.task_details.keys()));
-        assert!(snapshot.workers.keys().eq(fleet.worker_details.keys()));
-        assert!(snapshot.services.keys().eq(fleet.service_details.keys()));
+        let cluster = &*self.cluster;
+        let loaded = ClusterState::load(&self.records).unwrap();
+        assert_eq!(
+            loaded, *cluster,
+            "the loaded fleet equals the one in memory"
+        );
+        let snapshot = &cluster.fleet.view;
+        assert!(snapshot.tasks.keys().eq(cluster.fleet.task_details.keys()));
+        assert!(
+            snapshot
+                .workers
+                .keys()
+                .eq(cluster.fleet.worker_details.keys())
+        );
+        assert!(
+            snapshot
+                .services
+                .keys()
+                .eq(cluster.fleet.service_details.keys())
+        );
         for task in snapshot.tasks.values() {
-            let spec = fleet.specs.contains_key(&(task.service, task.version));
+            let spec = cluster
+                .fleet
+                .specs
+                .contains_key(&(task.service, task.version));
             assert!(spec, "the specification of {task:?} is kept");
             assert!(task.id < snapshot.next_task);
         }
@@ -448,9 +483,9 @@ fn service(at: usize, replicas: u32, number: u8) -> Spec {
 }
 
 /// Observed and desired states only move forward.
-fn assert_forward(before: &Fleet, after: &Fleet) {
-    for (id, old) in before.view.tasks.iter() {
-        if let Some(new) = after.view.tasks.get(id) {
+fn assert_forward(before: &ClusterState, after: &ClusterState) {
+    for (id, old) in before.fleet.view.tasks.iter() {
+        if let Some(new) = after.fleet.view.tasks.get(id) {
             assert!(old.state == new.state || old.state.may_become(new.state));
             assert!(old.desired <= new.desired);
         }
@@ -473,9 +508,9 @@ proptest! {
                 Step::Unreadable => drop(pair.propose_json(b"{\"type\":\"what\"}".to_vec())),
                 step => {
                     if let Some(command) = pair.command(step) {
-                        let before = Arc::clone(&pair.fleet);
+                        let before = Arc::clone(&pair.cluster);
                         pair.propose(&command);
-                        assert_forward(&before, &pair.fleet);
+                        assert_forward(&before, &pair.cluster);
                     }
                 }
             }

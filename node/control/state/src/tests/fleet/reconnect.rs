@@ -38,7 +38,7 @@ fn task_keeps_running_if_its_worker_was_not_marked_down() {
     test.register_with(registration).unwrap();
     test.converge();
     assert_eq!(test.states(), [(1, State::Running)]);
-    assert_eq!(test.fleet.task_details[&TaskId(1)].attempts, 4);
+    assert_eq!(test.cluster.fleet.task_details[&TaskId(1)].attempts, 4);
     assert_eq!(test.task(1).desired, Desired::Run);
 }
 
@@ -75,9 +75,9 @@ fn task_of_a_removed_service_is_not_assigned_again() {
     });
     test.converge();
     // The task was deleted, so it is not among the assignments after the registration.
-    assert!(!test.fleet.view.tasks.contains_key(&TaskId(1)));
+    assert!(!test.cluster.fleet.view.tasks.contains_key(&TaskId(1)));
     test.register_with(registration).unwrap();
-    assert!(!test.fleet.view.tasks.contains_key(&TaskId(1)));
+    assert!(!test.cluster.fleet.view.tasks.contains_key(&TaskId(1)));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn worker_with_a_new_disk_fails_started_tasks_and_keeps_undelivered_ones() {
     test.register_with(registration).unwrap();
     assert_eq!(test.states(), [(1, State::Failed), (2, State::Assigned)]);
     assert_eq!(
-        test.fleet.worker_details[&test.worker("w1").id].acknowledged,
+        test.cluster.fleet.worker_details[&test.worker("w1").id].acknowledged,
         0
     );
     test.report(2, State::Running);
@@ -201,7 +201,7 @@ fn worker_with_a_new_disk_loses_the_volumes_in_use() {
     registration.worker_state.tasks.clear();
     registration.worker_state.newest_report = 0;
     test.register_with(registration).unwrap();
-    let is_lost = |name: &str| test.fleet.view.volumes.get(name).unwrap().is_lost;
+    let is_lost = |name: &str| test.cluster.fleet.view.volumes.get(name).unwrap().is_lost;
     assert!(is_lost("used") && !is_lost("new"));
 }
 
@@ -218,7 +218,7 @@ fn original_of_an_older_version_stays_until_the_rollout_replaces_it() {
     test.register("w1").unwrap();
     assert_eq!(test.task(1).desired, Desired::Run);
     test.converge();
-    let live = test.fleet.view.tasks.values();
+    let live = test.cluster.fleet.view.tasks.values();
     assert!(live.clone().any(|task| task.version == 2), "start-first");
     assert_eq!(test.task(1).desired, Desired::Run);
 }

@@ -21,7 +21,7 @@ impl TestFleet {
             SealContext::Share { node: 1 },
             &mut chance(),
         );
-        self.apply_ok(Command::KeyringCreate {
+        self.apply_ok(::access::Command::KeyringCreate {
             node: NodeId(1),
             public_key,
             share: share.unwrap(),
@@ -35,7 +35,7 @@ impl TestFleet {
     pub(super) fn secret_with_value(&mut self, name: &str, version: u64, value: &[u8]) {
         let key = DataKey::from_plaintext(&[2; 32]).unwrap();
         let data = Version {
-            key: self.fleet.keyring.id,
+            key: self.cluster.access.keyring.id,
             bytes: value.len().try_into().unwrap(),
             sealed: key.seal(value, SealContext::Value { name, version }, &mut chance()),
         };
@@ -59,7 +59,7 @@ fn task_waits_for_its_secret_and_keeps_the_assigned_version() {
     let spec = with_secret(spec("web", 1), "db");
     test.apply_ok(Command::ServiceCreate { spec });
     test.converge();
-    let why = Explainer::new(&test.fleet.view, &test.leader_context).explain(test.task(1));
+    let why = Explainer::new(&test.cluster.fleet.view, &test.leader_context).explain(test.task(1));
     assert!(
         why.summary.contains("there is no secret db"),
         "{}",
@@ -78,7 +78,7 @@ fn task_waits_for_its_secret_and_keeps_the_assigned_version() {
         1,
         "the version is fixed by the assignment"
     );
-    assert_eq!(test.fleet.secrets["db"].versions.len(), 2);
+    assert_eq!(test.cluster.fleet.secrets["db"].versions.len(), 2);
     test.report(1, State::Failed);
     test.now_ms += 60_000;
     test.converge();
@@ -88,7 +88,11 @@ fn task_waits_for_its_secret_and_keeps_the_assigned_version() {
         "the next task gets the newest version"
     );
     test.secret("db", 3);
-    let kept: Vec<u64> = test.fleet.secrets["db"].versions.keys().copied().collect();
+    let kept: Vec<u64> = test.cluster.fleet.secrets["db"]
+        .versions
+        .keys()
+        .copied()
+        .collect();
     assert_eq!(kept, [2, 3], "no task uses version 1 any more");
 }
 
@@ -112,7 +116,7 @@ fn secret_in_use_cannot_be_removed() {
     test.converge();
     test.apply_ok(remove("db"));
     assert_eq!(test.event_kinds(), ["secret.removed"]);
-    assert!(test.fleet.secrets.is_empty() && test.fleet.view.secrets.is_empty());
+    assert!(test.cluster.fleet.secrets.is_empty() && test.cluster.fleet.view.secrets.is_empty());
 }
 
 #[test]

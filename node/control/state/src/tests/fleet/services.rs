@@ -1,10 +1,10 @@
 //! Tests of services, volumes and tokens.
 
 use super::*;
-use fleet::{Token, TokenRole};
-use scheduler::model::Phase;
+use ::access::{Token, TokenRole};
 use service::Desired;
 use service::spec::Mode;
+use service::status::Phase;
 
 fn update(spec: Spec) -> Command {
     Command::ServicePut {
@@ -53,7 +53,10 @@ fn service_name_is_unique() {
     let id = test.create(spec("web", 2));
     assert_eq!(id, ServiceId(test.index));
     assert_eq!(test.event_kinds(), ["service.created"]);
-    assert_eq!(test.fleet.service_details[&id].created_ms, test.now_ms);
+    assert_eq!(
+        test.cluster.fleet.service_details[&id].created_ms,
+        test.now_ms
+    );
     let again = Command::ServiceCreate {
         spec: spec("web", 2),
     };
@@ -141,10 +144,10 @@ fn update_to_earlier_contents_replaces_the_tasks_too() {
 fn update_without_changes_creates_no_version() {
     let mut test = TestFleet::new();
     let id = test.create(spec("web", 2));
-    let index = test.fleet.index;
+    let index = test.cluster.index;
     let done = test.apply_ok(update(spec("web", 2)));
     assert_eq!(done, CommandResult::Service { id, version: 1 });
-    assert_eq!(test.fleet.index, index);
+    assert_eq!(test.cluster.index, index);
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn scaling_creates_a_version_but_no_rollout() {
     );
     // Tasks use the specification of their `template_version`, as it was when that version was
     // created.
-    assert_eq!(*test.fleet.specs[&(id, 1)], spec("web", 2));
+    assert_eq!(*test.cluster.fleet.specs[&(id, 1)], spec("web", 2));
 }
 
 #[test]
@@ -322,9 +325,9 @@ fn removed_service_is_deleted_after_its_last_task() {
     );
     test.report(1, State::Stopped);
     test.converge();
-    assert_eq!(test.fleet.service("web"), None);
+    assert_eq!(test.cluster.fleet.service("web"), None);
     assert_eq!(test.last_event().kind, "service.deleted");
-    assert!(test.fleet.specs.is_empty() && test.fleet.task_details.is_empty());
+    assert!(test.cluster.fleet.specs.is_empty() && test.cluster.fleet.task_details.is_empty());
 }
 
 #[test]
@@ -344,9 +347,16 @@ fn specification_is_kept_while_a_task_uses_it() {
         test.apply_ok(update(next));
     }
     // The newest five, and the first one, which a task has.
-    let versions = |test: &TestFleet| test.fleet.specs.keys().map(|key| key.1).collect::<Vec<_>>();
+    let versions = |test: &TestFleet| {
+        test.cluster
+            .fleet
+            .specs
+            .keys()
+            .map(|key| key.1)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(versions(&test), [1, 4, 5, 6, 7, 8]);
-    assert_eq!(*test.fleet.specs[&(id, 1)], spec("web", 2));
+    assert_eq!(*test.cluster.fleet.specs[&(id, 1)], spec("web", 2));
 }
 
 #[test]
@@ -355,7 +365,7 @@ fn volume_is_placed_with_its_first_task() {
     test.create(with_volume(spec("db", 1), "data"));
     test.converge();
     assert!(test.event_kinds().contains(&"volume.placed"));
-    let place = test.fleet.view.volumes.get("data").unwrap().worker;
+    let place = test.cluster.fleet.view.volumes.get("data").unwrap().worker;
     assert_eq!(place, Some(test.worker("w1").id));
     let remove = Command::VolumeRemove {
         name: "data".to_owned(),
@@ -386,9 +396,9 @@ fn recreated_volume_starts_empty() {
         }
         test.create(with_volume(spec("db", 1), "data"));
         test.converge();
-        let volume = test.fleet.view.volumes.get("data").unwrap();
+        let volume = test.cluster.fleet.view.volumes.get("data").unwrap();
         firsts.push(volume.first_task.unwrap());
-        let task = test.fleet.view.tasks.values().next().unwrap().id;
+        let task = test.cluster.fleet.view.tasks.values().next().unwrap().id;
         test.apply_ok(super::services::remove("db"));
         test.converge();
         test.report(task.0, State::Stopped);
@@ -427,7 +437,7 @@ fn volume_of_a_removed_worker_can_be_removed() {
     test.create(with_volume(spec("db", 1), "data"));
     test.converge();
     let place = test.task(1).worker.unwrap();
-    let name = test.fleet.view.workers[&place].name.clone();
+    let name = test.cluster.fleet.view.workers[&place].name.clone();
     test.down(&name);
     test.apply_ok(Command::WorkerRemove { name, force: true });
     test.converge();
@@ -449,8 +459,8 @@ fn volume_of_a_removed_worker_can_be_removed() {
 }
 
 /// A manager that joins with the token `letter`.
-fn manager(name: &str, incarnation: u64, letter: char) -> Command {
-    Command::ManagerJoin {
+fn manager(name: &str, incarnation: u64, letter: char) -> ::access::Command {
+    ::access::Command::ManagerJoin {
         name: name.to_owned(),
         incarnation: Incarnation(incarnation),
         token_hash: hash(letter),
@@ -460,7 +470,7 @@ fn manager(name: &str, incarnation: u64, letter: char) -> Command {
 #[test]
 fn token_is_valid_only_for_its_role() {
     let mut test = TestFleet::new();
-    let CommandResult::Token { id, .. } = test.apply_ok(Command::TokenCreate {
+    let CommandResult::Token { id, .. } = test.apply_ok(::access::Command::TokenCreate {
         hash: hash('b'),
         ttl_ms: 1_000,
         role: TokenRole::Manager,
@@ -488,7 +498,7 @@ fn token_is_valid_only_for_its_role() {
         let refused = test.refused(manager(name, incarnation, 'b'), "needs a name of 1 to 63");
         assert_eq!(refused, Refusal::Invalid);
     }
-    assert_eq!(test.fleet.tokens[&id].used, 0);
+    assert_eq!(test.cluster.access.tokens[&id].used, 0);
     test.now_ms += 2_000;
     let refused = test.refused(manager("n4", 7, 'b'), "has expired");
     assert_eq!(refused, Refusal::Forbidden);
@@ -497,21 +507,26 @@ fn token_is_valid_only_for_its_role() {
 #[test]
 fn manager_is_admitted_once_per_data_directory() {
     let mut test = TestFleet::new();
-    let CommandResult::Token { id, expires_ms } = test.apply_ok(Command::TokenCreate {
+    let CommandResult::Token { id, expires_ms } = test.apply_ok(::access::Command::TokenCreate {
         hash: hash('b'),
         ttl_ms: 100_000,
         role: TokenRole::Manager,
     }) else {
         panic!("no token");
     };
-    assert_eq!(test.fleet.admission(&hash('b'), "n4", Incarnation(7)), None);
+    assert_eq!(
+        test.cluster
+            .access
+            .admission(&hash('b'), "n4", Incarnation(7)),
+        None
+    );
     for _ in 0..3 {
         let done = test.apply_ok(manager("n4", 7, 'b'));
         assert_eq!(done, CommandResult::Token { id, expires_ms });
     }
-    assert_eq!(test.fleet.tokens[&id].used, 1);
+    assert_eq!(test.cluster.access.tokens[&id].used, 1);
     let reported = test
-        .fleet
+        .cluster
         .events
         .values()
         .filter(|event| event.kind == "manager.joined");
@@ -521,18 +536,30 @@ fn manager_is_admitted_once_per_data_directory() {
     );
     test.apply_ok(manager("n4", 8, 'b'));
     test.apply_ok(manager("n5", 9, 'b'));
-    assert_eq!(test.fleet.tokens[&id].used, 3);
+    assert_eq!(test.cluster.access.tokens[&id].used, 3);
     assert_eq!(
-        test.fleet.admission(&hash('b'), "n5", Incarnation(9)),
+        test.cluster
+            .access
+            .admission(&hash('b'), "n5", Incarnation(9)),
         Some(id)
     );
-    assert_eq!(test.fleet.admission(&hash('b'), "n6", Incarnation(9)), None);
+    assert_eq!(
+        test.cluster
+            .access
+            .admission(&hash('b'), "n6", Incarnation(9)),
+        None
+    );
     for incarnation in 10..100 {
         test.apply_ok(manager("n6", incarnation, 'b'));
     }
-    assert_eq!(test.fleet.tokens[&id].admitted.len(), 64);
-    test.apply_ok(Command::TokenRevoke { id });
-    assert_eq!(test.fleet.admission(&hash('b'), "n5", Incarnation(9)), None);
+    assert_eq!(test.cluster.access.tokens[&id].admitted.len(), 64);
+    test.apply_ok(::access::Command::TokenRevoke { id });
+    assert_eq!(
+        test.cluster
+            .access
+            .admission(&hash('b'), "n5", Incarnation(9)),
+        None
+    );
     let refused = test.refused(manager("n5", 9, 'b'), "unknown, expired or revoked");
     assert_eq!(refused, Refusal::Forbidden);
 }
@@ -544,17 +571,17 @@ fn token_without_role_is_for_workers() {
     assert_eq!(token.role, TokenRole::Worker);
     assert_eq!(serde_json::to_string(&token).unwrap(), old);
     let old = r#"{"type":"token_create","hash":"aa","ttl_ms":5}"#;
-    let command: Command = serde_json::from_str(old).unwrap();
+    let command: ::access::Command = serde_json::from_str(old).unwrap();
     assert_eq!(serde_json::to_string(&command).unwrap(), old);
 }
 
 #[test]
 fn token_expires_or_is_revoked() {
     let mut test = TestFleet::new();
-    let make = |letter, ttl_ms| Command::TokenCreate {
+    let make = |letter, ttl_ms| ::access::Command::TokenCreate {
         hash: hash(letter),
         ttl_ms,
-        role: fleet::TokenRole::Worker,
+        role: ::access::TokenRole::Worker,
     };
     let CommandResult::Token { id, expires_ms } = test.apply_ok(make('b', 100)) else {
         panic!("no token");
@@ -571,8 +598,8 @@ fn token_expires_or_is_revoked() {
         Refusal::Forbidden
     );
     test.apply_ok(make('c', 100));
-    assert!(!test.fleet.tokens.contains_key(&id));
-    let revoke = Command::TokenRevoke { id: test.index };
+    assert!(!test.cluster.access.tokens.contains_key(&id));
+    let revoke = ::access::Command::TokenRevoke { id: test.index };
     test.apply_ok(revoke.clone());
     assert_eq!(test.refused(revoke, "no token"), Refusal::NotFound);
     registration.token_hash = Some(hash('c'));
@@ -603,7 +630,7 @@ fn rebalance_starts_on_request_or_when_a_worker_joins() {
     assert_eq!(test.event_kinds(), [] as [&str; 0]);
     test.converge();
     let second = test.worker("w2").id;
-    let tasks = test.fleet.view.tasks.values();
+    let tasks = test.cluster.fleet.view.tasks.values();
     assert_eq!(tasks.filter(|task| task.worker == Some(second)).count(), 2);
     let mut global = spec("each", 1);
     global.mode = Mode::Global;
@@ -637,28 +664,30 @@ fn a_reset_of_breakers_is_counted_and_makes_no_version() {
 fn number_of_services_and_volumes_is_limited() {
     use fleet::NAMES_MAX;
     use scheduler::model::{Service, Volume};
-    let mut fleet = Fleet::default();
+    let mut cluster = ClusterState::default();
     for at in 0..NAMES_MAX as u64 {
         let (id, name) = (ServiceId(at + 1), format!("s{at}"));
         let service = Service::new(id, spec(&name, 0));
-        fleet.view.services.insert(id, service);
+        cluster.fleet.view.services.insert(id, service);
         let volume = Volume {
             name: name.clone(),
             worker: None,
             first_task: None,
             is_lost: false,
         };
-        fleet.view.volumes.insert(name, volume);
+        cluster.fleet.view.volumes.insert(name, volume);
     }
     let mut refused = |command| {
-        let refused = fleet.apply(&command, EntryContext::default()).unwrap_err();
+        let refused = cluster
+            .apply(&command, EntryContext::default())
+            .unwrap_err();
         assert_eq!(refused.why, Refusal::Conflict);
         refused.message
     };
     let spec = spec("more", 1);
-    assert!(refused(Command::ServiceCreate { spec }).contains("10000 services"));
+    assert!(refused(Command::ServiceCreate { spec }.into()).contains("10000 services"));
     let (name, worker) = ("more".to_owned(), None);
-    assert!(refused(Command::VolumeCreate { name, worker }).contains("10000 volumes"));
+    assert!(refused(Command::VolumeCreate { name, worker }.into()).contains("10000 volumes"));
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Tests of ramps, admitted shares, degradation levels and feature switches.
 
 use super::*;
-use scheduler::model::Phase;
 use service::class::Class;
 use service::policy::DegradationLevel;
 use service::spec::OnFailure;
+use service::status::Phase;
 
 fn web() -> Spec {
     let mut spec = spec("web", 2);
@@ -54,7 +54,7 @@ impl TestFleet {
     }
 
     fn admitted_percent(&self) -> Option<u32> {
-        let policy = self.fleet.switches.policy(self.service("web"));
+        let policy = self.cluster.fleet.switches.policy(self.service("web"));
         policy.admitted_percent
     }
 }

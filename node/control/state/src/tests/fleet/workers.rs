@@ -2,9 +2,10 @@
 
 use super::*;
 use fleet::REMOVED_MAX;
-use fleet::report::Exit;
 use scheduler::Explainer;
-use scheduler::model::{Availability, RemovedWorker};
+use scheduler::model::RemovedWorker;
+use service::status::Availability;
+use worker_protocol::report::Exit;
 
 #[test]
 fn new_worker_needs_a_token() {
@@ -19,7 +20,7 @@ fn new_worker_needs_a_token() {
     assert_eq!((id, epoch), (WorkerId(test.index), Epoch(1)));
     assert_eq!(test.worker("w1").status, Status::Ready);
     assert_eq!(test.event_kinds(), ["node.joined"]);
-    assert_eq!(test.fleet.tokens.values().next().unwrap().used, 1);
+    assert_eq!(test.cluster.access.tokens.values().next().unwrap().used, 1);
 }
 
 #[test]
@@ -30,8 +31,8 @@ fn repeated_first_registration_creates_one_worker() {
     // The worker never received its id, but its data directory is the same.
     let (again, epoch) = test.register_with(registration).unwrap();
     assert_eq!((again, epoch), (id, Epoch(2)));
-    assert_eq!(test.fleet.view.workers.len(), 1);
-    assert_eq!(test.fleet.tokens.values().next().unwrap().used, 1);
+    assert_eq!(test.cluster.fleet.view.workers.len(), 1);
+    assert_eq!(test.cluster.access.tokens.values().next().unwrap().used, 1);
 }
 
 #[test]
@@ -64,7 +65,10 @@ fn new_data_directory_replaces_a_worker_only_when_it_is_down() {
     );
     test.down("w1");
     assert_eq!(test.register_with(registration).unwrap(), (id, Epoch(2)));
-    assert_eq!(test.fleet.worker_details[&id].incarnation, Incarnation(1));
+    assert_eq!(
+        test.cluster.fleet.worker_details[&id].incarnation,
+        Incarnation(1)
+    );
 }
 
 #[test]
@@ -126,18 +130,18 @@ fn removed_worker_rejoins_only_with_a_newer_token() {
         Refusal::NotFound
     );
     test.apply_ok(remove);
-    test.apply_ok(Command::TokenCreate {
+    test.apply_ok(::access::Command::TokenCreate {
         hash: hash('b'),
         ttl_ms: 86_400_000,
-        role: fleet::TokenRole::Worker,
+        role: ::access::TokenRole::Worker,
     });
     let token = test.index;
     registration.token_hash = Some(hash('b'));
     let (id, epoch) = test.register_with(registration.clone()).unwrap();
-    assert_eq!(test.fleet.worker_details[&id].token, token);
+    assert_eq!(test.cluster.fleet.worker_details[&id].token, token);
     // The worker never received its new id and registers again: the result is the same worker, even
     // if the token was revoked.
-    test.apply_ok(Command::TokenRevoke { id: token });
+    test.apply_ok(::access::Command::TokenRevoke { id: token });
     registration.token_hash = Some(hash('a'));
     assert_eq!(
         test.register_with(registration).unwrap(),
@@ -172,7 +176,10 @@ fn registration_updates_the_machine_but_not_its_labels() {
     let worker = test.worker("w1");
     assert_eq!(worker.capacity.cpu_milli, 4_000);
     assert_eq!(worker.labels.len(), 1);
-    assert_eq!(test.fleet.worker_details[&worker.id].address, "elsewhere:1");
+    assert_eq!(
+        test.cluster.fleet.worker_details[&worker.id].address,
+        "elsewhere:1"
+    );
     let mut wrong = test.registration_of("w1");
     wrong.machine.name = "-".to_owned();
     assert_eq!(test.register_refused(wrong, "1 to 63"), Refusal::Invalid);
@@ -193,11 +200,11 @@ fn report_is_applied_once_and_state_moves_forward_only() {
     test.report_numbered(worker, 5, 1, seen(State::Running));
     assert_eq!(test.task(1).running_since_ms, Some(test.now_ms));
     assert_eq!(test.event_kinds(), ["task.running"]);
-    let index = test.fleet.index;
+    let index = test.cluster.index;
     test.report_numbered(worker, 5, 1, seen(State::Failed));
     test.report_numbered(worker, 4, 1, seen(State::Failed));
     assert_eq!(
-        (test.task(1).state, test.fleet.index),
+        (test.task(1).state, test.cluster.index),
         (State::Running, index)
     );
     // A newer report with an earlier state still updates attempts and message.
@@ -206,7 +213,7 @@ fn report_is_applied_once_and_state_moves_forward_only() {
     again.message = "it crashed".to_owned();
     test.report_numbered(worker, 6, 1, again);
     assert_eq!(test.task(1).state, State::Running);
-    let details = &test.fleet.task_details[&TaskId(1)];
+    let details = &test.cluster.fleet.task_details[&TaskId(1)];
     assert_eq!(
         (details.attempts, details.message.as_str()),
         (3, "it crashed")
@@ -242,10 +249,10 @@ fn reports_of_other_epochs_incarnations_or_workers_are_ignored() {
     test.create(spec("web", 1));
     test.converge();
     let home = test.task(1).worker.unwrap();
-    let others = test.fleet.view.workers.keys();
+    let others = test.cluster.fleet.view.workers.keys();
     let other = *others.into_iter().find(|&&id| id != home).unwrap();
     test.report_numbered(other, 1, 1, seen(State::Failed));
-    let incarnation = test.fleet.worker_details[&home].incarnation;
+    let incarnation = test.cluster.fleet.worker_details[&home].incarnation;
     for (epoch, incarnation) in [(Epoch(9), incarnation), (Epoch(1), Incarnation(9))] {
         let batch = vec![WorkerReports {
             worker: home,
@@ -362,13 +369,13 @@ fn explanations_name_removed_workers() {
         name: "w1".to_owned(),
         force: true,
     });
-    let removed = &test.fleet.view.removed[&id];
+    let removed = &test.cluster.fleet.view.removed[&id];
     assert_eq!((removed.name.as_str(), removed.by_force), ("w1", true));
     assert_eq!(removed.index, test.index);
     test.register("w2").unwrap();
     test.converge();
-    let waits = test.fleet.view.tasks.values().last().unwrap();
-    let why = Explainer::new(&test.fleet.view, &test.leader_context).explain(waits);
+    let waits = test.cluster.fleet.view.tasks.values().last().unwrap();
+    let why = Explainer::new(&test.cluster.fleet.view, &test.leader_context).explain(waits);
     let expected = "volume data is on w1, which was removed";
     assert!(why.summary.contains(expected), "{}", why.summary);
 }
@@ -395,20 +402,20 @@ fn oldest_removed_workers_without_volumes_are_dropped() {
             ..removed
         };
         let id = WorkerId(1_000_000 + id);
-        test.fleet.view.removed.insert(id, removed);
+        test.cluster.fleet.view.removed.insert(id, removed);
     }
-    let mut fleet = test.fleet.clone();
+    let mut cluster = test.cluster.clone();
     let at = EntryContext {
         index: 9_000_000,
         term: test.term,
         time_ms: test.now_ms,
     };
     let registration = test.registration_of("w2");
-    fleet
-        .apply(&Command::WorkerRegister(Box::new(registration)), at)
+    cluster
+        .apply(&Command::WorkerRegister(Box::new(registration)).into(), at)
         .unwrap();
-    fleet.apply(&remove("w2"), at).unwrap();
-    let removed = &fleet.view.removed;
+    cluster.apply(&remove("w2").into(), at).unwrap();
+    let removed = &cluster.fleet.view.removed;
     assert!(
         removed.contains_key(&first),
         "a volume is on it, so its name is needed"

@@ -72,7 +72,7 @@ fn follower_leaves_only_a_minute_after_it_has_lost_its_source() {
         let refusals =
             [159_999, 160_000].map(|ms| change_at(&mut follower, ms, SiteChange::Remove));
         assert_eq!(refusals, [Some(Refusal::Conflict), None]);
-        assert!(!Fleet::load(&follower.0).unwrap().is_sole_site);
+        assert!(!ClusterState::load(&follower.0).unwrap().is_sole_site);
     }
 }
 
@@ -121,6 +121,6 @@ fn follower_that_has_missed_a_failover_does_not_call_its_copy_complete() {
     let mut later = standby.site_state();
     later.failover.as_mut().unwrap().epoch = 3;
     follower.site(SiteChange::Observe(later));
-    let site = Fleet::load(&follower.0).unwrap().site.unwrap();
+    let site = ClusterState::load(&follower.0).unwrap().site.unwrap();
     assert_eq!((site.state.epoch, site.synced_ms), (3, None));
 }

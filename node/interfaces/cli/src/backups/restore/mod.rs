@@ -9,11 +9,11 @@ pub mod topics;
 use crate::backups::loss::Loss;
 use crate::cluster::args::Recover;
 use crate::{Error, Exit, table};
+use access::AuthMode;
 use backup::fetched::FetchedBackup;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::types::{Index, Term};
-use fleet::access::AuthMode;
 use restore::{
     Created, NewCluster, PartitionLoss, RECOVERY_FILE, RecoverySource, RestoredPartition, compare,
     from_backup, on_disk, recover_partitions,

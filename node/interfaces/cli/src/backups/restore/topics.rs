@@ -1,9 +1,9 @@
 //! The topics of `backup restore` and `cluster recover`: what they lack.
 
-use fleet::streams::OFFSETS;
 use restore::{Contents, Created, PartitionLoss, RestoredPartition};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use topics::OFFSETS;
 
 pub fn names(partitions: &[RestoredPartition]) -> Vec<String> {
     let names = partitions.iter().map(|one| one.topic.clone());

@@ -36,7 +36,7 @@ impl View for FailingView<'_> {
 fn a_shortage_in_any_read_of_a_batch_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut machine = founded(&dir.path().join("store"));
-    let fleet = machine.fleet().unwrap();
+    let cluster = machine.cluster().unwrap();
     let grant = LeaseGrant { ttl_ms: 9, id: 0 };
     let put = Put {
         key: "k".into(),
@@ -52,7 +52,7 @@ fn a_shortage_in_any_read_of_a_batch_changes_nothing() {
     let before = base::view::full_hash(store).unwrap();
     for reads in 0.. {
         let reads_left = Cell::new(reads);
-        let result = machine.write_batch(&FailingView { store, reads_left }, &fleet, &entries);
+        let result = machine.write_batch(&FailingView { store, reads_left }, &cluster, &entries);
         let applied = machine.with_rest(result, entries.clone()).unwrap();
         if applied.shortage.is_some() {
             assert!(applied.changes.is_read_short, "the disk is not full");
