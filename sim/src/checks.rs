@@ -168,7 +168,7 @@ pub async fn read_final_values(
     let handle = cluster.handle(name).ok_or("the node is not running")?;
     let mut finals = BTreeMap::new();
     for key in keys {
-        let query = state::command::Get {
+        let query = kv::command::Get {
             key: Bytes::copy_from_slice(key.0.as_bytes()),
             ..state::command::Get::default()
         };

@@ -6,7 +6,7 @@ use base::error::Error;
 use base::types::Revision;
 use bytes::Bytes;
 use handle::Handle;
-use state::HistoryQuery;
+use kv::HistoryQuery;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use workloads::history::{Event, EventKind, Key, ValueId};

@@ -6,7 +6,7 @@ use super::new_cluster::OldCluster;
 use super::{OTHER_CLUSTER_REFUSED, Run};
 use base::types::Consistency;
 use handle::{Handle, Status};
-use state::command::Get;
+use kv::command::Get;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;

@@ -90,7 +90,7 @@ async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, String>
     succeed_soon(run, "cluster partitions").await?;
 
     run.step("A restart holds its lock, and a voter loses power for good.");
-    let put = format!("kv put {} 1", state::RESTART_LOCK);
+    let put = format!("kv put {} 1", kv::RESTART_LOCK);
     if run.bug != Some(ProcedureBug::RepairIgnoresLock) {
         succeed_soon(run, &put).await?;
     }
@@ -110,7 +110,7 @@ async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), String>
         succeed_soon(run, &format!("cluster members remove {victim}")).await?;
     }
     run.step("The restart releases its lock.");
-    succeed_soon(run, &format!("kv delete {}", state::RESTART_LOCK)).await?;
+    succeed_soon(run, &format!("kv delete {}", kv::RESTART_LOCK)).await?;
     let began = run.now();
     let has = |kind: &str| Some(()).filter(|()| has_event(run, kind, victim));
     run.wait_for("a repair", || has("repair.started")).await?;

@@ -5,8 +5,9 @@ use cluster_types::site::{Promotion, Site, SiteRole, SiteState};
 use cluster_types::site_topics::TopicChange;
 use handle::Handle;
 use handle::site::SiteLease;
+use kv::site::FeedQuery;
 use state::cluster::SiteChange;
-use state::site::{FeedQuery, SiteCommand, SiteStep};
+use state::site::{SiteCommand, SiteStep};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use base::types::Consistency;
 use bytes::Bytes;
 use cluster_types::site::{Failover, PEER_KEY_SECRET};
 use handle::Handle;
+use kv::command::{Get, KeyValue};
 use scenarios::Incident;
 use serde_json::Value;
 use service::Spec;
-use state::command::{Get, KeyValue};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,10 +5,11 @@ use super::{LEASE, Pair, load, runbook, seed, witness};
 use crate::operator::HOST;
 use crate::trace::Level;
 use cluster_types::site::{Failover, Site, SiteRole};
+use kv::command::Compact;
+use kv::site::{FeedQuery, Phase};
 use scenarios::{Crash, Incident};
 use simdisk::CrashMode;
-use state::command::{Command, Compact, Op};
-use state::site::{FeedQuery, Phase};
+use state::command::{Command, Op};
 use std::time::Duration;
 
 /// Returns the failover that the operator has seen, if any. Faults may remain.

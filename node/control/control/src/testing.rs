@@ -6,8 +6,9 @@ use base::config::Config;
 use base::knobs::Knobs;
 use handle::Handle;
 use host::{Ended, Groups};
+use kv::command::Put;
 use rt::{Env, TaskGroup};
-use state::command::{Command, Op, Put};
+use state::command::{Command, Op};
 use telemetry::Metrics;
 use tokio::sync::oneshot;
 

@@ -3,8 +3,8 @@
 
 use crate::{Handle, Request, overloaded};
 use base::error::Error;
+use kv::{HistoryQuery, WatchBatch};
 use rt::budget::Reservation;
-use state::{HistoryQuery, WatchBatch};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 

@@ -47,14 +47,16 @@ use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
 };
 use identity::{Peer, Subject, TrustBundle};
+use kv::command::{Get, GetDone, Refused};
+use kv::site::{Feed, FeedQuery};
+use kv::{HistoryQuery, WatchBatch};
 use rt::Reply;
 use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
 use state::ClusterState;
-use state::command::{Command, Done, FleetCommand, Get, GetDone, Op, Outcome, Refused};
-use state::site::{Feed, FeedQuery};
-use state::{HistoryQuery, MemberChange, WatchBatch};
+use state::MemberChange;
+use state::command::{Command, Done, FleetCommand, Op, Outcome};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;

@@ -7,10 +7,11 @@
 use crate::{Handle, ReadFreshness};
 use base::error::{Code, Error};
 use base::types::Consistency;
+use kv::command::{Get, GetDone};
+use kv::{HistoryQuery, WatchBatch};
 use rt::Instant;
 use rt::budget::{Exhausted, Reservation};
-use state::command::{Command, Get, GetDone, Outcome};
-use state::{HistoryQuery, WatchBatch};
+use state::command::{Command, Outcome};
 use std::time::Duration;
 
 /// Keeps the result of a read if `memory` has room for it and for its encoded form. `bytes` is its

@@ -7,12 +7,14 @@ use base::error::{Code, Error};
 use base::types::Consistency;
 use cluster_types::site::{Site, SiteRole};
 use fleet::secret::Version;
+use kv::command::{Get, GetDone};
+use kv::site::{Feed, FeedQuery};
 use rt::Instant;
 use rt::budget::Reservation;
 use secrets::Plaintext;
 use state::ClusterState;
-use state::command::{Command, Done, Get, GetDone, Op, Outcome};
-use state::site::{Feed, FeedQuery, NO_LEASE, SiteCommand};
+use state::command::{Command, Done, Op, Outcome};
+use state::site::{NO_LEASE, SiteCommand};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 

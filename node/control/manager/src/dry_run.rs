@@ -8,12 +8,12 @@ use base::records::EntryContext;
 use base::types::{ServiceId, Term, WorkerId};
 use fleet::{Command, PutCondition};
 use handle::refusal;
+use kv::command::Refused;
 use scheduler::Change;
 use scheduler::model::{ClusterView, LeaderContext, Leases, Service, Status, Task};
 use scheduler::ramp::RampKind;
 use service::{Desired, Spec, State};
 use state::ClusterState;
-use state::command::Refused;
 use std::collections::BTreeMap;
 
 /// Maximum number of passes of the scheduler.

@@ -9,13 +9,14 @@ use base::view::Memory;
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use fleet::command::WorkerRegistration;
+use kv::command::{Get, Put};
 use prost::Message;
 use scheduler::{LeaderContext, reconcile};
 use service::Spec;
 use service::spec::Amounts;
 use state::ClusterCommand;
 use state::ClusterState;
-use state::command::{Command, FleetCommand, Get, Limits, Op, Put};
+use state::command::{Command, FleetCommand, Limits, Op};
 use state::{Batch, Entry, Genesis};
 use std::path::Path;
 use std::sync::Arc;
@@ -119,7 +120,7 @@ fn puts_and_gets(criterion: &mut Criterion) {
                 key: key(number.wrapping_mul(7919) % KEYS),
                 ..Get::default()
             };
-            state::read(&store.view(), &get, 1).expect("readable")
+            kv::read(&store.view(), &get, 1).expect("readable")
         });
     });
     group.finish();

@@ -4,21 +4,19 @@
 //! A [`Batch`] applies several entries over one view and returns all their writes at the end. After
 //! an [`Error`] the batch may contain some of an entry's writes and must be dropped.
 
-use super::command::{Command, Done, Nothing, Op, Outcome, Refused, WRITER};
-use super::read::{ReadBudget, TXN_READ_BUDGET};
-use super::record;
-use super::record::Meta;
-use super::txn::Access;
-use super::{CHANGES_MAX, REMOVED_BYTES_MAX, RESULT_BYTES_MAX};
+use super::command::{Command, Done, Nothing, Op, Outcome, WRITER};
+use super::record::{self, Meta};
 use crate::ClusterState;
 use base::error::Refusal;
 use base::types::{Index, Revision, Term};
-use base::view::Applied;
-use base::view::{Error, View};
-use base::view::{Overlay, Writes, record_hash};
+use base::view::{Applied, Error, Overlay, View, Writes, record_hash};
 use bytes::Bytes;
+use kv::record::encode;
+use kv::{Abort, Access, ReadBudget, TXN_READ_BUDGET, refuse};
 use prost::Message;
 use std::sync::Arc;
+
+const NOTHING: Done = Done::Nothing(Nothing {});
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -26,29 +24,6 @@ pub struct Entry {
     pub term: Term,
     /// An encoded [`Command`]; empty for the entry with which a new leader starts its term.
     pub payload: Bytes,
-}
-
-/// Why a command ends early.
-pub(super) enum Abort {
-    /// The command is rejected. Boxed, because most commands are not.
-    Refused(Box<Refused>),
-    /// The store failed.
-    Error(Error),
-}
-
-impl From<Error> for Abort {
-    fn from(error: Error) -> Self {
-        Abort::Error(error)
-    }
-}
-
-/// Rejects a command with a reason and a message.
-pub(super) fn refuse(why: Refusal, message: impl Into<String>) -> Abort {
-    Abort::Refused(Box::new(Refused {
-        reason: why.into(),
-        message: message.into(),
-        current: None,
-    }))
 }
 
 /// The command being executed.
@@ -61,81 +36,6 @@ pub(super) struct CommandContext {
     pub(super) writer: u32,
     /// The user whose request it is; may be empty.
     pub(super) user: String,
-    /// The revision that its changes get.
-    pub(super) revision: u64,
-    /// Number of changes so far.
-    pub(super) events: u32,
-    /// Resources that the entry has used.
-    pub(super) used: Usage,
-}
-
-/// Resources that one entry has used; each has a limit.
-#[derive(Clone, Copy)]
-pub(super) struct Usage {
-    /// Keys changed, or about to be changed.
-    changes: usize,
-    /// Bytes of records removed.
-    removed_bytes: usize,
-    /// Bytes of records in the outcome.
-    result_bytes: usize,
-    /// Remaining read budget.
-    pub(super) read_budget: ReadBudget,
-}
-
-impl Usage {
-    const NONE: Usage = Usage {
-        changes: 0,
-        removed_bytes: 0,
-        result_bytes: 0,
-        read_budget: TXN_READ_BUDGET,
-    };
-
-    /// Number of keys that may still be changed.
-    pub(super) fn changes_left(self) -> usize {
-        CHANGES_MAX.saturating_sub(self.changes)
-    }
-
-    /// Counts the change of one more key, which removes a record of `removed_bytes`. Fails if a
-    /// limit is exceeded; the first change never exceeds the byte limit.
-    pub(super) fn change(&mut self, removed_bytes: usize) -> Result<(), Abort> {
-        self.changes += 1;
-        self.removed_bytes += removed_bytes;
-        let fits = self.removed_bytes <= REMOVED_BYTES_MAX || self.changes == 1;
-        if self.changes <= CHANGES_MAX && fits {
-            return Ok(());
-        }
-        let mib = REMOVED_BYTES_MAX >> 20;
-        Err(refuse(
-            Refusal::TooLarge,
-            format!(
-                "one command changes at most {CHANGES_MAX} keys, and removes or copies at most {mib} MiB"
-            ),
-        ))
-    }
-
-    /// Counts the read of a record. Fails if the reads of the entry exceed their budget: all
-    /// managers wait for them.
-    pub(super) fn charge_read(&mut self, bytes: usize) -> Result<(), Abort> {
-        match self.read_budget.charge_record(bytes) {
-            true => Ok(()),
-            false => Err(super::txn::too_many_reads()),
-        }
-    }
-
-    /// Adds `bytes` of records to the outcome, of one record or one read. Fails if the limit is
-    /// exceeded; the first addition never exceeds it.
-    pub(super) fn add_result(&mut self, bytes: usize) -> Result<(), Abort> {
-        let is_first = self.result_bytes == 0;
-        self.result_bytes += bytes;
-        if self.result_bytes <= RESULT_BYTES_MAX || is_first {
-            return Ok(());
-        }
-        let mib = RESULT_BYTES_MAX >> 20;
-        Err(refuse(
-            Refusal::TooLarge,
-            format!("one command returns at most {mib} MiB of records"),
-        ))
-    }
 }
 
 impl CommandContext {
@@ -216,7 +116,7 @@ impl<'a> Batch<'a> {
     pub fn apply(&mut self, entry: &Entry) -> Result<Outcome, Error> {
         self.advance(entry.index, entry.term);
         let done = self.run_command(entry)?;
-        self.continue_copy(entry.index.0)?;
+        self.with_keys(|keys| keys.continue_copy(entry.index.0))?;
         self.sweep(entry.index.0)?;
         Ok(done)
     }
@@ -254,7 +154,7 @@ impl<'a> Batch<'a> {
 
     /// Hash of the whole state after the last entry.
     pub fn state_hash(&self) -> u64 {
-        let meta = record_hash(&base::view::META_KEY, &record::encode(&self.meta));
+        let meta = record_hash(&base::view::META_KEY, &encode(&self.meta));
         self.over.hash().wrapping_add(meta)
     }
 
@@ -269,9 +169,9 @@ impl<'a> Batch<'a> {
     /// All writes of the batch, including meta and position.
     pub fn finish(mut self) -> Writes {
         let applied = self.position();
-        let meta = record::encode(&self.meta);
+        let meta = encode(&self.meta);
         self.replace_special(&base::view::META_KEY, self.meta_before.clone(), meta);
-        let applied = record::encode(&applied);
+        let applied = encode(&applied);
         self.replace_special(
             &base::view::APPLIED_KEY,
             self.applied_before.clone(),
@@ -305,7 +205,7 @@ impl<'a> Batch<'a> {
     fn run_command(&mut self, entry: &Entry) -> Result<Outcome, Error> {
         let mut step = self.step(entry.index, 0);
         if entry.payload.is_empty() {
-            return Ok(self.outcome(&step, Done::Nothing(Nothing {})));
+            return Ok(self.outcome(&step, NOTHING));
         }
         let command = match Command::decode(entry.payload.clone()) {
             Ok(command) => command,
@@ -327,7 +227,7 @@ impl<'a> Batch<'a> {
             return self.finish_command(step, Err(stop));
         }
         if command.session == 0 {
-            let result = self.execute(&mut step, &command);
+            let result = self.execute(&step, &command);
             return self.finish_command(step, result);
         }
         match self.begin_session(&step, command.session, command.seq) {
@@ -335,7 +235,7 @@ impl<'a> Batch<'a> {
             Ok(None) => {}
             Err(stop) => return self.finish_command(step, Err(stop)),
         }
-        let result = self.execute(&mut step, &command);
+        let result = self.execute(&step, &command);
         let outcome = self.finish_command(step, result)?;
         self.end_session(command.session, command.seq, &outcome)?;
         Ok(outcome)
@@ -348,31 +248,48 @@ impl<'a> Batch<'a> {
             time_ms,
             writer: 0,
             user: String::new(),
-            revision: self.meta.revision + 1,
-            events: 0,
-            used: Usage::NONE,
         }
     }
 
     /// Executes a command. Rejection happens before the first write, or its writes are rolled back.
-    fn execute(&mut self, context: &mut CommandContext, command: &Command) -> Result<Done, Abort> {
+    fn execute(&mut self, context: &CommandContext, command: &Command) -> Result<Done, Abort> {
         if changes_keys(&command.op) {
             self.check_writable(context)?;
         }
         match &command.op {
-            Some(Op::Put(put)) => self.put_command(context, put),
-            Some(Op::Delete(delete)) => self.delete_command(context, delete),
-            Some(Op::Txn(txn)) => self.txn_command(context, txn),
-            Some(Op::LeaseGrant(grant)) => self.lease_grant(context, grant),
-            Some(Op::LeaseRevoke(revoke)) => self.lease_revoke(context, revoke),
-            Some(Op::LeaseKeepAlive(alive)) => self.lease_keep_alive(alive),
-            Some(Op::LeaseExpire(expire)) => self.lease_expire(context, expire),
+            Some(Op::Put(put)) => self
+                .key_command(context, |keys, at| keys.put_command(at, put))
+                .map(Done::Put),
+            Some(Op::Delete(delete)) => self
+                .key_command(context, |keys, at| keys.delete_command(at, delete))
+                .map(Done::Delete),
+            Some(Op::Txn(txn)) => self
+                .key_command(context, |keys, at| keys.txn_command(at, txn))
+                .map(Done::Txn),
+            Some(Op::LeaseGrant(grant)) => self
+                .key_command(context, |keys, at| keys.lease_grant(at, grant))
+                .map(Done::Lease),
+            Some(Op::LeaseRevoke(revoke)) => {
+                let ending = self.key_command(context, |keys, at| keys.lease_revoke(at, revoke))?;
+                Ok(ending.map_or(NOTHING, Done::Lease))
+            }
+            Some(Op::LeaseKeepAlive(alive)) => self
+                .with_keys(|keys| keys.lease_keep_alive(alive))
+                .map(Done::Lease),
+            Some(Op::LeaseExpire(expire)) => {
+                self.key_command(context, |keys, at| keys.lease_expire(at, expire))?;
+                Ok(NOTHING)
+            }
             Some(Op::SessionOpen(_)) => self.session_open(context),
             Some(Op::SessionClose(close)) => self.session_close(context, close),
-            Some(Op::Compact(compact)) => self.compact(compact),
+            Some(Op::Compact(compact)) => {
+                self.must_sweep = true;
+                self.with_keys(|keys| keys.compact(compact))?;
+                Ok(NOTHING)
+            }
             Some(Op::FirstRevision(_)) => {
                 self.meta.revision = self.meta.revision.max(1);
-                Ok(Done::Nothing(Nothing {}))
+                Ok(NOTHING)
             }
             Some(Op::MemberUpdate(member)) => self.member_update(member),
             Some(Op::SetLimits(limits)) => self.set_limits(limits),
@@ -383,6 +300,53 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Executes a command that may change keys, and counts what it has used.
+    pub(super) fn key_command<T>(
+        &mut self,
+        context: &CommandContext,
+        command: impl FnOnce(&mut kv::Batch<'_, 'a>, &mut kv::CommandContext) -> Result<T, Abort>,
+    ) -> Result<T, Abort> {
+        let (result, used) =
+            self.with_keys(|keys| keys.run(context.index, context.time_ms, command));
+        self.result_bytes += used.result_bytes;
+        self.read_budget.charge(used.read_budget);
+        result
+    }
+
+    /// Lends the keys to `change`, with their fields of the meta record.
+    pub(super) fn with_keys<T>(&mut self, change: impl FnOnce(&mut kv::Batch<'_, 'a>) -> T) -> T {
+        let all = &mut self.meta;
+        let meta = kv::record::Meta {
+            format: all.format,
+            revision: all.revision,
+            compacted: all.compacted,
+            sweep_revision: all.sweep_revision,
+            sweep_sub: all.sweep_sub,
+            keys: all.keys,
+            site: all.site.take(),
+        };
+        let over = &mut self.over;
+        let mut keys = kv::Batch { over, meta };
+        let result = change(&mut keys);
+        kv::record::Meta {
+            format: all.format,
+            revision: all.revision,
+            compacted: all.compacted,
+            sweep_revision: all.sweep_revision,
+            sweep_sub: all.sweep_sub,
+            keys: all.keys,
+            site: all.site,
+        } = keys.meta;
+        result
+    }
+
+    /// Runs after each entry: see [`kv::Batch::sweep`].
+    pub(super) fn sweep(&mut self, index: u64) -> Result<(), Error> {
+        let keep = self.meta.limits.history_revisions;
+        let is_requested = std::mem::take(&mut self.must_sweep);
+        self.with_keys(|keys| keys.sweep(index, keep, is_requested))
+    }
+
     /// Refuses a change of data while an operator keeps the cluster read-only.
     pub(super) fn check_writable(&self, context: &CommandContext) -> Result<(), Abort> {
         match context.time_ms < self.meta.read_only_until_ms {
@@ -391,7 +355,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Ends a command: takes a revision if a key was changed, and builds the outcome.
+    /// Ends a command: builds the outcome.
     fn finish_command(
         &mut self,
         context: CommandContext,
@@ -399,20 +363,12 @@ impl<'a> Batch<'a> {
     ) -> Result<Outcome, Error> {
         let done = match result {
             Ok(done) => done,
-            Err(Abort::Refused(refused)) => {
-                assert_eq!(context.events, 0, "a rejected command changes nothing");
-                Done::Refused(*refused)
-            }
+            Err(Abort::Refused(refused)) => Done::Refused(*refused),
             Err(Abort::Error(error)) => return Err(error),
         };
-        if context.events > 0 {
-            self.meta.revision = context.revision;
-        }
-        self.result_bytes += context.used.result_bytes;
         if let Done::Fleet(done) = &done {
             self.result_bytes += done.json.len();
         }
-        self.read_budget.charge(context.used.read_budget);
         Ok(self.outcome(&context, done))
     }
 

@@ -1,9 +1,9 @@
 //! Founding state, Raft configuration, members and shared limits.
 
-use super::apply::{Abort, Batch, refuse};
+use super::apply::Batch;
 use super::command::{Done, Limits, Nothing, Outcome};
 use super::keys;
-use super::record::{Meta, decode, encode, fetch};
+use super::record::Meta;
 use base::error::Refusal;
 use base::feature_level;
 use base::member::Member;
@@ -12,6 +12,8 @@ use base::view::{Applied, FORMAT};
 use base::view::{Error, View};
 use base::view::{Writes, record_hash};
 use bytes::Bytes;
+use kv::record::{decode, encode, fetch};
+use kv::{Abort, refuse};
 use raft::eraftpb::ConfState;
 
 /// Initial data of a cluster. All founders must write the same.

@@ -4,12 +4,13 @@
 //! The batch keeps their state in memory, so it is loaded and copied at most once per batch. These
 //! commands take no revision: revisions count changes of keys.
 
-use super::apply::{Abort, Batch, CommandContext, refuse};
+use super::apply::{Batch, CommandContext};
 use super::command::{Command, Done, FleetCommand, FleetDone, Op, WRITER};
 use crate::{ClusterCommand, ClusterState};
 use base::records::{Changed, EntryContext, JsonCommand};
 use base::types::Term;
 use base::view::{Error, View};
+use kv::{Abort, refuse};
 use std::sync::Arc;
 
 /// Whether this version understands the whole command, which another version may have written.

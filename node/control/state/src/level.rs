@@ -7,13 +7,14 @@
 //!   does not read. No replica skips what others execute.
 //! - A worker that does not read the level cannot register.
 
-use super::apply::{Abort, Batch, refuse};
+use super::apply::Batch;
 use super::command::{Command, Done, LevelDone, RaiseLevel};
 use crate::{ClusterCommand, ClusterState};
 use base::error::Refusal;
 use base::feature_level;
 use base::types::Index;
 use base::view::Error;
+use kv::{Abort, refuse};
 
 /// The feature level from which on leaders may propose `command`.
 pub fn needed(command: &Command) -> u32 {

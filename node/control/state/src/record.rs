@@ -1,16 +1,17 @@
-//! Records that the state machine stores in addition to those of [`super::command`]: meta, applied
-//! position, leases, sessions, keys and events.
+//! Records that the state machine stores besides those of its subjects: meta and sessions.
 //!
 //! All are prost messages on disk, so field numbers never change their meaning. The configuration
 //! is stored as raft-rs's own message, whose field numbers are fixed by its public schema.
 
-use super::command::{KeyEvent, KeyValue, Limits, Outcome};
+use super::command::{Limits, Outcome};
 use base::view::{Applied, Error, View};
 use bytes::Bytes;
-use prost::Message;
+use kv::record::{decode, fetch};
+use kv::site::{Phase, SiteMeta};
 use raft::eraftpb::ConfState;
 
-/// Global data of the state. The store reads some of these fields, by their numbers.
+/// Global data of the state. The store and [`kv::record::Meta`] read some of these fields, by their
+/// numbers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Meta {
     /// [`base::view::FORMAT`].
@@ -61,31 +62,25 @@ pub struct Meta {
     pub read_only_until_ms: u64,
     /// None if the cluster was never paired with another site.
     #[prost(message, optional, boxed, tag = "16")]
-    pub site: Option<Box<crate::site::SiteMeta>>,
+    pub site: Option<Box<SiteMeta>>,
 }
 
 impl Meta {
+    pub fn phase(&self) -> Phase {
+        self.site.as_ref().map_or(Phase::Idle, |site| site.phase())
+    }
+
+    /// Whether this is a site other than the primary. Its leases do not expire.
+    pub fn is_passive(&self) -> bool {
+        self.site
+            .as_ref()
+            .is_some_and(|site| !site.refusal.is_empty())
+    }
+
     /// The feature level of the cluster.
     pub fn level(&self) -> u32 {
         self.feature_level.max(1)
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Lease {
-    /// Time to live, milliseconds.
-    #[prost(uint64, tag = "1")]
-    pub ttl_ms: u64,
-    /// Latest revision when the lease was granted.
-    #[prost(uint64, tag = "2")]
-    pub granted_revision: u64,
-    /// Number of renewals. With a chosen id, it begins at the index of the grant.
-    #[prost(uint64, tag = "3")]
-    pub renewals: u64,
-    /// True if the lease has ended but had too many keys for one entry. It cannot be renewed, and
-    /// no key can be attached to it; further entries delete the remaining keys.
-    #[prost(bool, tag = "4")]
-    pub ending: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -103,49 +98,6 @@ pub(super) struct Session {
     /// it: ids are easy to guess.
     #[prost(string, tag = "4")]
     pub(super) owner: String,
-}
-
-/// Stored form of a current key.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct StoredKey {
-    #[prost(message, required, tag = "1")]
-    pub(super) kv: KeyValue,
-    /// Sub number of its event in `kv.mod_revision`.
-    #[prost(uint32, tag = "2")]
-    pub(super) sub: u32,
-    /// Hash share of that event's record, so that the event can be deleted without reading it.
-    #[prost(fixed64, tag = "3")]
-    pub(super) event_hash: u64,
-}
-
-/// Stored form of an event.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct StoredEvent {
-    #[prost(message, required, tag = "1")]
-    pub(super) event: KeyEvent,
-    /// Sub number, in `event.prev_revision`, of the event that wrote the previous record.
-    #[prost(uint32, tag = "2")]
-    pub(super) prev_sub: u32,
-    /// Hash share of that event's record; zero if there is none.
-    #[prost(fixed64, tag = "3")]
-    pub(super) prev_hash: u64,
-}
-
-/// Decodes a stored record. An error means damage.
-pub(super) fn decode<M: Message + Default>(what: &str, bytes: Bytes) -> Result<M, Error> {
-    M::decode(bytes).map_err(|error| Error::corrupt(format!("{what}: {error}")))
-}
-
-pub(super) fn fetch<M: Message + Default>(
-    view: &dyn View,
-    what: &str,
-    key: &[u8],
-) -> Result<Option<M>, Error> {
-    view.get(key)?.map(|bytes| decode(what, bytes)).transpose()
-}
-
-pub(super) fn encode(message: &impl Message) -> Bytes {
-    Bytes::from(message.encode_to_vec())
 }
 
 /// The meta record; `None` in an empty store.

@@ -162,11 +162,13 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, FleetCommand, Limits, Op, Put};
-    use crate::{Entry, Genesis, HistoryQuery, ReadError, genesis, history, meta};
+    use crate::command::{Command, FleetCommand, Limits, Op};
+    use crate::{Entry, Genesis, genesis, meta};
     use base::records::JsonCommand;
     use base::types::Revision;
     use base::view::{Memory, applied, full_hash};
+    use kv::command::Put;
+    use kv::{HistoryQuery, ReadError, history};
 
     fn member(name: &str) -> Member {
         Member {

@@ -4,14 +4,17 @@
 //! many, the least recently used one is dropped. Use is measured in log entries, so all replicas
 //! drop the same one.
 
-use super::apply::{Abort, Batch, CommandContext, refuse};
-use super::command::Step as StepDone;
-use super::command::{Done, Nothing, Outcome, SessionClose, SessionDone, TxnDone};
+use super::apply::{Batch, CommandContext};
+use super::command::{Done, Nothing, Outcome, SessionClose, SessionDone};
 use super::keys;
-use super::record::{Session, decode, encode};
+use super::record::Session;
 use base::error::Refusal;
 use base::view::{Error, View};
 use bytes::Bytes;
+use kv::command::Step as StepDone;
+use kv::command::TxnDone;
+use kv::record::{decode, encode};
+use kv::{Abort, refuse};
 use prost::Message;
 
 /// Largest outcome that a session stores completely, bytes. Previous values and reads are removed

@@ -185,3 +185,6 @@ impl fmt::Display for Role {
         })
     }
 }
+
+/// Maximum number of keys that one entry changes. Clients split larger deletions.
+pub const KEY_CHANGES_MAX: usize = 10_000;

@@ -19,14 +19,17 @@ use state::ClusterState;
 use handle::testing::status;
 use handle::{Handle, LogEntries, ReadFreshness, Request, Status};
 use identity::{Authority, Credentials, Identity, Peer, PrivateKey, SigningRequest, Subject};
+use kv::WatchBatch;
+use kv::command::{
+    Delete, DeleteDone, Get, GetDone, KeyEvent, KeyValue, LeaseDone, Put, PutDone, Refused, Step,
+    StepDone, Txn, TxnDone, TxnStep,
+};
 use rt::{Env, Rngs, Stream, TaskGroup};
 use secrets::seal::DataKey;
+use state::MemberChange;
 use state::command::{
-    Command, Delete, DeleteDone, Done, FleetCommand, FleetDone, Get, GetDone, KeyEvent, KeyValue,
-    LeaseDone, LevelDone, Nothing, Op, Outcome, Put, PutDone, Refused, SessionDone, Step, StepDone,
-    Txn, TxnDone, TxnStep,
+    Command, Done, FleetCommand, FleetDone, LevelDone, Nothing, Op, Outcome, SessionDone,
 };
-use state::{MemberChange, WatchBatch};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -600,7 +603,7 @@ impl FakeReplica {
         }
     }
 
-    fn check(&self, key: &Bytes, expect: Option<state::command::Expect>) -> Option<Done> {
+    fn check(&self, key: &Bytes, expect: Option<kv::command::Expect>) -> Option<Done> {
         let expect = expect?;
         let current = self.kvs.get(key);
         let version = current.map_or(0, |kv| kv.version);

@@ -420,7 +420,8 @@ async fn requests_are_counted_by_route() {
 #[tokio::test]
 async fn a_revocation_that_fails_after_its_first_entry_has_an_unknown_outcome() {
     use base::error::Refusal;
-    use state::command::{Done, LeaseDone};
+    use kv::command::LeaseDone;
+    use state::command::Done;
     let world = TestServer::new().await;
     let refusal = crate::test_server::refused(Refusal::NotPrimary, None);
     let results = [refusal.clone(), Done::Lease(LeaseDone::default()), refusal];

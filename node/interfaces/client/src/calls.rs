@@ -31,7 +31,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 /// Number of keys in each step when a range is too large to delete in one log entry.
-const DELETE_BATCH_LEN: u64 = state::CHANGES_MAX as u64;
+const DELETE_BATCH_LEN: u64 = base::types::KEY_CHANGES_MAX as u64;
 /// Timeout for a snapshot; the node itself waits as long.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(600);
 

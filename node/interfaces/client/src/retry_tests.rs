@@ -8,7 +8,8 @@ use super::tests::{answer, client, plain, scripted};
 use super::{Client, Options, Range, Retry, WriteOptions};
 use api::test_server::{TestServer, WriteFault, refused};
 use base::error::{Code, Error, Refusal};
-use state::command::{DeleteDone, Done};
+use kv::command::DeleteDone;
+use state::command::Done;
 
 const SESSION: &str = r#"{"revision":1,"index":1,"replayed":false,"id":1}"#;
 

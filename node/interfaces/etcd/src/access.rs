@@ -13,9 +13,9 @@ use handle::Checked;
 use http::HeaderMap;
 use identity::rights::{Kind, Object, Right, Role, prefix_of_keys};
 use identity::{Grants, Needed, admin_key, api_key};
+use kv::Access;
 use rt::budget::Account;
 use rt::serve::Connection;
-use state::Access;
 
 impl Node {
     /// What the caller with this key may do. A wrong key is an error.

@@ -1,8 +1,8 @@
 //! A batch of history that the watches of a stream share.
 
 use base::types::Revision;
-use state::WatchBatch;
-use state::command::{KeyEvent, KeyValue};
+use kv::WatchBatch;
+use kv::command::{KeyEvent, KeyValue};
 
 pub(crate) struct Batch {
     read: WatchBatch,

@@ -16,9 +16,9 @@ use base::types::Consistency;
 use base::types::{NodeId, Role};
 use bytes::Bytes;
 use handle::{Condition, MemberStatus};
+use kv::command::Get;
 use state::MemberChange;
 use state::cluster::audit::AuditEntry;
-use state::command::Get;
 use std::time::Duration;
 
 /// The version of etcd whose API this is. Clients choose features by it.

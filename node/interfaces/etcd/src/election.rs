@@ -10,10 +10,10 @@ use crate::status::{
     LEADER_MISSING, NO_ELECTED_LEADER, NOT_ELECTED, SESSION_EXPIRED, STOPPED, Status,
 };
 use crate::{Call, kv, lease};
+use ::kv::HistoryQuery;
 use base::error::Code;
 use base::types::Revision;
 use bytes::Bytes;
-use state::HistoryQuery;
 
 /// Time to live of the lease for a caller that names none, seconds, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -195,7 +195,7 @@ pub(crate) async fn observe(
 async fn read(call: &mut Call, query: RangeRequest) -> Result<RangeResponse, Status> {
     let found = kv::range(call, query.clone()).await?;
     call.check_again()?;
-    call.check_keys(state::Access::Read, &query.key, &query.range_end)?;
+    call.check_keys(::kv::Access::Read, &query.key, &query.range_end)?;
     Ok(found)
 }
 

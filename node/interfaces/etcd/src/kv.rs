@@ -16,10 +16,10 @@ use base::types::Consistency;
 use base::types::Revision;
 use bytes::Bytes;
 use handle::ReadFreshness;
-use state::command::{
-    self, Compact, Delete, Done, Get, GetDone, Nothing, Op, Put, Selection, Target,
-};
-use state::{Access, ReadError};
+use kv::command;
+use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
+use kv::{Access, ReadError};
+use state::command::{Done, Nothing, Op};
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     let query = get(&request, &call.node.limits)?;

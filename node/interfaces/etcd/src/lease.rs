@@ -10,7 +10,8 @@ use crate::messages::{
 use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status, TIMEOUT};
 use base::types::Consistency;
 use base::types::LeaseId;
-use state::command::{Done, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Op};
+use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
+use state::command::{Done, Op};
 
 /// Shortest time to live, seconds, as in etcd: a lease must outlive an election.
 const TTL_MIN: i64 = 2;

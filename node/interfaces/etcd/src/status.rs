@@ -1,7 +1,7 @@
 //! Errors as etcd returns them. Clients compare the texts, so they must not change.
 
 use base::error::{self, Refusal};
-use state::command::Refused;
+use kv::command::Refused;
 use std::borrow::Cow;
 
 /// Codes of gRPC.

@@ -1,7 +1,7 @@
 //! Key-value commands: put and delete. All changes of a key go through [`Batch::change`].
 
-use super::apply::{Abort, Batch, CommandContext, refuse};
-use super::command::{Delete, DeleteDone, Done, Expect, KeyEvent, KeyValue, Put, PutDone, Refused};
+use super::batch::{Abort, Batch, CommandContext, refuse};
+use super::command::{Delete, DeleteDone, Expect, KeyEvent, KeyValue, Put, PutDone, Refused};
 use super::read::{self, KeyRange};
 use super::record::{StoredEvent, StoredKey, decode, encode};
 use super::scans::SharedScans;
@@ -17,27 +17,27 @@ pub(super) struct CurrentRecord {
     pub(super) current: StoredKey,
 }
 
-impl<'a> Batch<'a> {
-    pub(super) fn put_command(
+impl<'a> Batch<'_, 'a> {
+    pub fn put_command(
         &mut self,
         context: &mut CommandContext,
         put: &Put,
-    ) -> Result<Done, Abort> {
+    ) -> Result<PutDone, Abort> {
         check_put(put)?;
         self.check_expect(&put.key, put.expect)?;
         self.check_put_state(context, put)?;
-        Ok(Done::Put(self.put(context, put)?))
+        self.put(context, put)
     }
 
-    pub(super) fn delete_command(
+    pub fn delete_command(
         &mut self,
         context: &mut CommandContext,
         del: &Delete,
-    ) -> Result<Done, Abort> {
+    ) -> Result<DeleteDone, Abort> {
         check_delete(del)?;
         self.check_expect(&del.key, del.expect)?;
         let scans = SharedScans::default();
-        Ok(Done::Delete(self.delete(context, &scans, del)?))
+        self.delete(context, &scans, del)
     }
 
     pub(super) fn current_record(&self, key: &[u8]) -> Result<Option<CurrentRecord>, Error> {
@@ -169,7 +169,7 @@ impl<'a> Batch<'a> {
         }
         let (start, end) = span.bounds();
         let mut keys = Vec::new();
-        let view = scans.view(&self.over);
+        let view = scans.view(&*self.over);
         for record in view.scan(&start, &end) {
             let (key, raw) = record?;
             if del.limit > 0 && keys.len() as u64 >= del.limit {
@@ -202,7 +202,6 @@ impl<'a> Batch<'a> {
         let key = key.expect("a change has a before or an after");
         match (old.is_some(), after.is_some()) {
             (false, true) => self.meta.keys += 1,
-            // States written by the first versions have no count, which would go below zero.
             (true, false) => self.meta.keys = self.meta.keys.saturating_sub(1),
             _ => {}
         }

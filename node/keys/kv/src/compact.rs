@@ -6,8 +6,8 @@
 //! changes. So the sweep removes an event when it passes the event that *follows* it, and removes a
 //! deletion event when it passes that event itself.
 
-use super::apply::{Abort, Batch, refuse};
-use super::command::{Compact, Done, Nothing};
+use super::batch::{Abort, Batch, refuse};
+use super::command::Compact;
 use super::record::{StoredEvent, decode};
 use super::{CHANGES_MAX, keys};
 use base::error::Refusal;
@@ -28,11 +28,10 @@ const _: () = assert!(SWEEP_EVENTS_MAX > CHANGES_MAX);
 /// smaller, so the sweep does not fall behind in bytes either.
 const SWEEP_BYTES_MAX: usize = 64 << 20;
 
-impl Batch<'_> {
-    /// Compacts history up to a revision. Even if it is already compacted, a part of what is left
-    /// of it is removed.
-    pub(super) fn compact(&mut self, compact: &Compact) -> Result<Done, Abort> {
-        self.must_sweep = true;
+impl Batch<'_, '_> {
+    /// Compacts history up to a revision. Even if it is already compacted, the caller requests a
+    /// sweep.
+    pub fn compact(&mut self, compact: &Compact) -> Result<(), Abort> {
         if compact.revision > self.meta.revision {
             return Err(refuse(
                 Refusal::FutureRevision,
@@ -46,21 +45,20 @@ impl Batch<'_> {
             ));
         }
         self.meta.compacted = compact.revision;
-        Ok(Done::Nothing(Nothing {}))
+        Ok(())
     }
 
-    /// Runs after each entry: compacts by age, and removes compacted history if enough is waiting.
-    pub(super) fn sweep(&mut self, index: u64) -> Result<(), Error> {
+    /// Runs after each entry: compacts all but `keep` revisions, and removes compacted history if
+    /// enough is waiting or it `is_requested`.
+    pub fn sweep(&mut self, index: u64, keep: u64, is_requested: bool) -> Result<(), Error> {
         if self.meta.phase() == crate::site::Phase::Clearing {
             return Ok(()); // The whole history is being removed.
         }
-        let keep = self.meta.limits.history_revisions.max(1);
-        let oldest = self.meta.revision.saturating_sub(keep);
+        let oldest = self.meta.revision.saturating_sub(keep.max(1));
         self.meta.compacted = self.meta.compacted.max(oldest);
         let waiting = (self.meta.compacted + 1).saturating_sub(self.meta.sweep_revision);
         let is_due = waiting >= SWEEP_REVISIONS || index.is_multiple_of(SWEEP_ENTRIES);
-        let is_due = std::mem::take(&mut self.must_sweep) || is_due;
-        if waiting == 0 || !is_due {
+        if waiting == 0 || !(is_due || is_requested) {
             return Ok(());
         }
         let from = (self.meta.sweep_revision, self.meta.sweep_sub);
@@ -82,28 +80,14 @@ impl Batch<'_> {
         self.over.count_read(bytes);
         (self.meta.sweep_revision, self.meta.sweep_sub) = next;
         for event in events {
-            if let Some((at, share)) = event.before {
-                self.drop_event(at, share)?;
+            if let Some(((revision, sub), share)) = event.before {
+                self.over.remove_unread(keys::history(revision, sub), share);
             }
             if let Some(share) = event.deletion {
-                self.drop_event(event.at, share)?;
+                let (revision, sub) = event.at;
+                self.over.remove_unread(keys::history(revision, sub), share);
             }
         }
-        Ok(())
-    }
-
-    /// Removes an event, given its share in the hash. The share is zero if unknown, in states that
-    /// the first versions wrote.
-    fn drop_event(&mut self, (revision, sub): (u64, u32), share: u64) -> Result<(), Error> {
-        let key = keys::history(revision, sub);
-        if share != 0 {
-            self.over.remove_unread(key, share);
-            return Ok(());
-        }
-        let raw = self.over.get(&key)?;
-        let raw =
-            raw.ok_or_else(|| Error::corrupt(format!("event {revision}.{sub} is missing")))?;
-        self.over.replace(key, Some(&raw), None);
         Ok(())
     }
 }

@@ -14,9 +14,6 @@ const LEASE: u8 = 0x30;
 const LEASE_KEY: u8 = 0x31;
 const STAGED: u8 = 0x38;
 const HELD_EVENT: u8 = 0x39;
-const SESSION: u8 = 0x40;
-const SESSION_USE: u8 = 0x41;
-const MEMBER: u8 = 0x50;
 
 /// The current record of a user's key.
 pub(super) fn current(user_key: &[u8]) -> Bytes {
@@ -111,37 +108,7 @@ fn family_range(family: u8) -> Bounds {
     (key(family, &[], &[]), key(family + 1, &[], &[]))
 }
 
-/// The id in the key of a lease, session or member.
+/// The id in the key of a lease.
 pub(super) fn id(record_key: &[u8]) -> u64 {
     number(record_key, 1)
-}
-
-pub(super) fn session(id: u64) -> Bytes {
-    key(SESSION, &[id], &[])
-}
-
-/// The record that orders a session by its last use.
-pub(super) fn session_use(used_index: u64, id: u64) -> Bytes {
-    key(SESSION_USE, &[used_index, id], &[])
-}
-
-/// Sessions last used at or after an index.
-pub(super) fn session_use_range(from_index: u64) -> Bounds {
-    (
-        key(SESSION_USE, &[from_index], &[]),
-        key(SESSION_USE + 1, &[], &[]),
-    )
-}
-
-/// Index of the last use and session id in the key of such a record.
-pub(super) fn session_use_parts(record_key: &[u8]) -> (u64, u64) {
-    (number(record_key, 1), number(record_key, 9))
-}
-
-pub(super) fn member(id: u64) -> Bytes {
-    key(MEMBER, &[id], &[])
-}
-
-pub(super) fn member_range() -> Bounds {
-    (key(MEMBER, &[], &[]), key(MEMBER + 1, &[], &[]))
 }

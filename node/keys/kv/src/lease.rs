@@ -8,10 +8,8 @@
 //! it as ending. The leader treats such a lease as expired and proposes its expiry again until it
 //! is deleted.
 
-use super::apply::{Abort, Batch, CommandContext, refuse};
-use super::command::{
-    Done, LeaseDone, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Nothing,
-};
+use super::batch::{Abort, Batch, CommandContext, refuse};
+use super::command::{LeaseDone, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use super::keys;
 use super::record::{Lease, decode, encode, fetch};
 use base::error::Refusal;
@@ -22,12 +20,12 @@ use bytes::Bytes;
 /// Distance between the ids that are tried for a lease.
 const ID_STEP: u64 = 1 << 40;
 
-impl Batch<'_> {
-    pub(super) fn lease_grant(
+impl Batch<'_, '_> {
+    pub fn lease_grant(
         &mut self,
         context: &CommandContext,
         grant: &LeaseGrant,
-    ) -> Result<Done, Abort> {
+    ) -> Result<LeaseDone, Abort> {
         if grant.ttl_ms == 0 {
             return Err(refuse(
                 Refusal::Invalid,
@@ -57,27 +55,26 @@ impl Batch<'_> {
             };
         }
         // A client may have chosen the index of this entry before.
-        let mut id = self.new_id(context);
+        let mut id = self.meta.new_id(context.index);
         while is_used(id)? {
             id = id.wrapping_add(ID_STEP);
         }
         Ok(id)
     }
 
-    pub(super) fn lease_revoke(
+    /// Returns the lease if further entries must delete its remaining keys.
+    pub fn lease_revoke(
         &mut self,
         context: &mut CommandContext,
         revoke: &LeaseRevoke,
-    ) -> Result<Done, Abort> {
-        let lease: Option<Lease> = fetch(&self.over, "lease", &keys::lease(revoke.id))?;
+    ) -> Result<Option<LeaseDone>, Abort> {
+        let lease: Option<Lease> = fetch(&*self.over, "lease", &keys::lease(revoke.id))?;
         let lease = lease.ok_or_else(not_found)?;
-        Ok(match self.end_lease(context, revoke.id, lease)? {
-            true => Done::Nothing(Nothing {}),
-            false => lease_done(revoke.id, 0),
-        })
+        let has_ended = self.end_lease(context, revoke.id, lease)?;
+        Ok((!has_ended).then(|| lease_done(revoke.id, 0)))
     }
 
-    pub(super) fn lease_keep_alive(&mut self, alive: &LeaseKeepAlive) -> Result<Done, Abort> {
+    pub fn lease_keep_alive(&mut self, alive: &LeaseKeepAlive) -> Result<LeaseDone, Abort> {
         let key = keys::lease(alive.id);
         let raw = self.over.get(&key)?.ok_or_else(not_found)?;
         let mut lease: Lease = decode("lease", raw.clone())?;
@@ -90,18 +87,18 @@ impl Batch<'_> {
     }
 
     /// [`LeaseExpire`]: ends the leases that were not renewed in the meantime.
-    pub(super) fn lease_expire(
+    pub fn lease_expire(
         &mut self,
         context: &mut CommandContext,
         expire: &LeaseExpire,
-    ) -> Result<Done, Abort> {
+    ) -> Result<(), Abort> {
         for expired in &expire.leases {
-            let lease: Option<Lease> = fetch(&self.over, "lease", &keys::lease(expired.id))?;
+            let lease: Option<Lease> = fetch(&*self.over, "lease", &keys::lease(expired.id))?;
             if let Some(lease) = lease.filter(|lease| lease.renewals == expired.renewals) {
                 self.end_lease(context, expired.id, lease)?;
             }
         }
-        Ok(Done::Nothing(Nothing {}))
+        Ok(())
     }
 
     /// Rejects a lease that no key can be attached to. Zero means no lease.
@@ -109,7 +106,7 @@ impl Batch<'_> {
         if id == 0 {
             return Ok(());
         }
-        let lease: Option<Lease> = fetch(&self.over, "lease", &keys::lease(id))?;
+        let lease: Option<Lease> = fetch(&*self.over, "lease", &keys::lease(id))?;
         match lease {
             Some(lease) if !lease.ending => Ok(()),
             _ => Err(not_found()),
@@ -154,8 +151,8 @@ impl Batch<'_> {
     }
 }
 
-fn lease_done(id: u64, ttl_ms: u64) -> Done {
-    Done::Lease(LeaseDone { id, ttl_ms })
+fn lease_done(id: u64, ttl_ms: u64) -> LeaseDone {
+    LeaseDone { id, ttl_ms }
 }
 
 fn not_found() -> Abort {

@@ -53,18 +53,18 @@ fn bytes_of<'r>(records: impl Iterator<Item = &'r KeyValue>) -> usize {
 
 /// Read budget. All reads that share a budget use it up together.
 #[derive(Clone, Copy)]
-pub(super) struct ReadBudget {
+pub struct ReadBudget {
     /// Maximum number of records in a result.
     pub(super) records_max: u64,
     /// Number of records that may still be read, and of events that may be undone.
     pub(super) records: u64,
     /// Bytes that may still be read. The record that exceeds it is still read.
-    pub(super) bytes: usize,
+    pub bytes: usize,
 }
 
 impl ReadBudget {
     /// Whether the budget is used up.
-    pub(super) fn is_exhausted(self) -> bool {
+    pub fn is_exhausted(self) -> bool {
         self.records == 0 || self.bytes == 0
     }
 
@@ -79,7 +79,7 @@ impl ReadBudget {
     }
 
     /// Subtracts what a transaction read, given what it has `left` of [`TXN_READ_BUDGET`].
-    pub(super) fn charge(&mut self, left: ReadBudget) {
+    pub fn charge(&mut self, left: ReadBudget) {
         let (records, bytes) = (
             TXN_READ_BUDGET.records - left.records,
             TXN_READ_BUDGET.bytes - left.bytes,
@@ -91,7 +91,7 @@ impl ReadBudget {
 
 /// Budget for all reads of one transaction; the same on every replica. No other entry is applied
 /// while it runs.
-pub(super) const TXN_READ_BUDGET: ReadBudget = ReadBudget {
+pub const TXN_READ_BUDGET: ReadBudget = ReadBudget {
     records_max: 1_000,
     records: 10_000,
     bytes: 64 << 20,
@@ -395,11 +395,11 @@ pub fn read(
     get: &Get,
     range_max: u64,
 ) -> Result<(GetDone, Revision, Index), ReadError> {
-    let record::FoundedState { meta, applied, .. } = record::founded(view)?;
+    let (meta, applied) = record::founded(view)?;
     check_span(&get.key, &get.range_end).map_err(|why| ReadError::Invalid {
         why: why.to_owned(),
     })?;
-    // Readers of the fleet count this key, only to wait for the state.
+    // Readers of the state in memory count this key, only to wait for it.
     let is_barrier = || get.count_only && get.key[..] == [0] && get.range_end.is_empty();
     if meta.phase().is_installing() && !is_barrier() {
         return Err(ReadError::Installing);
@@ -651,7 +651,7 @@ pub fn history(
     query: &HistoryQuery,
     events_max: usize,
 ) -> Result<WatchBatch, ReadError> {
-    let meta = record::founded(view)?.meta;
+    let (meta, _) = record::founded(view)?;
     let from = query.from.0.max(1);
     if from <= meta.compacted {
         return Err(ReadError::Compacted {
@@ -737,5 +737,36 @@ mod tests {
         assert_eq!(select(0, true), Ok((2, true)));
         // After its limit, a selection only counts.
         assert_eq!(select(1, false), Ok((2, true)));
+    }
+
+    #[test]
+    fn a_truncated_count_can_be_continued() {
+        let (mut memory, mut writes) =
+            (base::view::Memory::default(), base::view::Writes::default());
+        for number in 0..50 {
+            let key = keys::current(format!("k/{number:07}").as_bytes());
+            writes.set(key, Some(record::encode(&StoredKey::default())));
+        }
+        memory.write(&writes);
+        let count = Get {
+            key: "k/".into(),
+            range_end: "k0".into(),
+            count_only: true,
+            ..Get::default()
+        };
+        let reach = || ReadBudget {
+            records_max: 10,
+            records: 30,
+            bytes: 1 << 20,
+        };
+        let first = lookup(&memory, &count, &mut reach()).unwrap();
+        assert_eq!((first.count, first.more), (30, true));
+        assert_eq!(first.kvs[0].key, "k/0000029");
+        let rest = Get {
+            key: "k/0000029\0".into(),
+            ..count
+        };
+        let rest = lookup(&memory, &rest, &mut reach()).unwrap();
+        assert_eq!((rest.count, rest.more, rest.kvs.len()), (20, false, 0));
     }
 }

@@ -4,12 +4,12 @@
 //! branches are chosen first, then executed. So a transaction is rejected before its first write,
 //! except if it reads or changes too much.
 
-use super::apply::{Abort, Batch, CommandContext, refuse};
+use super::batch::{Abort, Batch, CommandContext, refuse};
+use super::change::{check_delete, check_put, check_span, invalid};
 use super::command::{
-    Command, Compare, Done, Get, GetDone, KeyValue, Op, Relation, Step, StepDone, Target, Txn,
-    TxnDone, TxnOp, TxnStep,
+    Compare, Delete, Get, GetDone, KeyValue, Relation, Step, StepDone, Target, Txn, TxnDone, TxnOp,
+    TxnStep,
 };
-use super::kv::{check_delete, check_put, check_span, invalid};
 use super::read::{self, KeyRange, ReadError, TXN_READ_BUDGET};
 use super::record::{StoredKey, decode};
 use super::scans::SharedScans;
@@ -30,20 +30,6 @@ pub enum Access {
     Write,
 }
 
-impl Command {
-    /// The most bytes of records in its outcome, if no value is longer than `value_bytes_max`.
-    pub fn result_bytes_max(&self, value_bytes_max: usize) -> usize {
-        let records = match &self.op {
-            Some(Op::Put(put)) => put.prev.into(),
-            Some(Op::Delete(delete)) => records_of(delete.prev, &delete.range_end, delete.limit),
-            Some(Op::Txn(txn)) => txn.records_max(),
-            _ => 0,
-        };
-        let most = crate::RESULT_BYTES_MAX.max(value_bytes_max);
-        records.saturating_mul(value_bytes_max).min(most)
-    }
-}
-
 /// The most records that a step returns.
 fn records_of(returns_records: bool, range_end: &[u8], limit: u64) -> usize {
     match (range_end, limit) {
@@ -54,12 +40,19 @@ fn records_of(returns_records: bool, range_end: &[u8], limit: u64) -> usize {
     }
 }
 
+impl Delete {
+    /// The most records that it returns.
+    pub fn records_max(&self) -> usize {
+        records_of(self.prev, &self.range_end, self.limit)
+    }
+}
+
 impl Txn {
     /// The most records that either branch returns.
-    fn records_max(&self) -> usize {
+    pub fn records_max(&self) -> usize {
         let of_step = |op: &TxnOp| match &op.step {
             Some(TxnStep::Put(put)) => put.prev.into(),
-            Some(TxnStep::Delete(one)) => records_of(one.prev, &one.range_end, one.limit),
+            Some(TxnStep::Delete(delete)) => delete.records_max(),
             Some(TxnStep::Get(get)) => records_of(!get.count_only, &get.range_end, get.limit),
             Some(TxnStep::Txn(txn)) => txn.records_max(),
             None => 0,
@@ -102,12 +95,12 @@ fn one<'t, T: 't>(item: T) -> Box<dyn Iterator<Item = T> + 't> {
 /// comparisons held.
 type Choices = Vec<bool>;
 
-impl<'a> Batch<'a> {
-    pub(super) fn txn_command(
+impl<'a> Batch<'_, 'a> {
+    pub fn txn_command(
         &mut self,
         context: &mut CommandContext,
         txn: &Txn,
-    ) -> Result<Done, Abort> {
+    ) -> Result<TxnDone, Abort> {
         check_txn(txn, 1)?;
         let mut choices = Choices::new();
         // A comparison with an invalid range is refused later. No other one may scan up to its key.
@@ -129,7 +122,7 @@ impl<'a> Batch<'a> {
             context.used.read_budget = budget;
         }
         self.over.commit();
-        Ok(Done::Txn(done?))
+        done
     }
 
     /// Evaluates the comparisons of `txn` and of the transactions in the chosen branch. Checks what
@@ -190,7 +183,7 @@ impl<'a> Batch<'a> {
         get: &Get,
     ) -> Result<GetDone, Abort> {
         let budget = &mut context.used.read_budget;
-        let view = scans.view(&self.over);
+        let view = scans.view(&*self.over);
         let done = read::lookup(&view, get, budget).map_err(|error| match error {
             ReadError::State(error) => Abort::Error(error),
             other => refuse(Refusal::TooLarge, other.to_string()),
@@ -242,7 +235,7 @@ impl<'a> Batch<'a> {
         }
         let (start, end) = span.bounds();
         let mut is_empty = true;
-        let view = scans.view(&self.over);
+        let view = scans.view(&*self.over);
         for record in view.scan(&start, &end) {
             let (_, raw) = record?;
             context.used.charge_read(raw.len())?;

@@ -18,7 +18,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use prost::Message;
 use raft::eraftpb::{Entry, EntryType};
-use state::command::Command;
+
 use std::collections::BTreeMap;
 
 /// The last bytes of every part; the last one is the version.
@@ -155,6 +155,13 @@ async fn newest_backup(storage: &Storage, backup: &Manifest) -> Result<(Index, u
 fn last_time_ms(encoded: &[u8]) -> u64 {
     let entries = decode_entries(encoded).unwrap_or_default();
     entries.iter().filter_map(time_of).max().unwrap_or(0)
+}
+
+/// The field of `state::command::Command` that backups read.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Command {
+    #[prost(uint64, tag = "1")]
+    time_ms: u64,
 }
 
 /// When a leader proposed the command of an entry; none for all other entries.

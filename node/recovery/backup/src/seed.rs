@@ -7,8 +7,8 @@
 
 use super::Error;
 use super::file::{append, damaged, io};
+use kv::site::{KeyBatch, Seed, SeedReader};
 use prost::Message;
-use state::site::{KeyBatch, Seed, SeedReader};
 use std::path::{Path, PathBuf};
 
 /// Pages in files, because a snapshot can only be read at once, and may not fit into memory.

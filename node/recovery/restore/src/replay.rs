@@ -149,7 +149,8 @@ mod tests {
     use base::knobs::Knobs;
     use base::member::Member;
     use base::types::ClusterId;
-    use state::command::{Compare, Limits, Op, Put, Relation, Target, Txn};
+    use kv::command::{Compare, Put, Relation, Target, Txn};
+    use state::command::{Limits, Op};
 
     fn member(id: u64) -> Member {
         Member {

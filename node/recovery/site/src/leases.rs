@@ -7,7 +7,8 @@ use api_types::Call;
 use api_types::operations::ReadSiteLeases;
 use api_types::site::SiteLeasesRequest;
 use base::error::Error;
-use state::site::{Feed, FeedQuery, LeaseChanges, LeaseTtl, SiteStep};
+use kv::site::{Feed, FeedQuery, LeaseChanges, LeaseTtl};
+use state::site::SiteStep;
 use std::collections::BTreeMap;
 
 pub(crate) async fn follow(context: &Context, peer: &mut Peer<'_>) -> Result<(), Error> {

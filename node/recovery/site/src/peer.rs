@@ -7,7 +7,7 @@ use api_types::{Call, Operation};
 use base::config::TokenText;
 use base::error::{Code, Error};
 use client::{Client, ClientRequest, Options, ResponseOf};
-use state::site::Feed;
+use kv::site::Feed;
 use std::time::Duration;
 
 /// Timeout of a request. It doubles while requests run into it, because the link may be slow.

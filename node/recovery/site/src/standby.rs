@@ -8,10 +8,11 @@ use api_types::operations::{ReadSiteKeys, ReadSiteState};
 use api_types::site::SiteKeysRequest;
 use base::error::{Code, Error};
 use cluster_types::site::{SiteRole, SiteState};
+use kv::site::{Cursor, Feed, FeedQuery, Phase, is_seeding};
 use rt::Instant;
 use state::cluster::SiteChange;
 use state::command::Nothing;
-use state::site::{Cursor, Feed, FeedQuery, Phase, SiteStep, is_seeding};
+use state::site::SiteStep;
 use std::time::Duration;
 
 /// Interval at which services, secrets and leases are compared, and the progress is committed.

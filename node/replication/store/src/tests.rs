@@ -7,8 +7,9 @@
 
 use super::*;
 use base::types::{Index, Term};
+use kv::command::{Get, Put};
 use prost::Message;
-use state::command::{Command, Get, Limits, Op, Put};
+use state::command::{Command, Limits, Op};
 use state::{Batch, Entry, Genesis};
 use std::fs;
 
@@ -103,8 +104,8 @@ fn a_view_is_unaffected_by_later_writes() {
         key: "key0".into(),
         ..Get::default()
     };
-    assert_eq!(state::read(&view, &get, 1).unwrap().2, Index(100));
-    assert_eq!(state::read(&store, &get, 1).unwrap().2, Index(600));
+    assert_eq!(kv::read(&view, &get, 1).unwrap().2, Index(100));
+    assert_eq!(kv::read(&store, &get, 1).unwrap().2, Index(600));
 }
 
 /// The state in memory after entry `to`.

@@ -12,9 +12,10 @@ use cli::backups::loss::Loss;
 use cli::backups::restore::{failed, print, topics};
 use cli::{Error, Exit, table};
 use handle::Handle;
+use kv::command::{Get, Put};
 use restore::{Created, from_backup};
 use serde_json::json;
-use state::command::{Command, Get, Op, Put};
+use state::command::{Command, Op};
 use std::time::Duration;
 
 /// Maximum wait for the restored manager to accept a write, or to serve a partition.

@@ -347,7 +347,7 @@ impl ControlState {
             });
         }
         for id in touched {
-            let alive = state::lease(batch.view(), id)?.map(time_left);
+            let alive = kv::lease(batch.view(), id)?.map(time_left);
             applied.changes.leases.push(LeaseChange { id, alive });
         }
         if conf_changed || members_changed {
@@ -487,7 +487,7 @@ pub fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Er
 
 /// Time to live and renewals of a lease from now on. A lease that is ending gets no time: its
 /// expiry is proposed again immediately, for the remaining keys.
-fn time_left(lease: state::Lease) -> (Duration, u64) {
+fn time_left(lease: kv::Lease) -> (Duration, u64) {
     let ms = if lease.ending { 0 } else { lease.ttl_ms };
     (Duration::from_millis(ms), lease.renewals)
 }
@@ -518,7 +518,7 @@ fn record_effects(data: &Bytes, outcome: &Outcome, leases: &mut Vec<LeaseId>, me
 }
 
 fn all_leases(store: &Store) -> Result<Vec<LeaseChange>, store::Error> {
-    let all = state::leases(store)?;
+    let all = kv::leases(store)?;
     Ok(all
         .into_iter()
         .map(|(id, one)| LeaseChange {
@@ -536,9 +536,8 @@ mod tests {
     use super::*;
     use access::AuthMode;
     use base::types::{ClusterId, GroupId};
-    use state::command::{
-        ExpiredLease, FleetCommand, LeaseExpire, LeaseGrant, Limits, Put, Txn, TxnOp, TxnStep,
-    };
+    use kv::command::{ExpiredLease, LeaseExpire, LeaseGrant, Put, Txn, TxnOp, TxnStep};
+    use state::command::{FleetCommand, Limits};
     use state::{Genesis, genesis};
 
     fn open_in(dir: &std::path::Path) -> ControlState {

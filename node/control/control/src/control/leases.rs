@@ -10,8 +10,9 @@
 use super::control_state::LeaseChange;
 use base::error::{Code, Error};
 use base::types::LeaseId;
+use kv::command::ExpiredLease;
 use rt::Instant;
-use state::command::{Command, ExpiredLease, Op};
+use state::command::{Command, Op};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -12,10 +12,10 @@ use handle::LeaseStatus;
 use host::Host;
 use host::TaskResult;
 use host::group::GroupResult;
+use kv::ReadError;
+use kv::site::{Feed, FeedQuery};
 use rt::Reply;
 use rt::{Instant, IoThread, IoThreads};
-use state::ReadError;
-use state::site::{Feed, FeedQuery};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -190,7 +190,7 @@ impl Control {
     }
 
     pub(super) fn read_site_feed(&self, host: &Host, query: FeedQuery, reply: Reply<Feed>) {
-        self.read_view(host, reply, move |view| state::site::feed(view, &query));
+        self.read_view(host, reply, move |view| kv::site::feed(view, &query));
     }
 
     /// Queues a read of the applied state.
@@ -251,9 +251,9 @@ fn lease_status(
     remaining: &BTreeMap<LeaseId, Duration>,
 ) -> Result<Vec<LeaseStatus>, base::view::Error> {
     let leases = match id {
-        None => state::leases(view)?,
+        None => kv::leases(view)?,
         Some(id) => {
-            let lease = state::lease(view, id)?;
+            let lease = kv::lease(view, id)?;
             lease.into_iter().map(|lease| (id, lease)).collect()
         }
     };
@@ -266,7 +266,7 @@ fn lease_status(
                 .get(&one)
                 .map_or(lease.ttl_ms, |left| millis(*left)),
             keys: match id {
-                Some(id) => state::lease_keys(view, id)?,
+                Some(id) => kv::lease_keys(view, id)?,
                 None => Vec::new(),
             },
         })
@@ -308,9 +308,10 @@ mod tests {
     use base::types::Consistency;
     use base::types::{Revision, Role};
     use handle::Handle;
+    use kv::HistoryQuery;
+    use kv::command::{Get, Put};
     use rt::real;
-    use state::HistoryQuery;
-    use state::command::{Command, Get, Op, Put};
+    use state::command::{Command, Op};
 
     async fn count(node: &Handle, query: &Get) -> Result<u64, Error> {
         let short = Some(Duration::from_secs(1));

@@ -6,9 +6,10 @@ use super::control_state::Question;
 use base::types::{CONTROL_GROUP, Role};
 use host::Host;
 use host::limits::stall::{Pace, STALLED};
+use kv::command::{Compact, LeaseExpire};
 use replica::Input;
 use rt::Instant;
-use state::command::{Compact, LeaseExpire, Op};
+use state::command::Op;
 
 /// Maximum number of leases that one entry expires.
 const EXPIRE_MAX: usize = 64;
@@ -92,12 +93,11 @@ mod tests {
     use base::types::Consistency;
     use base::types::Role;
     use handle::Handle;
+    use kv::command::{Compact, Delete, Get, LeaseGrant, LeaseKeepAlive, Put};
     use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
     use rt::net::BoxFuture;
     use rt::{Clock, IoThread, IoThreads, real};
-    use state::command::{
-        Command, Compact, Delete, Done, Get, LeaseGrant, LeaseKeepAlive, Op, Outcome, Put,
-    };
+    use state::command::{Command, Done, Op, Outcome};
     use std::sync::Arc;
     use std::time::Duration;
 

@@ -11,13 +11,13 @@ use handle::memory::cover;
 use host::Host;
 use host::applier::lock;
 use host::limits::stall::Pace;
+use kv::command::{Get, GetDone};
+use kv::{HistoryQuery, WatchBatch};
 use replica::{Input, RequestId};
 use rt::Reply;
 use rt::budget::Reservation;
 use rt::net::BoxFuture;
 use rt::{Instant, IoThreads};
-use state::command::{Get, GetDone};
-use state::{HistoryQuery, WatchBatch};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -317,7 +317,7 @@ pub(super) fn execute_history_query(
         Ok(view) => view,
         Err(error) => return respond_error(reply, error.clone()),
     };
-    let batch = state::history(view, &query, HISTORY_EVENTS_MAX);
+    let batch = kv::history(view, &query, HISTORY_EVENTS_MAX);
     alarm.check(&batch);
     let covered = batch.map_err(Error::from).and_then(|batch| {
         let bytes = batch.bytes();
@@ -345,7 +345,7 @@ pub(super) fn execute_read(
         Err(error) => return (read.reply, Err(error.clone())),
     };
     let linearizable = matches!(read.consistency, base::types::Consistency::Linearizable);
-    let answer = state::read(view, &read.query, range_max);
+    let answer = kv::read(view, &read.query, range_max);
     alarm.check(&answer);
     let answer = answer
         .map_err(Error::from)

@@ -9,9 +9,9 @@ use base::types::{NodeId, Role};
 use base::view::View;
 use handle::repair::RepairRequest;
 use host::Host;
+use kv::ReadError;
 use replica::Input;
 use rt::Reply;
-use state::ReadError;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 

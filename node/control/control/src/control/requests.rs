@@ -657,7 +657,7 @@ mod tests {
     /// Kubernetes deletes an object with a transaction.
     #[test]
     fn a_full_disk_accepts_transactions_without_puts() {
-        use state::command::{Delete, Put, Txn, TxnOp, TxnStep};
+        use kv::command::{Delete, Put, Txn, TxnOp, TxnStep};
         let txn = |step| Txn {
             failure: vec![TxnOp { step: Some(step) }],
             ..Txn::default()

@@ -6,8 +6,9 @@ use crate::tests::cluster::{WAIT_TIMEOUT, free, start_with, stop, wait_for_statu
 use base::knobs::Knobs;
 use base::types::Consistency;
 use base::types::Role;
+use kv::command::{Delete, Get, Put};
 use rt::real;
-use state::command::{Command, Delete, Get, Op, Put};
+use state::command::{Command, Op};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -16,9 +16,9 @@ use cluster_types::repair::{RepairChange, RepairState};
 use decision::{Contact, Member, Replicas, Situation, Step};
 use futures::future::join_all;
 use handle::{Handle, MemberStatus, Status};
+use kv::command::Get;
 use rt::Instant;
 use state::ClusterState;
-use state::command::Get;
 use state::{ClusterCommand, ControlCommand};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -263,7 +263,7 @@ impl Repairer<'_> {
         }
         let (cluster, _) = handle.read_cluster(Consistency::Linearizable, None).await?;
         let lock = Get {
-            key: state::RESTART_LOCK.into(),
+            key: kv::RESTART_LOCK.into(),
             count_only: true,
             ..Get::default()
         };

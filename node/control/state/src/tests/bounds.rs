@@ -378,32 +378,6 @@ fn a_read_ends_with_the_record_whose_key_and_value_reach_4_mib() {
     }
 }
 
-#[test]
-fn a_truncated_count_can_be_continued() {
-    let mut m = TestState::new();
-    fill(&mut m, 50, 0);
-    let count = Get {
-        key: "k/".into(),
-        range_end: "k0".into(),
-        count_only: true,
-        ..Get::default()
-    };
-    let reach = || super::super::read::ReadBudget {
-        records_max: 10,
-        records: 30,
-        bytes: 1 << 20,
-    };
-    let first = super::super::read::lookup(&m.0, &count, &mut reach()).unwrap();
-    assert_eq!((first.count, first.more), (30, true));
-    assert_eq!(first.kvs[0].key, "k/0000029");
-    let rest = Get {
-        key: "k/0000029\0".into(),
-        ..count
-    };
-    let rest = super::super::read::lookup(&m.0, &rest, &mut reach()).unwrap();
-    assert_eq!((rest.count, rest.more, rest.kvs.len()), (20, false, 0));
-}
-
 /// Counts the scans whose range has a key. In a store, each could pass many deleted keys there.
 struct CountedScans<'m> {
     memory: &'m Memory,
@@ -443,7 +417,7 @@ fn the_ranges_of_a_transaction_pass_each_deleted_key_once() {
     };
     let view = CountedScans {
         memory: &m.0,
-        key: crate::keys::current(b"k/deleted"),
+        key: current_key(b"k/deleted"),
         count: 0.into(),
     };
     let entry = Entry {

@@ -22,6 +22,11 @@ use base::types::{ClusterId, Index, LeaseId, NodeId, Revision, Term};
 use base::view::Error;
 use base::view::{Memory, Writes, applied, full_hash};
 use bytes::Bytes;
+use kv::command::*;
+use kv::{
+    CHANGES_MAX, HistoryQuery, KEY_BYTES_MAX, ReadError, TXN_DEPTH_MAX, history, lease, lease_keys,
+    leases, read,
+};
 use prost::Message;
 use raft::eraftpb::ConfState;
 
@@ -672,12 +677,17 @@ fn a_read_only_cluster_refuses_changes_until_its_time_is_over() {
     assert_eq!(at(300, volume("v")), None);
 }
 
+/// The key of the record of a user's key, as in `docs/internals/formats/store.md`.
+fn current_key(key: &[u8]) -> Bytes {
+    base::view::record_key(0x10, &[], key)
+}
+
 #[test]
 fn a_damaged_record_is_an_error_not_a_panic() {
     let mut m = TestState::new();
     m.op(Op::Put(put("a", "1")));
     let mut writes = Writes::default();
-    writes.set(keys::current(b"a"), Some(Bytes::from_static(b"\xff\xff")));
+    writes.set(current_key(b"a"), Some(Bytes::from_static(b"\xff\xff")));
     m.0.write(&writes);
     let get = Get {
         key: "a".into(),

@@ -14,6 +14,8 @@ use base::error::Refusal;
 use base::types::{Index, Revision, Term};
 use base::view::{Memory, applied, full_hash};
 use bytes::Bytes;
+use kv::command::*;
+use kv::{HistoryQuery, ReadError, history, leases, read};
 use proptest::prelude::*;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};

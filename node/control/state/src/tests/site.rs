@@ -7,9 +7,10 @@ mod seed;
 use super::*;
 use crate::ClusterState;
 use crate::cluster::{Pairing, SiteChange};
-use crate::site::{FeedQuery, Phase, SiteCommand, SiteStep, feed};
+use crate::site::{SiteCommand, SiteStep};
 use base::view::View;
 use cluster_types::site::{Promotion, SitePeer, SiteRole, SiteState, SiteWitness};
+use kv::site::{FeedQuery, Phase, feed};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

@@ -56,9 +56,9 @@ use handle::Handle;
 use http::Method;
 use identity::rights::{self, Kind, Object, Right, prefix_of_keys};
 use identity::{Grant, Grants, MissingRight, Needed};
+use kv::Access;
 use serde::Deserialize;
 use service::Spec;
-use state::Access;
 use state::ClusterState;
 
 /// The name in the body of a request that creates something.

@@ -9,9 +9,8 @@ use api_types::kv::{LeaseAnswer, LeaseRequest, SessionAnswer};
 use api_types::params::{LEASE_ID, SESSION_ID};
 use base::error::{Code, Error};
 use base::types::{LeaseId, SessionId};
-use state::command::{
-    Done, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Op, SessionClose, SessionOpen,
-};
+use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
+use state::command::{Done, Op, SessionClose, SessionOpen};
 
 pub(crate) async fn grant(
     call: ApiRequest,

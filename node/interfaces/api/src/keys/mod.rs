@@ -24,7 +24,8 @@ use axum::response::Response;
 use base::error::{Code, Error};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use state::command::{Command, Compact, Delete, Done, Expect, Get, KeyValue, Op, Outcome, Put};
+use kv::command::{Compact, Delete, Expect, Get, KeyValue, Put};
+use state::command::{Command, Done, Op, Outcome};
 
 pub(crate) async fn put(call: ApiRequest) -> Result<Reply<PutAnswer>, Error> {
     let limits = &call.api.options.limits;
@@ -175,7 +176,7 @@ pub(crate) async fn range(call: ApiRequest) -> Result<Reply<RangeAnswer>, Error>
 
 /// The part of a range that sorts after the key `after`.
 fn range_after((key, range_end): (Bytes, Bytes), after: &[u8]) -> (Bytes, Bytes) {
-    let next = match after.get(..state::KEY_BYTES_MAX) {
+    let next = match after.get(..kv::KEY_BYTES_MAX) {
         // The first key that sorts after another is that key with a zero byte added.
         None => Bytes::from([after, &[0]].concat()),
         // No key can follow: the range is empty.
@@ -305,7 +306,7 @@ pub(crate) fn unexpected_outcome(done: &Done) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use state::KEY_BYTES_MAX;
+    use kv::KEY_BYTES_MAX;
 
     #[test]
     fn paging_continues_after_a_key_of_the_greatest_length() {

@@ -6,7 +6,8 @@ use api_types::kv::{DeleteResult, PutResult, RangeResult, Record};
 use api_types::text::to_text;
 use base::types::{Incarnation, Index, LeaseId, NodeId, Revision};
 use handle::{MemberStatus, ReadFreshness, Status};
-use state::command::{DeleteDone, GetDone, KeyValue, Outcome, PutDone};
+use kv::command::{DeleteDone, GetDone, KeyValue, PutDone};
+use state::command::Outcome;
 
 pub(crate) fn record(kv: &KeyValue) -> Record {
     let (value, value_base64) = to_text(&kv.value);

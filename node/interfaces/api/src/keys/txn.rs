@@ -9,8 +9,8 @@ use api_types::txn::{
 use base::config::Limits;
 use base::error::{Code, Error};
 use bytes::Bytes;
-use state::command;
-use state::command::{Relation, Target, TxnStep};
+use kv::command;
+use kv::command::{Relation, Target, TxnStep};
 
 /// Builds the response. `request` shows which reads asked for keys only.
 pub(crate) fn txn_answer(

@@ -16,8 +16,9 @@ use api_types::site::{
 use base::error::{Code, Error};
 use cluster_types::site::PEER_KEY_SECRET;
 use identity::Fingerprint;
+use kv::site::{Feed, FeedQuery, Phase};
 use state::cluster::{Pairing, SiteChange};
-use state::site::{Feed, FeedQuery, Phase, SiteCommand, SiteStep};
+use state::site::{SiteCommand, SiteStep};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 

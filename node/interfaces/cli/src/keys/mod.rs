@@ -31,7 +31,7 @@ use client::remote::Remote;
 use serde_json::Value;
 
 /// Keys per request when a range is too large to be deleted with one log entry.
-const KEYS_PER_REQUEST: u64 = state::CHANGES_MAX as u64;
+const KEYS_PER_REQUEST: u64 = kv::CHANGES_MAX as u64;
 
 pub async fn run(
     verb: Kv,

@@ -365,7 +365,7 @@ async fn watches_leave_room_for_writes_in_the_queue_of_the_replica() {
     let handle = handle::Handle::new(requests, status, cluster, clock, timeout, metrics);
     for _ in 0..20 {
         let handle = handle.clone();
-        let query = state::HistoryQuery::new(Revision(1), "a", "");
+        let query = kv::HistoryQuery::new(Revision(1), "a", "");
         tasks.spawn(async move { drop(handle.history(query).await) });
     }
     env.clock.sleep(Duration::from_millis(50)).await;
@@ -419,7 +419,7 @@ async fn a_range_waits_for_room_and_a_revision_that_is_too_old_counts_as_compact
     *server.reads.errors.lock().unwrap() = vec![overloaded(), overloaded()];
     let _: RangeResponse = client.call("KV/Range", &old).await.unwrap();
     let wanted = Revision(1);
-    *server.reads.errors.lock().unwrap() = vec![state::ReadError::TooFar { wanted }.into()];
+    *server.reads.errors.lock().unwrap() = vec![kv::ReadError::TooFar { wanted }.into()];
     let refused = client.call::<RangeResponse>("KV/Range", &old).await;
     assert!(refused.unwrap_err().1.ends_with("has been compacted"));
     server.stop().await;

@@ -379,7 +379,8 @@ async fn a_client_that_does_not_speak_http_is_disconnected() {
 #[tokio::test]
 async fn a_revocation_that_fails_after_its_first_entry_times_out() {
     use base::error::{Code, Error};
-    use state::command::{Done, LeaseDone, Outcome};
+    use kv::command::LeaseDone;
+    use state::command::{Done, Outcome};
     let server = TestServer::new().await;
     let mut client = server.client().await;
     let ending = Outcome {

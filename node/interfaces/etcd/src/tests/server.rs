@@ -157,7 +157,7 @@ async fn replica(
                     reply.send(Err(error)).ok();
                     continue;
                 }
-                let read = state::read(&memory, &query, 1_000);
+                let read = kv::read(&memory, &query, 1_000);
                 let answer = read.map(|(done, revision, applied_index)| {
                     let fresh = ReadFreshness {
                         revision,
@@ -186,17 +186,17 @@ async fn replica(
                 query.from = query
                     .from
                     .min(Revision(status_sender.borrow().revision.0 + 1));
-                let found = state::history(&memory, &query, 1_000);
+                let found = kv::history(&memory, &query, 1_000);
                 reply.send(found.map_err(Into::into)).ok();
             }
             Request::Leases { id, reply } => {
-                let leases = state::leases(&memory).unwrap().into_iter();
+                let leases = kv::leases(&memory).unwrap().into_iter();
                 let leases = leases.filter(|(one, _)| id.is_none_or(|id| id == *one));
                 let leases = leases.map(|(id, lease)| LeaseStatus {
                     id,
                     ttl_ms: lease.ttl_ms,
                     remaining_ms: lease.ttl_ms,
-                    keys: state::lease_keys(&memory, id).unwrap(),
+                    keys: kv::lease_keys(&memory, id).unwrap(),
                 });
                 reply.send(Ok(leases.collect())).ok();
             }

@@ -29,7 +29,7 @@ pub enum FeedQuery {
 }
 
 pub fn feed(view: &dyn View, query: &FeedQuery) -> Result<Feed, ReadError> {
-    let meta = record::founded(view)?.meta;
+    let (meta, _) = record::founded(view)?;
     let mut feed = Feed {
         revision: meta.revision,
         phase: meta.phase().into(),

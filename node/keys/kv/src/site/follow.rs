@@ -4,14 +4,13 @@
 //! the standby's revision, and the lease of each key exists. So a revision that needs several
 //! entries is held back until it is complete, and a full copy is staged beside the keys.
 
-use super::messages::{CopiedKey, Cursor, KeyBatch, LeaseChanges, LeaseTtl, Phase};
-use crate::apply::{Abort, Batch, CommandContext, refuse};
+use super::messages::{CopiedKey, Cursor, KeyBatch, LeaseChanges, LeaseTtl, Phase, SiteMeta};
+use crate::batch::{Abort, Batch, CommandContext, refuse};
+use crate::change::invalid;
 use crate::command::KeyEvent;
-use crate::kv::invalid;
 use crate::record::{Lease, Meta, decode, encode};
 use crate::{CHANGES_MAX, KEY_BYTES_MAX, keys};
 use base::error::Refusal;
-use base::types::Index;
 use base::view::{Bounds, Error, Record, View};
 use bytes::Bytes;
 
@@ -21,15 +20,13 @@ const WORK_RECORDS_MAX: usize = 2_000;
 const WORK_BYTES_MAX: usize = 2 << 20;
 
 impl Meta {
-    pub fn phase(&self) -> Phase {
-        self.site.as_ref().map_or(Phase::Idle, |site| site.phase())
+    /// The id of a lease that the entry `index` creates.
+    pub(crate) fn new_id(&self, index: u64) -> u64 {
+        index + self.site.as_ref().map_or(0, |site| site.id_offset)
     }
 
-    /// Whether this is a site other than the primary. Its leases do not expire.
-    pub fn is_passive(&self) -> bool {
-        self.site
-            .as_ref()
-            .is_some_and(|site| !site.refusal.is_empty())
+    pub fn phase(&self) -> Phase {
+        self.site.as_ref().map_or(Phase::Idle, |site| site.phase())
     }
 
     /// See [`super::Feed::history_id`].
@@ -53,7 +50,30 @@ impl Meta {
     }
 }
 
-impl Batch<'_> {
+impl Batch<'_, '_> {
+    /// Applies the next changes of the primary.
+    pub fn follow_primary(
+        &mut self,
+        context: &CommandContext,
+        batch: &KeyBatch,
+    ) -> Result<(), Abort> {
+        self.follow_keys(context, batch)?;
+        self.site_meta().seed_until_ms = 0;
+        Ok(())
+    }
+
+    pub fn check_installed(&self) -> Result<(), Abort> {
+        let message = "this site is installing a full copy: try again in a moment";
+        match self.meta.phase().is_installing() {
+            true => Err(refuse(Refusal::Conflict, message)),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn site_meta(&mut self) -> &mut SiteMeta {
+        self.meta.site.get_or_insert_default()
+    }
+
     pub(super) fn follow_keys(
         &mut self,
         context: &CommandContext,
@@ -133,7 +153,7 @@ impl Batch<'_> {
             self.put_lease(LeaseTtl { id, ttl_ms: 0 })?;
         }
         if before.is_some() || after.is_some() {
-            let mut context = self.step(Index(index), event.time_ms);
+            let mut context = self.step(index, event.time_ms);
             (context.revision, context.events) = (event.kv.mod_revision, sub);
             self.change(&mut context, before, after);
         }
@@ -152,7 +172,7 @@ impl Batch<'_> {
         Ok(events)
     }
 
-    pub(super) fn follow_leases(&mut self, changes: &LeaseChanges) -> Result<(), Error> {
+    pub fn follow_leases(&mut self, changes: &LeaseChanges) -> Result<(), Error> {
         for lease in &changes.put {
             self.put_lease(*lease)?;
         }
@@ -177,7 +197,7 @@ impl Batch<'_> {
     }
 
     /// Drops what has arrived from the primary but is not applied.
-    pub(super) fn discard_staged(&mut self, needs_copy: bool) -> Result<(), Error> {
+    pub fn discard_staged(&mut self, needs_copy: bool) -> Result<(), Error> {
         self.take_held_events()?;
         self.set_phase(Phase::Discarding);
         self.site_meta().needs_copy = needs_copy;
@@ -185,7 +205,7 @@ impl Batch<'_> {
     }
 
     /// Runs after each entry: does a bounded part of the local work of a full copy.
-    pub(crate) fn continue_copy(&mut self, index: u64) -> Result<(), Error> {
+    pub fn continue_copy(&mut self, index: u64) -> Result<(), Error> {
         match self.meta.phase() {
             Phase::Idle | Phase::Copying => {}
             Phase::Discarding => {

@@ -1,54 +1,9 @@
 //! Messages of sites. They are in the log, in the store, and on the wire between two clusters, so
 //! field numbers never change their meaning.
 
-use crate::cluster::SiteChange;
-use crate::command::{KeyEvent, KeyValue, Nothing};
+use crate::command::{KeyEvent, KeyValue};
 use bytes::Bytes;
 use prost::Message;
-
-/// A command of a site.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct SiteCommand {
-    /// Term of the leader that decided it; zero for a request of an operator. The command is
-    /// refused in another term.
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    /// With a term: the version of the site's role for which it was decided.
-    #[prost(uint64, tag = "2")]
-    pub version: u64,
-    #[prost(oneof = "SiteStep", tags = "10, 11, 12, 13, 14, 45, 46")]
-    pub step: Option<SiteStep>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Oneof)]
-pub enum SiteStep {
-    /// JSON of a [`SiteChange`].
-    #[prost(bytes = "bytes", tag = "10")]
-    Change(Bytes),
-    #[prost(message, boxed, tag = "11")]
-    Keys(Box<KeyBatch>),
-    #[prost(message, tag = "12")]
-    Leases(LeaseChanges),
-    /// Starts a full copy.
-    #[prost(message, tag = "13")]
-    StartCopy(Nothing),
-    /// Starts a full copy from a backup with this revision.
-    #[prost(uint64, tag = "45")]
-    StartSeed(u64),
-    /// The next keys of that backup.
-    #[prost(message, boxed, tag = "46")]
-    Seed(Box<KeyBatch>),
-    /// Changes nothing itself. Each entry continues the local work of a [`Phase`].
-    #[prost(message, tag = "14")]
-    Continue(Nothing),
-}
-
-impl From<SiteChange> for SiteStep {
-    fn from(change: SiteChange) -> Self {
-        let json = serde_json::to_vec(&change).expect("changes are plain data with text keys");
-        SiteStep::Change(json.into())
-    }
-}
 
 /// The steps of a full copy, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -85,7 +40,7 @@ pub struct SiteMeta {
     /// find those of another client here.
     #[prost(uint64, tag = "3")]
     pub id_offset: u64,
-    /// [`cluster_types::site::SiteState::version`].
+    /// The version of the role of the site.
     #[prost(uint64, tag = "4")]
     pub version: u64,
     /// Whether the site is a standby.

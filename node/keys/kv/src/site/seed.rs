@@ -5,8 +5,7 @@
 
 use super::feed::lease_ttl;
 use super::messages::{CopiedKey, Cursor, KeyBatch, LeaseTtl, Phase};
-use crate::apply::{Abort, Batch, CommandContext, refuse};
-use crate::cluster::SiteChange;
+use crate::batch::{Abort, Batch, CommandContext, refuse};
 use crate::keys;
 use crate::record::{Meta, StoredKey, decode};
 use base::error::Refusal;
@@ -25,34 +24,24 @@ pub fn is_seeding(seed_until_ms: u64, now_ms: u64) -> bool {
     (1..=2 * HOLD_MS).contains(&seed_until_ms.saturating_sub(now_ms))
 }
 
-impl Batch<'_> {
-    pub(super) fn check_no_seed(&self, context: &CommandContext) -> Result<(), Abort> {
+impl Batch<'_, '_> {
+    pub fn check_no_seed(&self, time_ms: u64) -> Result<(), Abort> {
         let until_ms = self.meta.site.as_ref().map_or(0, |site| site.seed_until_ms);
-        match is_seeding(until_ms, context.time_ms) {
+        match is_seeding(until_ms, time_ms) {
             true => Err(refuse(Refusal::Conflict, "`site seed` is in progress")),
             false => Ok(()),
         }
     }
 
-    pub(super) fn start_seed(
-        &mut self,
-        context: &CommandContext,
-        revision: u64,
-    ) -> Result<(), Abort> {
-        self.check_installed()?;
-        self.change_site(context, &SiteChange::StartSeed(revision))?;
+    pub fn start_seed(&mut self, time_ms: u64, revision: u64) -> Result<(), Abort> {
         self.discard_staged(true)?;
         let site = self.site_meta();
-        (site.seed_revision, site.seed_until_ms) = (revision, context.time_ms + HOLD_MS);
+        (site.seed_revision, site.seed_until_ms) = (revision, time_ms + HOLD_MS);
         Ok(())
     }
 
     /// Applies a page. The newest one may be repeated.
-    pub(super) fn follow_seed(
-        &mut self,
-        context: &CommandContext,
-        page: &KeyBatch,
-    ) -> Result<(), Abort> {
+    pub fn follow_seed(&mut self, context: &CommandContext, page: &KeyBatch) -> Result<(), Abort> {
         let is_staging = matches!(self.meta.phase(), Phase::Discarding | Phase::Copying);
         if page.ends_copy && !is_staging && self.meta.revision >= page.revision {
             return Ok(());

@@ -12,7 +12,7 @@ use client::remote::{self, Remote};
 use std::time::Duration;
 
 /// The key that exists while nodes are being restarted.
-pub(crate) const LOCK: &str = state::RESTART_LOCK;
+pub(crate) const LOCK: &str = kv::RESTART_LOCK;
 /// Time after which the lock of a command that was killed expires.
 const TTL: Duration = Duration::from_secs(60);
 /// Pause between two renewals. Several may fail while the leader restarts.

@@ -9,9 +9,9 @@ use api_types::site::{
 };
 use api_types::text::to_text;
 use client::remote::{Error, Remote};
+use kv::command::KeyValue;
+use kv::site::Feed;
 use serde_json::{Value, json};
-use state::command::KeyValue;
-use state::site::Feed;
 
 /// Largest export, bytes: it is built in memory.
 const EXPORT_BYTES_MAX: usize = 1 << 30;

@@ -12,7 +12,7 @@ use base::error::Code;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
-use state::site::{Feed, Phase};
+use kv::site::{Feed, Phase};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -13,9 +13,10 @@ use base::member::Member;
 use base::types::{ClusterId, GroupId, Index, Term};
 use base::view::View;
 use base::view::{Memory, Writes, full_hash};
+use kv::command::{Get, LeaseGrant, Put};
 use proptest::prelude::*;
 use prost::Message;
-use state::command::{Command, Get, LeaseGrant, Limits, Op, Put, SessionOpen};
+use state::command::{Command, Limits, Op, SessionOpen};
 use state::{Batch, Entry, Genesis};
 use std::fs;
 
@@ -349,13 +350,13 @@ fn recorded_snapshot_still_reads() {
 }
 
 /// The current version of every key.
-fn keys(view: &dyn View) -> Vec<state::command::KeyValue> {
+fn keys(view: &dyn View) -> Vec<kv::command::KeyValue> {
     let all = Get {
         key: vec![0].into(),
         range_end: vec![0].into(),
         ..Get::default()
     };
-    state::read(view, &all, 1_000).unwrap().0.kvs
+    kv::read(view, &all, 1_000).unwrap().0.kvs
 }
 
 proptest! {

@@ -191,7 +191,7 @@ async fn a_follower_whose_store_hangs_ends_its_watches() {
     node.hang_control_store();
     for code in [None, Some(Code::NoLeader)] {
         node.pass(LONG / 2);
-        let query = state::HistoryQuery::new(base::types::Revision(u64::MAX), "", "");
+        let query = kv::HistoryQuery::new(base::types::Revision(u64::MAX), "", "");
         let (reply, mut answer) = oneshot::channel();
         let (control, host) = node.parts();
         control.on_request(

@@ -1,7 +1,7 @@
 //! A standby checks each batch: it comes from another cluster.
 
 use super::*;
-use crate::site::{CopiedKey, KeyBatch};
+use kv::site::{CopiedKey, KeyBatch};
 
 const INVALID: Option<Refusal> = Some(Refusal::Invalid);
 

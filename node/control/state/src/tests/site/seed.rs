@@ -1,7 +1,7 @@
 //! A standby gets its keys from a snapshot of the primary.
 
 use super::*;
-use crate::site::{KeyBatch, SeedReader};
+use kv::site::{KeyBatch, SeedReader};
 
 fn pages(primary: &TestState) -> Vec<KeyBatch> {
     let (mut reader, mut pages) = (SeedReader::default(), Vec::new());

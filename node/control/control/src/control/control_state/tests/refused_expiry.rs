@@ -2,7 +2,7 @@
 
 use super::*;
 use base::error::Refusal;
-use state::command::{LeaseRevoke, Refused};
+use kv::command::{LeaseRevoke, Refused};
 
 #[test]
 fn a_refused_expiry_restarts_the_timer_but_a_refused_revocation_does_not() {

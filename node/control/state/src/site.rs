@@ -1,29 +1,19 @@
 //! The state of a cluster that is one of two sites ([`cluster_types::site`]).
 //!
-//! Reading order: `messages`; `feed`, what a standby reads from the primary; `follow`, how it
-//! applies that; `seed`, a full copy from a backup. Here: the command, and which commands a site
-//! refuses.
+//! Here: the command, and which commands a site refuses. [`kv::site`] copies the keys, and
+//! [`crate::cluster`] changes the role.
 
-mod feed;
-mod follow;
-mod messages;
-mod seed;
-
-pub use feed::{FeedQuery, feed};
-pub use messages::{
-    CopiedKey, Cursor, Feed, KeyBatch, LeaseChanges, LeaseTtl, Phase, SiteCommand, SiteMeta,
-    SiteStep,
-};
-pub use seed::{Seed, SeedReader, is_seeding};
-
-use crate::apply::{Abort, Batch, CommandContext, refuse};
+use crate::apply::{Batch, CommandContext};
 use crate::cluster::{KeySummary, SiteChange};
 use crate::command::{Command, Done, Nothing, Op};
 use base::error::Refusal;
 use base::records::EntryContext;
 use base::types::Term;
 use base::view::Error;
+use bytes::Bytes;
 use cluster_types::site::{REVISION_GAP, Site, SiteRole};
+use kv::site::{KeyBatch, LeaseChanges, Phase, SiteMeta};
+use kv::{Abort, refuse};
 
 /// Range of [`SiteMeta::id_offset`]. Ids stay exact in JSON.
 const ID_SPREAD: u64 = 500 * REVISION_GAP;
@@ -31,6 +21,50 @@ const ID_SPREAD: u64 = 500 * REVISION_GAP;
 /// Why a primary in mode `lease` refuses a request.
 pub const NO_LEASE: &str =
     "this manager has no lease from the standby site or a witness: the standby may have taken over";
+
+/// A command of a site.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SiteCommand {
+    /// Term of the leader that decided it; zero for a request of an operator. The command is
+    /// refused in another term.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// With a term: the version of the site's role for which it was decided.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(oneof = "SiteStep", tags = "10, 11, 12, 13, 14, 45, 46")]
+    pub step: Option<SiteStep>,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+pub enum SiteStep {
+    /// JSON of a [`SiteChange`].
+    #[prost(bytes = "bytes", tag = "10")]
+    Change(Bytes),
+    #[prost(message, boxed, tag = "11")]
+    Keys(Box<KeyBatch>),
+    #[prost(message, tag = "12")]
+    Leases(LeaseChanges),
+    /// Starts a full copy.
+    #[prost(message, tag = "13")]
+    StartCopy(Nothing),
+    /// Starts a full copy from a backup with this revision.
+    #[prost(uint64, tag = "45")]
+    StartSeed(u64),
+    /// The next keys of that backup.
+    #[prost(message, boxed, tag = "46")]
+    Seed(Box<KeyBatch>),
+    /// Changes nothing itself. Each entry continues the local work of a [`kv::site::Phase`].
+    #[prost(message, tag = "14")]
+    Continue(Nothing),
+}
+
+impl From<SiteChange> for SiteStep {
+    fn from(change: SiteChange) -> Self {
+        let json = serde_json::to_vec(&change).expect("changes are plain data with text keys");
+        SiteStep::Change(json.into())
+    }
+}
 
 impl Batch<'_> {
     /// Refuses a change of the data that sites share, unless this site is the primary. This comes
@@ -62,7 +96,7 @@ impl Batch<'_> {
         }
     }
 
-    /// The id of a lease or session that this entry creates.
+    /// The id of a session that this entry creates.
     pub(crate) fn new_id(&self, context: &CommandContext) -> u64 {
         context.index + self.meta.site.as_ref().map_or(0, |site| site.id_offset)
     }
@@ -81,7 +115,7 @@ impl Batch<'_> {
             ));
         }
         if let Some(SiteStep::Keys(_) | SiteStep::StartCopy(_)) = command.step {
-            self.check_no_seed(context)?;
+            self.with_keys(|keys| keys.check_no_seed(context.time_ms))?;
         }
         let site = self.meta.site.as_ref();
         match &command.step {
@@ -95,16 +129,23 @@ impl Batch<'_> {
                 return Err(refuse(Refusal::Conflict, "this site is not a standby"));
             }
             Some(SiteStep::Keys(batch)) => {
-                self.follow_keys(context, batch)?;
-                self.site_meta().seed_until_ms = 0;
+                self.key_command(context, |keys, at| keys.follow_primary(at, batch))?;
             }
-            Some(SiteStep::Leases(changes)) => self.follow_leases(changes)?,
+            Some(SiteStep::Leases(changes)) => {
+                self.with_keys(|keys| keys.follow_leases(changes))?
+            }
             Some(SiteStep::StartCopy(_)) => {
                 self.check_installed()?;
-                self.discard_staged(true)?;
+                self.with_keys(|keys| keys.discard_staged(true))?;
             }
-            Some(SiteStep::StartSeed(revision)) => self.start_seed(context, *revision)?,
-            Some(SiteStep::Seed(page)) => self.follow_seed(context, page)?,
+            Some(SiteStep::StartSeed(revision)) => {
+                self.check_installed()?;
+                self.change_site(context, &SiteChange::StartSeed(*revision))?;
+                self.with_keys(|keys| keys.start_seed(context.time_ms, *revision))?;
+            }
+            Some(SiteStep::Seed(page)) => {
+                self.key_command(context, |keys, at| keys.follow_seed(at, page))?
+            }
             Some(SiteStep::Continue(_)) => {}
         }
         Ok(Done::Nothing(Nothing {}))
@@ -141,7 +182,7 @@ impl Batch<'_> {
         match (change, site.state.role) {
             (Pair(_) | SiteChange::Rejoin { .. }, SiteRole::Standby | SiteRole::Follower) => {
                 self.site_meta().sessions_from = context.index;
-                self.discard_staged(true)?;
+                self.with_keys(|keys| keys.discard_staged(true))?;
             }
             (EndPromotion { .. }, SiteRole::Primary) if has_loss => {
                 self.skip_revisions(REVISION_GAP);
@@ -191,11 +232,11 @@ impl Batch<'_> {
         }
     }
 
-    /// Copies what commands for keys need to know of the fleet's site.
+    /// Copies what commands for keys need to know of the site.
     pub(crate) fn set_site(&mut self, site: Option<&Site>) -> Result<(), Error> {
         let follows = site.is_some_and(|site| site.state.role.follows());
         if self.site_meta().follows && !follows {
-            self.discard_staged(false)?;
+            self.with_keys(|keys| keys.discard_staged(false))?;
         }
         let id_offset = REVISION_GAP + self.meta.cluster_id % ID_SPREAD;
         let meta = self.site_meta();
@@ -210,12 +251,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn check_installed(&self) -> Result<(), Abort> {
-        let message = "this site is installing a full copy: try again in a moment";
-        match self.meta.phase().is_installing() {
-            true => Err(refuse(Refusal::Conflict, message)),
-            false => Ok(()),
-        }
+    fn check_installed(&mut self) -> Result<(), Abort> {
+        self.with_keys(|keys| keys.check_installed())
     }
 
     fn site_meta(&mut self) -> &mut SiteMeta {
