@@ -170,7 +170,7 @@ pub async fn read_final_values(
     for key in keys {
         let query = kv::command::Get {
             key: Bytes::copy_from_slice(key.0.as_bytes()),
-            ..state::command::Get::default()
+            ..kv::command::Get::default()
         };
         let consistency = base::types::Consistency::Linearizable;
         let (done, _) = handle

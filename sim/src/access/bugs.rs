@@ -52,7 +52,8 @@ impl AccessBug {
             names.find_map(|name| Some((certificates::expired(cluster, &name)?, name)))
         };
         let replace_mode = |from, mode| {
-            (newest_fleet(cluster)?.access.mode == from).then_some(Command::AuthModeSet { mode })
+            (newest_fleet(cluster)?.access.settings.mode == from)
+                .then_some(Command::AuthModeSet { mode })
         };
         let command = match self {
             AccessBug::RequiredIsWarn => replace_mode(AuthMode::Required, AuthMode::Warn)?,
@@ -68,6 +69,7 @@ impl AccessBug {
             }
             AccessBug::EarlyRetirement => {
                 newest_fleet(cluster)?
+                    .access
                     .usable_authority()?
                     .previous
                     .as_ref()?;

@@ -438,10 +438,10 @@ impl PeerProxyConnection {
             return bytes;
         };
         match PeerResponse::decode(response.clone()) {
-            Ok(PeerResponse::Dispatch(Reply::LastSeen { .. })) => {
+            Ok(PeerResponse::Dispatch(Reply::LastSeen { fleet_index, .. })) => {
                 let nobody = Reply::LastSeen {
                     ago_ms: Vec::new(),
-                    fleet_index: None,
+                    fleet_index,
                 };
                 *response = PeerResponse::Dispatch(nobody).encode();
                 close(Kind::ForwardReply, &reply)
