@@ -77,6 +77,10 @@ impl Batch<'_> {
             return Ok(());
         };
         let mut session: Session = decode("session", raw.clone())?;
+        debug_assert!(
+            seq > session.seq,
+            "a command of a session was executed twice"
+        );
         session.seq = seq;
         session.outcome = Some(outcome_to_store(outcome));
         self.over.replace(key, Some(&raw), Some(encode(&session)));

@@ -2,10 +2,11 @@
 //!
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
-//! `events`.
+//! `events`; `invariants`, what no command may do.
 
 mod breakers;
 mod events;
+mod invariants;
 mod plan;
 mod register;
 mod secrets;
@@ -24,6 +25,9 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// With debug assertions, the effect of the command in one entry of so many is checked.
+const CHECK_INTERVAL: u64 = 4;
+
 impl Fleet {
     /// `access` has the tokens with which workers join, and the data key of secrets.
     pub fn apply(
@@ -32,7 +36,9 @@ impl Fleet {
         access: &mut Access,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        match command {
+        let is_checked = cfg!(debug_assertions) && at.index.is_multiple_of(CHECK_INTERVAL);
+        let before = is_checked.then(|| self.clone());
+        let result = match command {
             Command::ServiceCreate { spec } => self.create_service(spec, at),
             Command::ServicePut { spec, condition } => self.put_service(spec, *condition, at),
             Command::ServiceScale { name, replicas } => self.scale_service(name, *replicas, at),
@@ -82,7 +88,11 @@ impl Fleet {
                 from,
                 data,
             } => Ok(self.reseal_secret((name, *version), *from, data, &access.keyring)),
+        };
+        if let Some(before) = &before {
+            self.check_transition(before, command, at);
         }
+        result
     }
 
     /// Ends the command of the entry `index`. Returns whether it has changed the fleet.

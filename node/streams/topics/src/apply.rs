@@ -1,6 +1,8 @@
 //! The effect of each command: `topics`; `brokers`; `moves`, drains and rebalances; `restart`.
+//! `invariants` says what no command may do.
 
 mod brokers;
+mod invariants;
 mod moves;
 mod restart;
 mod topics;
@@ -9,9 +11,14 @@ use crate::records::Key;
 use crate::{Command, Streams};
 use base::records::{CommandResult, EntryContext, Event, Refused};
 
+/// With debug assertions, the effect of the command in one entry of so many is checked.
+const CHECK_INTERVAL: u64 = 4;
+
 impl Streams {
     pub fn apply(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {
-        match command {
+        let is_checked = cfg!(debug_assertions) && at.index.is_multiple_of(CHECK_INTERVAL);
+        let before = is_checked.then(|| self.clone());
+        let result = match command {
             Command::BrokerRegister {
                 node,
                 address,
@@ -52,7 +59,11 @@ impl Streams {
             Command::ReplicasRemoved { node, groups } => Ok(self.confirm_removed(*node, groups)),
             Command::OffsetsCreate => Ok(self.create_offsets()),
             Command::ProducerIds { count } => Ok(self.give_producer_ids(*count)),
+        };
+        if let Some(before) = &before {
+            self.check_transition(before);
         }
+        result
     }
 
     /// Marks a record as changed.
