@@ -7,6 +7,7 @@
 //! runs the clients.
 
 mod auth;
+mod checker;
 mod defaults;
 mod error;
 mod live;
@@ -19,6 +20,7 @@ mod sweep;
 mod traffic;
 
 pub use auth::Auth;
+pub use checker::{Checker, Failure};
 pub use error::Error;
 pub use live::{LiveMeasure, LiveRecord, LiveRun};
 pub use procedure::Procedure;
@@ -336,6 +338,9 @@ pub struct Expectation {
     /// What an older runbook promised, if it differs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runbook: Option<String>,
+    /// The checker as which a violation counts in the search for planted bugs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checker: Option<Checker>,
 }
 
 impl Expectation {
@@ -354,18 +359,19 @@ impl Expectation {
             .collect()
     }
 
-    /// Returns a message if `value` violates a bound.
-    pub fn violation(&self, value: f64) -> Option<String> {
+    /// Returns a failure if `value` violates a bound.
+    pub fn violation(&self, value: f64) -> Option<Failure> {
         let over = self.max.filter(|max| value > *max);
         let under = self.min.filter(|min| value < *min);
         let bound = over.or(under)?;
-        if self.text.is_empty() {
-            return Some(format!("{}: {value}, the bound is {bound}", self.key()));
-        }
-        Some(format!(
-            "{} ({}): {value} {}, the bound is {bound}",
-            self.id, self.text, self.unit
-        ))
+        let text = if self.text.is_empty() {
+            format!("{}: {value}, the bound is {bound}", self.key())
+        } else {
+            let (id, text, unit) = (&self.id, &self.text, &self.unit);
+            format!("{id} ({text}): {value} {unit}, the bound is {bound}")
+        };
+        let checker = self.checker;
+        Some(Failure { checker, text })
     }
 }
 

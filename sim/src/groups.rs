@@ -21,7 +21,7 @@ use madsim::time;
 use raft::eraftpb::ConfState;
 use rand::Rng;
 use replica::text_map::TextMap;
-use scenarios::Crash;
+use scenarios::{Crash, Failure, failure};
 use simdisk::CrashMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -102,7 +102,10 @@ impl GroupOwner {
             let removed = (name.clone(), status.id, group);
             // A disk that lied about a sync may have lost the removal.
             if self.lock().removed.contains(&removed) && !simdisk::disk(&name).has_lied() {
-                let text = format!("removed_groups_back: {name} has group {group} again");
+                let text = failure!(
+                    RemovedGroups,
+                    "removed_groups_back: {name} has group {group} again"
+                );
                 self.recorder.fail(text);
             }
         }
@@ -258,13 +261,19 @@ impl GroupOwner {
             let Some(names) = names else { continue };
             // A request would wake the group.
             if !self.gets_leader(cluster, id).await {
-                let text = format!("group_without_leader: {id} has none after {LEADER_MAX:?}");
+                let text = failure!(
+                    GroupLeader,
+                    "group_without_leader: {id} has none after {LEADER_MAX:?}"
+                );
                 return self.recorder.fail(text);
             }
             let start = self.recorder.now();
             while !self.write(cluster, id).await {
                 if self.recorder.now() - start > LEADER_MAX {
-                    let text = format!("group_without_leader: no write to {id} in {LEADER_MAX:?}");
+                    let text = failure!(
+                        GroupLeader,
+                        "group_without_leader: no write to {id} in {LEADER_MAX:?}"
+                    );
                     return self.recorder.fail(text);
                 }
                 time::sleep(OWNER_PAUSE).await;
@@ -312,7 +321,8 @@ impl GroupOwner {
         cluster.end_process(&leader, Crash::Kill, mode).await;
         cluster.start_process(&leader);
         if !self.gets_leader(cluster, group).await {
-            let text = format!(
+            let text = failure!(
+                GroupLeader,
                 "group_without_leader: {group} has none {LEADER_MAX:?} after {leader} was restarted"
             );
             self.recorder.fail(text);
@@ -358,7 +368,7 @@ impl GroupOwner {
         name: &str,
         group: GroupId,
         acknowledged: &BTreeSet<u64>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let (start, key) = (self.recorder.now(), (name.to_owned(), group));
         // The owner opens one group after the other, and may be behind after a slow disk
         // (`snapshots-overlap`, seed 20329).
@@ -372,13 +382,13 @@ impl GroupOwner {
             (state.nodes.get(name).cloned(), machine)
         };
         let (Some(groups), Some(machine)) = (groups, machine) else {
-            return Err(format!("group_not_open: {name} does not run {group}"));
+            return Err(failure!("group_not_open: {name} does not run {group}"));
         };
         // The leader may change, and a member may still install a snapshot.
         while let Err(error) = self.read(&groups, group).await {
             if self.recorder.now() - start > LEADER_MAX {
                 let statuses = self.statuses(cluster, group).await;
-                return Err(format!(
+                return Err(failure!(
                     "group_not_readable: {group} on {name}: {error}; {statuses:?}"
                 ));
             }
@@ -391,7 +401,10 @@ impl GroupOwner {
             .iter()
             .find(|key| machine.get(&key.to_string()).is_none());
         match missing {
-            Some(key) => Err(format!("group_writes_lost: {name} lacks {key} in {group}")),
+            Some(key) => Err(failure!(
+                GroupWrites,
+                "group_writes_lost: {name} lacks {key} in {group}"
+            )),
             None => Ok(()),
         }
     }

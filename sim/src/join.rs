@@ -10,7 +10,7 @@ use crate::operator;
 use crate::trace::Level;
 use base::types::Role;
 use handle::Condition;
-use scenarios::{Crash, TokenKind};
+use scenarios::{Crash, TokenKind, failure};
 use serde_json::Value;
 use simdisk::CrashMode;
 use std::collections::BTreeSet;
@@ -182,9 +182,10 @@ async fn watch_rejected(cluster: &Cluster, name: &str, timeout: Duration) {
                 let text = format!("waits for {waiting_for}");
                 cluster.recorder.log(name, Level::Story, text);
             }
-            Some(Condition::Running) => cluster
-                .recorder
-                .fail(format!("token_not_good: {name} joined the cluster")),
+            Some(Condition::Running) => cluster.recorder.fail(failure!(
+                Admission,
+                "token_not_good: {name} joined the cluster"
+            )),
             _ => {}
         }
         check_members(cluster);
@@ -200,7 +201,8 @@ pub fn check_members(cluster: &Cluster) {
         let mut members = status.members.iter();
         let is_in = members.find(|one| strangers.contains(&one.member.name));
         if let Some(one) = is_in {
-            cluster.recorder.fail(format!(
+            cluster.recorder.fail(failure!(
+                Admission,
                 "token_not_good: {} is a member according to {place}",
                 one.member.name
             ));

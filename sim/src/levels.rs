@@ -14,7 +14,7 @@ use handle::Status;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
-use scenarios::Crash;
+use scenarios::{Crash, failure};
 use simdisk::CrashMode;
 use state::command::{Command, Done, Op, RaiseLevel};
 use std::collections::BTreeMap;
@@ -170,7 +170,8 @@ fn check_members(cluster: &Cluster, status: &Status) {
     let members = status.members.iter().map(|one| one.member.name.clone());
     let old = cluster.levels.oldest(&members.collect::<Vec<_>>());
     if let Some(old) = old.filter(|_| !cluster.levels.lock().went_back) {
-        recorder.fail(format!(
+        recorder.fail(failure!(
+            FeatureLevel,
             "level_too_early: the feature level was raised although {old} does not read it"
         ));
     }

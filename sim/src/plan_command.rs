@@ -9,12 +9,12 @@ use crate::cli::scenarios_named;
 use crate::edge_build::CpuArgs;
 use crate::file;
 use crate::plan::Plan;
-use crate::planted::{Checker, PlantedBug};
+use crate::planted::PlantedBug;
 use crate::runner::{Job, run_all};
 use crate::shrink::{kind_of, shrink};
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use scenarios::Scenario;
+use scenarios::{Checker, Failure, Scenario};
 use std::path::{Path, PathBuf};
 
 /// A built-in scenario, or one from a file.
@@ -116,7 +116,7 @@ pub(crate) fn read_plan(path: &Path) -> Result<Plan> {
 }
 
 /// The failures of a run of `plan`.
-pub(crate) fn failures(plan: &Plan) -> Vec<String> {
+pub(crate) fn failures(plan: &Plan) -> Vec<Failure> {
     let mut failures = Vec::new();
     run_all([Job::from_plan(plan.clone(), None)], 1, |report| {
         failures = report.failures
@@ -126,14 +126,14 @@ pub(crate) fn failures(plan: &Plan) -> Vec<String> {
 
 /// As [`failures`], but without those that the plan also has without its planted bug. A smaller
 /// plan can break an expectation by itself, for example with too few workers.
-pub(crate) fn failures_of_bug(plan: &Plan) -> Vec<String> {
+pub(crate) fn failures_of_bug(plan: &Plan) -> Vec<Failure> {
     let mut found = failures(plan);
     let mut without = plan.clone();
     if let Some(planted) = without.planted_bug.as_mut().filter(|_| !found.is_empty())
         && !planted.bug.checkers.contains(&Checker::Canary)
     {
         planted.is_active = false;
-        let kinds: Vec<String> = failures(&without).iter().map(|one| kind_of(one)).collect();
+        let kinds: Vec<String> = failures(&without).iter().map(kind_of).collect();
         found.retain(|one| !kinds.contains(&kind_of(one)));
     }
     found
@@ -145,12 +145,12 @@ pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
     let whole = draw_plan(&args.plan)?;
     let first = failures(&whole);
     let checkers = whole.planted_bug.map_or(&[][..], |one| one.bug.checkers);
-    let is_of_bug = |one: &&String| Checker::of(one).is_some_and(|one| checkers.contains(&one));
+    let is_of_bug = |failure: &&Failure| failure.checker.is_some_and(|by| checkers.contains(&by));
     let Some(failure) = first.iter().find(is_of_bug).or(first.first()) else {
         bail!("this run passes: there is nothing to shrink");
     };
     let kind = kind_of(failure);
-    println!("fails: {}", failure.lines().next().unwrap_or_default());
+    println!("fails: {}", failure.first_line());
     let mut runs = 0;
     let small = shrink(&whole, &kind, args.runs, |plan| {
         runs += 1;

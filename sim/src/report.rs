@@ -5,7 +5,7 @@ use crate::nemesis::CommandRun;
 use crate::replay_page::Details;
 use crate::symptom::Symptom;
 use crate::timeline::Timeline;
-use scenarios::Expectation;
+use scenarios::{Expectation, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Report {
     pub nodes: u32,
     pub profile: String,
     /// Failures; empty if the run passed.
-    pub failures: Vec<String>,
+    pub failures: Vec<Failure>,
     /// Measures, by the key of their expectation.
     pub measures: BTreeMap<String, f64>,
     /// Probes that were hit, with their number of hits.
@@ -96,7 +96,7 @@ impl Report {
         Report {
             scenario: scenario.to_owned(),
             seed,
-            failures: vec![why],
+            failures: vec![why.into()],
             ..Report::default()
         }
     }
@@ -113,7 +113,7 @@ impl Report {
 
     /// The first failure and the command that repeats the run, as two lines; none if it passed.
     pub fn describe_failure(&self) -> Option<String> {
-        let failure = self.failures.first()?.lines().next().unwrap_or_default();
+        let failure = self.failures.first()?.first_line();
         let replay = self.replay_command();
         let replay = replay.replacen("storm", "cargo run -p storm --", 1);
         let (scenario, seed) = (&self.scenario, self.seed);

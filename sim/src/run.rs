@@ -29,7 +29,7 @@ use base::types::{Index, NodeId};
 use client::Client;
 use madsim::runtime::{Handle, Runtime};
 use rt::TaskGroup;
-use scenarios::Action;
+use scenarios::{Action, failure};
 use state::command::{Command, Limits, Op};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,7 +83,7 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     drop(runtime);
     let escapes = simdisk::escapes();
     if !escapes.is_empty() {
-        report.failures.push(format!(
+        report.failures.push(failure!(
             "file operations reached the real disk: {escapes:?}"
         ));
     }
@@ -95,7 +95,7 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     report.charged_ns = crate::processor::charged_ns() - charged_ns;
     if price > 0 && report.edges == 0 {
         let why = "processor time has a price, but this build does not count edges of the node";
-        report.failures.push(why.to_owned());
+        report.failures.push(why.into());
     }
     report
 }
@@ -492,7 +492,10 @@ async fn check_final_state(
         at.insert(status.state_hash);
     }
     for hashes in hashes.values().filter(|hashes| hashes.len() > 1) {
-        recorder.fail(format!("the nodes' final states differ: {hashes:?}"));
+        recorder.fail(failure!(
+            SameState,
+            "the nodes' final states differ: {hashes:?}"
+        ));
     }
     checks::compare_fleets(cluster);
     Ok(())

@@ -63,13 +63,13 @@ pub(crate) fn save(args: &SaveArgs, at_once: usize) -> Result<bool> {
     let Some(failure) = first.first() else {
         bail!("the run of {} passes", args.plan.display());
     };
-    let failure = failure.lines().next().unwrap_or_default();
+    let (kind, failure) = (kind_of(failure), failure.first_line());
     let at_once = if args.jobs > 0 { args.jobs } else { at_once };
     println!("fails: {failure}");
     for knobs in [BTreeMap::new(), fixed_knobs(&plan.knobs)] {
         for spread_s in TIME_SPREADS_S {
             let mut scenario = scenario_of(&plan, &args.name, spread_s, &knobs);
-            let tried = run_version(&scenario, args.seeds, at_once, &kind_of(failure));
+            let tried = run_version(&scenario, args.seeds, at_once, &kind);
             let (failed, seeds) = (tried.failed.len() as u64, args.seeds);
             println!(
                 "times +-{spread_s} s, {} fixed knobs: {failed} of {seeds} seeds fail",

@@ -7,8 +7,7 @@
 //! is always a plan that has failed.
 
 use crate::plan::Plan;
-use crate::planted::Checker;
-use scenarios::{Action, Span};
+use scenarios::{Action, Failure, Span};
 use std::time::Duration;
 use workloads::sampling::busy_times;
 
@@ -20,11 +19,11 @@ const SHORT: Duration = Duration::from_millis(400);
 const SEEDS: u64 = 4;
 
 /// The kind of a failure: its checker, or its text without numbers, which differ from run to run.
-pub fn kind_of(failure: &str) -> String {
-    if let Some(checker) = Checker::of(failure) {
+pub fn kind_of(failure: &Failure) -> String {
+    if let Some(checker) = failure.checker {
         return checker.name().to_owned();
     }
-    let line = failure.lines().next().unwrap_or_default();
+    let line = failure.first_line();
     let words = line.chars().filter(|one| !one.is_ascii_digit());
     words.take(60).collect()
 }
@@ -35,7 +34,7 @@ pub fn shrink(
     plan: &Plan,
     kind: &str,
     runs_max: u64,
-    mut failures: impl FnMut(&Plan) -> Vec<String>,
+    mut failures: impl FnMut(&Plan) -> Vec<Failure>,
 ) -> Plan {
     let mut best = plan.clone();
     let mut left = runs_max;

@@ -27,6 +27,7 @@ use madsim::task::JoinHandle;
 use madsim::time;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
+use scenarios::{Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -276,7 +277,8 @@ impl StreamClients {
             for partition in 0..topic.partitions {
                 let place = TopicPartition::new(&topic.name, partition);
                 let Some((group, partition)) = self.group_of(&place) else {
-                    self.fail(format!(
+                    self.fail(failure!(
+                        Records,
                         "records_lost: {place}: the managers do not know it"
                     ));
                     continue;
@@ -289,7 +291,8 @@ impl StreamClients {
                     continue;
                 }
                 let Some(took) = finish::write(&mut producer, &place, WRITE_MAX).await else {
-                    self.fail(format!(
+                    self.fail(failure!(
+                        Partitions,
                         "partition_unavailable: {place} accepts no record in {WRITE_MAX:?}"
                     ));
                     continue;
@@ -299,27 +302,31 @@ impl StreamClients {
                 if place.is_compacted()
                     && let Err(why) = self.compare_copies(group, &replicas, 0).await
                 {
-                    self.fail(format!("copies_differ: {place}: {why}"));
+                    self.fail(failure!(Copies, "copies_differ: {place}: {why}"));
                 }
                 let read = finish::read(&mut fetcher, &place, READ_MAX).await;
                 let Some(read) = read else {
-                    self.fail(format!(
+                    self.fail(failure!(
+                        Partitions,
                         "partition_unavailable: {place} cannot be read in {READ_MAX:?}"
                     ));
                     continue;
                 };
                 match self.compare_copies(group, &replicas, read.start).await {
                     Ok(0) if !read.records.is_empty() && !self.is_tiered(group) => {
-                        self.fail(format!("copies_differ: {place}: no disk has its records"));
+                        self.fail(failure!(
+                            Copies,
+                            "copies_differ: {place}: no disk has its records"
+                        ));
                     }
                     Ok(_) => {}
-                    Err(why) => self.fail(format!("copies_differ: {place}: {why}")),
+                    Err(why) => self.fail(failure!(Copies, "copies_differ: {place}: {why}")),
                 }
                 partitions.push(read);
             }
         }
         if let Err(why) = self.check_transactions().await {
-            self.fail(format!("transactions: {why}"));
+            self.fail(failure!(Transactions, "transactions: {why}"));
         }
         let slowest_ms = slowest.as_secs_f64() * 1_000.0;
         report
@@ -340,7 +347,7 @@ impl StreamClients {
         self.count_probes(&history, &partitions);
     }
 
-    fn fail(&self, what: String) {
+    fn fail(&self, what: Failure) {
         self.cluster.recorder.fail(what);
     }
 

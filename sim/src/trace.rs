@@ -13,6 +13,7 @@ use base::types::{NodeId, Role};
 use replica::message::RaftMessage;
 use rt::Event;
 use rt::journal::JournalSink;
+use scenarios::Failure;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -77,7 +78,7 @@ struct RecorderState {
     /// Number of steps and incidents that took effect as faults.
     faults: u64,
     /// Failures.
-    failures: Vec<String>,
+    failures: Vec<Failure>,
     /// Ids of nodes by name, once they are known.
     ids: BTreeMap<String, NodeId>,
 }
@@ -178,7 +179,7 @@ impl Recorder {
     }
 
     /// Records a failure.
-    pub fn fail(&self, what: impl Into<String>) {
+    pub fn fail(&self, what: impl Into<Failure>) {
         let what = what.into();
         self.log("checker", Level::Story, format!("FAILED: {what}"));
         self.lock().failures.push(what);
@@ -287,7 +288,7 @@ pub struct Recording<'a> {
     pub probes: &'a BTreeMap<&'static str, u64>,
     /// Number of steps and incidents that took effect as faults.
     pub faults: u64,
-    pub failures: &'a [String],
+    pub failures: &'a [Failure],
     pub lines: &'a [LogLine],
     pub ids: &'a BTreeMap<String, NodeId>,
     pub hash: u64,

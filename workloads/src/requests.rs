@@ -4,6 +4,7 @@
 
 use crate::ledger::TaskProcess;
 use base::types::TaskId;
+use scenarios::{Failure, failure};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -88,13 +89,12 @@ fn is_after_stop(request: &Request, runs: &[TaskProcess]) -> bool {
 }
 
 /// Describes the first POST that reached tasks twice, although it was sent once.
-pub fn repeated_post(requests: &[Request]) -> Option<String> {
+pub fn repeated_post(requests: &[Request]) -> Option<Failure> {
     let mut seen = BTreeMap::new();
     let mut posts = requests.iter().filter(|one| one.is_post);
     posts.find_map(|again| {
         let first = seen.insert(again.id, again)?;
-        Some(format!(
-            "request_repeated: the proxy of {} sent POST {} to task {} at {:.3?}, and to task {} at {:.3?}",
+        Some(failure!(AtMostOnce, "request_repeated: the proxy of {} sent POST {} to task {} at {:.3?}, and to task {} at {:.3?}",
             again.proxy, again.id, first.task, first.arrived, again.task, again.arrived
         ))
     })

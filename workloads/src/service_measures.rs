@@ -9,6 +9,7 @@ use crate::concurrency;
 use crate::ledger::{DONE, KILLED, LEASE_ENDED, STOPPED, TaskProcess};
 use crate::samples::{ObservedEvent, ServiceSample, UNSTABLE, wanted};
 use crate::verdict::CheckResults;
+use scenarios::{Failure, failure};
 use scheduler::model::Status;
 use service::Spec;
 use service::State;
@@ -417,8 +418,10 @@ pub fn check_processes(evidence: &Evidence, excused: &[(Duration, Duration)]) ->
     let attempts = tasks::attempt_conflicts(&evidence.runs, evidence.end);
     let bound = |newer: &TaskProcess| slot_overlap_max(&evidence.specs, newer);
     let doubles = tasks::slot_conflicts(&evidence.runs, bound, excused, evidence.end);
-    let findings = writers.into_iter().chain(attempts).chain(doubles);
-    judged.failures.extend(findings.map(|one| one.to_string()));
+    let failures = &mut judged.failures;
+    failures.extend(writers.iter().map(|found| failure!(Writers, "{found}")));
+    failures.extend(attempts.iter().map(|found| failure!(OneAttempt, "{found}")));
+    failures.extend(doubles.iter().map(|found| failure!(Slots, "{found}")));
     let events = evidence.events.iter();
     judged
         .failures
@@ -437,7 +440,7 @@ pub fn check_processes(evidence: &Evidence, excused: &[(Duration, Duration)]) ->
 }
 
 /// Checks a task that managers report as complete: its last process must have ended successfully.
-fn wrong_completion(note: &ObservedEvent, runs: &[TaskProcess]) -> Option<String> {
+fn wrong_completion(note: &ObservedEvent, runs: &[TaskProcess]) -> Option<Failure> {
     let ObservedEvent::Ended {
         task,
         service,
@@ -451,7 +454,7 @@ fn wrong_completion(note: &ObservedEvent, runs: &[TaskProcess]) -> Option<String
     let why = last.map_or("never started", |run| run.reason.as_str());
     let well = [DONE, STOPPED].contains(&why);
     (!well).then(|| {
-        format!("ends_as_reported: task {task} of {service} is reported as complete, but its last process ended with: {why}")
+        failure!(ExitReports, "ends_as_reported: task {task} of {service} is reported as complete, but its last process ended with: {why}")
     })
 }
 

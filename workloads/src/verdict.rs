@@ -8,6 +8,7 @@
 use crate::check::{self, Finding, StaleRules, Verdict, WatchStep};
 use crate::clients::{ClientHistory, LeaseRecord};
 use crate::history::{Entry, Event, History, Input, Key, Operation, Output, TxnResult};
+use scenarios::{Checker, Failure, failure};
 use std::collections::BTreeMap;
 
 /// Results of all checkers.
@@ -15,8 +16,7 @@ use std::collections::BTreeMap;
 pub struct CheckResults {
     /// Measured values by name.
     pub measures: BTreeMap<String, f64>,
-    /// Findings, as text.
-    pub failures: Vec<String>,
+    pub failures: Vec<Failure>,
     /// Rare events that were seen. An event can occur more than once.
     pub probes: Vec<&'static str>,
 }
@@ -58,16 +58,31 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
         .collect();
     match check::linearizable(&history) {
         Verdict::Linearizable => {}
-        Verdict::Violation(violation) => judged.fail(format!("not linearizable: {violation}")),
-        Verdict::Undecided(why) => judged.fail(format!("linearizability undecided: {why}")),
+        Verdict::Violation(violation) => {
+            judged.fail(failure!(Linearizable, "not linearizable: {violation}"))
+        }
+        Verdict::Undecided(why) => judged.fail(failure!("linearizability undecided: {why}")),
     }
     judged.count(
+        Checker::Durability,
         "acknowledged_writes_lost",
         check::durability(&history, &log, &finals),
     );
-    judged.count("revisions_out_of_order", check::revisions(&history));
-    judged.count("writes_done_twice", check::sessions(&history, &log));
-    judged.count("ranges_inconsistent", check::ranges(&history, &log));
+    judged.count(
+        Checker::Revisions,
+        "revisions_out_of_order",
+        check::revisions(&history),
+    );
+    judged.count(
+        Checker::Sessions,
+        "writes_done_twice",
+        check::sessions(&history, &log),
+    );
+    judged.count(
+        Checker::Ranges,
+        "ranges_inconsistent",
+        check::ranges(&history, &log),
+    );
     // Ages are in whole milliseconds. In simulations and on one machine, clients and nodes share a
     // clock.
     let rules = StaleRules {
@@ -75,6 +90,7 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
         exact: true,
     };
     judged.count(
+        Checker::Freshness,
         "stale_reads_unlabelled",
         check::stale(&history, &log, rules),
     );
@@ -83,7 +99,7 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
         // Watchers also receive the keys with leases.
         gaps.extend(check::watch(record, evidence.log, evidence.compacted));
     }
-    judged.count("watch_gaps", gaps);
+    judged.count(Checker::Watches, "watch_gaps", gaps);
     judged.leases(&evidence.client_history.leases);
     let slowest_ms = evidence.client_history.slowest_write_ns as f64 / 1e6;
     judged
@@ -152,15 +168,16 @@ fn rare_answers(history: &ClientHistory) -> Vec<&'static str> {
 }
 
 impl CheckResults {
-    fn fail(&mut self, what: String) {
+    fn fail(&mut self, what: Failure) {
         self.failures.push(what);
     }
 
     /// Adds the findings of one checker as a measure and as failures.
-    fn count(&mut self, name: &str, findings: Vec<Finding>) {
+    fn count(&mut self, checker: Checker, name: &str, findings: Vec<Finding>) {
         self.measures.insert(name.to_owned(), findings.len() as f64);
         for finding in findings {
-            self.fail(format!("{name}: {finding}"));
+            let (checker, text) = (Some(checker), format!("{name}: {finding}"));
+            self.fail(Failure { checker, text });
         }
     }
 
@@ -177,7 +194,11 @@ impl CheckResults {
             if gone_ns + tolerance < lease.renewed_ns + lease.ttl_ns {
                 early += 1.0;
                 let short = (lease.renewed_ns + lease.ttl_ns - gone_ns) / 1_000_000;
-                self.fail(format!("the lease of {} ended {short} ms early", lease.key));
+                self.fail(failure!(
+                    Leases,
+                    "the lease of {} ended {short} ms early",
+                    lease.key
+                ));
             }
         }
         self.measures.insert("leases_ended_early".to_owned(), early);

@@ -347,7 +347,7 @@ async fn check_history(
     judged
         .failures
         .into_iter()
-        .for_each(|one| run_log.fail(one));
+        .for_each(|failure| run_log.fail(failure.text));
     judged.probes.into_iter().for_each(|one| run_log.probe(one));
     for (name, endpoint) in cluster.names().into_iter().zip(cluster.endpoints()) {
         let one = reader(context, &name, vec![endpoint]);
@@ -473,7 +473,10 @@ fn check_expectations(
         };
         report.measures.insert(key, value);
         report.measured.push((expectation.clone(), value));
-        report.run_log.failures.extend(expectation.violation(value));
+        report
+            .run_log
+            .failures
+            .extend(expectation.violation(value).map(|failure| failure.text));
     }
 }
 

@@ -325,7 +325,7 @@ impl Workers {
         judged
             .failures
             .into_iter()
-            .for_each(|one| run_log.fail(one));
+            .for_each(|failure| run_log.fail(failure.text));
         judged.probes.into_iter().for_each(|one| run_log.probe(one));
         judged.measures
     }

@@ -7,6 +7,7 @@ use crate::timeline::FaultKind;
 use crate::trace::Level;
 use identity::{Credentials, credentials_file};
 use rt::clock::ClockDriver;
+use scenarios::failure;
 use std::time::Duration;
 
 const DAY_MS: i64 = 86_400_000;
@@ -101,7 +102,10 @@ pub(super) async fn check(cluster: &Cluster) {
         }
         if cluster.recorder.now() >= end {
             let problems = problems.join("; ");
-            let failure = format!("certificates_not_current: after {RENEWAL_MAX:?}: {problems}");
+            let failure = failure!(
+                Certificates,
+                "certificates_not_current: after {RENEWAL_MAX:?}: {problems}"
+            );
             return cluster.recorder.fail(failure);
         }
         cluster.supervise().await;

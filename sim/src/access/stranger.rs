@@ -15,6 +15,7 @@ use client::{Client, Options};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;
+use scenarios::failure;
 use std::time::Duration;
 
 pub(super) const HOST: &str = "stranger";
@@ -78,7 +79,10 @@ async fn attempt(cluster: &Cluster, name: &str, options: Options) {
     match client.call_at(&format!("{name}:8080"), write()).await {
         Ok(_) => {
             cluster.access.lock().stranger.accepted += 1;
-            let failure = format!("stranger_accepted: {name} wrote a key without a valid API key");
+            let failure = failure!(
+                Strangers,
+                "stranger_accepted: {name} wrote a key without a valid API key"
+            );
             cluster.recorder.fail(failure);
         }
         Err(error) if error.code == Code::Forbidden => {
@@ -98,12 +102,16 @@ pub(super) async fn check(cluster: &Cluster) {
     }
     let recorder = &cluster.recorder;
     if cluster.access.lock().stranger.refused == 0 {
-        recorder.fail("stranger_accepted: no manager has ever refused it");
+        recorder.fail(failure!(
+            Strangers,
+            "stranger_accepted: no manager has ever refused it"
+        ));
     }
     let mut events = cluster.key_history.events().into_iter();
     if let Some(event) = events.find(|event| event.key.0 == FORBIDDEN_KEY) {
         let revision = event.revision;
-        recorder.fail(format!(
+        recorder.fail(failure!(
+            Strangers,
             "stranger_accepted: revision {revision} is a write of a caller without rights"
         ));
     }

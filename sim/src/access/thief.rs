@@ -21,6 +21,7 @@ use bytes::BytesMut;
 use identity::{Credentials, Peer, TrustBundle, admin_key};
 use rt::connection::Connection;
 use rt::{Env, Stream, TaskGroup};
+use scenarios::failure;
 use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -292,7 +293,8 @@ impl<'a> Thief<'a> {
         if is_accepted {
             self.cluster.access.lock().thief.accepted += 1;
             let victim = &self.victim.name;
-            recorder.fail(format!(
+            recorder.fail(failure!(
+                StolenCertificate,
                 "thief_accepted: {node} allows the certificate of {victim} to {what}"
             ));
         } else {

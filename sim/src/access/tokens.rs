@@ -9,7 +9,7 @@ use crate::operator;
 use crate::trace::Level;
 use handle::Condition;
 use identity::JoinToken;
-use scenarios::Crash;
+use scenarios::{Crash, failure};
 use simdisk::{CrashMode, disk};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,8 +96,7 @@ pub(crate) async fn withhold_tokens(cluster: &Cluster, span: Duration) {
         for one in statuses.flat_map(|(_, status)| status.members) {
             let (name, incarnation) = (one.member.name, one.member.incarnation);
             if *first_seen.entry(name.clone()).or_insert(incarnation) != incarnation {
-                return recorder.fail(format!(
-                    "token_not_good: {name} became a member with a new data directory, without a token"
+                return recorder.fail(failure!(Admission, "token_not_good: {name} became a member with a new data directory, without a token"
                 ));
             }
         }

@@ -102,8 +102,7 @@ fn count<T: Ord>(things: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
 
 /// Describes the failure of a run, if it failed.
 fn failed(run: &Report) -> Option<String> {
-    let first = run.failures.first()?;
-    let first = first.lines().next().unwrap_or_default();
+    let first = run.failures.first()?.first_line();
     Some(format!(
         "{} seed {} failed: {first}",
         run.scenario, run.seed

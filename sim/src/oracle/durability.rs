@@ -9,6 +9,7 @@ use super::durable_logs::{DurableLog, DurableLogs};
 use base::types::{CONTROL_GROUP, Index, NodeId, Term};
 use replica::message::RaftMessage;
 use rt::Event;
+use scenarios::{Failure, failure};
 use std::collections::BTreeMap;
 
 /// Maximum number of violations reported per run: a node that never syncs causes one with every
@@ -43,7 +44,7 @@ pub struct DurabilityChecker {
 
 impl DurabilityChecker {
     /// The node on `name` sends `message`; returns what is not durable.
-    pub fn check_message(&mut self, name: &str, message: &RaftMessage) -> Option<String> {
+    pub fn check_message(&mut self, name: &str, message: &RaftMessage) -> Option<Failure> {
         if message.group != CONTROL_GROUP.0 {
             return None;
         }
@@ -54,8 +55,7 @@ impl DurabilityChecker {
         if matches!(message.kind, APPEND | SNAPSHOT | HEARTBEAT) {
             let first = *self.leaders.entry(term).or_insert(from);
             if first != from {
-                return self.limited(format!(
-                    "two leaders in term {term}: node {first} and node {from} send messages as the leader"
+                return self.limited(failure!(OneLeader, "two leaders in term {term}: node {first} and node {from} send messages as the leader"
                 ));
             }
         }
@@ -71,12 +71,14 @@ impl DurabilityChecker {
         let held = self.disks.log_of(name)?;
         if held.id.0 != 0 && held.id != from {
             let is = held.id;
-            return self.limited(format!(
-                "{name} sent without durable state: a message as node {from}, but its disk belongs to node {is}"
+            return self.limited(failure!(DurableBeforeSent, "{name} sent without durable state: a message as node {from}, but its disk belongs to node {is}"
             ));
         }
         let missing = missing_state(held, (term, vote), entry)?;
-        self.limited(format!("{name} sent without durable state: {missing}"))
+        self.limited(failure!(
+            DurableBeforeSent,
+            "{name} sent without durable state: {missing}"
+        ))
     }
 
     /// Records the terms of the entries that a leader sends.
@@ -91,18 +93,19 @@ impl DurabilityChecker {
 
     /// The node on `name` records `event`; when it starts, returns what it has lost although its
     /// disk had it.
-    pub fn check_start(&mut self, name: &str, event: &Event) -> Option<String> {
+    pub fn check_start(&mut self, name: &str, event: &Event) -> Option<Failure> {
         let Event::Started { id, last, term, .. } = event else {
             return None;
         };
         let what = self.disks.lost_state(name, *id, (*term, *last))?;
-        self.limited(format!(
+        self.limited(failure!(
+            DurableBeforeSent,
             "{name} lost durable state: it starts without {what}"
         ))
     }
 
     /// Limits the number of reports: a run may violate the rule with every message.
-    fn limited(&mut self, what: String) -> Option<String> {
+    fn limited(&mut self, what: Failure) -> Option<Failure> {
         self.violation_count += 1;
         (self.violation_count <= REPORTS_MAX).then_some(what)
     }

@@ -10,6 +10,7 @@ use super::durability::DurabilityChecker;
 use super::durable_logs::DurableLog;
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Role, Term};
 use rt::Event;
+use scenarios::{Failure, failure};
 use std::collections::BTreeMap;
 
 /// Largest distance between a learner's log and the entry that makes it a voter: 100 when the
@@ -56,7 +57,7 @@ pub struct RaftChecker {
     /// Checks messages against the nodes' disks.
     pub durability: DurabilityChecker,
     /// Violations, in order.
-    violations: Vec<String>,
+    violations: Vec<Failure>,
 }
 
 impl RaftChecker {
@@ -75,7 +76,7 @@ impl RaftChecker {
     }
 
     /// All violations so far.
-    pub fn violations(&self) -> &[String] {
+    pub fn violations(&self) -> &[Failure] {
         &self.violations
     }
 
@@ -190,7 +191,7 @@ impl RaftChecker {
         self.nodes.entry((node, group)).or_default()
     }
 
-    fn fail(&mut self, what: String) {
+    fn fail(&mut self, what: Failure) {
         self.violations.push(what);
     }
 
@@ -198,7 +199,8 @@ impl RaftChecker {
     fn check_leader(&mut self, group: GroupId, term: Term, node: NodeId) {
         let first = *self.leaders.entry((group, term)).or_insert(node);
         if first != node {
-            self.fail(format!(
+            self.fail(failure!(
+                OneLeader,
                 "two leaders in term {term}: node {first} and node {node}"
             ));
         }
@@ -210,7 +212,8 @@ impl RaftChecker {
         let held = self.durability.disks.log_of_member(node);
         let last = held.map_or(Index(0), DurableLog::last);
         if last.0 + PROMOTION_LAG_MAX < index.0 {
-            self.fail(format!(
+            self.fail(failure!(
+                Promotion,
                 "node {node} was made a voter by entry {index}, but its disk ends at entry {last}"
             ));
         }
@@ -220,7 +223,8 @@ impl RaftChecker {
     fn check_vote(&mut self, group: GroupId, node: NodeId, term: Term, candidate: NodeId) {
         let first = *self.votes.entry((group, node, term)).or_insert(candidate);
         if first != candidate {
-            self.fail(format!(
+            self.fail(failure!(
+                OneVote,
                 "node {node} voted twice in term {term}: for {first} and for {candidate}"
             ));
         }
@@ -230,7 +234,8 @@ impl RaftChecker {
     fn check_commit(&mut self, node: NodeId, group: GroupId, index: Index) {
         let before = std::mem::replace(&mut self.node(node, group).commit, index);
         if index < before {
-            self.fail(format!(
+            self.fail(failure!(
+                CommitOrder,
                 "node {node}: commit index went back from {before} to {index}"
             ));
         }
@@ -240,7 +245,8 @@ impl RaftChecker {
     fn check_applied(&mut self, node: NodeId, group: GroupId, index: Index, what: AppliedEntry) {
         let before = self.node(node, group).applied.replace(index);
         if let Some(before) = before.filter(|before| index.0 != before.0 + 1) {
-            self.fail(format!(
+            self.fail(failure!(
+                ApplyOrder,
                 "node {node} applied entry {index} right after entry {before}"
             ));
         }
@@ -250,14 +256,15 @@ impl RaftChecker {
             return;
         };
         if (first.term, first.entry_hash) != (what.term, what.entry_hash) {
-            self.fail(format!(
-                "two different entries at index {index}: node {node} applied one of term {}, another node one of term {}",
+            self.fail(failure!(SameEntry, "two different entries at index {index}: node {node} applied one of term {}, another node one of term {}",
                 what.term, first.term
             ));
         } else if first.state_hash != what.state_hash {
-            self.fail(format!(
+            self.fail(failure!(
+                SameState,
                 "state differs at index {index}: node {node} has {:016x}, another node {:016x}",
-                what.state_hash, first.state_hash
+                what.state_hash,
+                first.state_hash
             ));
         }
     }
@@ -287,7 +294,8 @@ impl RaftChecker {
             held * 2 > voters.len() || last.any(|(_, before)| holders(before) * 2 > before.len());
         if !is_held {
             let voters = voters.len();
-            self.fail(format!(
+            self.fail(failure!(
+                Majority,
                 "entry {index} was applied while only {held} of {voters} voters had it on disk"
             ));
         }
@@ -299,7 +307,7 @@ impl RaftChecker {
         let before = if cuts.0 == index { cuts.1 } else { 0 };
         *cuts = (index, before + 1);
         if before == SNAPSHOTS_IN_ROW_MAX {
-            self.fail(format!(
+            self.fail(failure!(
                 "node {node} takes snapshots of entry {index} endlessly"
             ));
         }
@@ -320,8 +328,7 @@ impl RaftChecker {
         };
         if known.state_hash != state_hash {
             let known = known.state_hash;
-            self.fail(format!(
-                "node {node} installed a snapshot of index {index} with state {state_hash:016x}, applied was {known:016x}"
+            self.fail(failure!(SameState, "node {node} installed a snapshot of index {index} with state {state_hash:016x}, applied was {known:016x}"
             ));
         }
     }

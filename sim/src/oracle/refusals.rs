@@ -6,6 +6,7 @@
 
 use base::types::{Index, NodeId};
 use rt::Event;
+use scenarios::{Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use transport::wire::{Hello, Reason, Reject};
@@ -51,7 +52,7 @@ impl RefusalChecker {
     }
 
     /// The node on `name` records `event` at `at`; returns a failure if it violates the rule.
-    pub fn check(&mut self, at: Duration, name: &str, event: &Event) -> Option<String> {
+    pub fn check(&mut self, at: Duration, name: &str, event: &Event) -> Option<Failure> {
         match event {
             Event::Started { id, .. } => {
                 self.started.insert(name.to_owned(), (*id, at));
@@ -72,16 +73,19 @@ impl RefusalChecker {
     }
 
     /// Checks a refusal that a node has recorded.
-    fn check_refusal(&self, name: &str, detail: &str) -> Option<String> {
+    fn check_refusal(&self, name: &str, detail: &str) -> Option<Failure> {
         self.member_on(name)?;
         if detail.starts_with(UNSENT_MESSAGE) {
-            return Some(format!("{name} refuses its own message: {detail}"));
+            return Some(failure!(
+                Refusal,
+                "{name} refuses its own message: {detail}"
+            ));
         }
         let caller = detail.strip_prefix(REFUSED_CONNECTION)?.split(':').next()?;
         self.member_on(caller)?;
         detail
             .contains(REFUSED_MESSAGE)
-            .then(|| format!("{name} refuses a message from {caller}: {detail}"))
+            .then(|| failure!(Refusal, "{name} refuses a message from {caller}: {detail}"))
     }
 
     /// The member on `name`, and when it started.
@@ -97,7 +101,7 @@ impl RefusalChecker {
         name: &str,
         hello: &Hello,
         reject: &Reject,
-    ) -> Option<String> {
+    ) -> Option<Failure> {
         let (from, caller_since) = self.member_on(name)?;
         let names = self.started.keys();
         let mut members = names.filter_map(|name| Some((name, self.member_on(name)?)));
@@ -110,7 +114,10 @@ impl RefusalChecker {
         let wrong = from.0 == hello.from && (!learns || span > READY_MAX);
         wrong.then(|| {
             let (ms, why) = (span.as_millis(), &reject.text);
-            format!("{called} refuses {name}, {ms} ms after both were ready: {why}")
+            failure!(
+                Refusal,
+                "{called} refuses {name}, {ms} ms after both were ready: {why}"
+            )
         })
     }
 }

@@ -1,7 +1,8 @@
 //! Planted bugs of certificates and rights.
 
-use super::{Bug, Checker, Injection, PlantedBug};
+use super::{Bug, Injection, PlantedBug};
 use crate::access::AccessBug;
+use scenarios::Checker;
 
 impl PlantedBug {
     /// The bug, if it is an active one of access.

@@ -2,7 +2,8 @@
 //!
 //! Each changes the number of one protobuf field, so the lengths in HTTP/2 and gRPC stay right.
 
-use super::{Bug, Checker, ClientApiBug, Injection};
+use super::{Bug, ClientApiBug, Injection};
+use scenarios::Checker;
 
 pub(super) static ETCD_BUGS: [Bug; 2] = [
     Bug {

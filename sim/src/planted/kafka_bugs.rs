@@ -1,6 +1,7 @@
 //! Planted bugs of streams and consumer groups.
 
-use super::{BrokerBug, Bug, Checker, Injection};
+use super::{BrokerBug, Bug, Injection};
+use scenarios::Checker;
 
 pub(super) static KAFKA_BUGS: [Bug; 11] = [
     Bug {

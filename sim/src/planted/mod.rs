@@ -9,15 +9,14 @@
 //! [`Bug`] is data (`worker_bugs`: bugs of workers, `kafka_bugs` and `partition_bugs`: of streams).
 //! `injector` injects a bug into a run; it acts on files (`data_dir`, `partition_files`), peer
 //! connections (`peer_proxy`), client connections (`client_proxy`, `kafka_proxy`), the executor
-//! (`executor`) or a worker's connections (`worker_proxy`). [`checker`] tells which checker
-//! reported a failure. [`search`] makes runs of a sweep until the right checker reports one, and
-//! then the same run without the bug, which must pass. [`command`] prints the results.
+//! (`executor`) or a worker's connections (`worker_proxy`). A failure names the [`Checker`] that
+//! reported it. [`search`] makes runs of a sweep until the right checker reports one, and then the
+//! same run without the bug, which must pass. [`command`] prints the results.
 //!
 //! Left out: bugs inside a pure state machine that have no effect at these interfaces (property
 //! tests and fuzzers cover them).
 
 mod access_bugs;
-pub mod checker;
 mod client_proxy;
 pub mod command;
 mod data_dir;
@@ -44,11 +43,10 @@ use peer_proxy::PeerProtocolBug;
 use worker_bugs::WORKER_BUGS;
 use worker_proxy::WorkerProtocolBug;
 
-pub use checker::Checker;
 pub use executor::SharedExecutor;
 pub use injector::BugInjector;
 
-use scenarios::Expectation;
+use scenarios::{Checker, Expectation};
 use serde::{Deserialize, Serialize};
 use simdisk::CrashMode;
 
@@ -527,6 +525,7 @@ impl PlantedBug {
 fn wrong_expectation() -> Expectation {
     Expectation {
         id: "canary".to_owned(),
+        checker: Some(Checker::Canary),
         measure: "leaders_per_term".to_owned(),
         max: Some(0.0),
         unit: "leaders".to_owned(),

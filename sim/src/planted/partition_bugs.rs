@@ -1,7 +1,8 @@
 //! Planted bugs of the replicas of partitions: their log, their segments and their peers.
 
 use super::partition_files::PartitionBug;
-use super::{Bug, Checker, Injection, PeerProtocolBug};
+use super::{Bug, Injection, PeerProtocolBug};
+use scenarios::Checker;
 use simdisk::CrashMode;
 
 pub(super) static PARTITION_BUGS: [Bug; 6] = [

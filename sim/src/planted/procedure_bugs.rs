@@ -1,7 +1,8 @@
 //! Planted bugs of restores, forced recoveries and rolling restarts.
 
-use super::{Bug, Checker, Injection, PlantedBug};
+use super::{Bug, Injection, PlantedBug};
 use crate::procedure::bugs::ProcedureBug;
+use scenarios::Checker;
 
 impl PlantedBug {
     /// The bug, if it is an active one of a procedure.

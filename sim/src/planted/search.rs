@@ -4,10 +4,11 @@
 //! Each bug has one run at a time, so no run is wasted, and the result does not depend on the
 //! number of parallel runs.
 
-use super::{Bug, Checker, PlantedBug};
+use super::{Bug, PlantedBug};
 use crate::report::Report;
 use crate::runner::{Job, run_all_with, simulate};
 use crate::sweep::mix::{Mix, ROUND, Run};
+use scenarios::{Checker, Failure};
 use serde::Serialize;
 use std::cell::RefCell;
 
@@ -26,7 +27,7 @@ pub struct Finding {
     /// The first such failure.
     pub other: Option<String>,
     /// Failures of the same run without the bug; must be empty.
-    pub without: Vec<String>,
+    pub without: Vec<Failure>,
     /// Processor time of the runs with the bug, milliseconds.
     pub cpu_ms: u64,
 }
@@ -169,10 +170,10 @@ impl<'a> Search<'a> {
 
 /// The hit, if a checker for `bug` failed in `report`.
 fn hit(bug: &Bug, report: &Report, sweep_run: u64) -> Option<Hit> {
-    let spoke: Vec<(Checker, &String)> = report
+    let spoke: Vec<(Checker, &Failure)> = report
         .failures
         .iter()
-        .filter_map(|failure| Checker::of(failure).map(|checker| (checker, failure)))
+        .filter_map(|failure| Some((failure.checker?, failure)))
         .collect();
     let (checker, failure) = spoke
         .iter()
@@ -185,7 +186,7 @@ fn hit(bug: &Bug, report: &Report, sweep_run: u64) -> Option<Hit> {
         seed: report.seed,
         sweep_run,
         checker: checker.name(),
-        failure: failure.lines().next().unwrap_or_default().to_owned(),
+        failure: failure.first_line().to_owned(),
         checkers: checkers.into_iter().map(Checker::name).collect(),
     })
 }

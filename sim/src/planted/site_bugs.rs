@@ -1,7 +1,8 @@
 //! Planted bugs of sites.
 
-use super::{Bug, Checker, Injection, PlantedBug};
+use super::{Bug, Injection, PlantedBug};
 use crate::sites::bugs::SiteBug;
+use scenarios::Checker;
 
 impl PlantedBug {
     /// The bug, if it is an active one of sites.

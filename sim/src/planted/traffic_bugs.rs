@@ -1,8 +1,9 @@
 //! Planted bugs of proxies, and of the life of the tasks behind them.
 
 use super::executor::ExecutorBug;
-use super::{Bug, Checker, Injection, PlantedBug};
+use super::{Bug, Injection, PlantedBug};
 use crate::traffic::bugs::TrafficBug;
+use scenarios::Checker;
 
 impl PlantedBug {
     /// The bug, if it is an active one of traffic.

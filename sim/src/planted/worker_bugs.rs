@@ -4,7 +4,8 @@
 use super::executor::ExecutorBug;
 use super::peer_proxy::PeerProtocolBug;
 use super::worker_proxy::WorkerProtocolBug;
-use super::{Bug, Checker, Injection};
+use super::{Bug, Injection};
+use scenarios::Checker;
 use simdisk::CrashMode;
 
 pub(super) static WORKER_BUGS: [Bug; 30] = [

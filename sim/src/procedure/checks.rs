@@ -7,6 +7,7 @@ use super::{OTHER_CLUSTER_REFUSED, Run};
 use base::types::Consistency;
 use handle::{Handle, Status};
 use kv::command::Get;
+use scenarios::{Failure, failure};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(super) struct Promise {
     pub(super) ends_there: bool,
 }
 
-pub(super) async fn read_keys(handle: &Handle) -> Result<Keys, String> {
+pub(super) async fn read_keys(handle: &Handle) -> Result<Keys, Failure> {
     let get = Get {
         key: "w/".into(),
         range_end: "w0".into(),
@@ -39,7 +40,7 @@ pub(super) async fn read_keys(handle: &Handle) -> Result<Keys, String> {
         ..Get::default()
     };
     let read = handle.read(get, Consistency::Linearizable, None).await;
-    let (found, _) = read.map_err(|error| format!("reading the keys: {error}"))?;
+    let (found, _) = read.map_err(|error| failure!("reading the keys: {error}"))?;
     let keys = found.kvs.into_iter();
     let keys = keys.map(|kv| {
         (
@@ -57,14 +58,14 @@ fn is_kept(write: &Write, keys: &Keys) -> bool {
 /// A cluster has all writes that it has acknowledged.
 pub(super) fn all_kept(run: &Run, writes: &[Write], keys: &Keys) {
     if let Some(lost) = writes.iter().find(|write| !is_kept(write, keys)) {
-        let failure = format!("acknowledged_writes_lost: {lost:?}");
+        let failure = failure!(Durability, "acknowledged_writes_lost: {lost:?}");
         run.recorder.fail(failure);
     }
 }
 
 /// Stops the clients, and checks that all managers agree and have their last writes. Returns these
 /// writes, and all keys.
-pub(super) async fn final_state(run: &Run, load: &Load) -> Result<(Vec<Write>, Keys), String> {
+pub(super) async fn final_state(run: &Run, load: &Load) -> Result<(Vec<Write>, Keys), Failure> {
     load.stop(run).await?;
     crate::checks::expect_convergence(&run.cluster, "the procedure").await;
     crate::checks::compare_fleets(&run.cluster);
@@ -79,18 +80,27 @@ pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &K
     let is_promised =
         |write: &&Write| write.acknowledged < promise.before || write.index <= promise.chosen_entry;
     if let Some(write) = lost().find(is_promised) {
-        let failure = format!("restore_incomplete: {write:?} is lost; {promise:?}");
+        let failure = failure!(
+            RestoreComplete,
+            "restore_incomplete: {write:?} is lost; {promise:?}"
+        );
         run.recorder.fail(failure);
     }
     let entry = promise.printed_entry;
     if let Some(write) = lost().find(|write| write.index <= entry) {
-        let failure = format!("restore_loss_hidden: {write:?} is lost; printed: entry {entry}");
+        let failure = failure!(
+            RestoreLoss,
+            "restore_loss_hidden: {write:?} is lost; printed: entry {entry}"
+        );
         run.recorder.fail(failure);
     }
     let is_late = |write: &&Write| promise.ends_there && write.index > entry && !write.is_replayed;
     let mut late = old.writes.iter().filter(is_late);
     if let Some(write) = late.find(|write| keys.contains_key(&write.key)) {
-        let failure = format!("restore_loss_hidden: {write:?} is there; printed: entry {entry}");
+        let failure = failure!(
+            RestoreLoss,
+            "restore_loss_hidden: {write:?} is there; printed: entry {entry}"
+        );
         run.recorder.fail(failure);
     }
     let first_lost = lost().map(|write| write.acknowledged).min();
@@ -113,8 +123,7 @@ pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
     let is_reused = |write: &&Write| write.revision <= revision || write.index <= index;
     let mut applied = writes.iter().filter(|write| !write.is_replayed);
     if let Some(write) = applied.find(is_reused) {
-        return run.recorder.fail(format!(
-            "counters_reused: {write:?}, but the old cluster had revision {revision} and entry {index}"
+        return run.recorder.fail(failure!(Counters, "counters_reused: {write:?}, but the old cluster had revision {revision} and entry {index}"
         ));
     }
     for (name, new) in run.cluster.statuses() {
@@ -123,8 +132,7 @@ pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
             .iter()
             .any(|one| one.cluster_id == new.cluster_id);
         if is_old || new.term.0 <= term || new.id.0 <= id {
-            return run.recorder.fail(format!(
-                "counters_reused: {name} is member {} of cluster {} in term {}; the old cluster had member {id} and term {term}",
+            return run.recorder.fail(failure!(Counters, "counters_reused: {name} is member {} of cluster {} in term {}; the old cluster had member {id} and term {term}",
                 new.id, new.cluster_id, new.term
             ));
         }
@@ -137,7 +145,7 @@ pub(super) async fn old_members_are_refused(
     run: &Run,
     names: &[String],
     ms: Range<u64>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let refusals = || {
         let recorder = &run.recorder;
         recorder.read(|recorded| recorded.probes.get(OTHER_CLUSTER_REFUSED).copied())
@@ -148,7 +156,8 @@ pub(super) async fn old_members_are_refused(
     for name in names {
         let status = run.cluster.handle(name).map(|handle| handle.status());
         if run.is_voter(name) || status.is_some_and(|status| status.cluster_id == cluster) {
-            return Err(format!(
+            return Err(failure!(
+                OldMembers,
                 "old_member_accepted: {name} has its old data, and is in cluster {cluster}"
             ));
         }
@@ -158,21 +167,27 @@ pub(super) async fn old_members_are_refused(
         .await
 }
 
-pub(super) async fn create_secret(run: &Run) -> Result<(), String> {
+pub(super) async fn create_secret(run: &Run) -> Result<(), Failure> {
     let (_, leader) = run.leader().await?;
     let value = SECRET.1.to_vec().into();
     let created = leader.put_secret(SECRET.0, &value, true, None).await;
     created
         .map(drop)
-        .map_err(|error| format!("creating a secret: {error}"))
+        .map_err(|error| failure!("creating a secret: {error}"))
 }
 
 /// The new cluster can read the secret of the old one.
-pub(super) async fn secret(run: &Run) -> Result<(), String> {
+pub(super) async fn secret(run: &Run) -> Result<(), Failure> {
     let (_, leader) = run.leader().await?;
     match leader.open_secret(&leader.cluster(), SECRET.0).await {
         Ok(Some((_, value))) if value.to_vec() == SECRET.1 => Ok(()),
-        Ok(_) => Err("restore_incomplete: the secret is lost".to_owned()),
-        Err(error) => Err(format!("restore_incomplete: opening the secret: {error}")),
+        Ok(_) => Err(failure!(
+            RestoreComplete,
+            "restore_incomplete: the secret is lost"
+        )),
+        Err(error) => Err(failure!(
+            RestoreComplete,
+            "restore_incomplete: opening the secret: {error}"
+        )),
     }
 }

@@ -5,6 +5,7 @@ use crate::operator::NoJournal;
 use crate::trace::micros;
 use client::{Client, Options, WriteOptions};
 use rt::TaskGroup;
+use scenarios::Failure;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ impl Load {
     }
 
     /// Returns when the last write has ended.
-    pub(super) async fn stop(&self, run: &Run) -> Result<(), String> {
+    pub(super) async fn stop(&self, run: &Run) -> Result<(), Failure> {
         self.state().is_stopped = true;
         let has_ended = || (self.state().running == 0).then_some(());
         run.wait_for("the end of the clients", has_ended).await

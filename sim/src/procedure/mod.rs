@@ -30,7 +30,7 @@ use crate::world::SimWorld;
 use handle::Handle;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use scenarios::{Crash, Procedure};
+use scenarios::{Crash, Failure, Procedure, failure};
 use simdisk::CrashMode;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -121,9 +121,9 @@ pub(crate) async fn simulate(
 }
 
 impl Run {
-    async fn follow(&self, procedure: Procedure) -> Result<(), String> {
+    async fn follow(&self, procedure: Procedure) -> Result<(), Failure> {
         if !wait_for_leader(&self.cluster, &self.recorder).await {
-            return Err("no leader at the start".to_owned());
+            return Err("no leader at the start".into());
         }
         set_limits(&self.cluster).await;
         crate::workers::start(&self.cluster, &self.cluster.plan).await;
@@ -157,7 +157,7 @@ impl Run {
         self.recorder.log("storm", Level::Story, text);
     }
 
-    async fn wait_for<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> Result<T, String> {
+    async fn wait_for<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> Result<T, Failure> {
         let end = self.now() + WAIT_MAX;
         while self.now() < end {
             if let Some(found) = find() {
@@ -166,10 +166,10 @@ impl Run {
             madsim::time::sleep(POLL_INTERVAL).await;
         }
         let nodes = crate::checks::describe_disagreement(&self.cluster);
-        Err(format!("waited {WAIT_MAX:?} for {what}: {nodes}"))
+        Err(failure!("waited {WAIT_MAX:?} for {what}: {nodes}"))
     }
 
-    async fn leader(&self) -> Result<(String, Handle), String> {
+    async fn leader(&self) -> Result<(String, Handle), Failure> {
         let find = || {
             let name = self.cluster.leader()?;
             Some((name.clone(), self.cluster.handle(&name)?))

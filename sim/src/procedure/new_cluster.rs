@@ -8,7 +8,7 @@ use super::{Run, bugs};
 use crate::trace::Level;
 use base::types::{Index, NodeId, Role};
 use handle::Status;
-use scenarios::Crash;
+use scenarios::{Crash, Failure, failure};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -58,13 +58,13 @@ impl Run {
         &self,
         first: &str,
         line: &str,
-    ) -> Result<(NewCluster, Printed), String> {
+    ) -> Result<(NewCluster, Printed), Failure> {
         let began = self.now();
         let printed = self.succeed(line).await?;
         let created = printed.json.get("created").unwrap_or(&printed.json);
         let number = |path: &str| {
             let number = created.pointer(path).and_then(Value::as_u64);
-            number.ok_or_else(|| format!("`{line}` prints no {path}: {created}"))
+            number.ok_or_else(|| failure!("`{line}` prints no {path}: {created}"))
         };
         let (index, voter) = (number("/index")?, number("/members/0/id")?);
         self.recorder.restored(Index(index), NodeId(voter));
@@ -86,7 +86,7 @@ impl Run {
     }
 
     /// Starts managers with empty disks, and waits until they vote.
-    async fn add_empty(&self, names: &[String]) -> Result<(), String> {
+    async fn add_empty(&self, names: &[String]) -> Result<(), Failure> {
         for name in names {
             self.replace_disk(name);
             self.start_new(name);
@@ -113,7 +113,7 @@ impl NewCluster {
         run: &Run,
         load: &Load,
         returning: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         run.step("The other managers start with empty disks.");
         let (mut empty, began) = (run.others(&self.first), run.now());
         empty.retain(|name| Some(name.as_str()) != returning);
@@ -138,7 +138,7 @@ impl NewCluster {
         load: &Load,
         old: &OldCluster,
         promise: Promise,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         run.pause(500..1_000).await;
         run.succeed("cluster info").await?;
         let (writes, keys) = checks::final_state(run, load).await?;

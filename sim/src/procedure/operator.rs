@@ -7,6 +7,7 @@ use crate::trace::{Level, micros};
 use cli::backups::restore::{self, Printer};
 use cli::{Error, Exit, HostCommand};
 use rt::{Env, TaskGroup};
+use scenarios::{Failure, failure};
 use serde_json::Value;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -28,11 +29,11 @@ pub(super) struct Printed {
 
 impl Printed {
     /// The number that follows `words` in the text.
-    pub(super) fn number_after(&self, words: &str) -> Result<u64, String> {
+    pub(super) fn number_after(&self, words: &str) -> Result<u64, Failure> {
         let rest = self.text.split_once(words).map_or("", |(_, rest)| rest);
         let digits = rest.split(|one: char| !one.is_ascii_digit()).next();
         let number = digits.and_then(|digits| digits.parse().ok());
-        number.ok_or_else(|| format!("no number follows `{words}` in: {}", self.text))
+        number.ok_or_else(|| failure!("no number follows `{words}` in: {}", self.text))
     }
 }
 
@@ -58,9 +59,9 @@ impl Printer for &Terminal {
 
 /// Prepares the operator's machine.
 #[expect(clippy::disallowed_methods, reason = "the disk is simulated")]
-pub(crate) fn prepare() -> Result<(), String> {
+pub(crate) fn prepare() -> Result<(), Failure> {
     simdisk::disk(HOST).set_capacity(1 << 30);
-    std::fs::create_dir_all(TEMP_DIR).map_err(|error| format!("creating {TEMP_DIR}: {error}"))
+    std::fs::create_dir_all(TEMP_DIR).map_err(|error| failure!("creating {TEMP_DIR}: {error}"))
 }
 
 impl Run {
@@ -70,20 +71,25 @@ impl Run {
     }
 
     /// Runs a command that must succeed.
-    pub(super) async fn succeed(&self, line: &str) -> Result<Printed, String> {
+    pub(super) async fn succeed(&self, line: &str) -> Result<Printed, Failure> {
         let printed = self.command(line).await;
         match printed.exit {
             0 => Ok(printed),
-            exit => Err(format!("`{line}` ends with {exit}: {}", printed.text)),
+            exit => Err(failure!("`{line}` ends with {exit}: {}", printed.text)),
         }
     }
 
     /// Runs a command that must fail, and print `reason`.
-    pub(super) async fn expect_refusal(&self, line: &str, reason: &str) -> Result<Printed, String> {
+    pub(super) async fn expect_refusal(
+        &self,
+        line: &str,
+        reason: &str,
+    ) -> Result<Printed, Failure> {
         let printed = self.command(line).await;
         if printed.exit == 0 || !printed.text.contains(reason) {
             let Printed { exit, text, .. } = printed;
-            return Err(format!(
+            return Err(failure!(
+                UnsafeSteps,
                 "step_not_refused: `{line}` must fail with `{reason}`, but ends with {exit}: {text}"
             ));
         }

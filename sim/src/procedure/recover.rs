@@ -7,13 +7,13 @@ use super::{Run, bugs};
 use crate::timeline::FaultKind;
 use crate::trace::Level;
 use rand::seq::SliceRandom;
-use scenarios::Crash;
+use scenarios::{Crash, Failure, failure};
 use std::path::Path;
 use std::time::Duration;
 
 /// The manager that runs last has the newest files, and the worst log (U-5). If it was the leader,
 /// it also has entries that were never committed.
-pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     checks::create_secret(run).await?;
     run.pause(1_000..2_000).await;
     let (leader, _) = run.leader().await?;
@@ -92,13 +92,13 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), String> {
 
 /// No log is intact. In half of the runs the managers start, and move their data aside.
 #[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
-pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     checks::create_secret(run).await?;
     let (mut promise, only_the_end) = (Promise::default(), run.draw(0..2) == 0);
     if !only_the_end {
         run.pause(500..2_000).await;
         let taken = run.leader().await?.1.snapshot().await;
-        let taken = taken.map_err(|error| format!("taking a snapshot: {error}"))?;
+        let taken = taken.map_err(|error| failure!("taking a snapshot: {error}"))?;
         promise.chosen_entry = taken.index.0;
     }
     run.pause(2_000..5_000).await;
@@ -118,7 +118,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Str
         run.recorder.sometimes("all logs and stores were damaged");
         for name in &names {
             let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/data/store"));
-            removed.map_err(|error| format!("removing the store of {name}: {error}"))?;
+            removed.map_err(|error| failure!("removing the store of {name}: {error}"))?;
         }
     }
     if run.draw(0..2) == 0 {
@@ -137,7 +137,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Str
         false => format!("/simdisk/{name}/data"),
     };
     let moved = std::fs::rename(format!("/simdisk/{first}/data"), old_dir(&first));
-    moved.map_err(|error| format!("moving the directory of {first}: {error}"))?;
+    moved.map_err(|error| failure!("moving the directory of {first}: {error}"))?;
     let dirs: Vec<String> = names.iter().map(old_dir).collect();
     let line = format!("cluster recover {} --config {first}.toml", dirs.join(" "));
     run.expect_refusal(&format!("{line} --yes"), "--accept-loss")
@@ -150,7 +150,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Str
 }
 
 /// Flips a bit in the last batch of the control log of `name`, or in any batch.
-fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), String> {
+fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), Failure> {
     let found = wal::inspect(Path::new(&format!("/simdisk/{name}/data/wal")));
     let records = found.map_err(|error| error.to_string())?.items;
     let places = Vec::from_iter(records.iter().map(|one| (one.segment, one.offset)));

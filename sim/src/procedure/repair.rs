@@ -5,7 +5,7 @@ use super::bugs::ProcedureBug;
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, checks};
 use base::types::Role;
-use scenarios::{Crash, TokenKind};
+use scenarios::{Crash, Failure, TokenKind, failure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const DOWN_AFTER: Duration = Duration::from_secs(12);
 /// Longer than that time, the first wait of a leader, and its probes.
 const LONG_MS: std::ops::Range<u64> = 21_000..23_000;
 
-pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), Failure> {
     let voters: BTreeSet<String> = run.cluster.manager_names().into_iter().collect();
     let spare = add_spare(run).await?;
     let victim = tokio::select! {
@@ -25,7 +25,7 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), String> {
         let is_kept = voters.iter().all(|one| *one == victim || now.contains(one));
         match is_kept && now.len() >= voters.len() {
             true => Ok(()),
-            false => Err(format!("the voters {voters:?} became {now:?}")),
+            false => Err(failure!("the voters {voters:?} became {now:?}")),
         }
     };
     tokio::select! {
@@ -42,7 +42,7 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), String> {
     checks::final_state(run, load).await.map(drop)
 }
 
-async fn add_spare(run: &Run) -> Result<String, String> {
+async fn add_spare(run: &Run) -> Result<String, Failure> {
     run.step("The operator adds a manager, makes it a spare, and turns automatic repair on.");
     crate::join::add_manager(&run.cluster, TokenKind::Valid, Duration::ZERO).await;
     let spare = run.cluster.joined.newest().ok_or("no manager was added")?;
@@ -65,7 +65,7 @@ async fn add_spare(run: &Run) -> Result<String, String> {
 }
 
 /// Ends with a voter that is lost while a restart holds its lock. Returns its name.
-async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, String> {
+async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, Failure> {
     let network = &run.cluster.world.network;
     let (leader, follower) = leader_and_follower(run, spare).await?;
     if run.draw(0..2) == 0 {
@@ -105,7 +105,7 @@ async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, String>
     Ok(victim)
 }
 
-async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), String> {
+async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), Failure> {
     if run.bug == Some(ProcedureBug::RepairRemovesFirst) {
         succeed_soon(run, &format!("cluster members remove {victim}")).await?;
     }
@@ -131,19 +131,22 @@ async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), String>
     let is_done = run.is_voter(spare) && has_event(run, "repair.completed", "was removed");
     match is_done {
         true => Ok(()),
-        false => Err(format!("repair_unsafe: {spare} has not replaced {victim}")),
+        false => Err(failure!(
+            SafeRepair,
+            "repair_unsafe: {spare} has not replaced {victim}"
+        )),
     }
 }
 
 /// Gives the voters, as the leader has them, to `check` until it fails.
-async fn watch(run: &Run, check: impl Fn(&BTreeSet<String>) -> Result<(), String>) -> String {
+async fn watch(run: &Run, check: impl Fn(&BTreeSet<String>) -> Result<(), Failure>) -> Failure {
     loop {
         let leader = run.cluster.leader();
         if let Some(leader) = leader.and_then(|name| run.cluster.handle(&name)) {
             let members = leader.status().members.into_iter();
             let voters = members.filter(|one| one.role != Role::Learner);
             if let Err(failure) = check(&voters.map(|one| one.member.name).collect()) {
-                return format!("repair_unsafe: {failure}");
+                return failure!(SafeRepair, "repair_unsafe: {failure}");
             }
         }
         madsim::time::sleep(POLL_INTERVAL).await;
@@ -154,10 +157,10 @@ fn check_untouched(
     run: &Run,
     before: &BTreeSet<String>,
     now: &BTreeSet<String>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     match before == now && !has_event(run, "repair.started", "") {
         true => Ok(()),
-        false => Err(format!(
+        false => Err(failure!(
             "a repair began that must not: the voters are {now:?}"
         )),
     }
@@ -173,7 +176,7 @@ fn has_event(run: &Run, kind: &str, text: &str) -> bool {
     })
 }
 
-async fn leader_and_follower(run: &Run, spare: &str) -> Result<(String, String), String> {
+async fn leader_and_follower(run: &Run, spare: &str) -> Result<(String, String), Failure> {
     let (leader, _) = run.leader().await?;
     let mut followers = run.others(&leader);
     followers.retain(|name| name != spare);
@@ -181,7 +184,7 @@ async fn leader_and_follower(run: &Run, spare: &str) -> Result<(String, String),
 }
 
 /// Repeats a command while managers connect again, or a dead one is asked first.
-async fn succeed_soon(run: &Run, line: &str) -> Result<(), String> {
+async fn succeed_soon(run: &Run, line: &str) -> Result<(), Failure> {
     for _ in 0..4 {
         if run.command(line).await.exit == 0 {
             return Ok(());

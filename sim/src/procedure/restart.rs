@@ -6,13 +6,13 @@ use crate::levels::NEXT;
 use crate::trace::Level;
 use base::feature_level::MAX;
 use handle::Condition;
-use scenarios::Crash;
+use scenarios::{Crash, Failure, failure};
 use std::time::Duration;
 
 /// Time until the leader knows that a follower does not respond, with every profile.
 const SILENCE_MS: std::ops::Range<u64> = 2_500..3_500;
 
-pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), Failure> {
     let names = run.cluster.manager_names();
     let (leader, _) = run.leader().await?;
     // The last follower: the command begins with another one.
@@ -41,7 +41,7 @@ pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), String> {
     for name in &names {
         let starts = run.cluster.start_count(name);
         if starts != 2 + u64::from(*name == lagging) {
-            return Err(format!("{name} was started {starts} times"));
+            return Err(failure!("{name} was started {starts} times"));
         }
     }
     run.recorder.sometimes("a restart waited for a follower");
@@ -60,7 +60,7 @@ pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), String> {
     checks::final_state(run, load).await.map(drop)
 }
 
-pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
     let (leader, _) = run.leader().await?;
     let followers = run.others(&leader);
     let install_all = async {
@@ -101,10 +101,16 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), String> {
     let name = &run.pick(&followers);
     install(run, name, MAX).await?;
     let exit = || run.cluster.exit_reason(name);
-    let refusal = "step_not_refused: the old version runs with the new feature level";
-    let reason = run.wait_for("its exit", exit).await.map_err(|_| refusal)?;
+    let refusal = failure!(
+        UnsafeSteps,
+        "step_not_refused: the old version runs with the new feature level"
+    );
+    let reason = run
+        .wait_for("its exit", exit)
+        .await
+        .map_err(|_| refusal.clone())?;
     if !reason.contains("level") {
-        return Err(format!("{refusal}, and ends with: {reason}"));
+        return Err(failure!(UnsafeSteps, "{refusal}, and ends with: {reason}"));
     }
     run.cluster.levels.install(name, NEXT);
     run.end_process(name, Crash::Kill).await;
@@ -114,7 +120,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), String> {
 }
 
 /// Installs the version that reads `level`. The package restarts the manager.
-async fn install(run: &Run, name: &str, level: u32) -> Result<(), String> {
+async fn install(run: &Run, name: &str, level: u32) -> Result<(), Failure> {
     wait_until_spare(run, name).await?;
     let text = format!("gets the version that reads feature level {level}");
     run.recorder.log(name, Level::Story, text);
@@ -126,14 +132,14 @@ async fn install(run: &Run, name: &str, level: u32) -> Result<(), String> {
     Ok(())
 }
 
-async fn wait_until_spare(run: &Run, name: &str) -> Result<(), String> {
+async fn wait_until_spare(run: &Run, name: &str) -> Result<(), Failure> {
     let (line, end) = (
         format!("cluster restart --check {name}"),
         run.now() + WAIT_MAX,
     );
     while run.command(&line).await.exit != 0 {
         if run.now() > end {
-            return Err(format!("`{line}` fails for {WAIT_MAX:?}"));
+            return Err(failure!("`{line}` fails for {WAIT_MAX:?}"));
         }
         run.pause(500..1_000).await;
     }
@@ -144,8 +150,8 @@ async fn wait_until_spare(run: &Run, name: &str) -> Result<(), String> {
 async fn measure_pause(
     run: &Run,
     load: &Load,
-    procedure: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
+    procedure: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
     let began = run.now();
     one_at_a_time(run, procedure).await?;
     let ended = run.now();
@@ -157,8 +163,8 @@ async fn measure_pause(
 /// Runs `procedure`, and restarts the managers that exit. Two must never be down at once.
 async fn one_at_a_time(
     run: &Run,
-    procedure: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
+    procedure: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
     let watch = async {
         loop {
             let names = run.cluster.manager_names();
@@ -171,7 +177,7 @@ async fn one_at_a_time(
                 condition != Some(Condition::Running)
             });
             if down.len() > 1 {
-                return format!("managers_down_at_once: {}", down.join(", "));
+                return failure!(OneAtATime, "managers_down_at_once: {}", down.join(", "));
             }
             madsim::time::sleep(POLL_INTERVAL).await;
         }
@@ -193,7 +199,7 @@ async fn one_at_a_time(
 }
 
 /// U-19: the evidence of the managers that run can be saved, also while one is down.
-async fn save_evidence(run: &Run, running: &[String]) -> Result<(), String> {
+async fn save_evidence(run: &Run, running: &[String]) -> Result<(), Failure> {
     let files = run
         .succeed("cluster diagnose /var/tmp/evidence")
         .await?
@@ -204,14 +210,14 @@ async fn save_evidence(run: &Run, running: &[String]) -> Result<(), String> {
             .as_str()
             .is_some_and(|text| text.contains("# TYPE"))
         {
-            return Err(format!("`cluster diagnose` wrote no metrics to {file}"));
+            return Err(failure!("`cluster diagnose` wrote no metrics to {file}"));
         }
     }
     Ok(())
 }
 
 /// U-18: read-only mode ends on request, or after its time.
-async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), String> {
+async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), Failure> {
     run.step("An older runbook: make the cluster read-only.");
     let ends_by_itself = run.draw(0..2) == 0;
     let line = match ends_by_itself {
@@ -222,7 +228,10 @@ async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), String>
     let began = run.now();
     run.pause(1_000..2_000).await;
     if load.first_after(began).is_some() {
-        return Err("step_not_refused: a read-only cluster acknowledges writes".to_owned());
+        return Err(failure!(
+            UnsafeSteps,
+            "step_not_refused: a read-only cluster acknowledges writes"
+        ));
     }
     if !ends_by_itself {
         // The lock of this command is a key, which cannot be written now.

@@ -9,7 +9,7 @@ use crate::workers;
 use backup::log::{LogPart, after, list_log};
 use base::types::Role;
 use handle::Condition;
-use scenarios::Crash;
+use scenarios::{Crash, Failure, failure};
 use std::time::Duration;
 use workloads::ledger::TaskProcess;
 
@@ -18,7 +18,7 @@ const TRIES: u32 = 3;
 /// The service that is created after the backup.
 const LATE_SERVICE: &str = "late";
 
-pub(super) async fn after_total_loss(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn after_total_loss(run: &Run, load: &Load) -> Result<(), Failure> {
     create_key(run).await?;
     back_up(run).await?;
     run.pause(500..1_500).await;
@@ -51,13 +51,13 @@ pub(super) async fn after_total_loss(run: &Run, load: &Load) -> Result<(), Strin
     new.finish(run, load, &old, promise(before, &new)).await
 }
 
-pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Failure> {
     create_key(run).await?;
     let before = back_up(run).await?;
     run.pause(1_000..2_000).await;
     back_up(run).await?;
     let [older, newest] = &run.storage.backups()[..] else {
-        return Err("two commands did not create two backups".to_owned());
+        return Err("two commands did not create two backups".into());
     };
     run.step("The newest backup is damaged, and all managers are lost.");
     run.storage.damage(newest);
@@ -77,7 +77,7 @@ pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Stri
     new.finish(run, load, &old, promise(before, &new)).await
 }
 
-pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> {
     create_key(run).await?;
     let before = back_up(run).await?;
     run.step("The log is archived.");
@@ -90,7 +90,7 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), String> {
     let line = format!("backup archive {STORAGE} --interval 1s");
     let archiver = run.command_until("archiver", &line, lose_all).await;
     let Some(old) = old.filter(|_| archiver.exit == TERMINATED) else {
-        return Err(format!("`{line}` has ended: {}", archiver.text));
+        return Err(failure!("`{line}` has ended: {}", archiver.text));
     };
     let first = replace_first(run);
     let parts = archived_parts(run).await?;
@@ -108,7 +108,8 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), String> {
     let new = restore(run, &first, &flags).await?;
     if end.is_some_and(|end| end != new.last_entry) {
         let printed = new.last_entry;
-        return Err(format!(
+        return Err(failure!(
+            RestoreComplete,
             "restore_incomplete: with{flags}, it ends at entry {printed}"
         ));
     }
@@ -126,7 +127,7 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), String> {
 }
 
 /// The parts of the archived log after the newest backup.
-async fn archived_parts(run: &Run) -> Result<Vec<LogPart>, String> {
+async fn archived_parts(run: &Run) -> Result<Vec<LogPart>, Failure> {
     let parts = list_log(&run.storage.open()).await;
     let parts = parts.map_err(|error| error.to_string())?;
     let newest = run.storage.backups().pop();
@@ -136,7 +137,7 @@ async fn archived_parts(run: &Run) -> Result<Vec<LogPart>, String> {
 }
 
 /// Removes or damages a part before the last one. Returns the entry that the refused restore names.
-async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, String> {
+async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, Failure> {
     let at = run.draw(0..parts.len() as u64 - 1) as usize;
     let names: Vec<String> = parts[at..]
         .iter()
@@ -156,14 +157,15 @@ async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, Str
     run.recorder.sometimes("a restore across a gap was refused");
     let (named, last) = (refused.number_after("--to-entry ")?, parts[at].first.0 - 1);
     match named < last {
-        true => Err(format!(
+        true => Err(failure!(
+            RestoreComplete,
             "restore_incomplete: the refusal names entry {named}, but the archive has entry {last}"
         )),
         false => Ok(named),
     }
 }
 
-pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Failure> {
     create_key(run).await?;
     let before = back_up(run).await?;
     run.pause(500..1_500).await;
@@ -205,7 +207,10 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Str
     };
     checks::all_kept(run, &old.writes, &keys);
     if let Some(key) = keys.keys().find(|key| key.starts_with("w/new")) {
-        return Err(format!("old_member_accepted: the old cluster has {key}"));
+        return Err(failure!(
+            OldMembers,
+            "old_member_accepted: the old cluster has {key}"
+        ));
     }
     run.power_off(&others).await;
     new.add_managers(run, &new_load, None).await?;
@@ -213,7 +218,7 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Str
         .await
 }
 
-pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Result<(), String> {
+pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Result<(), Failure> {
     let cluster = &run.cluster;
     create_key(run).await?;
     let before = back_up(run).await?;
@@ -235,7 +240,7 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
     let stops = |line: &str| line.contains(LATE_SERVICE) && line.contains("stops");
     check_tasks(run, lost_at, |task| !task.needs_lease)?;
     if !preview.text.lines().any(stops) {
-        return Err(format!(
+        return Err(failure!(
             "the preview does not name the task that stops: {}",
             preview.text
         ));
@@ -257,27 +262,27 @@ fn check_tasks(
     run: &Run,
     lost_at: Duration,
     must_stay: impl Fn(&TaskProcess) -> bool,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let has_changed = |task: &TaskProcess| {
         let changes = [Some(task.started), task.stop_requested, task.ended];
         changes.into_iter().flatten().any(|at| at > lost_at)
     };
     let mut tasks = run.cluster.process_log.runs().into_iter();
     match tasks.find(|task| must_stay(task) && has_changed(task)) {
-        Some(task) => Err(format!("tasks_not_kept: {task:?}")),
+        Some(task) => Err(failure!(TasksKept, "tasks_not_kept: {task:?}")),
         None => Ok(()),
     }
 }
 
 /// Creates the recovery key, and a secret that needs it.
-async fn create_key(run: &Run) -> Result<(), String> {
+async fn create_key(run: &Run) -> Result<(), Failure> {
     let printed = run.succeed("backup key").await?;
     run.state().recovery_key = printed.text.lines().take(1).collect();
     checks::create_secret(run).await
 }
 
 /// Creates a backup. Returns when the successful command began.
-async fn back_up(run: &Run) -> Result<Duration, String> {
+async fn back_up(run: &Run) -> Result<Duration, Failure> {
     let (line, first_began) = (format!("backup create {STORAGE}"), run.now());
     let mut error = String::new();
     for _ in 0..TRIES {
@@ -291,7 +296,7 @@ async fn back_up(run: &Run) -> Result<Duration, String> {
         error = printed.text;
         run.pause(500..1_000).await;
     }
-    Err(format!("`{line}` fails {TRIES} times: {error}"))
+    Err(failure!("`{line}` fails {TRIES} times: {error}"))
 }
 
 /// Chooses the machine for the restore, and gives it an empty disk.
@@ -305,7 +310,7 @@ fn restore_line(first: &str, flags: &str) -> String {
     format!("backup restore{flags} {STORAGE} --config {first}.toml --recovery-key-file {KEY_FILE}")
 }
 
-async fn restore(run: &Run, first: &str, flags: &str) -> Result<NewCluster, String> {
+async fn restore(run: &Run, first: &str, flags: &str) -> Result<NewCluster, Failure> {
     run.step("The operator restores a backup.");
     bugs::before_restore(run);
     let (new, _) = run
@@ -326,7 +331,7 @@ fn promise(before: Duration, new: &NewCluster) -> Promise {
 }
 
 /// Managers that have lost their logs must remember that over any number of starts.
-pub(super) async fn without_logs(run: &Run, load: &Load) -> Result<(), String> {
+pub(super) async fn without_logs(run: &Run, load: &Load) -> Result<(), Failure> {
     run.step("All managers lose power.");
     run.end_cluster(load).await;
     restore_by_old_runbook(run, load).await?;
@@ -344,7 +349,7 @@ pub(super) async fn without_logs(run: &Run, load: &Load) -> Result<(), String> {
 /// U-3: deletes the log of each manager. U-2: also deletes its store, and gives all the snapshots
 /// of one. Then all are started. They must accept no write, and say why.
 #[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
-async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
+async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), Failure> {
     let (names, copies) = (run.cluster.manager_names(), run.draw(0..2) == 0);
     let (text, dirs): (_, &[&str]) = match copies {
         true => (
@@ -363,7 +368,7 @@ async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), String> {
         simdisk::disk(name).power_on();
         for dir in dirs {
             let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/data/{dir}"));
-            removed.map_err(|error| format!("removing {dir} of {name}: {error}"))?;
+            removed.map_err(|error| failure!("removing {dir} of {name}: {error}"))?;
         }
         files::write(name, snapshots.as_deref().unwrap_or_default());
         run.recorder.clear_id(name);
@@ -378,7 +383,7 @@ pub(super) async fn expect_no_cluster(
     run: &Run,
     load: &Load,
     names: &[String],
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     run.pause(3_000..5_000).await;
     for name in names {
         let condition = run.cluster.handle(name).map(|one| one.status().condition);
@@ -388,13 +393,15 @@ pub(super) async fn expect_no_cluster(
             _ => run.cluster.exit_reason(name),
         };
         if !reason.as_ref().is_some_and(|reason| reason.contains("log")) {
-            return Err(format!(
+            return Err(failure!(
+                UnsafeSteps,
                 "step_not_refused: {name} has no log, and says: {reason:?}"
             ));
         }
     }
     if let Some(write) = load.take_writes().first() {
-        return Err(format!(
+        return Err(failure!(
+            UnsafeSteps,
             "step_not_refused: managers without logs acknowledge {write:?}"
         ));
     }

@@ -8,11 +8,11 @@ mod messages;
 
 pub use messages::{Class, Message};
 
-use crate::planted::Checker;
 use crate::report::{EventLine, Report};
 use crate::timeline::Timeline;
 use crate::trace::{Level, Recording, micros};
 use rt::Event;
+use scenarios::{Checker, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use workloads::check::{Counterexample, counterexample};
@@ -66,7 +66,7 @@ impl Details {
             Event::RoleChanged { term, .. } => Some((micros(one.at), one.place.clone(), term.0)),
             _ => None,
         });
-        let is_violation = |failure: &String| Checker::of(failure) == Some(Checker::Linearizable);
+        let is_violation = |failure: &Failure| failure.checker == Some(Checker::Linearizable);
         let is_violated = recording.failures.iter().any(is_violation);
         let ids = recording.ids.iter();
         Some(Details {
@@ -120,7 +120,7 @@ pub fn render(report: &Report) -> String {
     let (first, rest) = report.lines.split_at(report.lines.len().min(LINES_MAX));
     let story = rest.iter().filter(|line| line.level == Level::Story as u8);
     let failures = report.failures.iter();
-    let failures = failures.map(|text| (Checker::of(text).map(Checker::name), text.as_str()));
+    let failures = failures.map(|failure| (failure.checker.map(Checker::name), &*failure.text));
     let data = PageData {
         scenario: &report.scenario,
         seed: report.seed,

@@ -12,7 +12,7 @@ use crate::world::SimWorld;
 use cluster_types::site::{Site, SiteRole};
 use handle::Handle;
 use kv::command::{KeyValue, Put};
-use scenarios::Crash;
+use scenarios::{Crash, Failure, failure};
 use simdisk::CrashMode;
 use state::cluster::SiteChange;
 use state::site::SiteCommand;
@@ -60,9 +60,9 @@ impl Chain {
     }
 
     /// Makes it follow the standby, and starts its checks.
-    pub(super) async fn join(&self, pair: &Pair, delay: Duration) -> Result<(), String> {
+    pub(super) async fn join(&self, pair: &Pair, delay: Duration) -> Result<(), Failure> {
         if !wait_for_leader(&self.cluster, &self.cluster.recorder).await {
-            return Err("the third site has no leader at the start".to_owned());
+            return Err("the third site has no leader at the start".into());
         }
         set_limits(&self.cluster).await;
         for (from, to) in self.links(pair) {
@@ -73,8 +73,9 @@ impl Chain {
         self.state().primary = 1 - standby;
         self.follow(pair, standby).await?;
         madsim::task::spawn(self.clone().watch(pair.clone()));
-        let failure = "sites_differ: the follower gets no copy";
-        pair.wait_for(failure, || self.site()?.synced_ms).await?;
+        let failure = failure!(SitesEqual, "sites_differ: the follower gets no copy");
+        pair.wait_for(failure.clone(), || self.site()?.synced_ms)
+            .await?;
         pair.pause(2_000..3_000).await;
         let synced_ms = pair.wait_for(failure, || self.site()?.synced_ms).await?;
         let lag_ms = pair.wall_ms().saturating_sub(synced_ms);
@@ -85,12 +86,12 @@ impl Chain {
             ("site remove --yes --context", "second primary"),
         ] {
             let refused = pair.expect_refusal(&format!("{line} {NAME}"), reason).await;
-            refused.map_err(|why| format!("two_primaries: {why}"))?;
+            refused.map_err(|why| failure!(OnePrimary, "two_primaries: {why}"))?;
         }
         Ok(())
     }
 
-    async fn follow(&self, pair: &Pair, source: usize) -> Result<(), String> {
+    async fn follow(&self, pair: &Pair, source: usize) -> Result<(), Failure> {
         let line = format!("site follow --source {} --follower {NAME}", NAMES[source]);
         pair.command(&line).await?;
         self.state().source = Some(source);
@@ -116,9 +117,10 @@ impl Chain {
             };
             self.note(&pair, &names(&keys), synced_ms);
             if pair.draw(0..10) == 0 && write(&leader).await {
-                return pair
-                    .recorder
-                    .fail("two_primaries: the follower accepts a write");
+                return pair.recorder.fail(failure!(
+                    OnePrimary,
+                    "two_primaries: the follower accepts a write"
+                ));
             }
         }
     }
@@ -138,7 +140,7 @@ impl Chain {
 
     /// After the pair has become equal with `data`: ends the faults of the follower, lets it
     /// rejoin, and checks it.
-    pub(super) async fn settle(&self, pair: &Pair, data: &Data) -> Result<(), String> {
+    pub(super) async fn settle(&self, pair: &Pair, data: &Data) -> Result<(), Failure> {
         let Some(source) = self.state().source else {
             return Ok(());
         };
@@ -167,13 +169,16 @@ impl Chain {
                 }
             }
             if pair.recorder.now() > end {
-                return Err(format!("sites_differ: the follower differs: {site:?}"));
+                return Err(failure!(
+                    SitesEqual,
+                    "sites_differ: the follower differs: {site:?}"
+                ));
             }
         }
     }
 
     /// `kept` are the keys that the pair has after the incident.
-    fn check(&self, kept: &BTreeSet<String>) -> Result<(), String> {
+    fn check(&self, kept: &BTreeSet<String>) -> Result<(), Failure> {
         let mut state = self.state();
         let (shown, lacked) = (
             std::mem::take(&mut state.shown),
@@ -181,13 +186,15 @@ impl Chain {
         );
         let export = std::mem::take(&mut state.export);
         if let Some(key) = lacked.intersection(kept).next() {
-            return Err(format!(
+            return Err(failure!(
+                SiteLoss,
                 "site_loss_hidden: the follower lacked {key}, which was older than its stated age"
             ));
         }
         let mut lost = shown.difference(kept);
         match lost.find(|key| !export.contains(&format!("\"{key}\""))) {
-            Some(key) => Err(format!(
+            Some(key) => Err(failure!(
+                SiteExport,
                 "site_export_incomplete: the follower had the lost {key}, and did not export it"
             )),
             None => Ok(()),

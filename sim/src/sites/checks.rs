@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cluster_types::site::{Failover, PEER_KEY_SECRET};
 use handle::Handle;
 use kv::command::{Get, KeyValue};
-use scenarios::Incident;
+use scenarios::{Failure, Incident, failure};
 use serde_json::Value;
 use service::Spec;
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
 }
 
 /// Without writes, the short leases expire, and both sites have the same data.
-pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data, String> {
+pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data, Failure> {
     let end = pair.recorder.now() + WAIT_MAX;
     loop {
         pair.pause(400..500).await;
@@ -101,7 +101,7 @@ pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data
             _ => "a site cannot be read",
         };
         if pair.recorder.now() > end {
-            return Err(format!("sites_differ: {difference}"));
+            return Err(failure!(SitesEqual, "sites_differ: {difference}"));
         }
     }
 }
@@ -118,7 +118,8 @@ pub(super) async fn watch_transactions(pair: Pair) {
             Some([one, two]) if one.value == two.value => {}
             Some(_) => {
                 let name = NAMES[site];
-                return pair.recorder.fail(format!(
+                return pair.recorder.fail(failure!(
+                    SiteTransactions,
                     "site_transaction_torn: t/1 and t/2 differ on {name}"
                 ));
             }
@@ -133,7 +134,7 @@ pub(super) fn check_writes(
     former: usize,
     printed: Option<Failover>,
     state: &Data,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let writes = std::mem::take(&mut pair.pair_state().acknowledged);
     let keeps_roles = matches!(
         incident,
@@ -145,7 +146,8 @@ pub(super) fn check_writes(
             | Incident::RunbookSplitBrain
     );
     if keeps_roles && pair.pair_state().primary != former {
-        return Err(format!(
+        return Err(failure!(
+            SiteFailover,
             "site_failover_wrong: the standby took over in {incident:?}"
         ));
     }
@@ -154,7 +156,10 @@ pub(super) fn check_writes(
     if let (Some(old), Some(new)) = (last_old, writes.iter().find(|write| write.site != former)) {
         if old.sent_ms > new.acknowledged_ms {
             if pair.has_lease || loss.is_none() {
-                return Err(format!("two_primaries: {old:?} was sent after {new:?}"));
+                return Err(failure!(
+                    OnePrimary,
+                    "two_primaries: {old:?} was sent after {new:?}"
+                ));
             }
             pair.recorder
                 .sometimes("both sites accepted writes in mode manual");
@@ -180,7 +185,8 @@ pub(super) fn check_writes(
                 && write.acknowledged_ms >= loss.since_ms
         });
         if !is_printed {
-            return Err(format!(
+            return Err(failure!(
+                SiteLoss,
                 "site_loss_hidden: {write:?} is lost; printed: {printed:?}"
             ));
         }
@@ -205,7 +211,7 @@ pub(super) fn check_writes(
     check_export(pair, &lost)
 }
 
-fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), String> {
+fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), Failure> {
     let export = std::mem::take(&mut pair.pair_state().export);
     let lines: Vec<Value> = export
         .lines()
@@ -225,7 +231,10 @@ fn check_export(pair: &Pair, lost: &[&Write]) -> Result<(), String> {
             has("put", "t/1") && has("put", "t/2") && has("delete", "toggle") == write.has_deleted;
         let is_compacted = Some(write.revision) <= history_after;
         if !(has("put", &write.key) && (has_rest || is_compacted)) {
-            return Err(format!("site_export_incomplete: {write:?} is missing"));
+            return Err(failure!(
+                SiteExport,
+                "site_export_incomplete: {write:?} is missing"
+            ));
         }
     }
     Ok(())

@@ -10,6 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};
 use rt::{Clock, Env, Instant, Processes};
+use scenarios::{Failure, failure};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -48,7 +49,7 @@ impl Hooks {
 
 impl Pair {
     /// Waits until the last hook of each site was for its current role, and has been reported.
-    pub(super) async fn wait_for_hooks(&self) -> Result<(), String> {
+    pub(super) async fn wait_for_hooks(&self) -> Result<(), Failure> {
         let is_current = |at: usize| {
             let (site, hooks) = (self.site(at)?, &self.world.hooks.0);
             let last = hooks
@@ -65,7 +66,10 @@ impl Pair {
             }
             (last == wanted && event.message.contains(&wanted)).then_some(())
         };
-        let failure = "site_hook_missed: no hook has run for the current role";
+        let failure = failure!(
+            SiteHook,
+            "site_hook_missed: no hook has run for the current role"
+        );
         self.wait_for(failure, || is_current(0).and(is_current(1)))
             .await
     }

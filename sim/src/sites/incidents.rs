@@ -7,13 +7,13 @@ use crate::trace::Level;
 use cluster_types::site::{Failover, Site, SiteRole};
 use kv::command::Compact;
 use kv::site::{FeedQuery, Phase};
-use scenarios::{Crash, Incident};
+use scenarios::{Crash, Failure, Incident, failure};
 use simdisk::CrashMode;
 use state::command::{Command, Op};
 use std::time::Duration;
 
 /// Returns the failover that the operator has seen, if any. Faults may remain.
-pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failover>, String> {
+pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failover>, Failure> {
     let primary = pair.pair_state().primary;
     let standby = 1 - primary;
     match incident {
@@ -22,7 +22,7 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             let (printed, ()) = tokio::join!(pair.fail_over(standby, ""), disturb(pair, incident));
             if printed
                 .as_ref()
-                .is_err_and(|error| error.contains("cancelled"))
+                .is_err_and(|error| error.text.contains("cancelled"))
             {
                 pair.recorder.sometimes("a failover was cancelled");
             }
@@ -80,7 +80,10 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             pair.outage().await;
             let site = pair.wait_for("no leader", || pair.site(standby)).await?;
             if site.state.failover.is_some() {
-                return Err("site_failover_wrong: the primary has only left the pair".to_owned());
+                return Err(failure!(
+                    SiteFailover,
+                    "site_failover_wrong: the primary has only left the pair"
+                ));
             }
             return pair.pair(" --discard").await.map(|()| None);
         }
@@ -128,7 +131,7 @@ pub(super) fn describe(incident: Incident) -> &'static str {
     }
 }
 
-async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, String> {
+async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, Failure> {
     pair.linger(0..1_000).await;
     let flags = match pair.bug {
         Some(SiteBug::WitnessNotAsked) => " --without-witness",
@@ -142,7 +145,7 @@ async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, Str
 }
 
 /// An outage during which the primary must continue.
-async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), String> {
+async fn survive(pair: &Pair, incident: Incident, standby: usize) -> Result<(), Failure> {
     let began_ms = pair.wall_ms();
     let outage = pair.outage();
     match incident {
@@ -184,7 +187,7 @@ fn longest_pause_ms(pair: &Pair, began_ms: u64) -> u64 {
 }
 
 /// The primary fails, and the standby must take over by itself.
-async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<Failover, String> {
+async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<Failover, Failure> {
     let (primary, began) = (1 - standby, pair.recorder.now());
     match incident {
         Incident::PrimaryIsolated => {
@@ -210,7 +213,10 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
             .any(|one| one.site == standby);
         pair.site(standby)?.state.failover.filter(|_| has_written)
     };
-    let failure = "site_failover_wrong: the standby does not take over";
+    let failure = failure!(
+        SiteFailover,
+        "site_failover_wrong: the standby does not take over"
+    );
     let failover = pair.wait_for(failure, has_taken_over).await?;
     pair.measure("automatic_failover_ms", pair.recorder.now() - began);
     pair.recorder.sometimes("the standby took over by itself");
@@ -218,7 +224,7 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
     Ok(failover)
 }
 
-async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
+async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), Failure> {
     (0..2).for_each(|site| pair.cut(site));
     pair.outage().await;
     pair.power_off(1 - standby).await;
@@ -230,7 +236,8 @@ async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
         .iter()
         .any(|text| text.contains("could lose"));
     if site.state.role != SiteRole::Standby || !is_explained {
-        return Err(format!(
+        return Err(failure!(
+            SiteFailover,
             "site_failover_wrong: the loss is above the limit: {site:?}"
         ));
     }
@@ -239,12 +246,13 @@ async fn lose_while_behind(pair: &Pair, standby: usize) -> Result<(), String> {
     Ok(())
 }
 
-async fn lose_with_witness(pair: &Pair, standby: usize) -> Result<Failover, String> {
+async fn lose_with_witness(pair: &Pair, standby: usize) -> Result<Failover, Failure> {
     tokio::join!(pair.power_off(1 - standby), pair.power_off_witness());
     match pair.fail_over(standby, " --accept-loss --wait 1s").await {
-        Err(error) if error.contains("--without-witness") => {}
+        Err(error) if error.text.contains("--without-witness") => {}
         other => {
-            return Err(format!(
+            return Err(failure!(
+                SiteFailover,
                 "site_failover_wrong: without the witness: {other:?}"
             ));
         }
@@ -258,7 +266,7 @@ async fn lose_with_witness(pair: &Pair, standby: usize) -> Result<Failover, Stri
     Ok(printed)
 }
 
-async fn cut_after_yield(pair: &Pair, standby: usize) -> Result<Option<Failover>, String> {
+async fn cut_after_yield(pair: &Pair, standby: usize) -> Result<Option<Failover>, Failure> {
     let cut = async {
         as_soon_as(pair, 1 - standby, |site| {
             site.state.role == SiteRole::Yielding
@@ -275,7 +283,10 @@ async fn cut_after_yield(pair: &Pair, standby: usize) -> Result<Option<Failover>
                 .then_some(())
         };
         pair.wait_for(
-            "site_failover_wrong: the primary does not resume",
+            failure!(
+                SiteFailover,
+                "site_failover_wrong: the primary does not resume"
+            ),
             continues,
         )
         .await?;
@@ -284,7 +295,7 @@ async fn cut_after_yield(pair: &Pair, standby: usize) -> Result<Option<Failover>
     Ok(printed.ok())
 }
 
-async fn add_witness_to_primary(pair: &Pair, standby: usize) -> Result<(), String> {
+async fn add_witness_to_primary(pair: &Pair, standby: usize) -> Result<(), Failure> {
     let [first, second] = [1 - standby, standby].map(|site| super::NAMES[site]);
     pair.command(&format!(
         "site pair --primary {first} --standby {second} --no-witness"

@@ -7,6 +7,7 @@ use base::error::Error;
 use client::{Client, Options, Retry, WriteOptions};
 use fleet::{Command, PutCondition};
 use rt::TaskGroup;
+use scenarios::Failure;
 use serde_json::json;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result
 
 /// Creates and removes a service about as fast as the standby can ask for it. The clients stop,
 /// because any later change makes the standby compare all services again.
-pub(super) async fn flap_service(pair: &Pair, site: usize) -> Result<(), String> {
+pub(super) async fn flap_service(pair: &Pair, site: usize) -> Result<(), Failure> {
     pair.pair_state().is_writing = false;
     let put = Command::ServicePut {
         spec: service::Spec::new("flapping", &["run"]),

@@ -31,7 +31,7 @@ use cluster_types::site::{Site, SiteRole};
 use handle::Handle;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use scenarios::{Incident, Sites};
+use scenarios::{Failure, Incident, Sites, failure};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -154,14 +154,14 @@ pub(crate) async fn simulate(
 }
 
 impl Pair {
-    async fn run(&self, sites: &Sites, monitor: Option<Monitor>) -> Result<(), String> {
+    async fn run(&self, sites: &Sites, monitor: Option<Monitor>) -> Result<(), Failure> {
         let [a, b] = &self.sites;
         let formed = tokio::join!(
             wait_for_leader(a, &a.recorder),
             wait_for_leader(b, &b.recorder)
         );
         if formed != (true, true) {
-            return Err("a site has no leader at the start".to_owned());
+            return Err("a site has no leader at the start".into());
         }
         tokio::join!(set_limits(a), set_limits(b));
         let delay = Duration::from_millis(sites.delay_ms.at(self.pair_state().rng.random()) as u64);
@@ -217,7 +217,7 @@ impl Pair {
     }
 
     /// Ends all faults, lets a fenced site rejoin, and waits until both sites are equal.
-    async fn settle(&self) -> Result<checks::Data, String> {
+    async fn settle(&self) -> Result<checks::Data, Failure> {
         let (healed, cut_at) = (self.recorder.now(), self.pair_state().cut_at.take());
         if let Some(cut_at) = cut_at {
             self.recorder
@@ -233,12 +233,16 @@ impl Pair {
         (0..2).for_each(|site| self.power_on(site));
         self.power_on_witness();
         let (primary, other) = self
-            .wait_for("sites_differ: no single primary", || {
-                let roles = [self.site(0)?.state, self.site(1)?.state];
-                let primary = roles.iter().position(|one| one.role == SiteRole::Primary)?;
-                let other = roles[1 - primary].role;
-                matches!(other, SiteRole::Standby | SiteRole::Fenced).then_some((primary, other))
-            })
+            .wait_for(
+                failure!(SitesEqual, "sites_differ: no single primary"),
+                || {
+                    let roles = [self.site(0)?.state, self.site(1)?.state];
+                    let primary = roles.iter().position(|one| one.role == SiteRole::Primary)?;
+                    let other = roles[1 - primary].role;
+                    matches!(other, SiteRole::Standby | SiteRole::Fenced)
+                        .then_some((primary, other))
+                },
+            )
             .await?;
         let former = std::mem::replace(&mut self.pair_state().primary, primary);
         if other == SiteRole::Fenced {
@@ -280,19 +284,26 @@ impl Pair {
     }
 
     /// Waits until the standby says that it has everything up to now.
-    async fn wait_until_synced(&self, standby: usize) -> Result<(), String> {
+    async fn wait_until_synced(&self, standby: usize) -> Result<(), Failure> {
         let now_ms = self.wall_ms();
         let is_synced = || {
             self.site(standby)?
                 .all_synced_ms()
                 .filter(|ms| *ms > now_ms)
         };
-        self.wait_for("sites_differ: the standby does not catch up", is_synced)
-            .await
-            .map(drop)
+        self.wait_for(
+            failure!(SitesEqual, "sites_differ: the standby does not catch up"),
+            is_synced,
+        )
+        .await
+        .map(drop)
     }
 
-    async fn wait_for<T>(&self, failure: &str, find: impl Fn() -> Option<T>) -> Result<T, String> {
+    async fn wait_for<T>(
+        &self,
+        failure: impl Into<Failure>,
+        find: impl Fn() -> Option<T>,
+    ) -> Result<T, Failure> {
         let end = self.recorder.now() + WAIT_MAX;
         while self.recorder.now() < end {
             if let Some(found) = find() {
@@ -300,7 +311,9 @@ impl Pair {
             }
             madsim::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("{failure}: {:?}", [self.site(0), self.site(1)]))
+        let mut failure = failure.into();
+        failure.text += &format!(": {:?}", [self.site(0), self.site(1)]);
+        Err(failure)
     }
 
     fn leader(&self, site: usize) -> Option<Handle> {

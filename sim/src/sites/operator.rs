@@ -8,13 +8,14 @@ use crate::trace::{Level, micros};
 use cli::{Exit, HostCommand};
 use cluster_types::site::{Failover, SiteRole};
 use rt::TaskGroup;
+use scenarios::{Failure, failure};
 
 /// Attempts of a command that an election may interrupt.
 const TRIES: u32 = 3;
 
 impl Pair {
     /// Runs `seaworthy <line>`; returns its output, or its error.
-    pub(super) async fn command(&self, line: &str) -> Result<String, String> {
+    pub(super) async fn command(&self, line: &str) -> Result<String, Failure> {
         let context = |site: usize| {
             format!(
                 "[clusters.{}]\nendpoints = {:?}\n",
@@ -84,15 +85,15 @@ impl Pair {
         });
         match exit {
             0 => Ok(output),
-            _ => Err(format!("`{line}` failed: {}", output.trim())),
+            _ => Err(failure!("`{line}` failed: {}", output.trim())),
         }
     }
 
     /// Runs a command that must fail, with `reason` in its error.
-    pub(super) async fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), String> {
+    pub(super) async fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), Failure> {
         match self.command(line).await {
-            Err(error) if error.contains(reason) => Ok(()),
-            other => Err(format!("`{line}` must fail with \"{reason}\": {other:?}")),
+            Err(error) if error.text.contains(reason) => Ok(()),
+            other => Err(failure!("`{line}` must fail with \"{reason}\": {other:?}")),
         }
     }
 
@@ -112,7 +113,7 @@ impl Pair {
     }
 
     /// Pairs the sites in their current roles, or gives them the current token of the witness.
-    pub(super) async fn pair(&self, flags: &str) -> Result<(), String> {
+    pub(super) async fn pair(&self, flags: &str) -> Result<(), Failure> {
         let primary = self.pair_state().primary;
         let (primary, standby) = (NAMES[primary], NAMES[1 - primary]);
         let mut line = format!("site pair --primary {primary} --standby {standby}{flags}");
@@ -134,7 +135,7 @@ impl Pair {
     }
 
     /// Returns what the command prints.
-    pub(super) async fn fail_over(&self, to: usize, flags: &str) -> Result<Failover, String> {
+    pub(super) async fn fail_over(&self, to: usize, flags: &str) -> Result<Failover, Failure> {
         let line = format!("site failover --to {}{flags}", NAMES[to]);
         let printed = self.command(&line).await?;
         let failover = self
@@ -153,13 +154,14 @@ impl Pair {
         }
         match facts.iter().all(|fact| printed.contains(fact)) {
             true => Ok(failover),
-            false => Err(format!(
+            false => Err(failure!(
+                SiteLoss,
                 "site_loss_hidden: {failover:?} is printed as {printed}"
             )),
         }
     }
 
-    pub(super) async fn rejoin(&self, site: usize) -> Result<(), String> {
+    pub(super) async fn rejoin(&self, site: usize) -> Result<(), Failure> {
         let line = format!("site rejoin --context {} --export lost.jsonl", NAMES[site]);
         for _ in 0..TRIES {
             let is_done = self.command(&line).await.is_ok();
@@ -175,6 +177,6 @@ impl Pair {
                 return Ok(());
             }
         }
-        Err(format!("sites_differ: `{line}` fails"))
+        Err(failure!(SitesEqual, "sites_differ: `{line}` fails"))
     }
 }

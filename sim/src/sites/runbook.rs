@@ -2,10 +2,11 @@
 
 use super::{NAMES, Pair};
 use cluster_types::site::Failover;
+use scenarios::{Failure, failure};
 
 /// N-S5 makes the primary read-only, waits for 10 s, and promotes whatever the result (N-X7).
 /// Returns before the forced failover, the only way that is left.
-pub(super) async fn primary_dead(pair: &Pair, standby: usize) -> Result<(), String> {
+pub(super) async fn primary_dead(pair: &Pair, standby: usize) -> Result<(), Failure> {
     let (primary, name) = (NAMES[1 - standby], NAMES[standby]);
     pair.power_off(1 - standby).await;
     let steps = [
@@ -27,7 +28,10 @@ pub(super) async fn primary_dead(pair: &Pair, standby: usize) -> Result<(), Stri
 }
 
 /// N-S5 with a primary that responds is a planned failover with a longer pause.
-pub(super) async fn primary_alive(pair: &Pair, standby: usize) -> Result<Option<Failover>, String> {
+pub(super) async fn primary_alive(
+    pair: &Pair,
+    standby: usize,
+) -> Result<Option<Failover>, Failure> {
     let read_only = |mode| format!("cluster read-only {mode} --context {}", NAMES[1 - standby]);
     pair.command(&read_only("on")).await?;
     let printed = pair.fail_over(standby, " --wait 10s").await?;
@@ -36,7 +40,7 @@ pub(super) async fn primary_alive(pair: &Pair, standby: usize) -> Result<Option<
 }
 
 /// N-S2 fences the other side, restores the network, and forces a resync (N-X5, N-X6).
-pub(super) async fn split_brain(pair: &Pair, standby: usize) -> Result<(), String> {
+pub(super) async fn split_brain(pair: &Pair, standby: usize) -> Result<(), Failure> {
     (0..2).for_each(|site| pair.cut(site));
     pair.pause(4_000..6_000).await;
     for site in 0..2 {
@@ -49,10 +53,10 @@ pub(super) async fn split_brain(pair: &Pair, standby: usize) -> Result<(), Strin
     refuse_all(pair, &NAMES.map(|name| (resync(name), "not fenced"))).await
 }
 
-async fn refuse_all(pair: &Pair, steps: &[(String, &str)]) -> Result<(), String> {
+async fn refuse_all(pair: &Pair, steps: &[(String, &str)]) -> Result<(), Failure> {
     for (line, reason) in steps {
         let refused = pair.expect_refusal(line, reason).await;
-        refused.map_err(|why| format!("site_failover_wrong: {why}"))?;
+        refused.map_err(|why| failure!(SiteFailover, "site_failover_wrong: {why}"))?;
     }
     pair.recorder.sometimes("steps of a runbook were refused");
     Ok(())

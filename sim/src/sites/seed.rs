@@ -3,11 +3,12 @@
 use super::incidents::fall_behind;
 use super::{NAMES, Pair};
 use crate::procedure::operator::{STORAGE, TEMP_DIR, prepare};
+use scenarios::{Failure, failure};
 
 /// Attempts to compact the history. A primary whose lease has ended refuses that (seed 20300).
 const ATTEMPTS_MAX: usize = 5;
 
-pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
+pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), Failure> {
     prepare()?;
     let place = format!("{STORAGE} --temp-dir {TEMP_DIR} --context");
     let create = format!(
@@ -30,7 +31,7 @@ pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), String> {
     let refused = pair
         .expect_refusal(&seed, "cannot continue this backup")
         .await;
-    refused.map_err(|why| format!("sites_differ: {why}"))?;
+    refused.map_err(|why| failure!(SitesEqual, "sites_differ: {why}"))?;
     pair.command(&create).await?;
     let crash = async {
         pair.pause(0..500).await;

@@ -17,6 +17,7 @@ use client::{Client, Options};
 use cluster_types::site::Failover;
 use cluster_types::site_topics::{TopicCopies, TopicCopy};
 use rt::TaskGroup;
+use scenarios::{Failure, failure};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -298,7 +299,7 @@ async fn read_partition(
 }
 
 /// While the clients rest, waits until both sites have the same topics, and returns them.
-async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, String> {
+async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, Failure> {
     let (end, tasks) = (pair.recorder.now() + WAIT_MAX, TaskGroup::default());
     let [first, second] = [primary, 1 - primary].map(|site| client(pair, "checker", site, &tasks));
     let mut groups = pair.pair_state().topics.acknowledged.clone();
@@ -313,7 +314,7 @@ async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, Strin
         };
         if pair.recorder.now() > end {
             let site = pair.site(1 - primary).map(|site| site.topics.clone());
-            break Err(format!("sites_differ: {difference}: {site:?}"));
+            break Err(failure!(SitesEqual, "sites_differ: {difference}: {site:?}"));
         }
         pair.pause(400..500).await;
     };
@@ -323,7 +324,7 @@ async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, Strin
 
 /// Checks the records of the last incident, while the clients rest. `former` was the primary before
 /// it.
-pub(super) async fn check(pair: &Pair, former: usize, primary: usize) -> Result<(), String> {
+pub(super) async fn check(pair: &Pair, former: usize, primary: usize) -> Result<(), Failure> {
     if !pair.settings.topics {
         return Ok(());
     }
@@ -372,19 +373,23 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    fn check_orders(&self) -> Result<(), String> {
+    fn check_orders(&self) -> Result<(), Failure> {
         let all = std::mem::take(&mut self.pair.pair_state().topics.acknowledged);
         let last_old = all.iter().rfind(|one| one.site == self.former);
         if let (Some(old), Some(new)) = (last_old, all.iter().find(|one| one.site != self.former))
             && old.sent_ms > new.acknowledged_ms
             && (self.pair.has_lease || self.printed.is_none())
         {
-            return Err(format!("two_primaries: {old:?} was sent after {new:?}"));
+            return Err(failure!(
+                OnePrimary,
+                "two_primaries: {old:?} was sent after {new:?}"
+            ));
         }
         for one in all.iter().filter(|one| !self.is_kept(one)) {
             if !self.is_printed(one) {
                 let printed = self.printed;
-                return Err(format!(
+                return Err(failure!(
+                    SiteLoss,
                     "site_loss_hidden: {one:?} is lost; printed: {printed:?}"
                 ));
             }
@@ -393,7 +398,10 @@ impl Judge<'_> {
                 false => line["value"] == one.text && line["offset"] == one.offset,
             });
             if !is_exported {
-                return Err(format!("site_export_incomplete: {one:?} is missing"));
+                return Err(failure!(
+                    SiteExport,
+                    "site_export_incomplete: {one:?} is missing"
+                ));
             }
             self.pair
                 .recorder
@@ -428,7 +436,7 @@ impl Judge<'_> {
         })
     }
 
-    fn check_transactions(&self) -> Result<(), String> {
+    fn check_transactions(&self) -> Result<(), Failure> {
         let recorder = self.pair.pair_state().topics.transactions.clone();
         let all = recorder.map(|recorder| recorder.edit().transactions.clone());
         for (id, transaction) in all.unwrap_or_default() {
@@ -443,7 +451,8 @@ impl Judge<'_> {
                     (0, Ending::Committed) => self.check_lost(id, partition)?,
                     (0, _) | (1, Ending::Committed | Ending::Unknown) => {}
                     (count, ending) => {
-                        return Err(format!(
+                        return Err(failure!(
+                            SiteTransactions,
                             "site_transaction_torn: {text} is {ending:?}, and was read {count} times"
                         ));
                     }
@@ -453,18 +462,22 @@ impl Judge<'_> {
         Ok(())
     }
 
-    fn check_lost(&self, id: RecordId, partition: i32) -> Result<(), String> {
+    fn check_lost(&self, id: RecordId, partition: i32) -> Result<(), Failure> {
         if !self.pair.pair_state().topics.lost.insert((id, partition)) {
             return Ok(());
         }
         let text = id.text(0);
         if self.printed.is_none() || id.producer as usize != self.former {
-            return Err(format!("site_loss_hidden: transaction {text} is lost"));
+            return Err(failure!(
+                SiteLoss,
+                "site_loss_hidden: transaction {text} is lost"
+            ));
         }
         let mut lines = self.export.iter();
         match lines.any(|line| line["value"] == text && line["partition"] == partition) {
             true => Ok(()),
-            false => Err(format!(
+            false => Err(failure!(
+                SiteExport,
                 "site_export_incomplete: transaction {text} is missing"
             )),
         }

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::trace::Level;
 use madsim::task::JoinHandle;
 use rt::{Clock, Net};
-use scenarios::{Caller, Entrance};
+use scenarios::{Caller, Entrance, failure};
 use service::Spec;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,8 +37,7 @@ pub async fn check_reachable(cluster: &Cluster, when: &str) {
             while let Err(why) = client.try_once(worker, None).await {
                 if cluster.recorder.now() >= end {
                     let service = &client.caller.service;
-                    return cluster.recorder.fail(format!(
-                        "service_unreachable: {when}, {service} did not answer on {worker} within {REACHABLE_MAX:?}: {why}"
+                    return cluster.recorder.fail(failure!(Reachable, "service_unreachable: {when}, {service} did not answer on {worker} within {REACHABLE_MAX:?}: {why}"
                     ));
                 }
                 madsim::time::sleep(REACHABLE_PAUSE).await;

@@ -2,6 +2,7 @@
 
 use super::machine::Machine;
 use crate::trace::Recorder;
+use scenarios::failure;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use worker::RunningWorker;
@@ -27,9 +28,12 @@ pub(super) async fn check(worker: &RunningWorker, machine: &Machine, recorder: &
         for one in unknown {
             let now = recorder.now();
             if now - *unknown_since.entry(one.handle.0).or_insert(now) >= UNKNOWN_MAX {
-                return recorder.fail(format!(
+                return recorder.fail(failure!(
+                    KnownProcesses,
                     "process_unknown: task {}.{} runs on {}, and its worker does not know it",
-                    one.task, one.attempt, status.name
+                    one.task,
+                    one.attempt,
+                    status.name
                 ));
             }
         }

@@ -26,7 +26,7 @@ use crate::trace::Level;
 use base::records::JsonCommand;
 use fleet::Command;
 use rand::Rng;
-use scenarios::{Crash, Span, Target};
+use scenarios::{Crash, Failure, Span, Target, failure};
 use scheduler::model::Status;
 use service::Spec;
 use service::status::Availability;
@@ -135,7 +135,8 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
         return Some(cluster.recorder.now() - begin);
     }
     let why = not_converged(cluster).join("; ");
-    cluster.recorder.fail(format!(
+    cluster.recorder.fail(failure!(
+        Converged,
         "services_converged: not converged {when}, after {SERVICES_CONVERGE_MAX:?}: {why}"
     ));
     None
@@ -145,8 +146,8 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
 /// heartbeat. Before that, managers know only the former states of their tasks.
 pub async fn wait_registered_after<T>(
     cluster: &Cluster,
-    change: impl Future<Output = Result<T, String>>,
-) -> Result<(), String> {
+    change: impl Future<Output = Result<T, Failure>>,
+) -> Result<(), Failure> {
     let before = newest(cluster);
     change.await?;
     let have_registered = || {
@@ -157,7 +158,10 @@ pub async fn wait_registered_after<T>(
         })
     };
     if !wait_until(cluster, SERVICES_CONVERGE_MAX, have_registered).await {
-        return Err("services_converged: a worker has not registered again".to_owned());
+        return Err(failure!(
+            Converged,
+            "services_converged: a worker has not registered again"
+        ));
     }
     madsim::time::sleep(FIRST_HEARTBEAT_TIME).await;
     Ok(())
@@ -172,14 +176,18 @@ pub async fn check_stays_converged(cluster: &Cluster) {
         madsim::time::sleep(POLL_INTERVAL).await;
         let wrong = not_converged(cluster);
         if !wrong.is_empty() {
-            return cluster
-                .recorder
-                .fail(format!("services_stay: {}", wrong.join("; ")));
+            return cluster.recorder.fail(failure!(
+                NoRestarts,
+                "services_stay: {}",
+                wrong.join("; ")
+            ));
         }
     }
     let begun = &cluster.process_log.runs()[starts..];
     if let Some(wrong) = service_measures::needless_start(&newest(cluster), begun) {
-        cluster.recorder.fail(format!("services_stay: {wrong}"));
+        cluster
+            .recorder
+            .fail(failure!(NoRestarts, "services_stay: {wrong}"));
     }
 }
 

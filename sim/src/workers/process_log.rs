@@ -3,6 +3,7 @@
 use super::secrets::SecretChecker;
 use crate::trace::{Level, Recorder};
 use base::types::TaskId;
+use scenarios::{Failure, failure};
 use service::spec::Amounts;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -84,8 +85,7 @@ impl ProcessLog {
     fn check_lease(&self, host: &str, task: &str, now: Duration) {
         let end = self.lease_end(host);
         if now > end {
-            self.recorder.fail(format!(
-                "lease_outlived: {task} still runs on {host} at {now:.3?}, but the lease ended at {end:.3?}"
+            self.recorder.fail(failure!(VolumeLease, "lease_outlived: {task} still runs on {host} at {now:.3?}, but the lease ended at {end:.3?}"
             ));
         }
     }
@@ -140,7 +140,8 @@ impl ProcessLog {
             }
             let is_same_slot = (&other.service, other.slot) == (&run.service, run.slot);
             if is_same_slot && other.needs_lease && run.needs_lease {
-                violations.push(format!(
+                violations.push(failure!(
+                    Writers,
                     "writers_at_once: a slot with a lease has two processes: {} on {} and {} on {}",
                     describe(other),
                     other.host,
@@ -149,7 +150,8 @@ impl ProcessLog {
                 ));
             }
             if let Some(volume) = other.volumes.iter().find(|one| run.volumes.contains(one)) {
-                violations.push(format!(
+                violations.push(failure!(
+                    Writers,
                     "writers_at_once: volume {volume} has two writers: {} on {} and {} on {}",
                     describe(other),
                     other.host,
@@ -175,7 +177,7 @@ impl ProcessLog {
 
     /// The violation if `run` does not fit beside the processes on its machine that were not told
     /// to stop.
-    fn overcommitted(&self, runs: &[TaskProcess], run: &TaskProcess) -> Option<String> {
+    fn overcommitted(&self, runs: &[TaskProcess], run: &TaskProcess) -> Option<Failure> {
         let there = runs.iter().filter(|other| {
             other.host == run.host
                 && other.is_running(run.started)
@@ -188,8 +190,7 @@ impl ProcessLog {
         }
         let has = self.capacity;
         (cpu_milli > has.cpu_milli || memory_bytes > has.memory_bytes).then(|| {
-            format!(
-                "machine_overfull: with {} on {}, {cpu_milli} CPU thousandths and {memory_bytes} bytes are reserved, \
+            failure!(Capacity, "machine_overfull: with {} on {}, {cpu_milli} CPU thousandths and {memory_bytes} bytes are reserved, \
                  but the machine has {} and {}",
                 describe(run), run.host, has.cpu_milli, has.memory_bytes
             )

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::trace::{Level, Recorder};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use scenarios::failure;
 use secrets::Plaintext;
 use service::Spec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +73,8 @@ impl SecretChecker {
         let mut runs = bytes[..end].split(|byte| *byte == 0);
         let is_in = |run: &[u8]| self.shapes.iter().any(|shape| contains(run, shape));
         if runs.any(is_in) && lock(&self.reported).insert(place.to_owned()) {
-            self.recorder.fail(format!(
+            self.recorder.fail(failure!(
+                NoPlaintextSecrets,
                 "secrets_in_clear: {place} contains the value of a secret"
             ));
         }
@@ -161,7 +163,8 @@ impl SecretChecker {
 
     fn fail(&self, host: &str, assignment: &Assignment, what: &str) {
         let (task, service) = (assignment.task, &assignment.spec.name);
-        self.recorder.fail(format!(
+        self.recorder.fail(failure!(
+            Secrets,
             "secrets_right: task {task} of {service} on {host}: {what}"
         ));
     }

@@ -9,6 +9,7 @@ mod tests;
 
 use crate::streams::finish::{FinalPartition, FinalRecord};
 use crate::streams::history::{GroupOffset, RecordId, StreamHistory, Topic, TopicPartition};
+use scenarios::{Checker, Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of findings of one kind and partition: one fault may lose many records.
@@ -16,9 +17,11 @@ const FINDINGS_MAX: usize = 3;
 
 /// Checks a run. `partitions` are those of the topics that exist at the end. Each finding begins
 /// with the name of its rule.
-pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<String> {
+pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Failure> {
     let wrong = history.wrong.iter().take(FINDINGS_MAX);
-    let mut found: Vec<String> = wrong.map(|what| format!("wrong_answers: {what}")).collect();
+    let mut found: Vec<_> = wrong
+        .map(|what| failure!(BrokerAnswers, "wrong_answers: {what}"))
+        .collect();
     found.extend(losses(history));
     for partition in partitions {
         let name = &partition.place.topic;
@@ -38,17 +41,38 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<St
             keys: Keys::new(history, partition),
         };
         let checks = [
-            ("wrong_answers", about.unwritten()),
-            ("records_lost", about.records()),
-            ("records_out_of_order", about.copies_and_order()),
-            ("uncommitted_records_read", about.reads()),
-            ("leader_epochs_back", about.epochs()),
-            ("retention_too_much", about.retention()),
-            ("group_offsets_wrong", about.groups()),
+            (
+                Some(Checker::BrokerAnswers),
+                "wrong_answers",
+                about.unwritten(),
+            ),
+            (Some(Checker::Records), "records_lost", about.records()),
+            (
+                Some(Checker::RecordOrder),
+                "records_out_of_order",
+                about.copies_and_order(),
+            ),
+            (None, "uncommitted_records_read", about.reads()),
+            (
+                Some(Checker::LeaderEpochs),
+                "leader_epochs_back",
+                about.epochs(),
+            ),
+            (
+                Some(Checker::Retention),
+                "retention_too_much",
+                about.retention(),
+            ),
+            (
+                Some(Checker::GroupOffsets),
+                "group_offsets_wrong",
+                about.groups(),
+            ),
         ];
-        for (rule, findings) in checks {
+        for (checker, rule, findings) in checks {
             let findings = findings.into_iter().take(FINDINGS_MAX);
-            found.extend(findings.map(|what| format!("{rule}: {}: {what}", partition.place)));
+            let texts = findings.map(|what| format!("{rule}: {}: {what}", partition.place));
+            found.extend(texts.map(|text| Failure { checker, text }));
         }
     }
     found.extend(committed_offsets(history));
@@ -56,7 +80,7 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<St
 }
 
 /// Answers that say that records are gone, although nobody has removed them.
-fn losses(history: &StreamHistory) -> Vec<String> {
+fn losses(history: &StreamHistory) -> Vec<Failure> {
     let lost = history.losses.iter().filter(|loss| {
         let mut topics = history.topics.iter();
         let topic = topics.find(|one| one.name == loss.place.topic && one.covers(&loss.time));
@@ -67,7 +91,8 @@ fn losses(history: &StreamHistory) -> Vec<String> {
     });
     let lost = lost.map(|loss| {
         let (from, to) = (loss.time.start.as_secs_f64(), loss.time.end.as_secs_f64());
-        format!(
+        failure!(
+            Records,
             "records_lost: between {from:.3} s and {to:.3} s: {}",
             loss.what
         )
@@ -304,7 +329,7 @@ impl Judged<'_> {
 }
 
 /// A committed offset never goes back: who reads it gets the last acknowledged one, or a later one.
-fn committed_offsets(history: &StreamHistory) -> Vec<String> {
+fn committed_offsets(history: &StreamHistory) -> Vec<Failure> {
     let mut by_place: BTreeMap<(&str, &TopicPartition), Vec<&GroupOffset>> = BTreeMap::new();
     for commit in &history.commits {
         let known = by_place.entry((&commit.group, &commit.place)).or_default();
@@ -324,8 +349,7 @@ fn committed_offsets(history: &StreamHistory) -> Vec<String> {
         if let Some(last) = last.filter(|last| seen.offset.is_none_or(|seen| seen < *last)) {
             let (group, place) = (&seen.group, &seen.place);
             let offset = seen.offset.map_or("none".to_owned(), |one| one.to_string());
-            found.push(format!(
-                "group_offsets_wrong: {place}: group {group} had committed {last}, and then its offset was {offset} (read at {:.3?})",
+            found.push(failure!(GroupOffsets, "group_offsets_wrong: {place}: group {group} had committed {last}, and then its offset was {offset} (read at {:.3?})",
                 seen.time.end
             ));
         }

@@ -157,7 +157,7 @@ fn equal_runs_give_equal_bytes_in_any_order() {
 fn failed_run_or_missing_measure_prevents_the_page() {
     let scenario = scenarios::find("leader-crash").unwrap();
     let mut bad = runs(&scenario, 12);
-    bad[4].failures.push("two leaders\nand more".to_owned());
+    bad[4].failures.push("two leaders\nand more".into());
     assert_eq!(
         summarise(&scenario, bad).unwrap_err(),
         ["leader-crash seed 5 failed: two leaders"]

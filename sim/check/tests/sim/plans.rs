@@ -1,5 +1,6 @@
 //! Plans as data: they can be written and read, and a failing plan shrinks to what makes it fail.
 
+use scenarios::failure;
 use sim::plan::Plan;
 use sim::save;
 use sim::shrink::{kind_of, shrink};
@@ -64,11 +65,8 @@ fn failing_plan_shrinks_to_the_cause() {
         .unwrap();
     // Fails only with the corrupted log and two clients; with one client it fails in another way.
     let run = |plan: &Plan| match (has_rot(plan), plan.clients) {
-        (true, 2..) => vec![format!(
-            "linearizable: not linearizable: key k{}",
-            plan.clients
-        )],
-        (true, _) => vec!["no leader at the end".to_owned()],
+        (true, 2..) => vec![failure!(Linearizable, "key k{}", plan.clients)],
+        (true, _) => vec![failure!("no leader at the end")],
         _ => Vec::new(),
     };
     let kind = kind_of(&run(&whole)[0]);
@@ -92,12 +90,12 @@ fn failing_plan_shrinks_to_the_cause() {
 #[test]
 fn failure_kind_ignores_numbers() {
     assert_eq!(
-        kind_of("T-3 (a new leader): 1203 ms, the bound is 1000"),
-        kind_of("T-3 (a new leader): 99 ms, the bound is 1000")
+        kind_of(&"T-3 (a new leader): 1203 ms, the bound is 1000".into()),
+        kind_of(&"T-3 (a new leader): 99 ms, the bound is 1000".into())
     );
     assert_ne!(
-        kind_of("no leader at the end"),
-        kind_of("no leader within 30s: n1")
+        kind_of(&"no leader at the end".into()),
+        kind_of(&"no leader within 30s: n1".into())
     );
 }
 

@@ -1,7 +1,8 @@
 //! The table of planted bugs: each has a unique name, valid scenarios, and a checker whose messages
 //! are recognised.
 
-use sim::planted::{Checker, all, find};
+use scenarios::{Checker, Expectation, Failure};
+use sim::planted::{all, find};
 use std::collections::BTreeSet;
 
 #[test]
@@ -19,28 +20,14 @@ fn each_bug_has_a_unique_name_scenarios_and_checkers() {
 }
 
 #[test]
-fn checker_is_recognised_by_its_message() {
-    let cases = [
-        (
-            "lease_outlived: task 1.1 of db slot 1 still runs on w1",
-            Some(Checker::VolumeLease),
-        ),
-        (
-            "OneAttempt: task 1: attempts 1 on w3 and 2 on w3 at 7.3s",
-            Some(Checker::OneAttempt),
-        ),
-        (
-            "services_converged: not converged after the faults",
-            Some(Checker::Converged),
-        ),
-        (
-            "W-S21 (Processes that were started because a worker's process died.): 2 starts, the bound is 0",
-            Some(Checker::NoRestarts),
-        ),
-        ("panic: services_converged: no", None),
-        ("workers did not join within 180s", None),
-    ];
-    for (failure, checker) in cases {
-        assert_eq!(Checker::of(failure), checker, "{failure}");
-    }
+fn violated_expectation_names_its_checker() {
+    let expectation = Expectation {
+        max: Some(0.0),
+        checker: Some(Checker::NoRestarts),
+        ..Expectation::default()
+    };
+    let failure = expectation.violation(2.0).unwrap();
+    assert_eq!(failure.checker, Some(Checker::NoRestarts));
+    let panic = Failure::from("panic: services_converged: no");
+    assert_eq!(panic.checker, None);
 }

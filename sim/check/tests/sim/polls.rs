@@ -20,7 +20,7 @@ fn failures_with_pauses_of(span: Duration) -> Vec<String> {
             }
         });
         pause(100 * S).await;
-        recorder.read(|recorded| recorded.failures.to_vec())
+        recorder.read(|recorded| recorded.failures.iter().map(ToString::to_string).collect())
     })
 }
 

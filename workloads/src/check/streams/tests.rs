@@ -94,12 +94,12 @@ fn offset(offset: i64, time: Range<Duration>) -> GroupOffset {
 fn assert_finds(rule: &str, history: &StreamHistory, partition: FinalPartition) {
     let found = streams(history, &[partition]);
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].starts_with(rule), "{found:?}");
+    assert!(found[0].text.starts_with(rule), "{found:?}");
 }
 
 #[test]
 fn a_complete_partition_is_right() {
-    assert_eq!(streams(&history(), &[partition(&[0, 1, 2])]), [""; 0]);
+    assert_eq!(streams(&history(), &[partition(&[0, 1, 2])]), []);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_missing_record_is_found_unless_its_topic_was_removed() {
     history.topics[0].removed = Some(at(3));
     let created = span(4, 5);
     history.topics.push(Topic { created, ..topic() });
-    assert_eq!(streams(&history, &[partition(&[])]), [""; 0]);
+    assert_eq!(streams(&history, &[partition(&[])]), []);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn the_order_of_an_idempotent_producer_counts() {
     for sent in history.sent.values_mut() {
         sent.is_idempotent = false;
     }
-    assert_eq!(streams(&history, &[partition(&[0, 2, 1])]), [""; 0]);
+    assert_eq!(streams(&history, &[partition(&[0, 2, 1])]), []);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_record_that_was_read_must_remain() {
     history.reads = vec![read(3, 7, None)];
     let rule = "uncommitted_records_read";
     assert_finds(rule, &history, partition(&[0, 1, 2]));
-    assert_eq!(streams(&history, &[partition(&[0, 1, 2, 7])]), [""; 0]);
+    assert_eq!(streams(&history, &[partition(&[0, 1, 2, 7])]), []);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn retention_leaves_what_the_topic_keeps() {
     history.topics[0].retention_bytes = Some(partition.bytes + 1);
     assert_finds("retention_too_much", &history, partition.clone());
     history.topics[0].retention_bytes = Some(partition.bytes);
-    assert_eq!(streams(&history, &[partition]), [""; 0]);
+    assert_eq!(streams(&history, &[partition]), []);
 }
 
 #[test]
@@ -169,12 +169,12 @@ fn committed_offsets_do_not_go_back() {
     history.commits = vec![offset(3, span(5, 6))];
     history.committed = vec![offset(3, span(7, 8))];
     let all = partition(&[0, 1, 2]);
-    assert_eq!(streams(&history, std::slice::from_ref(&all)), [""; 0]);
+    assert_eq!(streams(&history, std::slice::from_ref(&all)), []);
     history.committed = vec![offset(2, span(7, 8))];
     assert_finds("group_offsets_wrong", &history, all.clone());
     // This request may have been executed before.
     history.committed = vec![offset(2, span(5, 8))];
-    assert_eq!(streams(&history, &[all]), [""; 0]);
+    assert_eq!(streams(&history, &[all]), []);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn an_answer_that_records_are_gone_counts_as_a_loss() {
     });
     assert_finds("records_lost", &history, partition(&[0, 1, 2]));
     history.topics[0].retention_bytes = Some(1);
-    assert_eq!(streams(&history, &[partition(&[0, 1, 2])]), [""; 0]);
+    assert_eq!(streams(&history, &[partition(&[0, 1, 2])]), []);
 }
 
 /// The rules that a compacted partition breaks. The records `written` were acknowledged from offset
@@ -222,7 +222,9 @@ fn compacted(written: &[u32], kept: &[i64], edit: impl Fn(&mut FinalPartition)) 
     partition.records.retain(|one| kept.contains(&one.offset));
     edit(&mut partition);
     let found = streams(&history, &[partition]);
-    let rules = found.iter().filter_map(|one| one.split(':').next());
+    let rules = found
+        .iter()
+        .filter_map(|failure| failure.text.split(':').next());
     rules.map(str::to_owned).collect()
 }
 

@@ -1,12 +1,55 @@
-//! Recognises the checker that reported a failure. A planted bug counts as found only if one of its
-//! checkers reports a failure.
-//!
-//! Failures are sentences. The table here has the words by which those of each checker are
-//! recognised. Failures of other kinds (a time limit, a panic, a cluster that does not converge)
-//! belong to no checker.
+//! The failure of a run, and the checker that reported it. A planted bug counts as found only if
+//! one of its checkers reports a failure.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Why a run has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// None for a time limit, a panic, or a rule that no planted bug breaks.
+    pub checker: Option<Checker>,
+    pub text: String,
+}
+
+/// Formats a [`Failure`]. The first argument may name its [`Checker`].
+#[macro_export]
+macro_rules! failure {
+    ($checker:ident, $($text:tt)+) => {
+        $crate::Failure { checker: Some($crate::Checker::$checker), text: format!($($text)+) }
+    };
+    ($($text:tt)+) => {
+        $crate::Failure::from(format!($($text)+))
+    };
+}
+
+impl Failure {
+    pub fn first_line(&self) -> &str {
+        self.text.lines().next().unwrap_or_default()
+    }
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        let checker = None;
+        Failure { checker, text }
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.text)
+    }
+}
 
 /// A checker of a safety or liveness rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Checker {
     /// A term has one leader.
     OneLeader,
@@ -168,117 +211,7 @@ pub enum Checker {
     GroupSettles,
 }
 
-/// The words by which failures of each checker are recognised.
-const PATTERNS: &[(Checker, &str)] = &[
-    (Checker::RestoreComplete, "restore_incomplete: "),
-    (Checker::RestoreLoss, "restore_loss_hidden: "),
-    (Checker::Counters, "counters_reused: "),
-    (Checker::OldMembers, "old_member_accepted: "),
-    (Checker::UnsafeSteps, "step_not_refused: "),
-    (Checker::OneAtATime, "managers_down_at_once: "),
-    (Checker::SafeRepair, "repair_unsafe: "),
-    (Checker::TasksKept, "tasks_not_kept: "),
-    (Checker::OneLeader, "two leaders in term"),
-    (Checker::OnePrimary, "two_primaries: "),
-    (Checker::SiteLoss, "site_loss_hidden: "),
-    (Checker::SiteFailover, "site_failover_wrong: "),
-    (Checker::SiteHook, "site_hook_missed: "),
-    (Checker::SiteExport, "site_export_incomplete: "),
-    (Checker::SitesEqual, "sites_differ: "),
-    (Checker::SiteTransactions, "site_transaction_torn: "),
-    (Checker::OneVote, " voted twice in term"),
-    (Checker::CommitOrder, "commit index went back"),
-    (Checker::ApplyOrder, " right after entry "),
-    (Checker::SameEntry, "two different entries at index"),
-    (Checker::SameState, "state differs at index"),
-    (Checker::SameState, "installed a snapshot of index"),
-    (Checker::SameState, "the nodes' final states differ"),
-    (Checker::Majority, " was applied while only "),
-    (Checker::Linearizable, "not linearizable: "),
-    (Checker::Durability, "acknowledged_writes_lost: "),
-    (Checker::Revisions, "revisions_out_of_order: "),
-    (Checker::Sessions, "writes_done_twice: "),
-    (Checker::Freshness, "stale_reads_unlabelled: "),
-    (Checker::Watches, "watch_gaps: "),
-    (Checker::Leases, "the lease of "),
-    (Checker::Canary, "canary ("),
-    (Checker::Writers, "writers_at_once: "),
-    (Checker::Writers, "SingleWriter: "),
-    (Checker::VolumeLease, "lease_outlived: "),
-    (Checker::OneAttempt, "OneAttempt: "),
-    (Checker::Slots, "SlotDoubled: "),
-    (Checker::Capacity, "machine_overfull: "),
-    (Checker::Capacity, "W-S7 (Most of a machine"),
-    (Checker::Ports, "W-S7 (Most processes"),
-    (Checker::Surge, "T-13 (Copies above"),
-    (Checker::ExitReports, "ends_as_reported: "),
-    (Checker::Converged, "services_converged: "),
-    (Checker::NoRestarts, "services_stay: "),
-    (Checker::NoRestarts, "W-S21 (Processes that were started"),
-    (Checker::NoRestarts, "W-F38 (Processes that were started"),
-    (Checker::NoRestarts, "W-F34 (Processes that were started"),
-    (Checker::Serving, "T-13 (Serving"),
-    (Checker::Serving, "T-13 (Tasks that failed"),
-    (Checker::Serving, "W-S9 (Serving"),
-    (Checker::DownInTime, "T-8 ("),
-    (Checker::FalseDown, "W-F34 (Workers"),
-    (Checker::StopInTime, "T-11 ("),
-    (Checker::Drain, "T-14 ("),
-    (Checker::KnownProcesses, "process_unknown: "),
-    (Checker::Calls, "N-S1 (Calls"),
-    (Checker::AtMostOnce, "request_repeated: "),
-    (Checker::Reachable, "service_unreachable: "),
-    (Checker::TakenOut, "T-13 (Requests"),
-    (Checker::Breaker, "T-28 (Requests"),
-    (
-        Checker::ResponseTimeout,
-        "N-S3 (Requests that reached the hanging",
-    ),
-    (Checker::Shedding, "N-S4 (Critical calls"),
-    (Checker::Outliers, "N-F8 (Calls that failed"),
-    (Checker::RateLimit, "N-S4 (Requests per second"),
-    (Checker::Bulkhead, "N-S4 (Requests at the same time"),
-    (Checker::Share, "T-30 (Share"),
-    (Checker::NoPlaintextSecrets, "secrets_in_clear: "),
-    (Checker::Secrets, "secrets_right: "),
-    (Checker::Admission, "token_not_good: "),
-    (Checker::Strangers, "stranger_accepted: "),
-    (Checker::StolenCertificate, "thief_accepted: "),
-    (Checker::Certificates, "certificates_not_current: "),
-    (Checker::Ranges, "ranges_inconsistent: "),
-    (Checker::Promotion, " was made a voter by entry "),
-    (Checker::DurableBeforeSent, " sent without durable state: "),
-    (Checker::DurableBeforeSent, " lost durable state: "),
-    (Checker::Refusal, " refuses "),
-    (Checker::RemovedGroups, "removed_groups_back: "),
-    (Checker::GroupLeader, "group_without_leader: "),
-    (Checker::GroupWrites, "group_writes_lost: "),
-    (Checker::FeatureLevel, "level_too_early: "),
-    (Checker::Records, "records_lost: "),
-    (Checker::RecordOrder, "records_out_of_order: "),
-    (Checker::LeaderEpochs, "leader_epochs_back: "),
-    (Checker::Transactions, "transactions: "),
-    (Checker::Retention, "retention_too_much: "),
-    (Checker::GroupOffsets, "group_offsets_wrong: "),
-    (Checker::BrokerAnswers, "wrong_answers: "),
-    (Checker::Partitions, "partition_unavailable: "),
-    (Checker::Copies, "copies_differ: "),
-    (Checker::GroupSettles, "S-F1 (From the end of the storm"),
-];
-
 impl Checker {
-    /// The checker that reported `failure`; none if it belongs to no checker.
-    pub fn of(failure: &str) -> Option<Checker> {
-        // A panic may quote anything.
-        if failure.starts_with("panic: ") {
-            return None;
-        }
-        PATTERNS
-            .iter()
-            .find(|(_, pattern)| failure.contains(pattern))
-            .map(|(checker, _)| *checker)
-    }
-
     /// Name in tables.
     pub fn name(self) -> &'static str {
         match self {
