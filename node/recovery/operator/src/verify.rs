@@ -3,6 +3,7 @@
 //! Each copy keeps the hashes of some recent entries, and all keep those of the same ones. So the
 //! copies are asked until they have an entry in common that is not older than the first question.
 
+use NotVerified::{Behind, Gone, Other};
 use api_types::Call;
 use api_types::cluster::{ClusterAnswer, MemberInfo};
 use api_types::operations::{VerifyReplica, VerifyState};
@@ -30,8 +31,23 @@ const PARTITIONS_MAX: usize = 4;
 /// Attempts to read a partition whose retention or compaction is faster.
 const READS_MAX: u32 = 3;
 
-const BEHIND: &str = "it is too far behind";
-const GONE: &str = "retention or compaction has passed the records that were being read";
+/// Why a copy was not verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[serde(into = "String")]
+pub enum NotVerified {
+    #[error("it is too far behind")]
+    Behind,
+    #[error("retention or compaction has passed the records that were being read")]
+    Gone,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<NotVerified> for String {
+    fn from(why: NotVerified) -> String {
+        why.to_string()
+    }
+}
 
 /// The comparison of the state, or of one partition.
 #[derive(Debug, Default, Serialize)]
@@ -46,7 +62,7 @@ pub struct Comparison {
     pub hashes: BTreeMap<String, String>,
     /// By manager, with the reason.
     pub damaged: BTreeMap<String, String>,
-    pub not_verified: BTreeMap<String, String>,
+    pub not_verified: BTreeMap<String, NotVerified>,
 }
 
 /// What each copy has answered, by manager.
@@ -175,7 +191,7 @@ impl Verifier<'_> {
         let first = newest.map(|one| one.index).max().unwrap_or_default();
         for _ in 1..ROUNDS_MAX {
             let found = at_common_entry(&answers, hashes, first);
-            if !found.not_verified.values().any(|why| why == BEHIND) {
+            if !found.not_verified.values().any(|why| *why == Behind) {
                 break;
             }
             self.remote.clock.sleep(ROUND_PAUSE).await;
@@ -225,14 +241,14 @@ impl Verifier<'_> {
         members.retain(|(member, _)| partition.voters.contains(&member.id));
         let mut found = self.compare_replicas(&members, partition.group).await;
         for _ in 1..READS_MAX {
-            if found.not_verified.values().any(|why| why == GONE) {
+            if found.not_verified.values().any(|why| *why == Gone) {
                 found = self.compare_replicas(&members, partition.group).await;
             }
         }
         found.name = format!("{}/{}", partition.topic, partition.partition);
         let is_member = |id| members.iter().any(|(member, _)| member.id == id);
         for id in partition.voters.iter().filter(|id| !is_member(**id)) {
-            let why = "it is no member any more".to_owned();
+            let why = Other("it is no member any more".to_owned());
             found.not_verified.insert(format!("manager {id}"), why);
         }
         found
@@ -260,9 +276,9 @@ impl Verifier<'_> {
         for (name, read) in join_all(pending).await {
             let state = found.hashes.remove(&name).unwrap_or_default();
             match read {
-                Ok(Ok(sum)) => found.hashes.insert(name, format!("{state}-{sum:016x}")),
-                Ok(Err(damage)) => found.damaged.insert(name, damage),
-                Err(why) => found.not_verified.insert(name, why),
+                Ok(Ok(sum)) => drop(found.hashes.insert(name, format!("{state}-{sum:016x}"))),
+                Ok(Err(damage)) => drop(found.damaged.insert(name, damage)),
+                Err(why) => drop(found.not_verified.insert(name, why)),
             };
         }
         found.offsets = Some(start..end);
@@ -275,18 +291,22 @@ impl Verifier<'_> {
         member: &MemberInfo,
         group: u64,
         mut offsets: Range<i64>,
-    ) -> Result<Result<u64, String>, String> {
+    ) -> Result<Result<u64, String>, NotVerified> {
         let mut sum = 0u64;
         while !offsets.is_empty() {
-            let part = self.ask_replica(member, group, offsets.clone()).await?;
+            let part = self.ask_replica(member, group, offsets.clone()).await;
+            let part = part.map_err(Other)?;
             if let Some(damage) = part.damage {
                 return Ok(Err(damage));
             }
-            let hash = u64::from_str_radix(&part.records_hash.ok_or(GONE)?, 16);
+            let hash = u64::from_str_radix(&part.records_hash.ok_or(Gone)?, 16);
             if part.next_offset <= offsets.start {
-                return Err(format!("its records end at offset {}", offsets.start));
+                return Err(Other(format!(
+                    "its records end at offset {}",
+                    offsets.start
+                )));
             }
-            sum = sum.wrapping_add(hash.map_err(|error| error.to_string())?);
+            sum = sum.wrapping_add(hash.map_err(|error| Other(error.to_string()))?);
             offsets.start = part.next_offset;
         }
         Ok(Ok(sum))
@@ -312,13 +332,14 @@ fn at_common_entry<T>(
         ..Comparison::default()
     };
     for (name, answer) in answers {
-        let hash = answer.as_ref().map_err(String::as_str).and_then(|answer| {
+        let answer = answer.as_ref().map_err(|why| Other(why.clone()));
+        let hash = answer.and_then(|answer| {
             let mut all = hashes(answer).iter();
-            all.find(|one| Some(one.index) == found.index).ok_or(BEHIND)
+            all.find(|one| Some(one.index) == found.index).ok_or(Behind)
         });
         match hash {
-            Ok(one) => found.hashes.insert(name.clone(), one.hash.clone()),
-            Err(why) => found.not_verified.insert(name.clone(), why.to_owned()),
+            Ok(one) => drop(found.hashes.insert(name.clone(), one.hash.clone())),
+            Err(why) => drop(found.not_verified.insert(name.clone(), why)),
         };
     }
     found
@@ -343,17 +364,19 @@ impl Comparison {
                 Ok(None) => continue,
                 Ok(Some(damage)) => {
                     let damage = format!("{damage}; this manager ends: start it again");
-                    self.damaged.insert(name.to_owned(), damage)
+                    self.damaged.insert(name.to_owned(), damage);
                 }
                 Err(why) => {
                     let why =
                         format!("{why}; if it has ended, its log says whether it found damage");
-                    self.not_verified.insert(name.to_owned(), why)
+                    self.not_verified.insert(name.to_owned(), Other(why));
                 }
             };
             for (other, ..) in scans.by_ref() {
                 let why = format!("its store is scanned only after that of {name} has passed");
-                self.not_verified.entry(other.to_owned()).or_insert(why);
+                self.not_verified
+                    .entry(other.to_owned())
+                    .or_insert(Other(why));
             }
         }
     }
@@ -443,7 +466,11 @@ mod tests {
             found.scan_in_turn(scans).await;
             assert_eq!(*scanned.borrow(), ["n1", "n2"]);
             assert_eq!(found.problems().len(), 2);
-            assert!(found.not_verified["n0"].contains("after that of n2"));
+            assert!(
+                found.not_verified["n0"]
+                    .to_string()
+                    .contains("after that of n2")
+            );
         }
     }
 

@@ -213,10 +213,11 @@ impl<M: StateMachine> Group<M> {
             GroupResult::EntriesRead(first, entries) => Input::EntriesRead { first, entries },
             GroupResult::EntriesNotRead(first) => Input::EntriesNotRead(first),
             GroupResult::SnapshotFetched(mut fetched) => {
-                if let Err(reason) = &mut fetched.result {
+                if let Err(error) = &mut fetched.result {
                     host.send_queue.on_fetch_failed(now);
                     if self.id != CONTROL_GROUP {
-                        *reason = format!("{}: {reason}", host.describe_group(self.id));
+                        let name = host.describe_group(self.id);
+                        error.reason = format!("{name}: {}", error.reason);
                     }
                 }
                 if self.id != CONTROL_GROUP {

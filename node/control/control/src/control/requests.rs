@@ -210,7 +210,7 @@ impl Control {
                     id: host.identity.id.0,
                     founders: self.members.founders.clone(),
                     members: self.members.all.clone(),
-                    lost: String::new(),
+                    ..ProbeAnswer::default()
                 };
                 drop(reply.send(answer));
             }

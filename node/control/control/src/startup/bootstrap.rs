@@ -28,9 +28,6 @@ pub(crate) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it,
      If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start. \
      If other founding members have lost their disks too, stop all of them before you start the first";
 
-/// Start of the text with which a node reports a call of an older cluster, also to other nodes.
-const OLD_CLUSTER: &str = "the cluster that this node may belong to";
-
 /// The callers that have answered a probe, by peer address. Each has the cluster of which it has
 /// ever listed this node as a member, or none.
 type Listings = BTreeMap<String, Option<ClusterId>>;
@@ -73,6 +70,7 @@ pub(crate) async fn find_cluster(
         if answer.lost.is_empty() {
             // The other founding members may not have been called yet.
             answer.lost = sign_of_old_cluster(shared, &listings.borrow()).unwrap_or_default();
+            answer.suspects_old_cluster = !answer.lost.is_empty();
         }
         answer
     };
@@ -233,7 +231,7 @@ fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
         None => return None,
     };
     Some(format!(
-        "{OLD_CLUSTER}: {sign}. \
+        "the cluster that this node may belong to: {sign}. \
          To create a new cluster instead, stop those callers or change listen.peer, and restart this node"
     ))
 }
@@ -342,10 +340,9 @@ fn bootstrap_obstacle(
     let mut ours: Vec<&str> = founders.iter().map(|one| one.name.as_str()).collect();
     ours.sort_unstable();
     // That cluster may be alive: the advice for lost data would stop or destroy it.
-    let mut reports = answers
-        .iter()
-        .map(|(one, answer)| (&one.name, &answer.lost));
-    if let Some((name, why)) = reports.find(|(_, why)| why.starts_with(OLD_CLUSTER)) {
+    let mut reports = answers.iter();
+    if let Some((other, answer)) = reports.find(|(_, answer)| answer.suspects_old_cluster) {
+        let (name, why) = (&other.name, &answer.lost);
         return Some(format!("{name}, which says that it waits for {why}"));
     }
     let lost = |(_, answer): &&(&MemberConfig, ProbeAnswer)| !answer.lost.is_empty();

@@ -5,7 +5,7 @@ use crate::Host;
 use crate::group::GroupResult;
 use crate::snapshots::fetch_queue::{FetchQueue, Permit, Space};
 use crate::snapshots::files::{FetchResult, Owner};
-use crate::snapshots::transfer::{ReceiveTarget, receive};
+use crate::snapshots::transfer::{FetchError, ReceiveTarget, receive};
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;
 use replica::message::SnapshotFile;
@@ -95,7 +95,7 @@ impl Fetch {
                     offer = newest;
                     (self.receive(&offer, growth).await, Some(permit))
                 }
-                Err(reason) => (Err(reason), None),
+                Err(reason) => (Err(reason.into()), None),
             },
         };
         let mut permit = permit.filter(|_| result.is_ok());
@@ -127,7 +127,7 @@ impl Fetch {
         Ok(((offer, growth), space))
     }
 
-    async fn receive(&self, offer: &Offer, growth: u64) -> Result<PathBuf, String> {
+    async fn receive(&self, offer: &Offer, growth: u64) -> Result<PathBuf, FetchError> {
         let target = ReceiveTarget {
             dir: self.dir.clone(),
             spare: offer.spare.saturating_add(growth),

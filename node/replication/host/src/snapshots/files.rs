@@ -4,7 +4,7 @@ use crate::Host;
 use crate::TaskResult;
 use crate::group::{Group, GroupResult};
 use crate::snapshots::fetch::{Fetch, Offer};
-use crate::snapshots::transfer::{FileErrorReporter, TransferProgress, open_source};
+use crate::snapshots::transfer::{FetchError, FileErrorReporter, TransferProgress, open_source};
 use base::error::Error;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;
@@ -36,7 +36,7 @@ pub struct FetchResult {
     /// The message that offered the snapshot; Raft gets it after the file has arrived.
     pub message: Message,
     /// The file, or why it could not be fetched.
-    pub result: Result<PathBuf, String>,
+    pub result: Result<PathBuf, FetchError>,
 }
 
 /// The installations of a replica.
@@ -351,7 +351,7 @@ impl SnapshotFiles {
                 self.fetched.insert(index, path);
                 self.clear_error();
             }
-            Err(reason) => {
+            Err(FetchError { reason, .. }) => {
                 tracing::warn!(%reason, "a snapshot could not be fetched");
                 let error_text = format!("the leader's snapshot could not be fetched: {reason}");
                 self.set_error(error_text, now);

@@ -9,7 +9,7 @@
 
 use crate::Host;
 use crate::snapshots::fetch_queue::FETCHES_MAX;
-use crate::snapshots::transfer::SPACE_ADVICE;
+use crate::snapshots::transfer::{FetchError, SPACE_ADVICE};
 use base::types::{GroupId, NodeId};
 use rand_core::RngCore;
 use replica::SnapshotDemand;
@@ -105,10 +105,10 @@ impl SendQueue {
     }
 
     /// Records the result of the fetch of a partition.
-    pub(crate) fn on_fetched(&mut self, group: GroupId, error: Option<&String>, now: Instant) {
+    pub(crate) fn on_fetched(&mut self, group: GroupId, error: Option<&FetchError>, now: Instant) {
         self.no_space.take_if(|(last, ..)| *last == group);
-        if let Some(error) = error.filter(|error| error.ends_with(SPACE_ADVICE)) {
-            self.no_space = Some((group, error.clone(), now));
+        if let Some(error) = error.filter(|error| error.lacks_space) {
+            self.no_space = Some((group, error.reason.clone(), now));
         }
     }
 
@@ -273,11 +273,15 @@ impl Host {
     /// failed fetch: the fetches behind it wait for its space, and do not fail themselves.
     pub(crate) fn on_install_failed(&mut self, group: GroupId, reason: &str) {
         let (name, now) = (self.describe_group(group), self.now());
-        let error = format!(
+        let reason = format!(
             "{name}: its snapshot cannot be installed: {reason}. If the disk is full, \
             {SPACE_ADVICE}"
         );
         self.send_queue.on_fetch_failed(now);
+        let error = FetchError {
+            reason,
+            lacks_space: true,
+        };
         self.send_queue.on_fetched(group, Some(&error), now);
     }
 
@@ -418,12 +422,15 @@ mod tests {
     fn a_fetch_that_lacks_space_is_reported_until_it_succeeds_or_is_not_repeated() {
         let Node { mut queue, now, .. } = Node::new(&[]);
         let (large, small) = (GroupId(1), GroupId(2));
-        let error = format!("it does not fit: {SPACE_ADVICE}");
-        queue.on_fetched(small, Some(&"connection reset".to_owned()), now);
+        let error = FetchError {
+            reason: "it does not fit".to_owned(),
+            lacks_space: true,
+        };
+        queue.on_fetched(small, Some(&"connection reset".to_owned().into()), now);
         assert_eq!(queue.problem(now), None);
         queue.on_fetched(large, Some(&error), now);
         queue.on_fetched(small, None, now);
-        assert_eq!(queue.problem(now), Some(error.as_str()));
+        assert_eq!(queue.problem(now), Some("it does not fit"));
         assert_eq!(queue.problem(now.plus(Duration::from_secs(60))), None);
         queue.on_fetched(large, None, now);
         assert_eq!(queue.problem(now), None);

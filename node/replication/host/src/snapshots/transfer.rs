@@ -17,10 +17,25 @@ use transport::{ReadPiece, SnapshotSource};
 /// The free disk space is checked again after so many bytes of a transfer.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
-/// What to do if the copy of a partition does not fit on a disk. The error of a fetch that ends
-/// with this shows in the node's health.
+/// What to do if the copy of a partition does not fit on a disk.
 pub(crate) const SPACE_ADVICE: &str =
     "enlarge this manager's disk, remove a topic, or shorten a topic's retention";
+
+/// Why a snapshot was not fetched.
+pub struct FetchError {
+    pub reason: String,
+    /// True if the copy of a partition does not fit on the disk. The node's health shows that.
+    pub lacks_space: bool,
+}
+
+impl From<String> for FetchError {
+    fn from(reason: String) -> Self {
+        FetchError {
+            reason,
+            lacks_space: false,
+        }
+    }
+}
 
 /// Time of the last progress of a transfer, and whether the whole file was read. Set by the task
 /// that reads the file.
@@ -122,7 +137,7 @@ pub(crate) async fn receive(
     from: NodeId,
     (cluster, group): (ClusterId, GroupId),
     offer: snapshot::Offer,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, FetchError> {
     let ReceiveTarget {
         dir,
         spare,
@@ -136,10 +151,11 @@ pub(crate) async fn receive(
     });
     let receiver = open.await.map_err(|closed| closed.to_string())?;
     let receiver = receiver.map_err(|error| match error {
-        snapshot::Error::LowSpace { .. } if group != CONTROL_GROUP => {
-            format!("{error}. This manager gets no copy until it fits: {SPACE_ADVICE}")
-        }
-        error => error.to_string(),
+        snapshot::Error::LowSpace { .. } if group != CONTROL_GROUP => FetchError {
+            reason: format!("{error}. This manager gets no copy until it fits: {SPACE_ADVICE}"),
+            lacks_space: true,
+        },
+        error => error.to_string().into(),
     })?;
     let offset = receiver.offset();
     let receiver = std::sync::Arc::new(std::sync::Mutex::new(Some(receiver)));
@@ -181,7 +197,7 @@ pub(crate) async fn receive(
             (_, other) => Err(format!("it belongs to group {other}, not {group}")),
         }
     });
-    finish.await.map_err(|closed| closed.to_string())?
+    Ok(finish.await.map_err(|closed| closed.to_string())??)
 }
 
 /// Gives up a transfer unless `spare` bytes would be free in `dir` after it.

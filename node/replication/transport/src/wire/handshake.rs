@@ -171,6 +171,9 @@ pub struct ProbeAnswer {
     /// with a node that lost data.
     #[prost(string, tag = "7")]
     pub lost: String,
+    /// True if it knows of no loss, and `lost` describes calls from a cluster that may be its own.
+    #[prost(bool, tag = "8")]
+    pub suspects_old_cluster: bool,
 }
 
 /// Sent to any member by a node with an empty data directory, to join the cluster.
