@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
+use worker::core::types::RunningAttempt;
 use worker::executor::Executor;
-use worker::secret_files::SecretFile;
-use worker::task_types::{ExecutorError, ProcessHandle, Signal};
-use worker::worker_types::RunningAttempt;
+use worker::files::secret_files::SecretFile;
+use worker::task::types::{ExecutorError, ProcessHandle, Signal};
 use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 

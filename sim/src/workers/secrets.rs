@@ -19,7 +19,7 @@ use service::Spec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use worker::secret_files::SecretFile;
+use worker::files::secret_files::SecretFile;
 use worker_protocol::assignment::Assignment;
 
 /// Prefix of every value.

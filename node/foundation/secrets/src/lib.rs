@@ -4,7 +4,7 @@
 //! Reading order: [`seal`], encryption and decryption, pure; [`keyfile`], the private key on disk.
 //! Other crates use them: `handle::vault` encrypts and decrypts for a manager,
 //! `handle::key_distribution` distributes the data key, `fleet::secret` has the replicated values,
-//! `worker::secret_files` has the files of tasks.
+//! `worker::files::secret_files` has the files of tasks.
 //!
 //! ```text
 //!  value ──▶ API of any manager ──▶ encrypted with the data key ──▶ log entry (ciphertext)

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
-use worker::task_types::ExecutorError;
+use worker::task::types::ExecutorError;
 use worker_protocol::assignment::Assignment;
 
 /// Blobs and manifests by the last part of their path.

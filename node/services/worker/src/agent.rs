@@ -18,17 +18,18 @@
 //! its tasks running. A registration does wait, because it contains report numbers, and a number
 //! must not stand for two different reports.
 
-use super::core::Worker;
-use super::disk::{self, Disk};
-use super::executor::Executor;
-use super::manager_client::ManagerEvent;
-use super::outbox::{Heartbeat, Outbox};
-use super::ports::TaskPorts;
-use super::proxy_handle::ProxyHandle;
-use super::status::{ConnectionStatus, Status, TaskStatus};
-use super::task_types::{self, ExecutorError, NO_LEASE_NEEDED};
-use super::traffic::Local;
-use super::worker_types::{Effect, Input, RunningAttempt};
+use crate::core::Worker;
+use crate::core::types::{Effect, Input, RunningAttempt};
+use crate::disk::{self, Disk};
+use crate::executor::Executor;
+use crate::http_server::status::{ConnectionStatus, Status, TaskStatus};
+use crate::manager_client::ManagerEvent;
+use crate::manager_client::outbox::{Heartbeat, Outbox};
+use crate::task::types as task_types;
+use crate::task::types::{ExecutorError, NO_LEASE_NEEDED};
+use crate::traffic::Local;
+use crate::traffic::ports::TaskPorts;
+use crate::traffic::proxy_handle::ProxyHandle;
 use base::types::TaskId;
 use rt::clock::{Deadline, Sleep};
 use rt::net::BoxFuture;
@@ -50,7 +51,7 @@ const TICK_MIN: Duration = Duration::from_millis(1);
 
 /// The worker's own time, which continues from the value on disk.
 #[derive(Clone)]
-pub(super) struct WorkerTime {
+pub(crate) struct WorkerTime {
     clock: Clock,
     /// When this process started, on the clock.
     since: Instant,
@@ -89,7 +90,7 @@ impl WorkerTime {
 }
 
 /// A request to the loop.
-pub(super) enum Request {
+pub(crate) enum Request {
     Status(oneshot::Sender<Status>),
     /// Stop the tasks that cannot run without the worker. The answer is the number of tasks that
     /// have not ended, and how long the last of them may still take.
@@ -103,39 +104,39 @@ pub(super) enum Request {
 }
 
 /// Input queues of the loop.
-pub(super) struct Inputs {
+pub(crate) struct Inputs {
     /// Results of the executor.
-    pub(super) results: mpsc::Receiver<Input>,
+    pub(crate) results: mpsc::Receiver<Input>,
     /// Events of the manager client.
-    pub(super) events: mpsc::Receiver<ManagerEvent>,
+    pub(crate) events: mpsc::Receiver<ManagerEvent>,
     /// Requests to the loop.
-    pub(super) requests: mpsc::Receiver<Request>,
+    pub(crate) requests: mpsc::Receiver<Request>,
 }
 
 /// What the loop works with.
-pub(super) struct Context {
-    pub(super) clock: Clock,
+pub(crate) struct Context {
+    pub(crate) clock: Clock,
     /// Runs the executor's futures.
-    pub(super) tasks: TaskGroup,
-    pub(super) executor: Arc<dyn Executor>,
-    pub(super) disk: Disk,
+    pub(crate) tasks: TaskGroup,
+    pub(crate) executor: Arc<dyn Executor>,
+    pub(crate) disk: Disk,
     /// Messages for managers.
-    pub(super) outbox: Arc<Outbox>,
+    pub(crate) outbox: Arc<Outbox>,
     /// Receives the results of the executor.
-    pub(super) results: mpsc::Sender<Input>,
+    pub(crate) results: mpsc::Sender<Input>,
     /// Decrypts the secrets.
-    pub(super) pair: Arc<KeyPair>,
+    pub(crate) pair: Arc<KeyPair>,
     /// Chooses the ports of tasks.
-    pub(super) ports: TaskPorts,
+    pub(crate) ports: TaskPorts,
     /// The healthy tasks behind published ports.
-    pub(super) serving: watch::Sender<Local>,
-    pub(super) proxy: Arc<dyn ProxyHandle>,
+    pub(crate) serving: watch::Sender<Local>,
+    pub(crate) proxy: Arc<dyn ProxyHandle>,
     /// Cancelled when the worker must stop.
-    pub(super) stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
     /// For log messages.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Pause before a failed operation is retried.
-    pub(super) retry: Duration,
+    pub(crate) retry: Duration,
 }
 
 /// A running save.
@@ -188,8 +189,8 @@ enum Event {
 }
 
 /// Runs a worker until it is stopped: lists the running processes, restores the core, then loops.
-pub(super) async fn run(
-    saved: super::worker_types::PersistentState,
+pub(crate) async fn run(
+    saved: crate::core::types::PersistentState,
     timing: task_types::Timing,
     around: Context,
     mut inputs: Inputs,
@@ -509,7 +510,7 @@ impl Agent {
         match effect {
             task_types::Effect::Prepare => {
                 let worker = self.worker.saved().identity().worker;
-                let prepared = super::secret_files::prepare(
+                let prepared = crate::files::secret_files::prepare(
                     &*around.executor,
                     &around.pair,
                     worker,
@@ -563,7 +564,7 @@ impl Agent {
         let (executor, results) = (self.context.executor.clone(), self.context.results.clone());
         let (time, id) = (self.time.clone(), assignment.task);
         let worker = self.worker.saved().identity().worker;
-        let secrets = super::secret_files::open(&self.context.pair, worker, &assignment);
+        let secrets = crate::files::secret_files::open(&self.context.pair, worker, &assignment);
         self.context.tasks.spawn(async move {
             let may_start = may_start.and_then(|until_ms| {
                 let in_time = until_ms == NO_LEASE_NEEDED || time.now_ms() < until_ms;

@@ -19,8 +19,8 @@
     reason = "the worker's file; runs on an I/O thread, and on a simulated disk in the simulator"
 )]
 
-use super::traffic::Catalog;
-use super::worker_types::PersistentState;
+use crate::core::types::PersistentState;
+use crate::traffic::Catalog;
 use base::format_version::refusal;
 use base::types::Incarnation;
 use identity::{Credentials, credentials_file};
@@ -258,7 +258,7 @@ impl Disk {
     }
 
     /// The last known tasks behind published ports; none if they cannot be read.
-    pub(super) async fn catalog(&self) -> Catalog {
+    pub(crate) async fn catalog(&self) -> Catalog {
         let path = self.dir.join(ENDPOINTS);
         let read = self
             .io_thread
@@ -267,7 +267,7 @@ impl Disk {
         base::tolerant::from_json(&bytes).unwrap_or_default()
     }
 
-    pub(super) async fn save_catalog(&self, catalog: &Catalog) -> Result<(), Error> {
+    pub(crate) async fn save_catalog(&self, catalog: &Catalog) -> Result<(), Error> {
         let json = serde_json::to_vec(catalog).expect("it is plain data with text keys");
         let dir = self.dir.clone();
         let work = move || replace(&dir, ENDPOINTS, ENDPOINTS_TEMPORARY, &json);
@@ -276,13 +276,13 @@ impl Disk {
 
     /// Hashes of join tokens whose authority was replaced. A damaged list is an error, because the
     /// worker would trust those authorities again.
-    pub(super) async fn old_tokens(&self) -> Result<Vec<String>, Error> {
+    pub(crate) async fn old_tokens(&self) -> Result<Vec<String>, Error> {
         let path = self.dir.join(OLD_TOKENS);
         self.io_thread.run(move || old_tokens(&path)).await?
     }
 
     /// Adds the hash of a join token to that list.
-    pub(super) async fn add_old_token(&self, hash: String) -> Result<(), Error> {
+    pub(crate) async fn add_old_token(&self, hash: String) -> Result<(), Error> {
         let dir = self.dir.clone();
         let work = move || {
             let mut hashes = old_tokens(&dir.join(OLD_TOKENS))?;
@@ -295,13 +295,13 @@ impl Disk {
     }
 
     /// The worker's certificate; none if there is none. The error says why the file is unusable.
-    pub(super) async fn load_credentials(&self) -> Result<Option<Credentials>, String> {
+    pub(crate) async fn load_credentials(&self) -> Result<Option<Credentials>, String> {
         let dir = self.dir.clone();
         let loading = self.io_thread.run(move || credentials_file::load(&dir));
         loading.await.map_err(|closed| closed.to_string())?
     }
 
-    pub(super) async fn save_credentials(&self, credentials: &Credentials) -> Result<(), Error> {
+    pub(crate) async fn save_credentials(&self, credentials: &Credentials) -> Result<(), Error> {
         let (dir, credentials) = (self.dir.clone(), credentials.clone());
         let path = dir.join(credentials_file::NAME);
         let saving = self
@@ -410,13 +410,13 @@ fn write(dir: &Path, bytes: &[u8]) -> Result<(), Error> {
 }
 
 /// Replaces a file atomically.
-pub(super) fn replace(dir: &Path, name: &str, temporary: &str, bytes: &[u8]) -> Result<(), Error> {
+pub(crate) fn replace(dir: &Path, name: &str, temporary: &str, bytes: &[u8]) -> Result<(), Error> {
     let path = dir.join(name);
     let written = base::files::replace(&path, &dir.join(temporary), bytes);
     written.map_err(Error::io("write", &path))
 }
 
 /// Makes the entries of a directory durable.
-pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
     base::files::sync_dir(dir).map_err(Error::io("sync", dir))
 }

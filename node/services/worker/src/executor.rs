@@ -5,11 +5,11 @@
 //! signal. It stores nothing that the worker needs after a restart; running tasks are found by the
 //! marker on their processes.
 
-use super::logs::{LogPage, LogQuery};
-use super::network::Networking;
-use super::secret_files::SecretFile;
-use super::task_types::{ExecutorError, ProcessHandle, Signal};
-use super::worker_types::RunningAttempt;
+use crate::core::types::RunningAttempt;
+use crate::files::logs::{LogPage, LogQuery};
+use crate::files::secret_files::SecretFile;
+use crate::network::Networking;
+use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest};
 use base::error::{Code, Error};
 use base::types::TaskId;
@@ -144,7 +144,7 @@ pub trait Executor: Send + Sync {
 
     /// Passes input to such a program.
     fn exec_input(&self, task: TaskId, exec: u64, _part: ExecInput) -> InputFuture {
-        Box::pin(async move { Err(super::exec::not_found(task, exec)) })
+        Box::pin(async move { Err(crate::process::exec::not_found(task, exec)) })
     }
 
     /// The output of such a program after these offsets of stdout and stderr.
@@ -154,7 +154,7 @@ pub trait Executor: Send + Sync {
         exec: u64,
         _offsets: [u64; 2],
     ) -> BoxFuture<'static, Result<ExecOutput, Error>> {
-        Box::pin(async move { Err(super::exec::not_found(task, exec)) })
+        Box::pin(async move { Err(crate::process::exec::not_found(task, exec)) })
     }
 
     /// What each of these attempts uses, if it can be measured.

@@ -73,16 +73,12 @@
 //!
 //! # Reading order
 //!
-//! Types: [`task_types`] and [`worker_types`]. One task: [`task`] with `attempt`, `restart` and
-//! `health`. The worker: [`core`] with `lease` and `report`; [`disk`], its file. Running tasks:
-//! [`executor`], the interface; [`process`] with [`logs`] and `cluster_dns`; [`container`];
-//! `volumes`; [`secret_files`].
-//! The program: [`config`]; `running`, start and stop; `agent`, the main loop;
-//! `manager_client` with `outbox`, `managers` and `security`, the connections to managers; `ports`
-//! and `traffic`, the tasks behind published ports, for the proxy (crate `proxy`), with
-//! `certificates` and `proxy_handle`; `peers` with `peer_health`, what workers tell each other
-//! without managers; [`network`], the interface to the network of containers;
-//! `http_server` with [`status`] and `restart_request`, the HTTP server.
+//! The state machines: [`task`], one task; [`core`], the worker; [`disk`], its file. Running tasks:
+//! [`executor`], the interface; [`process`]; [`container`]; [`files`], their logs, volumes and
+//! secrets. The program: [`config`]; `running`, start and stop; `agent`, the main loop;
+//! `manager_client`, the connections to managers; `traffic`, the tasks behind published ports, for
+//! the proxy (crate `proxy`); [`network`], the interface to the network of containers;
+//! [`http_server`], its status and the routes for managers.
 //!
 //! # Caveats
 //!
@@ -107,51 +103,23 @@
 //!   `logs`).
 
 mod agent;
-mod attempt;
-mod certificates;
-mod cluster_dns;
 pub mod config;
 pub mod container;
 pub mod core;
 pub mod disk;
-mod exec;
-mod exec_input;
-mod exec_routes;
 pub mod executor;
-mod health;
-mod http_server;
-mod lease;
-mod log_index;
-pub mod logs;
+pub mod files;
+pub mod http_server;
 mod manager_client;
-mod managers;
-mod metrics;
 pub mod network;
-mod outbox;
-mod peer_health;
-mod peers;
-mod ports;
 pub mod process;
-mod proxy_handle;
-mod pulls;
-mod report;
-mod restart;
-mod restart_request;
 mod running;
-pub mod secret_files;
-mod security;
-mod space;
-pub mod status;
 pub mod task;
-pub mod task_types;
 mod traffic;
-mod traffic_report;
-mod usage;
-mod volumes;
-pub mod worker_types;
+
 pub use config::WorkerConfig;
 pub use core::Worker;
-pub use proxy_handle::ProxyHandle;
 pub use running::{RunningWorker, StartError, start, start_with_proxy};
+pub use traffic::proxy_handle::ProxyHandle;
 #[cfg(test)]
 mod tests;

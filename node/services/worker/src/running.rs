@@ -3,24 +3,24 @@
 //! The same code runs on the operating system and in the simulator: both provide an environment
 //! ([`Env`]) and an executor.
 
-use super::agent::{self, Context, Inputs, Request};
-use super::certificates::Certificates;
-use super::config::WorkerConfig;
-use super::disk::{self, DirLock, Disk};
-use super::executor::Executor;
-use super::http_server;
-use super::manager_client::{ManagerClient, ManagerClientConfig};
-use super::managers::Managers;
-use super::network::Networking;
-use super::outbox::Outbox;
-use super::peers::{Asker, HEARTBEATS_MISSED, Responder};
-use super::ports::TaskPorts;
-use super::proxy_handle::ProxyHandle;
-use super::restart_request::RestartRequest;
-use super::security::Security;
-use super::status::Status;
-use super::task_types::Timing;
-use super::traffic::{self, Catalog};
+use crate::agent::{self, Context, Inputs, Request};
+use crate::config::WorkerConfig;
+use crate::disk::{self, DirLock, Disk};
+use crate::executor::Executor;
+use crate::http_server;
+use crate::http_server::restart_request::RestartRequest;
+use crate::http_server::status::Status;
+use crate::manager_client::managers::Managers;
+use crate::manager_client::outbox::Outbox;
+use crate::manager_client::security::Security;
+use crate::manager_client::{ManagerClient, ManagerClientConfig};
+use crate::network::Networking;
+use crate::task::types::Timing;
+use crate::traffic::certificates::Certificates;
+use crate::traffic::peers::{Asker, HEARTBEATS_MISSED, Responder};
+use crate::traffic::ports::TaskPorts;
+use crate::traffic::proxy_handle::ProxyHandle;
+use crate::traffic::{self, Catalog};
 use base::browsers::CrossSiteGuard;
 use base::config::is_loopback_address;
 use base::feature_level::Release;
@@ -86,11 +86,11 @@ pub struct RunningWorker {
 
 /// A handle for requests to the worker's main loop.
 #[derive(Clone)]
-pub(super) struct WorkerHandle(mpsc::Sender<Request>);
+pub(crate) struct WorkerHandle(mpsc::Sender<Request>);
 
 impl WorkerHandle {
     /// `None` if the loop has ended, has not begun, or has too many requests.
-    pub(super) async fn status(&self) -> Option<Status> {
+    pub(crate) async fn status(&self) -> Option<Status> {
         let (reply, answer) = oneshot::channel();
         self.0.try_send(Request::Status(reply)).ok()?;
         answer.await.ok()
@@ -185,7 +185,7 @@ struct StartArgs {
     disk: Disk,
     claim: DirLock,
     /// The state on disk.
-    saved: super::worker_types::PersistentState,
+    saved: crate::core::types::PersistentState,
     /// Decrypts the secrets.
     pair: Arc<KeyPair>,
     managers: Managers,
@@ -269,9 +269,9 @@ fn begin(
         tables,
     ));
     tasks.spawn(proxy.run(followed));
-    let (pulls, wanted) = watch::channel(super::pulls::Wanted::default());
+    let (pulls, wanted) = watch::channel(crate::manager_client::pulls::Wanted::default());
     let (results_of_pulls, pulled) = watch::channel(Default::default());
-    tasks.spawn(super::pulls::run(
+    tasks.spawn(crate::manager_client::pulls::run(
         env.clock.clone(),
         Arc::clone(&executor),
         Arc::clone(&opening.pair),

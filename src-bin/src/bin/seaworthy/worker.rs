@@ -129,7 +129,7 @@ impl Default for ExecutorOptions {
             runtime: None,
             registry_credentials: None,
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
-            secrets_dir: worker::secret_files::BASE.into(),
+            secrets_dir: worker::files::secret_files::BASE.into(),
             ends_with_program: false,
             log: "info".to_owned(),
         }

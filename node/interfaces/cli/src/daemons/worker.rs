@@ -106,7 +106,7 @@ pub struct Start {
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub image_size_max: Option<u64>,
     /// Directory for the secrets of tasks; must be in memory (tmpfs), never on a disk
-    #[arg(long, value_name = "DIR", default_value = worker::secret_files::BASE)]
+    #[arg(long, value_name = "DIR", default_value = worker::files::secret_files::BASE)]
     pub secrets_dir: PathBuf,
     /// Stop all tasks when the worker stops
     #[arg(long)]

@@ -19,7 +19,7 @@ use client::remote::Remote;
 use service::name_and_slot;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use worker::logs::PAGE_BYTES_MAX;
+use worker::files::logs::PAGE_BYTES_MAX;
 
 /// Poll interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

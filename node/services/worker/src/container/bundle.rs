@@ -7,9 +7,9 @@
 
 use super::image::ImageConfig;
 use super::permanent_error;
+use crate::files::secret_files::{IN_CONTAINER, VARIABLE};
 use crate::process::{PATH, volume_variable};
-use crate::secret_files::{IN_CONTAINER, VARIABLE};
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use rt::process::ContainerRuntime;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -315,7 +315,7 @@ impl Bundle<'_> {
                 )));
             }
             let source = self.volumes.join(self.assignment.volume_dir(volume));
-            let source = source.join(crate::volumes::FILES);
+            let source = source.join(crate::files::volumes::FILES);
             let access = if *read_only { "ro" } else { "rw" };
             mounts.push(bind(&source, target, &["rbind", access]));
         }

@@ -9,7 +9,7 @@
 use super::files::{disk_error, make_parent};
 use super::image::Digest;
 use super::{permanent_error, temporary_error};
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use sha2::Digest as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;

@@ -7,8 +7,8 @@
 
 use super::key::parse_handle;
 use super::{ContainerExecutor, Key, Signal, overlay};
+use crate::files::space::free_and_reserve;
 use crate::process::remove_dir;
-use crate::space::free_and_reserve;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -2,7 +2,7 @@
 
 use super::key::Key;
 use super::{ContainerExecutor, on_io_thread};
-use crate::exec::Launch;
+use crate::process::exec::Launch;
 use api_types::exec::ExecRequest;
 use base::error::{Code, Error};
 use std::sync::Arc;

@@ -8,7 +8,7 @@
 
 use super::image::{DOCUMENT_BYTES_MAX, Digest};
 use super::{permanent_error, temporary_error};
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use sha2::Digest as _;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};

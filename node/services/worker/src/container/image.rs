@@ -1,7 +1,7 @@
 //! Image references, manifests, layers and configurations. Pure.
 
 use crate::process::permanent_error;
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 use std::collections::BTreeMap;

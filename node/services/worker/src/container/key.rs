@@ -1,6 +1,6 @@
 //! Names of containers: by task and attempt, and by the process of the runtime.
 
-use crate::task_types::ProcessHandle;
+use crate::task::types::ProcessHandle;
 use base::types::TaskId;
 use rt::processes::ProcessId;
 

@@ -3,7 +3,7 @@
 //!
 //! The runtime runs in the foreground, one process per attempt. It and the container's own
 //! processes carry the attempt's marker. So containers are awaited and found again in the same way
-//! as the processes of [`super::process`], which also provides directories, logs and volumes. Other
+//! as the processes of [`crate::process`], which also provides directories, logs and volumes. Other
 //! operations are commands of the runtime, with the container's name, which is derived from worker,
 //! task and attempt: `kill` sends a signal, `exec` runs a health check, `delete --force` cleans up.
 //!
@@ -66,14 +66,14 @@ mod zstd;
 
 pub use image::{is_tag, pin};
 
-use super::executor::{Executor, InputFuture};
-use super::logs::{LogPage, LogQuery};
-use super::network::{Attachment, Networking};
-use super::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
-use super::secret_files::SecretFile;
-use super::task_types::{ExecutorError, ProcessHandle, Signal};
-use super::volumes;
-use super::worker_types::RunningAttempt;
+use crate::core::types::RunningAttempt;
+use crate::executor::{Executor, InputFuture};
+use crate::files::logs::{LogPage, LogQuery};
+use crate::files::secret_files::SecretFile;
+use crate::files::volumes;
+use crate::network::{Attachment, Networking};
+use crate::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
+use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
 use base::error::Error;
 use base::knobs::Knobs;
@@ -303,7 +303,7 @@ impl ContainerExecutor {
         let bundle = self.bundle(assignment.task);
         let there = bundle.clone();
         let is_there = on_io_thread(&self.io_thread, move || {
-            super::process::make_dirs(&[task_dir.clone(), state_dir])?;
+            crate::process::make_dirs(&[task_dir.clone(), state_dir])?;
             // The container holds its logs open, and could make them setuid programs.
             files::make_private(&task_dir)?;
             overlay::remove_if_orphaned(&there);

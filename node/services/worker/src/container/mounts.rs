@@ -3,9 +3,9 @@
 use super::layers::{self, Budget};
 use super::tree::{Missing, Tree};
 use super::{permanent_error, temporary_error};
+use crate::files::secret_files::path_of;
 use crate::process::remove_dir;
-use crate::secret_files::path_of;
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Value, json};
 use service::Spec;

@@ -6,7 +6,7 @@ use super::key::Key;
 use super::store::{self, RECORD_FILE, TaskImage};
 use super::{ContainerExecutor, permanent_error, temporary_error};
 use crate::network::{Attachment, Networking};
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;

@@ -5,7 +5,7 @@ use super::image::Source;
 use super::mounts::check_no_link;
 use super::store::Store;
 use super::{on_io_thread, permanent_error};
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use secrets::Plaintext;
 
 #[expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]

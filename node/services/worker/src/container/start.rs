@@ -2,9 +2,9 @@
 
 use super::key::{Key, handle};
 use super::{ContainerExecutor, on_io_thread, overlay, temporary_error};
+use crate::files::secret_files::SecretFile;
 use crate::network::Attachment;
-use crate::secret_files::SecretFile;
-use crate::task_types::{ExecutorError, ProcessHandle};
+use crate::task::types::{ExecutorError, ProcessHandle};
 use rt::processes;
 use rt::processes::{Command, ExitInfo, ProcessId};
 use std::fs;

@@ -41,7 +41,7 @@ use super::tree::Tree;
 use super::usage::{read_cached, read_manifest, tidy, touch};
 use super::{on_io_thread, permanent_error, temporary_error};
 use crate::process::remove_dir;
-use crate::task_types::ExecutorError;
+use crate::task::types::ExecutorError;
 use bytes::Bytes;
 use futures::StreamExt;
 use rt::images;
@@ -114,7 +114,7 @@ impl BundleOptions {
             .spec
             .volumes
             .iter()
-            .zip(crate::volumes::paths(dir, assignment)?);
+            .zip(crate::files::volumes::paths(dir, assignment)?);
         let volumes = volumes.filter(|(mount, _)| !mount.read_only);
         Ok(BundleOptions {
             user: assignment.spec.container.user.clone(),

@@ -6,7 +6,7 @@
 
 use super::environment::{ManagerMode, TestCluster};
 use super::{assignment, writer};
-use crate::task_types::{ProcessHandle, Signal};
+use crate::task::types::{ProcessHandle, Signal};
 use base::types::TaskId;
 use service::{Desired, Spec, State};
 use worker_protocol::assignment::Assignment;

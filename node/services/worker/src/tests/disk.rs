@@ -6,8 +6,8 @@
 
 use super::{assignment, timing, writer};
 use crate::core::Worker;
+use crate::core::types::{Input, PersistentState};
 use crate::disk::{Decoded, Disk, Error, decode, encode};
-use crate::worker_types::{Input, PersistentState};
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
 use proptest::prelude::*;
 use rt::{IoThread, real};

@@ -1,12 +1,12 @@
 //! The environment of a complete worker in a test: scripted managers on real sockets, and an
 //! executor whose processes are entries in a table that survives the worker.
 
+use crate::core::types::RunningAttempt;
 use crate::executor::Executor;
+use crate::files::secret_files::SecretFile;
+use crate::http_server::status::Status;
 use crate::network::Networking;
-use crate::secret_files::SecretFile;
-use crate::status::Status;
-use crate::task_types::{ExecutorError, ProcessHandle, Signal};
-use crate::worker_types::RunningAttempt;
+use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use crate::{RunningWorker, StartError, WorkerConfig, start};
 use access::AuthMode;
 use base::knobs::Knobs;

@@ -2,7 +2,7 @@
 
 use super::model::Model;
 use super::{assignment, kind};
-use crate::worker_types::{Input, PersistentState};
+use crate::core::types::{Input, PersistentState};
 use base::types::{ClusterId, Epoch, WorkerId};
 use service::Desired;
 use worker_protocol::assignment::Assignments;

@@ -16,7 +16,7 @@ mod sealed_secrets;
 mod security;
 mod task;
 
-use super::task_types::Timing;
+use crate::task::types::Timing;
 use base::knobs::Knobs;
 use base::types::{ServiceId, TaskId};
 use service::spec::{Health, HealthCheck, Mount, RestartCondition};
@@ -30,7 +30,7 @@ fn timing() -> Timing {
 }
 
 /// Task `id` with `spec`, to be run.
-pub(super) fn assignment(id: u64, spec: Spec) -> Assignment {
+pub(crate) fn assignment(id: u64, spec: Spec) -> Assignment {
     Assignment {
         task: TaskId(id),
         service: ServiceId(1),
@@ -47,7 +47,7 @@ pub(super) fn assignment(id: u64, spec: Spec) -> Assignment {
 }
 
 /// A service with a single-writer volume and a lease.
-pub(super) fn writer(volume: &str) -> Spec {
+pub(crate) fn writer(volume: &str) -> Spec {
     Spec {
         lease: true,
         ..database(volume)
@@ -55,7 +55,7 @@ pub(super) fn writer(volume: &str) -> Spec {
 }
 
 /// A service with a single-writer volume.
-pub(super) fn database(volume: &str) -> Spec {
+pub(crate) fn database(volume: &str) -> Spec {
     let mut spec = Spec::new("db", &["db"]);
     spec.volumes.push(Mount {
         volume: volume.to_owned(),

@@ -3,11 +3,11 @@
 
 use super::{kind, timing};
 use crate::core::Worker;
+use crate::core::types::{Effect, Input, PersistentState, RunningAttempt};
 use crate::disk;
 use crate::disk::Decoded;
-use crate::task_types;
-use crate::task_types::{ExecutorError, NO_LEASE_NEEDED, ProcessHandle, Signal};
-use crate::worker_types::{Effect, Input, PersistentState, RunningAttempt};
+use crate::task::types as task_types;
+use crate::task::types::{ExecutorError, NO_LEASE_NEEDED, ProcessHandle, Signal};
 use base::types::{Incarnation, TaskId};
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,10 +3,10 @@
 use super::model::{Model, ModelConfig, Op};
 use super::{assignment, kind, timing};
 use crate::core::Worker;
+use crate::core::types::{Input, PersistentState};
 use crate::task::Task;
-use crate::task_types;
-use crate::task_types::{Effect, ExecutorError, NO_LEASE_NEEDED, ProcessHandle};
-use crate::worker_types::{Input, PersistentState};
+use crate::task::types as task_types;
+use crate::task::types::{Effect, ExecutorError, NO_LEASE_NEEDED, ProcessHandle};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use proptest::prelude::*;
 use service::{Desired, State};

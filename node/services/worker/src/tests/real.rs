@@ -6,9 +6,9 @@
 
 use super::assignment;
 use crate::executor::Executor;
-use crate::logs::{LogQuery, LogStream, Since};
+use crate::files::logs::{LogQuery, LogStream, Since};
 use crate::process::ProcessExecutor;
-use crate::task_types::{ProcessHandle, Signal};
+use crate::task::types::{ProcessHandle, Signal};
 use base::knobs::Knobs;
 use base::types::TaskId;
 use rt::{Env, real};

@@ -2,9 +2,9 @@
 
 use super::{assignment, database, timing, writer};
 use crate::core::Worker;
-use crate::task_types::{Effect, Input, ProcessHandle, Signal};
-use crate::worker_types;
-use crate::worker_types::{PersistentState, RunningAttempt};
+use crate::core::types as worker_types;
+use crate::core::types::{PersistentState, RunningAttempt};
+use crate::task::types::{Effect, Input, ProcessHandle, Signal};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use service::{Desired, Spec, State};
 use worker_protocol::assignment::Assignment;

@@ -7,7 +7,7 @@
 use super::assignment;
 use super::environment::TestCluster;
 use crate::RunningWorker;
-use crate::status::Status;
+use crate::http_server::status::Status;
 use api_types::exec::INCARNATION_HEADER;
 use futures::FutureExt;
 use service::Spec;

@@ -5,7 +5,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use crate::secret_files::open;
+use crate::files::secret_files::open;
 use base::error::Code;
 use base::records::EntryContext;
 use base::types::{Epoch, NodeId, TaskId, WorkerId};

@@ -5,7 +5,7 @@
 )]
 
 use crate::disk::Disk;
-use crate::security::Security;
+use crate::manager_client::security::Security;
 use base::types::{ClusterId, NodeId, WorkerId};
 use identity::authority::USER_LIFETIME;
 use identity::credentials::answer_pem;

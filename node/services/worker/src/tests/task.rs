@@ -2,7 +2,7 @@
 
 use super::{assignment, checked, timing, writer};
 use crate::task::Task;
-use crate::task_types::{Effect, ExecutorError, Input, NO_LEASE_NEEDED, ProcessHandle, Signal};
+use crate::task::types::{Effect, ExecutorError, Input, NO_LEASE_NEEDED, ProcessHandle, Signal};
 use service::spec::{RestartCondition, StopSignal};
 use service::{Desired, Spec, State};
 use worker_protocol::report::Exit;
@@ -111,7 +111,7 @@ fn a_task_leaves_the_proxies_before_it_gets_its_stop_signal() {
     });
     let until_ms = NO_LEASE_NEEDED;
     task.step(Input::Permit { until_ms });
-    task.step(Input::Prepared(Ok(crate::task_types::Listening {
+    task.step(Input::Prepared(Ok(crate::task::types::Listening {
         ports: vec![20_001],
         container: None,
     })));

@@ -1,0 +1,611 @@
+//! The worker as a pure state machine: its tasks, the assignments, unacknowledged reports, the
+//! lease, and the state on disk.
+//!
+//! [`Worker::step`] takes an input and the time and returns effects. The agent carries them out in
+//! order and feeds the results back.
+//!
+//! The worker does not depend on managers: without them, a few inputs are missing.
+//!
+//! Invariants:
+//! - Assignments older than those on disk are never applied (compared by epoch, then version).
+//! - A report is on disk under its number before it is sent.
+//! - A task that needs the lease has a permit only while the lease lasts.
+//! - A task with a single-writer volume starts only while there is no orphan, and while no other
+//!   task uses the volume.
+//!
+//! Time is the worker's own, summed over all its runs ([`Worker::time_ms`]); it does not advance
+//! while the worker is down.
+
+mod lease;
+mod report;
+pub mod types;
+
+use crate::core::lease::Lease;
+use crate::core::types::{Effect, Input, PersistentState, RunningAttempt};
+use crate::task::types::{NO_LEASE_NEEDED, ProcessHandle, Timing};
+use crate::task::{Task, types as task_types};
+use base::types::{ClusterId, Epoch, TaskId, WorkerId};
+use service::{Desired, State};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use worker_protocol::assignment::Assignments;
+use worker_protocol::report::{Exit, Identity, Observation, Registration, Report};
+
+/// State of the connection to managers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ConnectionState {
+    /// Not connected.
+    #[default]
+    Disconnected,
+    /// Connected; the registration is sent.
+    Registering,
+    /// Registered: reports and heartbeats are sent.
+    Registered,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Worker {
+    /// The state on disk, or about to be written.
+    saved: PersistentState,
+    timing: Timing,
+    /// Whether the worker has not registered since its process started.
+    process_restarted: bool,
+    connection: ConnectionState,
+    /// Heartbeat interval, as the leader last asked for it, milliseconds.
+    heartbeat_interval_ms: u64,
+    /// Due time of the next heartbeat, milliseconds.
+    heartbeat_at_ms: u64,
+    lease: Lease,
+    /// Whether the last answer to a heartbeat granted no lease, because assignments were missing.
+    has_missed_lease: bool,
+    /// Processes that carry the worker's marker but belong to none of its attempts, and the due
+    /// time of the next kill, milliseconds.
+    orphans: BTreeMap<(TaskId, u32), u64>,
+    /// Set once the worker is shutting down.
+    shutdown: Option<Shutdown>,
+}
+
+/// Parameters of a shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Shutdown {
+    /// Whether all tasks stop with the worker.
+    all_tasks: bool,
+    /// Upper bound of the grace period, milliseconds.
+    grace_max_ms: u64,
+}
+
+impl Worker {
+    /// Creates a worker from the state on disk and the running processes. Processes of the newest
+    /// attempt of each task are adopted; all others are orphans and are killed. `exits` has how the
+    /// newest attempts of the other tasks have ended, where that is known.
+    pub fn resume(
+        saved: PersistentState,
+        (found, exits): (Vec<RunningAttempt>, BTreeMap<TaskId, Exit>),
+        timing: Timing,
+    ) -> (Self, Vec<Effect>) {
+        let mut worker = Worker {
+            saved,
+            timing,
+            process_restarted: true,
+            connection: ConnectionState::Disconnected,
+            heartbeat_interval_ms: timing.heartbeat_ms,
+            heartbeat_at_ms: 0,
+            lease: Lease::default(),
+            has_missed_lease: false,
+            orphans: BTreeMap::new(),
+            shutdown: None,
+        };
+        let now_ms = worker.time_ms();
+        worker
+            .saved
+            .tasks
+            .values_mut()
+            .for_each(Task::revoke_permit);
+        let mut taken: BTreeMap<TaskId, ProcessHandle> = BTreeMap::new();
+        for RunningAttempt {
+            task,
+            attempt,
+            handle,
+        } in found
+        {
+            let known = worker.saved.tasks.get(&task);
+            match known.is_some_and(|known| known.owns(attempt, &handle))
+                && !taken.contains_key(&task)
+            {
+                true => drop(taken.insert(task, handle)),
+                false => drop(worker.orphans.insert((task, attempt), now_ms)),
+            }
+        }
+        // A permit starts the next attempt of a waiting task. That one is not from before the
+        // restart, so it has not ended just because it was not found.
+        let tasks = worker.saved.tasks.iter();
+        let inputs: Vec<_> = tasks
+            .map(|(id, task)| {
+                let exit = exits.get(id).copied().unwrap_or(Exit::UNKNOWN);
+                let found = taken.remove(id).ok_or(exit);
+                match task.is_waiting() {
+                    true => (*id, task_types::Input::Tick),
+                    false => (*id, task_types::Input::Resumed { found }),
+                }
+            })
+            .collect();
+        let mut effects = Vec::new();
+        // Permits first: a task that needs no lease must not be treated as if it had lost one.
+        worker.grant_permits(now_ms, &mut effects);
+        for (id, input) in inputs {
+            worker.step_task(id, input, now_ms, &mut effects);
+        }
+        worker.do_due(now_ms, &mut effects);
+        (worker, in_order(effects))
+    }
+
+    /// The state that must be durable before the effects behind [`Effect::Persist`].
+    pub fn saved(&self) -> &PersistentState {
+        &self.saved
+    }
+
+    /// The worker's own time at its last step, milliseconds. It never goes back across restarts:
+    /// the agent adds the time since [`Worker::resume`] to the value at that moment.
+    pub fn time_ms(&self) -> u64 {
+        self.saved.time_ms
+    }
+
+    pub fn task(&self, id: TaskId) -> Option<&Task> {
+        self.saved.tasks.get(&id)
+    }
+
+    /// In order of their ids.
+    pub fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.saved.tasks.values()
+    }
+
+    /// End of the lease, in the worker's own time, milliseconds; zero: no lease.
+    pub fn lease_until_ms(&self) -> u64 {
+        self.lease.until_ms()
+    }
+
+    /// When watchdogs kill the tasks that need a lease, in the worker's own time, milliseconds;
+    /// zero: no lease. This is later than the worker's own kill, so that a healthy worker can stop
+    /// its tasks gracefully, and early enough before the end of the lease for the watchdog to
+    /// finish.
+    pub fn watchdog_deadline_ms(&self) -> u64 {
+        let margin_ms = self.timing.lease_margin_ms / 2;
+        self.lease.until_ms().saturating_sub(margin_ms)
+    }
+
+    /// The number of tasks whose process must end before the worker does, and when the last of them
+    /// is killed, in the worker's own time, milliseconds.
+    pub fn shutdown_progress(&self) -> (usize, u64) {
+        let left = self.tasks().filter(|task| task.blocks_shutdown());
+        let kills = left.map(|task| task.kill_ms(&self.timing));
+        kills.fold((0, 0), |(count, last), kill_ms| {
+            (count + 1, last.max(kill_ms))
+        })
+    }
+
+    /// Unacknowledged reports, oldest first.
+    pub fn reports(&self) -> impl Iterator<Item = &Report> {
+        self.saved.reports.waiting()
+    }
+
+    /// When the worker must be stepped next, if time alone can change anything.
+    pub fn wake_ms(&self) -> Option<u64> {
+        let heartbeat =
+            (self.connection == ConnectionState::Registered).then_some(self.heartbeat_at_ms);
+        let orphans = self.orphans.values().copied();
+        let tasks = self.tasks().filter_map(|task| task.wake_ms(&self.timing));
+        tasks.chain(heartbeat).chain(orphans).min()
+    }
+
+    /// Applies `input` at `now_ms` of the worker's time and returns the effects. Time never goes
+    /// back.
+    pub fn step(&mut self, input: Input, now_ms: u64) -> Vec<Effect> {
+        let now_ms = now_ms.max(self.saved.time_ms);
+        self.saved.time_ms = now_ms;
+        let before = (self.saved.epoch, self.saved.assignments_version);
+        let mut effects = Vec::new();
+        match input {
+            Input::Tick => {}
+            Input::Connected => self.connected(&mut effects),
+            Input::Disconnected => {
+                self.connection = ConnectionState::Disconnected;
+                self.lease.disconnected();
+            }
+            Input::Adopted { from, by } => {
+                // Saved with the registration, which follows.
+                if self.saved.identity.cluster == from {
+                    self.saved.identity.cluster = by;
+                }
+            }
+            Input::Registered {
+                cluster,
+                worker,
+                epoch,
+            } => self.registered(cluster, worker, epoch, now_ms, &mut effects),
+            Input::Removed { worker } => {
+                // The identity stays, so that managers recognise a removed worker. Registration
+                // under a new id replaces it.
+                if worker == self.saved.identity.worker {
+                    self.remove_all_tasks(now_ms, &mut effects);
+                }
+            }
+            Input::Assigned(assignments) => self.assigned(assignments, now_ms, &mut effects),
+            Input::HeartbeatAnswered {
+                heartbeat,
+                epoch,
+                assignments_version,
+                lease_ms,
+                heartbeat_interval_ms,
+            } => {
+                if epoch == self.saved.epoch {
+                    self.set_heartbeat_interval(heartbeat_interval_ms, now_ms);
+                }
+                // If managers have newer assignments, the lease might be for tasks that they have
+                // taken away from this worker. The same holds for a lease before the registration's
+                // first assignments.
+                let known = 1..=self.saved.assignments_version;
+                self.has_missed_lease =
+                    epoch != self.saved.epoch || !known.contains(&assignments_version);
+                if !self.has_missed_lease {
+                    self.lease.answered(heartbeat, lease_ms);
+                }
+            }
+            Input::Acknowledged {
+                incarnation,
+                number,
+            } => {
+                if incarnation == self.saved.identity.incarnation {
+                    self.saved.reports.acknowledged(number);
+                }
+            }
+            Input::Task(id, input) => match input {
+                // Only the core sends these.
+                task_types::Input::Permit { .. }
+                | task_types::Input::Shutdown { .. }
+                | task_types::Input::Resumed { .. } => {}
+                input => self.step_task(id, input, now_ms, &mut effects),
+            },
+            Input::OrphanEnded { task, attempt } => self.orphan_gone(task, attempt, &mut effects),
+            Input::Shutdown {
+                all_tasks: is_all,
+                grace_max_ms,
+            } => {
+                self.shutdown = Some(Shutdown {
+                    all_tasks: is_all,
+                    grace_max_ms,
+                });
+                for id in self.ids() {
+                    self.stop_for_shutdown(id, now_ms, &mut effects);
+                }
+            }
+        }
+        self.do_due(now_ms, &mut effects);
+        // Older assignments could start a task that another worker has taken over.
+        assert!(before <= (self.saved.epoch, self.saved.assignments_version));
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+        in_order(effects)
+    }
+
+    /// Panics if the state could not be read from the disk, or if a permit exceeds the lease.
+    fn check_invariants(&self) {
+        assert!(self.saved.is_consistent());
+        for task in self.tasks().filter(|task| task.assignment().spec.lease) {
+            assert!(task.permit_until_ms() <= self.lease.until_ms());
+        }
+    }
+
+    /// Panics if another task may write to a volume of the task `id`, whose process is to start.
+    fn check_only_writer(&self, id: TaskId) {
+        for volume in self.task(id).into_iter().flat_map(volumes) {
+            let others = self.tasks().filter(|task| task.assignment().task != id);
+            let mut used = others
+                .filter(|task| task.may_have_process())
+                .flat_map(volumes);
+            assert!(
+                used.all(|used| used != volume),
+                "volume {volume} gets a second writer"
+            );
+        }
+    }
+
+    /// Sends the registration, with all tasks.
+    fn connected(&mut self, effects: &mut Vec<Effect>) {
+        self.connection = ConnectionState::Registering;
+        effects.push(Effect::Register(Box::new(Registration {
+            identity: self.saved.identity,
+            epoch: self.saved.epoch,
+            assignments_version: self.saved.assignments_version,
+            process_restarted: self.process_restarted,
+            tasks: (self.saved.tasks.iter())
+                .map(|(id, task)| (*id, task.observation()))
+                .collect(),
+            newest_report: self.saved.reports.newest(),
+        })));
+    }
+
+    /// Handles a successful registration.
+    fn registered(
+        &mut self,
+        cluster: ClusterId,
+        worker: WorkerId,
+        epoch: Epoch,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        let identity = self.saved.identity;
+        if self.connection == ConnectionState::Disconnected {
+            return;
+        }
+        if identity.worker != WorkerId::default() && identity.cluster != cluster {
+            let own = identity.cluster;
+            return effects.push(Effect::RegistrationRejected(format!(
+                "this worker belongs to cluster {own}, not to {cluster}: to move it, start it with an empty data directory"
+            )));
+        }
+        if epoch < self.saved.epoch || (self.process_restarted && epoch == self.saved.epoch) {
+            let own = self.saved.epoch;
+            return effects.push(Effect::RegistrationRejected(format!(
+                "a manager registered this worker in epoch {epoch}, which has ended: the current epoch is {own}"
+            )));
+        }
+        if identity.worker != WorkerId::default() && identity.worker != worker {
+            // The worker was removed and has joined again under a new id: its old tasks and reports
+            // are obsolete.
+            self.remove_all_tasks(now_ms, effects);
+        }
+        if epoch > self.saved.epoch {
+            self.saved.epoch = epoch;
+            self.saved.assignments_version = 0;
+            // Keep the lease of the previous registration, because managers count it too. Ignore
+            // its outstanding answers.
+            self.lease.disconnected();
+        }
+        self.saved.identity = Identity {
+            cluster,
+            worker,
+            ..identity
+        };
+        assert_eq!(self.saved.epoch, epoch);
+        self.process_restarted = false;
+        self.connection = ConnectionState::Registered;
+        self.heartbeat_at_ms = now_ms;
+        effects.push(Effect::Persist);
+        effects.extend(self.reports().cloned().map(Effect::Report));
+    }
+
+    /// Sets the heartbeat interval that the leader asks for.
+    fn set_heartbeat_interval(&mut self, heartbeat_interval_ms: Option<u64>, now_ms: u64) {
+        let usual_ms = self.timing.heartbeat_ms;
+        let heartbeat_interval_ms =
+            heartbeat_interval_ms.map_or(usual_ms, |heartbeat_interval_ms| {
+                heartbeat_interval_ms.max(task_types::HEARTBEAT_INTERVAL_MS_MIN)
+            });
+        self.heartbeat_interval_ms = heartbeat_interval_ms.min(usual_ms);
+        let next_ms = now_ms.saturating_add(self.heartbeat_interval_ms);
+        self.heartbeat_at_ms = self.heartbeat_at_ms.min(next_ms);
+    }
+
+    /// Stops and removes all tasks.
+    fn remove_all_tasks(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        for id in self.ids() {
+            let gone = task_types::Input::Desired(Desired::Remove);
+            self.step_task(id, gone, now_ms, effects);
+        }
+        self.lease.revoke();
+    }
+
+    /// Applies new assignments.
+    fn assigned(&mut self, assignments: Assignments, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Assignments {
+            epoch,
+            assignments_version,
+            tasks,
+        } = assignments;
+        if (epoch, assignments_version) <= (self.saved.epoch, self.saved.assignments_version)
+            || epoch != self.saved.epoch
+        {
+            return; // Outdated, or of another registration.
+        }
+        if self.connection != ConnectionState::Registered {
+            return; // Assignments for this worker come after its registration.
+        }
+        self.saved.assignments_version = assignments_version;
+        effects.push(Effect::Persist);
+        let wanted: BTreeSet<TaskId> = tasks.iter().map(|given| given.task).collect();
+        for id in self.ids() {
+            if !wanted.contains(&id) {
+                let gone = task_types::Input::Desired(Desired::Remove);
+                self.step_task(id, gone, now_ms, effects);
+            }
+        }
+        let has_missed_lease = std::mem::take(&mut self.has_missed_lease);
+        for given in tasks {
+            let (id, desired) = (given.task, given.desired);
+            let is_new = !self.saved.tasks.contains_key(&id);
+            if given.spec.lease && (is_new || has_missed_lease) {
+                // The task needs a lease, and only a heartbeat gets one.
+                self.heartbeat_at_ms = now_ms;
+            }
+            match self.saved.tasks.entry(id) {
+                Entry::Occupied(mut known) => known.get_mut().update(given),
+                Entry::Vacant(place) => {
+                    place.insert(Task::new(given));
+                    self.stop_for_shutdown(id, now_ms, effects);
+                }
+            }
+            self.step_task(id, task_types::Input::Desired(desired), now_ms, effects);
+        }
+    }
+
+    /// If the worker is shutting down, stops a task that cannot run without it.
+    fn stop_for_shutdown(&mut self, id: TaskId, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Some(retires) = self.shutdown else { return };
+        let is_tied = |task: &Task| task.assignment().spec.lease;
+        if retires.all_tasks || self.task(id).is_some_and(is_tied) {
+            let grace_max_ms = retires.grace_max_ms;
+            let retire = task_types::Input::Shutdown { grace_max_ms };
+            self.step_task(id, retire, now_ms, effects);
+        }
+    }
+
+    /// An orphan has ended. If the worker has no such task, it reports the task as failed.
+    fn orphan_gone(&mut self, task: TaskId, attempt: u32, effects: &mut Vec<Effect>) {
+        if self.orphans.remove(&(task, attempt)).is_none() || self.task(task).is_some() {
+            return;
+        }
+        let observation = Observation {
+            state: State::Failed,
+            restarting: false,
+            attempts: attempt,
+            exit: Some(Exit::UNKNOWN),
+            message: "killed: this worker had no record of the task".to_owned(),
+            ports: Vec::new(),
+            container: None,
+        };
+        self.report(task, observation, effects);
+    }
+
+    /// Updates permits, then handles everything that is due.
+    fn do_due(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        self.grant_permits(now_ms, effects);
+        for id in self.due(now_ms) {
+            self.step_task(id, task_types::Input::Tick, now_ms, effects);
+        }
+        // A task that has just ended may have released a volume that another task waits for.
+        self.grant_permits(now_ms, effects);
+        for ((task, attempt), again_ms) in &mut self.orphans {
+            if *again_ms <= now_ms {
+                *again_ms = now_ms.saturating_add(self.timing.kill_retry_ms);
+                let (task, attempt) = (*task, *attempt);
+                effects.push(Effect::EndOrphan { task, attempt });
+            }
+        }
+        if self.connection == ConnectionState::Registered && self.heartbeat_at_ms <= now_ms {
+            self.heartbeat_at_ms = now_ms.saturating_add(self.heartbeat_interval_ms);
+            effects.push(Effect::Heartbeat {
+                number: self.lease.sending(now_ms),
+                epoch: self.saved.epoch,
+                assignments_version: self.saved.assignments_version,
+                reports: self.saved.reports.newest(),
+            });
+        }
+    }
+
+    /// Updates the permit of each task.
+    fn grant_permits(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        let mut held: BTreeSet<String> = BTreeSet::new();
+        for task in self.tasks().filter(|task| task.may_have_process()) {
+            held.extend(volumes(task).map(str::to_owned));
+        }
+        for id in self.ids() {
+            let Some(task) = self.task(id) else { continue };
+            let until_ms = if !task.may_have_process() && self.is_in_use(task, &held) {
+                0
+            } else if task.assignment().spec.lease {
+                self.lease.until_ms()
+            } else {
+                NO_LEASE_NEEDED
+            };
+            if !task.may_have_process() && task.is_waiting() && until_ms > now_ms {
+                held.extend(volumes(task).map(str::to_owned));
+            }
+            if task.permit_until_ms() != until_ms {
+                self.step_task(id, task_types::Input::Permit { until_ms }, now_ms, effects);
+            }
+        }
+    }
+
+    /// Whether a task must not start because of another process: an orphan, or a task that uses one
+    /// of the volumes in `held`. Nothing is known about the volumes and slots of orphans.
+    fn is_in_use(&self, task: &Task, held: &BTreeSet<String>) -> bool {
+        let (id, spec) = (task.assignment().task, &task.assignment().spec);
+        if spec.is_single_writer() || spec.lease {
+            return !self.orphans.is_empty() || volumes(task).any(|volume| held.contains(volume));
+        }
+        let mut own_orphans = self.orphans.range((id, 0)..=(id, u32::MAX));
+        own_orphans.next().is_some()
+    }
+
+    /// Steps one task, and numbers its reports.
+    fn step_task(
+        &mut self,
+        id: TaskId,
+        input: task_types::Input,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(task) = self.saved.tasks.get_mut(&id) else {
+            return;
+        };
+        for effect in task.step(input, now_ms, &self.timing) {
+            if matches!(effect, task_types::Effect::Start { .. }) {
+                self.check_only_writer(id);
+            }
+            match effect {
+                task_types::Effect::Persist => effects.push(Effect::Persist),
+                task_types::Effect::Report(observation) => self.report(id, observation, effects),
+                task_types::Effect::Remove => {
+                    // Nobody would stop its process any more.
+                    assert!(!self.task(id).is_some_and(Task::may_have_process));
+                    self.saved.tasks.remove(&id);
+                    effects.push(Effect::Persist);
+                    effects.push(Effect::Remove(id));
+                }
+                effect => effects.push(Effect::Task(id, effect)),
+            }
+        }
+    }
+
+    /// Numbers and stores a report; sends it if the worker is registered.
+    fn report(&mut self, task: TaskId, observation: Observation, effects: &mut Vec<Effect>) {
+        let report = self.saved.reports.add(task, observation);
+        effects.push(Effect::Persist);
+        if self.connection == ConnectionState::Registered {
+            effects.push(Effect::Report(report));
+        }
+    }
+
+    /// Tasks for which time alone may change something now. The others are not stepped.
+    fn due(&self, now_ms: u64) -> Vec<TaskId> {
+        let due = |task: &&Task| {
+            let wake_ms = task.wake_ms(&self.timing);
+            task.is_waiting() || wake_ms.is_some_and(|wake_ms| wake_ms <= now_ms)
+        };
+        let due = self.tasks().filter(due);
+        due.map(|task| task.assignment().task).collect()
+    }
+
+    fn ids(&self) -> Vec<TaskId> {
+        self.saved.tasks.keys().copied().collect()
+    }
+}
+
+/// The volumes for which a task must be the only writer.
+fn volumes(task: &Task) -> impl Iterator<Item = &str> {
+    let mounts = task.assignment().spec.volumes.iter();
+    mounts
+        .filter(|mount| !mount.shared)
+        .map(|mount| mount.volume.as_str())
+}
+
+/// Sorts effects into the order of execution and keeps one `Persist`.
+fn in_order(mut effects: Vec<Effect>) -> Vec<Effect> {
+    effects.sort_by_key(Effect::order);
+    effects.dedup_by(|a, b| *a == Effect::Persist && *b == Effect::Persist);
+    // After a crash, the worker must know each process and each report that exists outside of it.
+    let must_wait = |effect: &Effect| {
+        matches!(
+            effect,
+            Effect::Report(_)
+                | Effect::Remove(_)
+                | Effect::Task(_, task_types::Effect::Start { .. })
+        )
+    };
+    let mut early = effects
+        .iter()
+        .take_while(|effect| **effect != Effect::Persist);
+    debug_assert!(!early.any(must_wait));
+    effects
+}

@@ -1,0 +1,7 @@
+//! The files of tasks on a worker: their logs, volumes and secrets.
+
+mod log_index;
+pub mod logs;
+pub mod secret_files;
+pub(crate) mod space;
+pub(crate) mod volumes;

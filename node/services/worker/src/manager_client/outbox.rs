@@ -1,0 +1,217 @@
+//! Messages for managers that are not sent yet.
+//!
+//! Not a queue: a new registration or heartbeat replaces the older one, and a new report replaces
+//! the older one of the same task. So the size is bounded by the number of the worker's tasks,
+//! however long managers are unavailable, and the worker's loop never waits for the network.
+
+use base::types::Epoch;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use worker_protocol::report::Registration;
+use worker_protocol::report::Report;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Heartbeat {
+    pub(crate) number: u64,
+    /// Epoch of the registration.
+    pub(crate) epoch: Epoch,
+    /// Version of the worker's assignments.
+    pub(crate) assignments_version: u64,
+    /// Number of the newest report.
+    pub(crate) reports: u64,
+}
+
+/// The next message of a registration.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Message {
+    /// The core has rejected this registration.
+    RegistrationRejected(String),
+    Heartbeat(Heartbeat),
+    /// Oldest first. They are sent again until they are acknowledged.
+    Reports(Vec<Report>),
+}
+
+/// Unsent messages.
+#[derive(Default)]
+struct Unsent {
+    registration: Option<Box<Registration>>,
+    /// The newest heartbeat.
+    heartbeat: Option<Heartbeat>,
+    /// By number.
+    reports: BTreeMap<u64, Report>,
+    /// Why the core rejected the newest registration.
+    rejected: Option<String>,
+}
+
+/// The worker's loop writes messages, the manager client takes them.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    /// The lock is never held across an await.
+    unsent: Mutex<Unsent>,
+    /// Notified when a message was added.
+    changed: Notify,
+}
+
+impl Outbox {
+    /// Starts a new registration: drops the messages of the previous one.
+    pub(crate) fn begin(&self) {
+        *self.lock() = Unsent::default();
+    }
+
+    /// Also drops reports that have arrived since [`Outbox::begin`], because they had waited for
+    /// the disk. Managers acknowledge a number with all lower ones, so none may be sent without its
+    /// predecessors. The core adds all reports again after the registration.
+    pub(crate) fn register(&self, registration: Box<Registration>) {
+        self.put(|waiting| {
+            waiting.reports.clear();
+            waiting.registration = Some(registration);
+        });
+    }
+
+    pub(crate) fn heartbeat(&self, heartbeat: Heartbeat) {
+        self.put(|waiting| waiting.heartbeat = Some(heartbeat));
+    }
+
+    pub(crate) fn report(&self, report: Report) {
+        self.put(|waiting| {
+            waiting.reports.retain(|_, older| older.task != report.task);
+            waiting.reports.insert(report.number, report);
+        });
+    }
+
+    /// The core has rejected the newest registration.
+    pub(crate) fn reject_registration(&self, why: String) {
+        self.put(|waiting| waiting.rejected = Some(why));
+    }
+
+    /// Managers have received all reports up to `number`.
+    pub(crate) fn acknowledged(&self, number: u64) {
+        self.lock().reports.retain(|waiting, _| *waiting > number);
+    }
+
+    pub(crate) async fn next_registration(&self) -> Box<Registration> {
+        self.next(|waiting| waiting.registration.take()).await
+    }
+
+    /// Returns the next message. Heartbeats come first, because the lease depends on them; then at
+    /// most `len_max` reports.
+    pub(crate) async fn next_message(&self, len_max: usize) -> Message {
+        let due = |waiting: &mut Unsent| {
+            if let Some(why) = waiting.rejected.take() {
+                return Some(Message::RegistrationRejected(why));
+            }
+            if let Some(heartbeat) = waiting.heartbeat.take() {
+                return Some(Message::Heartbeat(heartbeat));
+            }
+            let oldest = waiting.reports.values().take(len_max).cloned();
+            let reports: Vec<Report> = oldest.collect();
+            (!reports.is_empty()).then_some(Message::Reports(reports))
+        };
+        self.next(due).await
+    }
+
+    /// Waits until `take` returns a message. At most one caller waits at a time.
+    async fn next<T>(&self, mut take: impl FnMut(&mut Unsent) -> Option<T>) -> T {
+        loop {
+            // `Notify` keeps one permit, so a message that is added between the check and the wait
+            // is not missed.
+            if let Some(found) = take(&mut self.lock()) {
+                return found;
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    /// Changes the messages and notifies the manager client.
+    fn put(&self, change: impl FnOnce(&mut Unsent)) {
+        change(&mut self.lock());
+        self.changed.notify_one();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Unsent> {
+        self.unsent.lock().expect("no holder of the lock panics")
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "#[tokio::test] builds a runtime")]
+mod tests {
+    use super::*;
+    use base::types::TaskId;
+    use futures::FutureExt as _;
+    use service::State;
+    use worker_protocol::report::{Identity, Observation};
+
+    fn report(number: u64, task: u64) -> Report {
+        Report {
+            number,
+            task: TaskId(task),
+            observation: Observation {
+                state: State::Running,
+                restarting: false,
+                attempts: 1,
+                exit: None,
+                message: String::new(),
+                ports: Vec::new(),
+                container: None,
+            },
+        }
+    }
+
+    fn test_heartbeat(number: u64) -> Heartbeat {
+        Heartbeat {
+            number,
+            epoch: Epoch(1),
+            assignments_version: 1,
+            reports: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn newer_messages_replace_older_ones_and_heartbeats_go_first() {
+        let outbox = Outbox::default();
+        for (number, task) in [(1, 1), (2, 2), (3, 1)] {
+            outbox.report(report(number, task));
+        }
+        outbox.heartbeat(test_heartbeat(1));
+        outbox.heartbeat(test_heartbeat(2));
+        assert_eq!(
+            outbox.next_message(9).await,
+            Message::Heartbeat(test_heartbeat(2))
+        );
+        let both = Message::Reports(vec![report(2, 2), report(3, 1)]);
+        assert_eq!(outbox.next_message(9).await, both);
+        assert_eq!(
+            outbox.next_message(9).await,
+            both,
+            "until they are acknowledged"
+        );
+        outbox.acknowledged(2);
+        let rest = Message::Reports(vec![report(3, 1)]);
+        assert_eq!(outbox.next_message(1).await, rest);
+        outbox.begin();
+        outbox.heartbeat(test_heartbeat(3));
+        assert_eq!(
+            outbox.next_message(9).await,
+            Message::Heartbeat(test_heartbeat(3))
+        );
+    }
+
+    #[tokio::test]
+    async fn a_late_report_of_the_previous_registration_does_not_overtake_older_ones() {
+        let outbox = Outbox::default();
+        outbox.report(report(1, 1));
+        outbox.begin();
+        outbox.report(report(2, 2));
+        outbox.register(Box::new(Registration {
+            identity: Identity::default(),
+            epoch: Epoch(1),
+            assignments_version: 1,
+            process_restarted: false,
+            tasks: BTreeMap::new(),
+            newest_report: 2,
+        }));
+        assert_eq!(outbox.next_message(9).now_or_never(), None);
+    }
+}

@@ -1,0 +1,749 @@
+//! Runs tasks as operating system processes: the executor that needs no privileges.
+//!
+//! Each task has a directory `tasks/<id>` for its output, each volume a directory
+//! `volumes/<name>.<first task>`. Nothing can be mounted for a process, so it finds its volumes
+//! through `SEAWORTHY_VOLUME_<NAME>`. Each process has its own process group, its own environment,
+//! and a marker made of the worker's directory, the task and the attempt. When the process has
+//! ended, all processes that it left behind are killed.
+//!
+//! Not supported: root file systems and users. A specification with an image is refused here;
+//! [`crate::container`] runs it.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "task directories; runs on an I/O thread, and on a simulated disk in the simulator"
+)]
+
+mod cluster_dns;
+pub(crate) mod exec;
+mod exec_input;
+
+mod exit;
+
+use crate::core::types::RunningAttempt;
+use crate::executor::{Executor, InputFuture};
+use crate::files::logs::{LogPage, LogQuery};
+use crate::files::secret_files::{SecretDir, SecretFile};
+use crate::files::space::full_disk;
+use crate::files::{logs, secret_files, volumes};
+use crate::network::Networking;
+use crate::process::exec::{Execs, Launch};
+use crate::task::types::{ExecutorError, ProcessHandle, Signal};
+use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
+use base::error::{Code, Error};
+use base::knobs::Knobs;
+use base::types::TaskId;
+use rt::net::BoxFuture;
+use rt::processes::{Command, KillWith, ProcessId, Usage};
+use rt::{Clock, Env, Instant, IoThread, Net, Processes, processes};
+use service::ports::{PORT_VARIABLE, PORT_VARIABLE_PREFIX};
+use service::spec::HealthCheck;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use worker_protocol::assignment::Assignment;
+use worker_protocol::report::Exit;
+
+/// `PATH` of tasks.
+pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// First and longest pause between two checks whether killed processes have ended.
+const GONE_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(1_000));
+/// Bytes of an HTTP response that a health check reads: up to the status code.
+const ANSWER_BYTES: usize = 12;
+
+#[derive(Clone)]
+pub struct ProcessExecutor {
+    pub(crate) processes: Processes,
+    /// For health checks.
+    net: Net,
+    pub(crate) clock: Clock,
+    /// For creating directories and rotating logs.
+    pub(crate) io_thread: IoThread,
+    /// For removing directories, which may take long and must not delay starts.
+    removals: IoThread,
+    /// The worker's directory.
+    dir: PathBuf,
+    /// Where secrets are written.
+    secret_files: SecretDir,
+    /// What terminates a task that needs no lease.
+    kill_with: KillWith,
+    /// Length at which a log is rotated, bytes.
+    log_bytes: u64,
+    /// Number of older parts that are kept of each log.
+    logs_kept: usize,
+    /// Number of health checks started.
+    checks: Arc<AtomicU64>,
+    pub(crate) execs: Execs,
+    /// For tasks with `cluster_dns`.
+    pub(crate) networking: Networking,
+}
+
+impl ProcessExecutor {
+    /// An executor for the worker in `dir`. The path must be absolute and must not change, because
+    /// running processes are found by it.
+    pub fn new(env: &Env, dir: PathBuf, knobs: &Knobs) -> Self {
+        ProcessExecutor {
+            processes: env.processes.clone(),
+            net: env.net.clone(),
+            clock: env.clock.clone(),
+            io_thread: env.io_threads.open("tasks"),
+            removals: env.io_threads.open("removals"),
+            secret_files: SecretDir::new(Path::new(secret_files::BASE), &dir),
+            kill_with: KillWith::None,
+            dir,
+            log_bytes: knobs.task_log_bytes,
+            logs_kept: knobs.task_logs_kept,
+            checks: Arc::default(),
+            execs: Execs::new(env.tasks()),
+            networking: Networking::default(),
+        }
+    }
+
+    /// Sets the directory for secrets, which must be in memory.
+    pub fn with_secrets_dir(self, base: &Path) -> Self {
+        let secret_dir = SecretDir::new(base, &self.dir);
+        ProcessExecutor {
+            secret_files: secret_dir,
+            ..self
+        }
+    }
+
+    /// Makes all tasks end with this program, however it ends: for workers that are never started
+    /// again.
+    pub fn killed_with_program(self) -> Self {
+        let tie = KillWith::Program;
+        ProcessExecutor {
+            kill_with: tie,
+            ..self
+        }
+    }
+
+    /// What terminates a task's process.
+    pub(crate) fn kill_with(&self, assignment: &Assignment) -> KillWith {
+        match assignment.spec.lease {
+            true => KillWith::Lease,
+            false => self.kill_with,
+        }
+    }
+
+    /// What terminates a health check. It always ends with the program, because a check is never
+    /// found as an orphan.
+    pub(crate) fn check_kill_with(&self, assignment: &Assignment) -> KillWith {
+        match self.kill_with(assignment) {
+            KillWith::None => KillWith::Program,
+            tied => tied,
+        }
+    }
+
+    pub(crate) fn secrets_dir(&self, task: TaskId) -> PathBuf {
+        self.secret_files.dir(task)
+    }
+
+    /// Writes a task's secrets; for `owner` see [`SecretDir::write`].
+    pub(crate) async fn put_secrets(
+        &self,
+        task: TaskId,
+        files: Vec<SecretFile>,
+        owner: Option<(u32, u32)>,
+    ) -> Result<(), ExecutorError> {
+        if files.is_empty() {
+            return Ok(());
+        }
+        let secret_dir = self.secret_files.clone();
+        let put = self
+            .io_thread
+            .run(move || secret_dir.write(task, &files, owner))
+            .await;
+        put.unwrap_or_else(|closed| Err(temporary_error(closed.to_string())))
+    }
+
+    /// Removes a task's secrets. If the I/O thread has closed, the worker is stopping, and its next
+    /// start removes them.
+    pub(crate) async fn clear_secrets(&self, task: TaskId) {
+        let secret_dir = self.secret_files.clone();
+        self.io_thread
+            .run(move || secret_dir.clear(task))
+            .await
+            .unwrap_or(())
+    }
+
+    /// Removes the secrets of all tasks except `running`.
+    pub(crate) async fn clear_other_secrets(&self, running: BTreeSet<TaskId>) {
+        let secret_dir = self.secret_files.clone();
+        self.io_thread
+            .run(move || secret_dir.clear_others(&running))
+            .await
+            .unwrap_or(())
+    }
+
+    /// All running attempts of tasks without an image.
+    pub(crate) async fn running_processes(&self) -> Result<Vec<RunningAttempt>, String> {
+        let marked = self.processes.marked(&self.mark_prefix()).await;
+        let marked = marked.map_err(|error| format!("cannot list running tasks: {error}"))?;
+        let mut first = BTreeMap::new();
+        for found in marked {
+            // The oldest process with a marker is the task; the others are its children.
+            if let Some(key) = self.parse_mark(&found.mark) {
+                first.entry(key).or_insert(found.process);
+            }
+        }
+        let found = first
+            .into_iter()
+            .map(|((task, attempt), process)| RunningAttempt {
+                task,
+                attempt,
+                handle: ProcessHandle(process.to_string()),
+            });
+        Ok(found.collect())
+    }
+
+    pub(crate) fn task_dir(&self, task: TaskId) -> PathBuf {
+        self.dir.join("tasks").join(task.to_string())
+    }
+
+    /// Common prefix of this worker's markers.
+    fn mark_prefix(&self) -> String {
+        format!("{}#", self.dir.display())
+    }
+
+    /// The marker of an attempt.
+    fn mark(&self, task: TaskId, attempt: u32) -> String {
+        format!("{}{task}.{attempt}", self.mark_prefix())
+    }
+
+    /// Extracts task and attempt from a marker.
+    fn parse_mark(&self, mark: &str) -> Option<(TaskId, u32)> {
+        let (task, attempt) = mark.strip_prefix(&self.mark_prefix())?.split_once('.')?;
+        Some((TaskId(task.parse().ok()?), attempt.parse().ok()?))
+    }
+
+    /// Directories of a task's volumes, by environment variable.
+    fn volumes(&self, assignment: &Assignment) -> Result<BTreeMap<String, PathBuf>, ExecutorError> {
+        let paths = volumes::paths(&self.dir, assignment)?.into_iter();
+        let files = paths.map(|(_, path)| path.join(volumes::FILES));
+        let mounts = assignment.spec.volumes.iter();
+        let names = mounts.map(|mount| volume_variable(mount.declared_name()));
+        Ok(names.zip(files).collect())
+    }
+
+    /// Creates the directories of a task's volumes, or returns why they must not be created
+    /// ([`volumes`]).
+    pub(crate) async fn make_volumes(
+        &self,
+        assignment: &Arc<Assignment>,
+    ) -> Result<(), ExecutorError> {
+        if assignment.spec.volumes.is_empty() {
+            return Ok(());
+        }
+        let (dir, assignment) = (self.dir.clone(), Arc::clone(assignment));
+        on_io_thread(&self.io_thread, move || volumes::make(&dir, &assignment)).await
+    }
+
+    /// The command that starts an attempt.
+    fn command(&self, assignment: &Assignment, attempt: u32) -> Result<Command, ExecutorError> {
+        let (spec, dir) = (&assignment.spec, self.task_dir(assignment.task));
+        let mut env = BTreeMap::from([
+            ("PATH".to_owned(), PATH.to_owned()),
+            ("SEAWORTHY_SERVICE".to_owned(), spec.name.clone()),
+            ("SEAWORTHY_SLOT".to_owned(), assignment.slot.to_string()),
+            ("SEAWORTHY_TASK".to_owned(), assignment.task.to_string()),
+        ]);
+        let targets = spec.port_targets();
+        for (at, (target, port)) in targets.iter().zip(&assignment.ports).enumerate() {
+            if at == 0 {
+                env.insert(PORT_VARIABLE.to_owned(), port.to_string());
+            }
+            env.insert(format!("{PORT_VARIABLE_PREFIX}{target}"), port.to_string());
+        }
+        for (upstream, port) in assignment.upstreams() {
+            env.insert(upstream.variable(), format!("127.0.0.1:{port}"));
+        }
+        for (name, path) in self.volumes(assignment)? {
+            env.insert(name, path.display().to_string());
+        }
+        if !spec.secrets.is_empty() {
+            let path = self.secrets_dir(assignment.task);
+            env.insert(
+                secret_files::VARIABLE.to_owned(),
+                path.display().to_string(),
+            );
+        }
+        env.extend(spec.env.clone());
+        Ok(Command {
+            argv: self.argv(assignment, &spec.command),
+            env,
+            working_dir: Some(spec.working_dir.as_ref().map_or(dir.clone(), PathBuf::from)),
+            stdout: Some(dir.join("stdout.log")),
+            stderr: Some(dir.join("stderr.log")),
+            mark: self.mark(assignment.task, attempt),
+            kill_with: self.kill_with(assignment),
+            cleanup: Vec::new(),
+            exit_file: Some(self.exit_file(assignment.task)),
+            limits: processes::Limits {
+                cpu_milli: spec.resources.limits.cpu_milli,
+                memory_bytes: spec.resources.limits.memory_bytes,
+            },
+        })
+    }
+
+    /// Kills processes with this marker until none is left.
+    pub(crate) async fn kill_marked(&self, mark: &str) {
+        let (mut pause, longest) = GONE_LOOK;
+        loop {
+            match self.processes.marked(mark).await {
+                Ok(mut found) => {
+                    found.retain(|found| found.mark == mark);
+                    if found.is_empty() {
+                        return;
+                    }
+                    for found in found {
+                        self.kill(found.process);
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%mark, %error, "cannot list the processes that a task left behind")
+                }
+            }
+            self.clock.sleep(pause).await;
+            pause = (pause * 2).min(longest);
+        }
+    }
+
+    pub(crate) fn kill(&self, process: ProcessId) {
+        if let Err(error) = self.processes.signal(process, processes::Signal::Kill) {
+            tracing::warn!(%process, %error, "cannot kill a process");
+        }
+    }
+
+    /// What each of these processes and its descendants use.
+    pub(crate) async fn measure(
+        self,
+        roots: Vec<Option<ProcessId>>,
+    ) -> io::Result<Vec<Option<Usage>>> {
+        let found = self
+            .processes
+            .usage(roots.iter().flatten().copied().collect())
+            .await?;
+        Ok(roots
+            .into_iter()
+            .map(|root| found.get(&root?).copied())
+            .collect())
+    }
+
+    /// The number of a new health check.
+    pub(crate) fn next_check(&self) -> u64 {
+        self.checks.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Runs a program as a health check. After the timeout it is killed and awaited, so that checks
+    /// do not accumulate.
+    async fn run_check(
+        &self,
+        assignment: &Assignment,
+        command: &[String],
+        span: Duration,
+    ) -> io::Result<bool> {
+        let mut run = self
+            .command(assignment, 0)
+            .map_err(|no| io::Error::other(no.message))?;
+        run.argv = self.argv(assignment, command);
+        (run.stdout, run.stderr) = (None, None);
+        // A separate marker, not that of an attempt: checks share their limits neither with each
+        // other nor with their task.
+        let number = self.next_check();
+        run.mark = format!("{}check.{}.{number}", self.mark_prefix(), assignment.task);
+        run.kill_with = self.check_kill_with(assignment);
+        let process = self.processes.start(run).await?;
+        if let Ok(ended) = self.clock.timeout(span, self.processes.wait(process)).await {
+            return Ok(ended.code == Some(0));
+        }
+        self.kill(process);
+        self.processes.wait(process).await;
+        Ok(false)
+    }
+
+    /// The result of `check`, or an error after the timeout.
+    async fn within(
+        &self,
+        span: Duration,
+        check: impl Future<Output = io::Result<bool>>,
+    ) -> io::Result<bool> {
+        let tried = self.clock.timeout(span, check).await;
+        tried.unwrap_or_else(|elapsed| Err(io::Error::other(elapsed)))
+    }
+
+    /// Whether a port accepts connections.
+    async fn connect(&self, address: &str) -> io::Result<bool> {
+        self.net.connect(address).await?;
+        Ok(true)
+    }
+
+    /// Whether `GET` returns a status below 400.
+    async fn get(&self, address: &str, path: &str) -> io::Result<bool> {
+        if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Ok(false);
+        }
+        let mut stream = self.net.connect(address).await?;
+        // Many programs accept only known host names, and the address of a container is none.
+        let (_, port) = address.rsplit_once(':').unwrap_or_default();
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        let mut answer = [0; ANSWER_BYTES];
+        stream.read_exact(&mut answer).await?;
+        Ok(status(&answer).is_some_and(|status| (100..400).contains(&status)))
+    }
+}
+
+/// The environment variable with the path of a volume.
+pub(crate) fn volume_variable(name: &str) -> String {
+    let word = name.to_ascii_uppercase().replace(['-', '.'], "_");
+    format!("SEAWORTHY_VOLUME_{word}")
+}
+
+/// The status code at the beginning of an HTTP response.
+fn status(answer: &[u8]) -> Option<u16> {
+    let text = std::str::from_utf8(answer).ok()?;
+    let rest = text.strip_prefix("HTTP/1.")?;
+    rest.get(2..5)?.parse().ok()
+}
+
+/// A permanent error: a retry cannot help.
+pub(crate) fn permanent_error(message: impl Into<String>) -> ExecutorError {
+    ExecutorError {
+        is_permanent: true,
+        message: message.into(),
+    }
+}
+
+/// A temporary error: a retry may help.
+pub(crate) fn temporary_error(message: impl Into<String>) -> ExecutorError {
+    ExecutorError {
+        is_permanent: false,
+        message: message.into(),
+    }
+}
+
+/// Runs `work` on an I/O thread. If that has closed, the worker is stopping, and the error is
+/// temporary.
+pub(crate) async fn on_io_thread<T: Send + 'static>(
+    io_thread: &IoThread,
+    work: impl FnOnce() -> Result<T, ExecutorError> + Send + 'static,
+) -> Result<T, ExecutorError> {
+    let done = io_thread.run(work).await;
+    done.unwrap_or_else(|closed| Err(temporary_error(closed.to_string())))
+}
+
+pub(crate) fn make_dirs(dirs: &[PathBuf]) -> Result<(), ExecutorError> {
+    for dir in dirs {
+        let made = std::fs::create_dir_all(dir);
+        made.map_err(|error| temporary_error(format!("cannot create {}: {error}", dir.display())))?;
+    }
+    Ok(())
+}
+
+/// Removes a directory; a missing one is no error.
+pub(crate) fn remove_dir(dir: &Path) {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(dir = %dir.display(), %error, "cannot remove a directory");
+        }
+        _ => {}
+    }
+}
+
+impl Executor for ProcessExecutor {
+    fn prepare(
+        &self,
+        assignment: Arc<Assignment>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        let this = self.clone();
+        Box::pin(async move {
+            if let Some(image) = &assignment.spec.image {
+                return Err(permanent_error(format!(
+                    "this worker has no container runtime for image {image}: install crun or runc on it, or give the service a command without image"
+                )));
+            }
+            if assignment.spec.command.is_empty() {
+                return Err(permanent_error("the service has no command"));
+            }
+            this.make_volumes(&assignment).await?;
+            let dirs = vec![this.task_dir(assignment.task)];
+            on_io_thread(&this.io_thread, move || make_dirs(&dirs)).await
+        })
+    }
+
+    fn start(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        secrets: Vec<SecretFile>,
+    ) -> BoxFuture<'static, Result<ProcessHandle, ExecutorError>> {
+        let this = self.clone();
+        Box::pin(async move {
+            let command = this.command(&assignment, attempt)?;
+            let program = command.argv.first().cloned().unwrap_or_default();
+            // The volumes may have been created long ago. A program that does not find its volume
+            // might create a new database.
+            this.make_volumes(&assignment).await?;
+            this.put_secrets(assignment.task, secrets, None).await?;
+            let starting = async {
+                this.prepare_dns(&assignment, attempt).await?;
+                let started = this.processes.start(command).await;
+                started.map_err(|error| ExecutorError {
+                    is_permanent: matches!(
+                        error.kind(),
+                        io::ErrorKind::NotFound
+                            | io::ErrorKind::PermissionDenied
+                            | io::ErrorKind::InvalidInput
+                    ),
+                    message: format!("cannot start {program}: {error}"),
+                })
+            };
+            let started = starting.await;
+            if started.is_err() {
+                this.networking.remove_command(assignment.task, attempt);
+                if !assignment.spec.secrets.is_empty() {
+                    this.clear_secrets(assignment.task).await;
+                }
+            }
+            started.map(|process| ProcessHandle(process.to_string()))
+        })
+    }
+
+    fn is_udp_port_taken(&self, port: u16) -> bool {
+        crate::traffic::ports::is_udp_port_taken(port)
+    }
+
+    fn networking(&self) -> Networking {
+        self.networking.clone()
+    }
+
+    fn lease(&self, until: Instant) {
+        if let Err(error) = self.processes.lease(until) {
+            // The watchdogs keep the previous end of the lease, which is never later.
+            tracing::error!(%error, "cannot pass the lease to the watchdogs: they will kill the tasks that need it");
+        }
+    }
+
+    fn wait(&self, task: TaskId, attempt: u32, handle: ProcessHandle) -> BoxFuture<'static, Exit> {
+        let this = self.clone();
+        Box::pin(async move {
+            let ended = match handle.0.parse() {
+                Ok(process) => this.processes.wait(process).await,
+                Err(_) => processes::ExitInfo::default(), // Not a handle of this executor.
+            };
+            this.end_execs(task).await;
+            if !ended.all_ended {
+                this.kill_marked(&this.mark(task, attempt)).await;
+            }
+            this.clear_secrets(task).await;
+            this.networking.remove_command(task, attempt);
+            this.exit(task, this.mark(task, attempt), ended).await
+        })
+    }
+
+    fn recorded_exit(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, Option<Exit>> {
+        let this = self.clone();
+        Box::pin(async move {
+            let (mark, unknown) = (this.mark(task, attempt), processes::ExitInfo::default());
+            Some(this.exit(task, mark, unknown).await).filter(|exit| *exit != Exit::UNKNOWN)
+        })
+    }
+
+    fn signal(&self, handle: &ProcessHandle, signal: Signal) {
+        let Ok(process) = handle.0.parse::<ProcessId>() else {
+            return;
+        };
+        let signal = match signal {
+            Signal::Term => processes::Signal::Term,
+            Signal::Stop(named) => processes::Signal::Other(named.number()),
+            Signal::Kill => processes::Signal::Kill,
+        };
+        if let Err(error) = self.processes.signal(process, signal) {
+            tracing::warn!(%process, ?signal, %error, "cannot signal a process");
+        }
+    }
+
+    fn check(&self, assignment: Arc<Assignment>, _attempt: u32) -> BoxFuture<'static, bool> {
+        let this = self.clone();
+        Box::pin(async move {
+            let Some(health) = &assignment.spec.health else {
+                return true;
+            };
+            let span = Duration::from_millis(health.timeout_ms);
+            let tried = match &health.check {
+                HealthCheck::Exec { command } => this.run_check(&assignment, command, span).await,
+                HealthCheck::Tcp { port } => {
+                    let address = assignment.local_address(*port);
+                    this.within(span, this.connect(&address)).await
+                }
+                HealthCheck::Http { port, path } => {
+                    let address = assignment.local_address(*port);
+                    this.within(span, this.get(&address, path)).await
+                }
+            };
+            tried.unwrap_or(false)
+        })
+    }
+
+    fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {
+        let this = self.clone();
+        Box::pin(async move {
+            let found = this.running_processes().await?;
+            this.clear_other_secrets(found.iter().map(|one| one.task).collect())
+                .await;
+            Ok(found)
+        })
+    }
+
+    fn end_orphan(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, ()> {
+        let this = self.clone();
+        Box::pin(async move {
+            this.kill_marked(&this.mark(task, attempt)).await;
+            this.clear_secrets(task).await;
+        })
+    }
+
+    fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {
+        let (io_thread, dir) = (self.io_thread.clone(), self.dir.join("tasks"));
+        let list = move || {
+            let listed = std::fs::read_dir(dir).into_iter().flatten().flatten();
+            let names = listed.filter_map(|entry| entry.file_name().into_string().ok());
+            let mut tasks: Vec<_> = names.filter_map(|name| name.parse().ok()).collect();
+            tasks.sort_unstable();
+            tasks.into_iter().map(TaskId).collect()
+        };
+        Box::pin(async move { io_thread.run(list).await.unwrap_or_default() })
+    }
+
+    fn remove_data(&self, task: TaskId) -> BoxFuture<'static, ()> {
+        let (this, dir) = (self.clone(), self.task_dir(task));
+        // If the I/O thread has closed, the worker is stopping, and its next start removes the
+        // directory.
+        Box::pin(async move {
+            this.removals
+                .run(move || remove_dir(&dir))
+                .await
+                .unwrap_or(())
+        })
+    }
+
+    fn tidy(&self) -> BoxFuture<'static, ()> {
+        let this = self.clone();
+        Box::pin(async move {
+            let (dir, bytes, kept) = (this.dir.join("tasks"), this.log_bytes, this.logs_kept);
+            let now = this.clock.wall_ms();
+            let rotated = this
+                .io_thread
+                .run(move || logs::rotate_all(&dir, bytes, kept, now))
+                .await;
+            if let Ok(Err(error)) = rotated {
+                tracing::warn!(%error, "cannot rotate task logs");
+            }
+        })
+    }
+
+    fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
+        let (io_thread, dir) = (self.io_thread.clone(), self.dir.clone());
+        Box::pin(async move { io_thread.run(move || full_disk(&dir)).await.ok()? })
+    }
+
+    fn free_space(&self) -> BoxFuture<'static, bool> {
+        let (io_thread, dir) = (self.io_thread.clone(), self.dir.join("tasks"));
+        Box::pin(async move {
+            match io_thread.run(move || logs::free_space(&dir)).await {
+                Ok(Ok(Some(what))) => {
+                    tracing::warn!("the disk is full: {what} to make room for the worker's state");
+                    true
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "cannot delete task logs");
+                    false
+                }
+                Ok(Ok(None)) | Err(_) => false,
+            }
+        })
+    }
+
+    fn start_exec(
+        &self,
+        assignment: Arc<Assignment>,
+        attempt: u32,
+        request: ExecRequest,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        let (this, task, id) = (self.clone(), assignment.task, self.next_exec());
+        Box::pin(async move {
+            let command = this.command(&assignment, attempt);
+            let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
+            let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
+            command.argv = this.argv(&assignment, &request.command);
+            command.mark = mark.clone();
+            command.kill_with = this.check_kill_with(&assignment);
+            let launch = Launch::new(command, mark, request.stdin);
+            this.launch_exec((task, id), launch).await
+        })
+    }
+
+    fn exec_input(&self, task: TaskId, exec: u64, part: ExecInput) -> InputFuture {
+        Box::pin(self.clone().write_exec((task, exec), part))
+    }
+
+    fn exec_output(
+        &self,
+        task: TaskId,
+        exec: u64,
+        offsets: [u64; 2],
+    ) -> BoxFuture<'static, Result<ExecOutput, Error>> {
+        let this = self.clone();
+        Box::pin(async move { this.read_exec((task, exec), offsets).await })
+    }
+
+    fn usage(
+        &self,
+        handles: Vec<ProcessHandle>,
+    ) -> BoxFuture<'static, std::io::Result<Vec<Option<Usage>>>> {
+        let roots = handles.iter().map(|handle| handle.0.parse().ok());
+        Box::pin(self.clone().measure(roots.collect()))
+    }
+
+    fn logs(
+        &self,
+        task: TaskId,
+        query: LogQuery,
+    ) -> BoxFuture<'static, Result<LogPage, ExecutorError>> {
+        let file = self.task_dir(task).join(query.stream.file_name());
+        let (kept, now) = (self.logs_kept, self.clock.wall_ms());
+        let read = self
+            .io_thread
+            .run(move || logs::read(&file, kept, &query, now));
+        Box::pin(async move {
+            match read.await {
+                Ok(Ok(page)) => Ok(page),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Err(permanent_error(
+                    format!("this worker has no logs of task {task}"),
+                )),
+                Ok(Err(error)) => Err(temporary_error(format!(
+                    "cannot read the logs of task {task}: {error}"
+                ))),
+                Err(closed) => Err(temporary_error(closed.to_string())),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_http_status_is_parsed() {
+        assert_eq!(status(b"HTTP/1.1 204"), Some(204));
+        assert_eq!(status(b"HTTP/1.0 404"), Some(404));
+        assert_eq!(status(b"SSH-2.0-Open"), None);
+        assert_eq!(status(b"HTTP/1.1 2\xff4"), None);
+    }
+}

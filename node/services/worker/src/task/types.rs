@@ -1,0 +1,166 @@
+//! Types that the task state machine, the worker's core and the executors share: assignments,
+//! inputs and effects.
+
+use base::knobs::Knobs;
+use serde::{Deserialize, Serialize};
+use service::Desired;
+use service::spec::StopSignal;
+use worker_protocol::assignment::ContainerAddress;
+use worker_protocol::report::Exit;
+use worker_protocol::report::Observation;
+
+/// Timing parameters, milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// Interval between two heartbeats, unless the leader asks for a shorter one.
+    pub heartbeat_ms: u64,
+    /// Time between the kill of the last process that needs a lease and the end of that lease.
+    pub lease_margin_ms: u64,
+    /// Longest grace period of a task that stops because its lease expires.
+    pub lease_grace_max_ms: u64,
+    /// Longest pause between two health checks before the first success.
+    pub probe_ms: u64,
+    /// Time between taking a task out of the proxies and its stop signal.
+    pub drain_ms: u64,
+    /// Pause before a process that survived a kill is killed again.
+    pub kill_retry_ms: u64,
+}
+
+impl Timing {
+    pub fn of(knobs: &Knobs) -> Self {
+        let ms = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        Timing {
+            heartbeat_ms: ms(knobs.worker_heartbeat),
+            lease_margin_ms: ms(knobs.worker_lease_margin),
+            lease_grace_max_ms: ms(knobs.worker_lease_grace_max),
+            probe_ms: ms(knobs.worker_probe),
+            drain_ms: ms(knobs.worker_drain),
+            kill_retry_ms: ms(knobs.worker_kill_retry),
+        }
+    }
+}
+
+/// The executor's id of a running attempt. It stays valid across restarts of the worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ProcessHandle(pub String);
+
+/// An error of the executor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecutorError {
+    /// Whether a retry on this worker cannot help.
+    pub is_permanent: bool,
+    /// One sentence for people.
+    pub message: String,
+}
+
+/// A signal to a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// Terminate gracefully.
+    Term,
+    /// Terminate gracefully, with the signal that the service specifies.
+    Stop(StopSignal),
+    /// Kill immediately.
+    Kill,
+}
+
+/// An event for one task.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Input {
+    Tick,
+    /// The desired state changed.
+    Desired(Desired),
+    /// The task may run until this time (exclusive) of the worker's own clock. [`NO_LEASE_NEEDED`]:
+    /// it needs no lease.
+    Permit {
+        /// Milliseconds.
+        until_ms: u64,
+    },
+    /// Result of preparing the task (image, volumes, directories), with its ports
+    /// ([`Assignment::ports`](worker_protocol::assignment::Assignment::ports)).
+    Prepared(Result<Listening, ExecutorError>),
+    /// The process of an attempt was started, or could not be.
+    Started {
+        attempt: u32,
+        result: Result<ProcessHandle, ExecutorError>,
+    },
+    /// The process of an attempt has ended, with all processes that it left behind.
+    Exited {
+        attempt: u32,
+        exit: Exit,
+    },
+    /// Result of a health check.
+    Checked {
+        attempt: u32,
+        /// Sequence number of the check within the attempt.
+        number: u32,
+        healthy: bool,
+    },
+    /// The worker is shutting down: the task's process must end, and no attempt begins until the
+    /// worker restarts.
+    Shutdown {
+        /// Upper bound of the grace period, milliseconds.
+        grace_max_ms: u64,
+    },
+    /// The worker has restarted.
+    Resumed {
+        /// The process of the newest attempt, if it still runs; otherwise how it has ended.
+        found: Result<ProcessHandle, Exit>,
+    },
+}
+
+/// An effect of one task, listed in the order of execution. Effects before [`Effect::Persist`] wait
+/// for nothing; effects after it wait until the task is durable.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    Signal {
+        attempt: u32,
+        handle: ProcessHandle,
+        signal: Signal,
+    },
+    /// Make the current state of the task durable.
+    Persist,
+    Report(Observation),
+    /// Fetch the image and create directories and volumes.
+    Prepare,
+    Start {
+        /// Greater than the number of any earlier attempt.
+        attempt: u32,
+        /// Do not start at or after this time, milliseconds. [`NO_LEASE_NEEDED`]: no limit.
+        until_ms: u64,
+    },
+    /// Run one health check.
+    Check {
+        attempt: u32,
+        /// Sequence number of the check within the attempt.
+        number: u32,
+    },
+    /// Remove all data of the task: it has ended, and managers no longer need it.
+    Remove,
+}
+
+impl Effect {
+    /// Sort key among the effects of one step.
+    pub(crate) fn order(&self) -> u8 {
+        match self {
+            Effect::Signal { .. } => 0,
+            Effect::Persist => 1,
+            _ => 2,
+        }
+    }
+}
+
+/// Shortest heartbeat interval that the worker accepts from a leader, milliseconds. Anything
+/// shorter would be a mistake.
+pub(crate) const HEARTBEAT_INTERVAL_MS_MIN: u64 = 20;
+
+/// The permit of a task that needs no lease.
+pub const NO_LEASE_NEEDED: u64 = u64::MAX;
+
+/// What the worker has chosen for a task: the fields of the same names in its assignment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listening {
+    pub ports: Vec<u16>,
+    pub container: Option<ContainerAddress>,
+}

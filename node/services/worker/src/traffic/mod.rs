@@ -1,0 +1,365 @@
+//! Tells the proxy which tasks are behind the published ports: the worker's own tasks from its main
+//! loop, all others from managers.
+//!
+//! Without managers the last known tasks stay, also after a restart of the worker. Then
+//! [`crate::traffic::peers`] tells which of them are down.
+
+pub(crate) mod certificates;
+mod peer_health;
+pub(crate) mod peers;
+pub(crate) mod ports;
+pub(crate) mod proxy_handle;
+mod report;
+
+use crate::disk::Disk;
+use crate::task::Task;
+use crate::traffic::certificates::Certificates;
+use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
+use proxy::{Backend, Named, Service, Table, WorkerState};
+use rt::Clock;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use worker_protocol::assignment::Assignment;
+use worker_protocol::{Endpoint, EndpointsAnswer, ServiceEndpoints};
+
+/// Address at which the worker reaches its own tasks.
+const LOCAL: &str = "127.0.0.1";
+/// Shortest pause between two writes of the catalog.
+const SAVE_PAUSE: Duration = Duration::from_millis(1_000);
+
+/// What the proxy must know about the tasks of this worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Local {
+    worker: WorkerState,
+    /// The healthy tasks.
+    serving: Vec<(ServiceId, TaskId, Backend)>,
+    /// See [`Table::upstreams`].
+    upstreams: BTreeMap<u16, (ServiceId, Named)>,
+    /// See [`Table::containers`].
+    containers: BTreeMap<IpAddr, ServiceId>,
+    /// See [`Table::classes`].
+    classes: BTreeMap<ServiceId, service::class::Class>,
+    /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
+    occupied: BTreeSet<(ServiceId, u16)>,
+}
+
+impl Local {
+    pub(crate) fn of<'a>(tasks: impl Iterator<Item = &'a Task>, is_removed: bool) -> Self {
+        let mut local = Local {
+            worker: match is_removed {
+                true => WorkerState::Removed,
+                false => WorkerState::Running,
+            },
+            ..Local::default()
+        };
+        for task in tasks.filter(|task| !task.state.is_end()) {
+            let own = task.assignment();
+            if task.is_serving() {
+                local
+                    .serving
+                    .push((own.service, own.task, local_backend(own)));
+            }
+            local.add_ports(own);
+            local.classes.insert(own.service, own.spec.class);
+        }
+        local
+    }
+
+    /// The healthy tasks. None while the worker starts, and after its removal.
+    pub(crate) fn serving(&self) -> Option<BTreeSet<TaskId>> {
+        let tasks = self.serving.iter().map(|(_, task, _)| *task);
+        (self.worker == WorkerState::Running).then(|| tasks.collect())
+    }
+
+    fn add_ports(&mut self, own: &Assignment) {
+        for (upstream, port) in own.upstreams() {
+            let named = Named {
+                name: upstream.name.to_owned(),
+                stack: own.spec.stack.clone(),
+                port: upstream.port,
+            };
+            self.upstreams.insert(port, (own.service, named));
+        }
+        if let Some(container) = &own.container {
+            self.containers
+                .insert(container.address.into(), own.service);
+        }
+        if own.container.is_none() && own.spec.image.is_some() {
+            self.occupied
+                .extend(own.ports.iter().map(|port| (own.service, *port)));
+        }
+    }
+}
+
+/// What managers have told about services.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Catalog {
+    cluster: ClusterId,
+    /// This worker.
+    worker: WorkerId,
+    /// Index of the last answer.
+    index: u64,
+    services: BTreeMap<ServiceId, ServiceEndpoints>,
+    /// The hosts of all workers.
+    #[serde(default)]
+    workers: BTreeSet<String>,
+    /// Whether certificates must be fetched again, with an answer that has everything.
+    #[serde(skip)]
+    pub(crate) needs_certificates: bool,
+}
+
+impl Catalog {
+    /// Index of the last answer.
+    pub(crate) fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// The cluster, and this worker in it.
+    pub(crate) fn identity(&self) -> (ClusterId, WorkerId) {
+        (self.cluster, self.worker)
+    }
+
+    /// The tasks of other workers.
+    pub(crate) fn remote_tasks(&self) -> impl Iterator<Item = &Endpoint> {
+        let tasks = self.services.values().flat_map(|one| &one.tasks);
+        tasks.filter(|one| one.worker != self.worker)
+    }
+
+    /// The worker is registered. What another cluster has told is dropped.
+    pub(crate) fn begin(&mut self, cluster: ClusterId, worker: WorkerId) {
+        if self.cluster != cluster {
+            *self = Catalog::default();
+        }
+        (self.cluster, self.worker) = (cluster, worker);
+        // The key of the worker may be new.
+        self.needs_certificates = self
+            .services
+            .values()
+            .any(|one| !one.certificates.is_empty());
+    }
+
+    /// Applies the answer to a request for changes `after` an index. Returns false if it has no
+    /// news.
+    pub(crate) fn apply(&mut self, after: u64, answer: EndpointsAnswer) -> bool {
+        if answer.index <= after || answer.index < self.index {
+            return false;
+        }
+        self.index = answer.index;
+        self.needs_certificates &= after > 0;
+        self.services.retain(|id, _| answer.services.contains(id));
+        for mut service in answer.changed {
+            let mut old = self.services.remove(&service.service).unwrap_or_default();
+            for (name, given) in &mut service.certificates {
+                if given.sealed.is_none() {
+                    self.needs_certificates = true;
+                    if let Some(kept) = old.certificates.remove(name) {
+                        *given = kept;
+                    }
+                }
+            }
+            self.services.insert(service.service, service);
+        }
+        if let Some(workers) = answer.workers {
+            self.workers = workers;
+        }
+        true
+    }
+
+    /// The table for the proxy. The worker knows its own tasks better than managers do.
+    fn table(&self, local: &Local) -> Table {
+        let service = |(id, known): (&ServiceId, &ServiceEndpoints)| {
+            let others = known.tasks.iter().filter(|one| one.worker != self.worker);
+            let own = local.serving.iter().filter(|(service, ..)| service == id);
+            let own = own.map(|(_, task, backend)| (*task, backend.clone()));
+            let tasks = others.map(remote_backend).chain(own);
+            let [ports, udp_ports] = [&known.ports, &known.udp_ports].map(|ports| {
+                let is_free = |(port, _): &(u16, u16)| !local.occupied.contains(&(*id, *port));
+                ports.iter().copied().filter(is_free).collect()
+            });
+            let service = Service {
+                name: known.name.clone(),
+                aliases: known.aliases.clone(),
+                stack: known.stack.clone(),
+                limits: known.traffic,
+                resets: known.resets,
+                version: known.version,
+                ports,
+                udp_ports,
+                routes: known.routes.clone(),
+                policy: known.policy.clone(),
+                replicas: known.replicas,
+                tasks: tasks.collect(),
+            };
+            (*id, service)
+        };
+        Table {
+            worker: local.worker,
+            services: self.services.iter().map(service).collect(),
+            upstreams: local.upstreams.clone(),
+            containers: local.containers.clone(),
+            classes: local.classes.clone(),
+            peers: self.workers.clone(),
+            ..Table::default()
+        }
+    }
+}
+
+fn remote_backend(endpoint: &Endpoint) -> (TaskId, Backend) {
+    let backend = Backend {
+        host: endpoint.host.clone(),
+        slot: endpoint.slot,
+        is_local: false,
+        version: endpoint.version,
+        ports: endpoint.ports.iter().copied().collect(),
+    };
+    (endpoint.task, backend)
+}
+
+fn local_backend(own: &Assignment) -> Backend {
+    let ports = own.port_map().into_iter();
+    let (host, ports) = match &own.container {
+        Some(container) => (
+            container.address.to_string(),
+            ports.map(|(target, _)| (target, target)).collect(),
+        ),
+        None => (LOCAL.to_owned(), ports.collect()),
+    };
+    Backend {
+        host,
+        slot: own.slot,
+        is_local: true,
+        version: own.version,
+        ports,
+    }
+}
+
+/// Makes tables from all sources, until one of them ends.
+pub(crate) async fn make_tables(
+    mut catalog: watch::Receiver<Catalog>,
+    mut local: watch::Receiver<Local>,
+    mut down: watch::Receiver<BTreeSet<TaskId>>,
+    mut certificates: Certificates,
+    reserved_ports: Vec<u16>,
+    tables: watch::Sender<Arc<Table>>,
+) {
+    loop {
+        let table = {
+            let catalog = catalog.borrow_and_update();
+            let mut table = catalog.table(&local.borrow_and_update());
+            peer_health::take_out(&mut table, &down.borrow_and_update());
+            certificates.fill(&mut table, catalog.worker, catalog.services.values());
+            table.remove_ports(&reserved_ports);
+            table
+        };
+        tables.send_if_modified(|known| {
+            let has_changed = **known != table;
+            if has_changed {
+                *known = Arc::new(table);
+            }
+            has_changed
+        });
+        let changed = tokio::select! {
+            biased; // All are read again, whichever changed.
+            changed = local.changed() => changed,
+            changed = catalog.changed() => changed,
+            changed = down.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+/// Writes each change of the catalog to the disk, for the next start of the worker.
+pub(crate) async fn save_changes(clock: Clock, disk: Disk, mut catalog: watch::Receiver<Catalog>) {
+    while catalog.changed().await.is_ok() {
+        let newest = catalog.borrow_and_update().clone();
+        if let Err(error) = disk.save_catalog(&newest).await {
+            tracing::warn!(%error, "cannot save the tasks behind published ports");
+        }
+        clock.sleep(SAVE_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(index: u64, tasks: &[(u64, u64)]) -> EndpointsAnswer {
+        let endpoint = |&(task, worker): &(u64, u64)| Endpoint {
+            task: TaskId(task),
+            slot: task,
+            version: 1,
+            worker: WorkerId(worker),
+            worker_address: format!("h{worker}:8200"),
+            host: format!("h{worker}"),
+            ports: vec![(80, 20_000)],
+        };
+        EndpointsAnswer {
+            index,
+            changed: vec![ServiceEndpoints {
+                service: ServiceId(1),
+                name: "web".to_owned(),
+                ports: vec![(8080, 80)],
+                tasks: tasks.iter().map(endpoint).collect(),
+                ..ServiceEndpoints::default()
+            }],
+            services: vec![ServiceId(1)],
+            workers: None,
+        }
+    }
+
+    #[test]
+    fn a_worker_trusts_itself_about_its_own_tasks() {
+        let mut catalog = Catalog::default();
+        catalog.begin(ClusterId(1), WorkerId(2));
+        assert!(catalog.apply(0, answer(5, &[(7, 2), (8, 3)])));
+        let own = crate::tests::assignment(9, service::Spec::new("web", &["web"]));
+        let table = catalog.table(&Local {
+            serving: vec![(ServiceId(1), own.task, local_backend(&own))],
+            ..Local::default()
+        });
+        let tasks = &table.services[&ServiceId(1)].tasks;
+        let hosts = tasks.iter().map(|(task, one)| (task.0, &*one.host));
+        assert!(hosts.eq([(8, "h3"), (9, LOCAL)]), "{tasks:?}");
+    }
+
+    #[test]
+    fn a_certificate_that_a_manager_could_not_seal_is_fetched_again() {
+        let (mut catalog, mut first) = (Catalog::default(), answer(5, &[]));
+        let unsealed = worker_protocol::assignment::SealedSecret {
+            version: 1,
+            sealed: None,
+            reason: None,
+        };
+        first.changed[0]
+            .certificates
+            .insert("pem".to_owned(), unsealed);
+        assert!(catalog.apply(0, first) && catalog.needs_certificates);
+        assert!(
+            !catalog.apply(0, answer(4, &[])),
+            "a manager that is behind"
+        );
+        assert!(catalog.apply(0, answer(5, &[])) && !catalog.needs_certificates);
+    }
+
+    #[test]
+    fn old_answers_are_ignored_and_removed_services_disappear() {
+        let mut catalog = Catalog::default();
+        catalog.begin(ClusterId(1), WorkerId(2));
+        assert!(catalog.apply(0, answer(5, &[(8, 3)])));
+        assert!(!catalog.apply(5, answer(5, &[])), "a repeated answer");
+        let empty = EndpointsAnswer {
+            index: 6,
+            ..EndpointsAnswer::default()
+        };
+        assert!(catalog.apply(5, empty));
+        assert!(catalog.table(&Local::default()).services.is_empty());
+        catalog.begin(ClusterId(9), WorkerId(2));
+        assert_eq!(catalog.index(), 0, "another cluster counts anew");
+    }
+}

@@ -1,0 +1,54 @@
+//! The interface between a worker and its proxy.
+//!
+//! On a real machine the proxy is a process of its own (crate `bridge`). In the simulator and in
+//! unit tests it is a part of the worker.
+
+use crate::traffic::report as traffic_report;
+use api_types::traffic::WorkerTraffic;
+use proxy::{Proxy, Table};
+use rt::net::BoxFuture;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Errors are sentences for the operator.
+pub trait ProxyHandle: Send + Sync {
+    /// Called once, before all other methods, when the worker has locked its directory. The proxy
+    /// follows `tables` while the result is polled.
+    fn run(&self, tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()>;
+
+    /// Ports and routes that do not work.
+    fn problems(&self) -> Vec<String>;
+
+    /// The connections to each service.
+    fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>>;
+
+    /// The worker has stopped without its tasks: the proxy keeps what it has now, whatever the
+    /// worker drops afterwards.
+    fn detach(&self) -> BoxFuture<'_, ()>;
+
+    /// The worker has stopped with all its tasks: the proxy must not outlive it.
+    fn stop(&self) -> BoxFuture<'_, ()>;
+}
+
+/// A proxy in the task group of its worker, with which it ends.
+impl ProxyHandle for Proxy {
+    fn run(&self, tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()> {
+        Box::pin(Proxy::run(self.clone(), tables))
+    }
+
+    fn problems(&self) -> Vec<String> {
+        Proxy::problems(self)
+    }
+
+    fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
+        Box::pin(async { Ok(traffic_report::report(self)) })
+    }
+
+    fn detach(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
