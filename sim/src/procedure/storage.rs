@@ -1,12 +1,12 @@
 //! The storage of backups: objects in memory. Each call takes a random time, and none fails.
 
-use backup::Storage;
-use backup::storage::{Content, Error, Object, StorageDriver};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
+use rt::storage::Storage;
+use rt::storage::{Content, Error, Object, StorageDriver};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -7,8 +7,8 @@
 //! files, but only inside [`IoThread::run`].) Nothing here has a `cfg` for the simulator.
 //!
 //! Reading order: [`clock`], [`net`], [`io_thread`], [`journal`], [`tasks`], [`process`],
-//! [`processes`], [`images`], [`objects`], [`recent_log`]; then [`real`], and `real_processes` with
-//! the other `real_` modules. [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`]
+//! [`processes`], [`images`], [`objects`], [`storage`], [`recent_log`]; then [`real`].
+//! [`connection`] and `http` are for HTTP/1.1 over [`net`], [`backoff`]
 //! for all reconnects. What callers may use of a node: [`serve`], [`budget`] and [`pool`].
 
 pub mod backoff;
@@ -25,14 +25,9 @@ pub mod pool;
 pub mod process;
 pub mod processes;
 pub mod real;
-mod real_cgroup;
-mod real_dial;
-mod real_keeper;
-mod real_proc;
-mod real_processes;
-mod real_watchdog;
 pub mod recent_log;
 pub mod serve;
+pub mod storage;
 pub mod tasks;
 pub mod timeout_stream;
 

@@ -3,12 +3,12 @@
 use crate::Error;
 use crate::args::Output;
 use crate::exit::Exit;
-use ::backup::Storage;
 use backup::fetched::FetchedBackup;
 use base::config::{Config, TokenText};
 pub use compose::project::Entry;
 use compose::project::{Files, Project};
 use rt::net::BoxFuture;
+use rt::storage::Storage;
 use rt::{Env, Images, TaskGroup};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

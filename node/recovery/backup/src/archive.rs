@@ -6,13 +6,13 @@
 )]
 
 use super::manifest::{Decoded, FOOTER_BYTES, Manifest, Position, SUFFIX, parse_name};
-use super::storage::{Object, Storage};
 use super::{Error, file};
 use base::types::ClusterId;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
 use rt::IoThread;
+use rt::storage::{Object, Storage};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -6,7 +6,7 @@
 //! a list of backups needs only the end of each object.
 //!
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
-//! [`storage`], where backups are kept; [`archive`], storing, listing, fetching and removing them;
+//! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from.
 //!
@@ -20,19 +20,17 @@ pub mod log;
 pub mod manifest;
 pub mod private_dir;
 pub mod seed;
-pub mod storage;
 #[cfg(test)]
 mod tests;
 pub mod topics;
 
 pub use manifest::Manifest;
-pub use storage::Storage;
 
 /// Why a backup cannot be stored or used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Storage(#[from] storage::Error),
+    Storage(#[from] rt::storage::Error),
     /// The backup is incomplete or damaged.
     #[error("backup {name} is damaged: {why}")]
     Damaged { name: String, why: String },

@@ -10,7 +10,6 @@
 //! archivers may store parts that overlap: committed entries never change, so either part is right.
 
 use super::archive::list;
-use super::storage::{Object, Storage};
 use super::{Error, Manifest};
 use base::types::{ClusterId, Index};
 use bytes::Bytes;
@@ -18,6 +17,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use prost::Message;
 use raft::eraftpb::{Entry, EntryType};
+use rt::storage::{Object, Storage};
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,6 @@ mod log;
 mod topics;
 
 use super::archive::{fetch_snapshot, list, newest_of_each_cluster, remove_old, store};
-use super::storage::{Content, Error as StorageError, Object, Storage, StorageDriver};
 use super::{Error, Manifest};
 use base::member::Member;
 use base::types::{CONTROL_GROUP, ClusterId, Index, Revision, Term};
@@ -17,6 +16,7 @@ use bytes::Bytes;
 use cluster_types::backup::DATA_KEY;
 use futures::TryStreamExt;
 use rt::net::BoxFuture;
+use rt::storage::{Content, Error as StorageError, Object, Storage, StorageDriver};
 use rt::{IoThread, Rngs, real};
 use secrets::recovery::RecoveryKey;
 use secrets::seal::{DataKey, SealContext, seal_for};

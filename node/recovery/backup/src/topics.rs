@@ -8,12 +8,13 @@
 //! Numbers are little-endian. The checksum covers the name and all bytes before it. The objects are
 //! stored before the backup, whose manifest lists them. So an interrupted command leaves no backup.
 
+use super::Error;
 use super::manifest::{Manifest, Position, SUFFIX as BACKUP_SUFFIX, parse_name};
-use super::{Error, Storage};
 use base::format_version::refusal;
 use base::types::GroupId;
 use bytes::Bytes;
 use futures::{StreamExt, stream as streams};
+use rt::storage::Storage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::backup::Checkpoint;

@@ -1,5 +1,5 @@
 //! Storage of backups in directories and in object stores with the S3 protocol: the production
-//! implementation of [`backup::storage`], with the crate `object_store`. [`open_remote`]
+//! implementation of [`rt::storage`], with the crate `object_store`. [`open_remote`]
 //! opens the same places as the remote storage of topics.
 //!
 //! A separate crate, so that the simulator links no other HTTP client.
@@ -9,7 +9,6 @@ mod unfinished;
 
 pub use remote::open_remote;
 
-use backup::storage::{Content, Error, Object, Storage, StorageDriver};
 use bytes::Bytes;
 use futures::StreamExt;
 use object_store::aws::AmazonS3Builder;
@@ -17,6 +16,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
 use rt::net::BoxFuture;
+use rt::storage::{Content, Error, Object, Storage, StorageDriver};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;

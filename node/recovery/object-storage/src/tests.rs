@@ -6,9 +6,9 @@
 )]
 
 use super::{Access, is_on_loopback, open};
-use backup::storage::{Error, Storage};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use rt::storage::{Error, Storage};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt;

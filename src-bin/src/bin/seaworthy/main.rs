@@ -63,7 +63,7 @@ fn open_storage(
     location: &str,
     variables: &BTreeMap<String, String>,
     writes: bool,
-) -> Result<backup::Storage, String> {
+) -> Result<rt::storage::Storage, String> {
     let access = if writes { Access::Write } else { Access::Read };
     object_storage::open(location, variables, access)
 }

@@ -6,13 +6,13 @@
 
 use crate::test_terminal::CapturedOutput;
 use crate::{Context, run};
-use backup::Storage;
-use backup::storage::{Content, Error, Object, StorageDriver};
 use base::config::Config;
 use base::knobs::Knobs;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use rt::net::BoxFuture;
+use rt::storage::Storage;
+use rt::storage::{Content, Error, Object, StorageDriver};
 use rt::{TaskGroup, real};
 use server::Running;
 use std::collections::BTreeMap;

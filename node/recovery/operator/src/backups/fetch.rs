@@ -3,13 +3,14 @@
 use super::Repository;
 use super::topics::{self, TopicChoice};
 use crate::local;
+use backup::Manifest;
 use backup::archive::{ListedBackup, fetch_snapshot, list, newest_of_each_cluster};
 use backup::fetched::{FetchedBackup, Until};
 use backup::log::{LogPart, VerifiedLog, after, fetch_parts, list_log, verify_log};
-use backup::{Manifest, Storage};
 use client::remote::Error;
 use futures::StreamExt;
 use rt::IoThread;
+use rt::storage::Storage;
 use secrets::recovery::RecoveryKey;
 use secrets::seal::DataKey;
 use std::path::{Path, PathBuf};

@@ -15,13 +15,14 @@ use api_types::operations::{
     ReadBackupSnapshot, SetRecoveryKey, ShowBackupSettings, TakeBackupSnapshot,
 };
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
+use backup::Manifest;
 use backup::archive::{remove_old, store};
 use backup::private_dir::PrivateDir;
-use backup::storage::Object;
-use backup::{Manifest, Storage};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote, decode, is_of_leader};
+use rt::storage::Object;
+use rt::storage::Storage;
 use rt::{Env, IoThread};
 use secrets::recovery::RecoveryKey;
 use serde_json::Value;

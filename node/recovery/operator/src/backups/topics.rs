@@ -6,14 +6,15 @@ use api_types::Call;
 use api_types::backup::{BackupPartition, BackupRecords};
 use api_types::operations::{ReadBackupCheckpoint, ReadBackupRecords};
 use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
+use backup::Manifest;
 use backup::topics::{
     OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics, remove_unused,
 };
-use backup::{Manifest, Storage};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
 use futures::{StreamExt, TryStreamExt};
+use rt::storage::Storage;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};

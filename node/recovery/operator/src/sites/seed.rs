@@ -5,7 +5,6 @@ use crate::local;
 use api_types::Call;
 use api_types::operations::{ReadSiteKeys, SeedSite, ShowSite};
 use api_types::site::{SeedRequest, SiteInfo, SiteKeysRequest};
-use backup::Storage;
 use backup::archive::{ListedBackup, fetch_snapshot, list};
 use backup::seed::Pages;
 use base::error::Code;
@@ -13,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
 use kv::site::{Feed, Phase};
+use rt::storage::Storage;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,18 +9,25 @@
     reason = "the production implementation of the runtime interface uses the operating system directly"
 )]
 
-use super::clock::{ClockDriver, Instant, Sleep};
-use super::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
-use super::journal::{Event, JournalSink};
-use super::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
-use super::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
-use super::processes::Processes;
-use super::real_dial::{Resolver, connect_any};
-pub use super::real_keeper::{KEEP, keep};
-use super::real_processes::OsProcesses;
-use super::real_watchdog::boot_time;
-use super::tasks::Executor;
-use super::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
+mod cgroup;
+mod dial;
+mod keeper;
+mod proc;
+mod processes;
+mod watchdog;
+
+use crate::clock::{ClockDriver, Instant, Sleep};
+use crate::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
+use crate::journal::{Event, JournalSink};
+use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
+use crate::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
+use crate::processes::Processes;
+use crate::real::dial::{Resolver, connect_any};
+pub use crate::real::keeper::{KEEP, keep};
+use crate::real::processes::OsProcesses;
+use crate::real::watchdog::boot_time;
+use crate::tasks::Executor;
+use crate::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! /sys/fs/cgroup/seaworthy/           version 2; below /sys/fs/cgroup/unified on hybrid hosts
-//!     guards                          watchdogs (`real_watchdog`), which must outlive the tasks
+//!     guards                          watchdogs (`watchdog`), which must outlive the tasks
 //!     seaworthy-HASH-TASK.ATTEMPT     one per marker; HASH identifies the marker's owner
 //!     sw-HASH-TASK.ATTEMPT            containers, created by the runtime (`worker::container`)
 //! ```
@@ -24,7 +24,7 @@
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
-use super::processes::Limits;
+use crate::processes::Limits;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs;

@@ -82,7 +82,7 @@ async fn a_task_cannot_forge_the_marker_of_another() {
         .start(marked(&["env", &forge, "sleep", "100"], &own))
         .await
         .unwrap();
-    let is_forged = || real_proc::mark_of(process.pid).unwrap().as_ref() == Some(&other);
+    let is_forged = || proc::mark_of(process.pid).unwrap().as_ref() == Some(&other);
     while !is_forged() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

@@ -18,9 +18,10 @@
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
-use super::processes::ExitInfo;
-use super::real_proc::{self, Stat};
-use super::real_processes::with_odd_variables;
+use crate::processes::ExitInfo;
+use crate::real::proc;
+use crate::real::proc::Stat;
+use crate::real::processes::with_odd_variables;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 use std::fs;
 use std::io::{self, Write};
@@ -45,7 +46,7 @@ const WATCHDOG_INTERVAL: Duration = Duration::from_millis(100);
 /// or gets a new one if that is zero. The last words of `argv` are those of `command`. The keeper
 /// enters `cgroups`, so that a service manager does not end it with the worker.
 pub(super) fn keeper_command(
-    command: &super::processes::Command,
+    command: &crate::processes::Command,
     (group, cgroups): (i32, Vec<String>),
     argv: Vec<String>,
 ) -> Vec<String> {
@@ -139,7 +140,7 @@ fn record(path: &str, status: WaitStatus) -> io::Result<()> {
         signal: status.terminating_signal(),
         ..ExitInfo::default()
     };
-    let mark = std::env::var(real_proc::MARK).unwrap_or_default();
+    let mark = std::env::var(proc::MARK).unwrap_or_default();
     let mut file = fs::File::create(path)?;
     file.write_all(exit.to_record(&mark).as_bytes())?;
     file.sync_all()
@@ -148,7 +149,7 @@ fn record(path: &str, status: WaitStatus) -> io::Result<()> {
 /// Waits for the end of `watchdog`, and then kills all children until this program exits. A
 /// watchdog kills only its own process group, which the task may have left.
 fn kill_after_watchdog(watchdog: u32) {
-    while !real_proc::has_ended(watchdog) {
+    while !proc::has_ended(watchdog) {
         std::thread::sleep(WATCHDOG_INTERVAL);
     }
     loop {
@@ -189,7 +190,7 @@ fn children(parent: u32) -> io::Result<Vec<(u32, Stat)>> {
     let listed = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
     let candidates = match listed {
         Ok(pids) => pids.split(' ').filter_map(|pid| pid.parse().ok()).collect(),
-        Err(_) => real_proc::all()?,
+        Err(_) => proc::all()?,
     };
     let mut found = Vec::new();
     for pid in candidates {

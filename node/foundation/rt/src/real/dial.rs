@@ -7,8 +7,8 @@
     reason = "the production implementation of the runtime interface uses the operating system directly"
 )]
 
-use super::net::BoxFuture;
-use super::real_watchdog::boot_time;
+use crate::net::BoxFuture;
+use crate::real::watchdog::boot_time;
 use futures::future::{Shared, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};

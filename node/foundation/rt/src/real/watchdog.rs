@@ -29,8 +29,8 @@
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
-use super::clock::Instant;
-use super::real_processes::signal_group;
+use crate::clock::Instant;
+use crate::real::processes::signal_group;
 use rustix::fs::MemfdFlags;
 use std::fs::{self, File};
 use std::io::{self, Read};

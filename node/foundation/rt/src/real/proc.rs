@@ -8,7 +8,7 @@
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
-use super::processes::{ProcessId, Usage};
+use crate::processes::{ProcessId, Usage};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,32 +1,35 @@
-//! The production implementation of [`super::processes`]: Linux processes.
+//! The production implementation of [`crate::processes`]: Linux processes.
 //!
 //! All processes are awaited through a pidfd, whether this program or an earlier run started them.
 //! Only the parent learns the exit code, so a keeper records it for a process that may outlive this
 //! program. The processes of a task are identified by, in order of preference:
 //!
-//! 1. a cgroup for each process with a marker (`real_cgroup`): complete, whatever the
+//! 1. a cgroup for each process with a marker (`cgroup`): complete, whatever the
 //!    processes do;
-//! 2. where cgroups are not available, a keeper for each (`real_keeper`): a parent process
+//! 2. where cgroups are not available, a keeper for each (`keeper`): a parent process
 //!    that adopts all descendants;
-//! 3. the marker in the environment (`real_proc`), which programs that set their title overwrite.
+//! 3. the marker in the environment (`proc`), which programs that set their title overwrite.
 //!    It is always checked too.
 //!
-//! Tied processes have watchdogs (`real_watchdog`).
+//! Tied processes have watchdogs (`watchdog`).
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "a part of the production implementation, which uses the operating system directly"
 )]
 
-use super::clock::Instant;
-use super::net::BoxFuture;
-use super::processes::{
+use crate::clock::Instant;
+use crate::net::BoxFuture;
+use crate::processes::{
     Command, ExitInfo, KillWith, Limits, MarkedProcess, ProcessId, ProcessesDriver, Signal, Usage,
 };
-use super::real_cgroup::{self, Cgroup, Groups};
-use super::real_keeper;
-use super::real_proc::{self, MARK, ProcessScanner, Stat};
-use super::real_watchdog::{self, LeasePage};
+use crate::real::cgroup;
+use crate::real::cgroup::{Cgroup, Groups};
+use crate::real::keeper;
+use crate::real::proc;
+use crate::real::proc::{MARK, ProcessScanner, Stat};
+use crate::real::watchdog;
+use crate::real::watchdog::LeasePage;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Resource, WaitId, WaitIdOptions, WaitOptions, getpgrp, getrlimit,
@@ -62,7 +65,7 @@ pub(super) struct OsProcesses(Arc<Inner>);
 
 /// State of [`OsProcesses`].
 struct Inner {
-    /// Value of [`super::real_watchdog::boot_time`] at the origin of this program's clock.
+    /// Value of [`crate::real::watchdog::boot_time`] at the origin of this program's clock.
     origin: Duration,
     /// Identifies the boot of the machine.
     boot: u64,
@@ -97,11 +100,11 @@ struct Resources {
 
 impl OsProcesses {
     /// `origin` is the boot time at the origin of this program's clock. `has_keeper`: this program
-    /// calls [`real_keeper::keep`] when it is started as a keeper.
+    /// calls [`keeper::keep`] when it is started as a keeper.
     pub(super) fn new(origin: Duration, has_keeper: bool) -> Self {
         OsProcesses(Arc::new(Inner {
             origin,
-            boot: real_proc::boot(),
+            boot: proc::boot(),
             open_files: getrlimit(Resource::Nofile).current,
             has_keeper,
             page: Mutex::default(),
@@ -118,7 +121,7 @@ impl ProcessesDriver for OsProcesses {
         // On a thread, because creating cgroups and waiting for the watchdog takes some
         // milliseconds. If the caller stops waiting, the process is found by its marker or killed
         // by its watchdog.
-        Box::pin(real_proc::on_thread(move || this.start(&command)))
+        Box::pin(proc::on_thread(move || this.start(&command)))
     }
 
     fn lease(&self, until: Instant) -> io::Result<()> {
@@ -140,16 +143,14 @@ impl ProcessesDriver for OsProcesses {
     }
 
     fn kill_descendants(&self, root: ProcessId) -> BoxFuture<'static, io::Result<()>> {
-        Box::pin(real_proc::on_thread(move || {
-            real_proc::kill_descendants(root)
-        }))
+        Box::pin(proc::on_thread(move || proc::kill_descendants(root)))
     }
 
     fn usage(
         &self,
         roots: Vec<ProcessId>,
     ) -> BoxFuture<'static, io::Result<BTreeMap<ProcessId, Usage>>> {
-        Box::pin(real_proc::on_thread(move || real_proc::usage(&roots)))
+        Box::pin(proc::on_thread(move || proc::usage(&roots)))
     }
 }
 
@@ -251,7 +252,7 @@ impl Inner {
         let cgroups = cgroup.zip(groups.as_deref());
         let cgroups =
             cgroups.map(|(cgroup, groups)| (cgroup.tracker().to_owned(), groups.guards()));
-        let guard = real_watchdog::start(&command.cleanup, page, cgroups)?;
+        let guard = watchdog::start(&command.cleanup, page, cgroups)?;
         let group = i32::try_from(guard.id()).map_err(io::Error::other);
         match group.and_then(|group| self.spawn(command, group, page, cgroup)) {
             Ok(process) => {
@@ -262,7 +263,7 @@ impl Inner {
                 Ok(process)
             }
             Err(error) => {
-                real_watchdog::kill(guard);
+                watchdog::kill(guard);
                 Err(error)
             }
         }
@@ -285,14 +286,14 @@ impl Inner {
             argv = with_odd_variables(&command.env, argv);
         }
         if page.is_some() {
-            argv = real_watchdog::with_gate(&argv);
+            argv = watchdog::with_gate(&argv);
         }
         if !command.mark.is_empty() {
             argv = self.entered(cgroup.filter(|_| !has_keeper), argv);
         }
         if has_keeper {
             let cgroups = cgroup.map(Cgroup::dirs).unwrap_or_default();
-            argv = real_keeper::keeper_command(command, (group, cgroups), argv);
+            argv = keeper::keeper_command(command, (group, cgroups), argv);
         }
         let mut child = std::process::Command::new(&argv[0]);
         child
@@ -361,10 +362,10 @@ impl Inner {
                 cgroup.kill();
             }
         }
-        let below_keeper = real_keeper::groups_below(process.pid)?;
+        let below_keeper = keeper::groups_below(process.pid)?;
         match (signal, &below_keeper) {
             (Signal::Kill, _) => {}
-            (_, Some(_)) => real_keeper::announce_stop(process.pid),
+            (_, Some(_)) => keeper::announce_stop(process.pid),
             (_, None) => {
                 let groups = [stat.group, process.group];
                 self.resources().stopping.insert(process, groups);
@@ -418,7 +419,7 @@ impl Inner {
             held.watchdogs.remove(&process)
         };
         if let Some(guard) = guard {
-            real_watchdog::kill(guard);
+            watchdog::kill(guard);
         }
         if let Some(cgroup) = cgroup {
             // A process that exits successfully has handled the out-of-memory kill of a child.
@@ -508,7 +509,7 @@ impl Inner {
     async fn marked(&self, prefix: &str) -> io::Result<Vec<MarkedProcess>> {
         let mut pids: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
         for (pid, mark) in self.scanner.scan().await?.iter() {
-            if mark.starts_with(prefix) && real_cgroup::is_mark_plausible(*pid, mark) {
+            if mark.starts_with(prefix) && cgroup::is_mark_plausible(*pid, mark) {
                 pids.entry(mark.clone()).or_default().insert(*pid);
             }
         }
@@ -548,7 +549,7 @@ impl Inner {
 async fn kill_all(cgroup: &Cgroup) {
     let (mut pause, longest) = GONE_LOOK;
     // A process that cannot be read counts as alive.
-    let is_alive = |pid: &u32| !real_proc::has_ended(*pid);
+    let is_alive = |pid: &u32| !proc::has_ended(*pid);
     while cgroup.pids().iter().any(is_alive) {
         cgroup.kill();
         tokio::time::sleep(pause).await;

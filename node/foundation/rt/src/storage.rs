@@ -3,9 +3,9 @@
 //! The production implementation is the crate `object-storage`, which uses TLS; the simulator does
 //! not link it.
 
+use crate::net::BoxFuture;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use rt::net::BoxFuture;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
