@@ -18,7 +18,7 @@ const LEVELS: [&[&str]; 7] = [
 ];
 
 /// The API's types and its clients lie below all who call them, workers included.
-const BELOW_THEIR_CALLERS: [&str; 3] = ["api-types", "http-client", "client"];
+const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
 const PURE: [&str; 13] = [

@@ -311,7 +311,7 @@ async fn send(
     call: CallParts,
     key: Option<&str>,
 ) -> Option<bool> {
-    let request = http_client::request::build(address, call, key).ok()?;
+    let request = client::request::build(address, call, key).ok()?;
     let status = connection.exchange(request).await.ok()?.status;
     (status.is_success() || REFUSALS.contains(&status.as_u16())).then_some(status.is_success())
 }

@@ -2,7 +2,11 @@
 //!
 //! Reading order: [`Client`], here; `leader_discovery`, leader discovery while a node does not
 //! respond; `calls`, the typed methods; [`watch`], the event stream; [`remote`], the client as
-//! commands use it. The connection pool and the retry policy are in [`http_client`].
+//! commands use it.
+//!
+//! Workers and managers choose the node themselves, and use only the parts: [`request`], from an
+//! operation to an HTTP request; [`pool`], connections and timeouts; [`errors`], what a failure
+//! says about a write; [`retry`], what is repeated and when.
 //!
 //! Rules:
 //! - A call returns the node's response, or an [`Error`] that says whether a write may have been
@@ -20,8 +24,12 @@
 //!   error `not_leader` names. Other requests stay with the leader of the cluster.
 
 mod calls;
+pub mod errors;
 mod leader_discovery;
+pub mod pool;
 pub mod remote;
+pub mod request;
+pub mod retry;
 pub mod watch;
 
 #[cfg(test)]
@@ -30,8 +38,10 @@ mod retry_tests;
 mod tests;
 
 pub use calls::{Page, Range, ReadOptions, WriteOptions};
-pub use http_client::Retry;
+pub use pool::Pool;
+pub use retry::{Attempts, Retry};
 
+use crate::errors::response_error;
 use api_types::operation::{Class, Response as _};
 use api_types::operations::Id;
 use api_types::params::{SEQ, SESSION, TIMEOUT_MS};
@@ -41,8 +51,6 @@ use base::error::{Code, Error, Leader};
 use base::types::SessionId;
 use http::HeaderValue;
 use http::header::ACCEPT;
-use http_client::errors::response_error;
-use http_client::{Attempts, Pool};
 use identity::{Credentials, Fingerprint, Peer};
 use leader_discovery::LeaderDiscovery;
 use rand_chacha::ChaCha8Rng;
@@ -291,7 +299,7 @@ impl Client {
             parts.add_query(TIMEOUT_MS.info.name, node_limit_ms.to_string().as_bytes());
         }
         let key = self.0.options.api_key.as_ref().map(|key| key.0.as_str());
-        let mut built = http_client::request::build(endpoint, parts, key)?;
+        let mut built = crate::request::build(endpoint, parts, key)?;
         let headers = built.headers_mut();
         headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
         if let Some((session, seq)) = request.session {

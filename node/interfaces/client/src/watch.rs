@@ -4,6 +4,8 @@
 //! revision. Events of an incomplete revision are not returned twice.
 
 use super::{Client, ClientRequest};
+use crate::Attempts;
+use crate::errors::{connection_error, response_error, timeout_error};
 use api_types::Call;
 use api_types::kv::{WatchChange, WatchProgress};
 use api_types::operations::WatchKeys;
@@ -12,8 +14,6 @@ use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use http_client::Attempts;
-use http_client::errors::{connection_error, response_error, timeout_error};
 use hyper::body::Incoming;
 use rt::connection::{Connection, RawResponse};
 use std::collections::VecDeque;

@@ -15,7 +15,7 @@ use api_types::conditions::{headline, of_managers, status_of};
 use api_types::operations::ShowHealth;
 use base::error::Error;
 use base::types::NodeId;
-use http_client::request;
+use client::request;
 use rt::connection::Connection;
 use std::time::Duration;
 

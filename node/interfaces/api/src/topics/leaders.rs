@@ -6,7 +6,7 @@ use crate::services::logs::connect;
 use api_types::operation::Response as _;
 use api_types::{Call, CallParts, Operation};
 use base::error::{Code, Error, Leader};
-use http_client::request;
+use client::request;
 use rt::connection::RawResponse;
 use std::time::Duration;
 use tls::Expected;

@@ -12,7 +12,7 @@ use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_M
 use base::error::{Code, Error};
 use base::feature_level::Release;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
-use http_client::{Attempts, Retry};
+use client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::{Env, Instant};

@@ -22,7 +22,7 @@ use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error;
 use base::types::NodeId;
 use client::remote::{Remote, leader_of, resolve_member};
-use http_client::{Attempts, Retry};
+use client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 use std::time::Duration;

@@ -17,7 +17,7 @@
 //! registers only rarely, in case the cluster is restored to an older state.
 //!
 //! Each of the connections tries the managers round robin by itself, with the pool and the pauses
-//! of [`http_client`]. This module makes no decisions: it sends the messages of the core
+//! of [`client`]. This module makes no decisions: it sends the messages of the core
 //! ([`Outbox`]), and returns the answers as inputs of the core ([`ManagerEvent`]).
 
 pub(crate) mod managers;
@@ -42,7 +42,7 @@ use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
-use http_client::{Attempts, Pool, Retry, request};
+use client::{Attempts, Pool, Retry, request};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::connection::{Connection, RawResponse};
