@@ -21,10 +21,8 @@ pub struct BackupSnapshot {
     pub revision: Revision,
     /// Time of the snapshot, by the clock of the node, milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// When the snapshot was requested: it has all writes that were acknowledged before. Absent
-    /// from earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub started_ms: Option<u64>,
+    /// When the snapshot was requested: it has all writes that were acknowledged before.
+    pub started_ms: u64,
     /// Size of the file, bytes.
     pub bytes: u64,
     /// Checksum of the contents (xxh3-64, hex).

@@ -24,7 +24,6 @@ pub struct Table {
     /// The service of each container of this machine, by its address.
     pub containers: BTreeMap<IpAddr, ServiceId>,
     /// The classes of this machine's tasks, for callers without ports: `services` lacks those.
-    #[serde(default)]
     pub classes: BTreeMap<ServiceId, Class>,
     /// Certificates of routes, by secret.
     #[serde(skip)]
@@ -74,7 +73,6 @@ pub(crate) enum Frontend {
 pub struct Service {
     pub name: String,
     /// More names, for the tasks of its stack.
-    #[serde(default)]
     pub aliases: BTreeSet<String>,
     pub stack: Option<String>,
     pub limits: Traffic,
@@ -85,10 +83,8 @@ pub struct Service {
     /// Published ports, each with its target.
     pub ports: Vec<(u16, u16)>,
     /// The same for UDP, which the crate `bridge` forwards.
-    #[serde(default)]
     pub udp_ports: Vec<(u16, u16)>,
     pub routes: Vec<Route>,
-    #[serde(default)]
     pub policy: service::policy::CallPolicy,
     /// Number of slots of a replicated service.
     pub replicas: u32,

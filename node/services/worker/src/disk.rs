@@ -33,9 +33,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"swworker";
-/// The format version that this program writes and reads. In version 1, fields of the payload had
-/// other names.
-const VERSION: u32 = 2;
+/// The format version that this program writes and reads.
+const VERSION: u32 = 1;
 /// Length of the header before the payload.
 const HEADER_BYTES: usize = 24;
 const NAME: &str = "worker.state";
@@ -80,7 +79,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Another version of the program wrote the file, in another format.
-    #[error("{}", refuse_format(path, *version))]
+    #[error("{}", refusal(&path.display().to_string(), *version, VERSION))]
     OtherVersion {
         path: PathBuf,
         /// Its format version.
@@ -103,18 +102,6 @@ impl Error {
             _ => Error::Io { what, path, source },
         }
     }
-}
-
-/// Says why the worker's file is not read, and what to do.
-fn refuse_format(path: &Path, version: u32) -> String {
-    let refused = refusal(&path.display().to_string(), version, VERSION);
-    if version > VERSION {
-        return refused;
-    }
-    format!(
-        "{refused}. Tasks of the older worker may still run: stop them first. Keep {}: it has the data of their volumes",
-        path.with_file_name("volumes").display()
-    )
 }
 
 /// Result of decoding the worker's file.

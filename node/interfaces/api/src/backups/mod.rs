@@ -53,7 +53,7 @@ pub(crate) async fn adopt(call: ApiRequest) -> Result<Reply<WriteHeader>, Error>
 /// Responds when the snapshot is durable.
 pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, Error> {
     let handle = &call.api.handle;
-    let started_ms = Some(handle.clock().wall_ms());
+    let started_ms = handle.clock().wall_ms();
     // A backup contains everything that was acknowledged before it was requested.
     let reading = handle.read_cluster(Consistency::Linearizable, None);
     reading.await?;

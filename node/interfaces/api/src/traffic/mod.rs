@@ -359,7 +359,7 @@ mod tests {
         ));
         sums.add(&test_report(1, json!({ "callers": [of(Some(0))] })));
         sums.add(&test_report(2, json!({ "callers": [of(Some(1))] })));
-        // A worker of an earlier version.
+        // A service without callers.
         sums.add(&test_report(1, json!({})));
         sums.keep_those_of(ServiceId(1));
         let calls = sums.named(|id| ["web", "api", "db"].get(id.0 as usize).copied());

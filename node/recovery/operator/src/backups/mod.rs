@@ -206,7 +206,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
         term: taken.term,
         revision: taken.revision,
         time_ms: taken.time_ms,
-        started_ms: taken.started_ms,
+        started_ms: Some(taken.started_ms),
         node: taken.node.clone(),
         members: taken.members.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),

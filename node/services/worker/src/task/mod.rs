@@ -113,7 +113,6 @@ pub struct Task {
     pub(crate) state: State,
     pub(crate) phase: Phase,
     /// Whether it ran, but its process has ended or is not healthy again yet.
-    #[serde(default)]
     pub(crate) is_restarting: bool,
     /// Attempts started.
     pub(crate) attempts: u32,

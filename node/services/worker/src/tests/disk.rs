@@ -98,29 +98,25 @@ fn unknown_fields_of_a_newer_version_are_ignored() {
     ] {
         let mut payload = serde_json::to_value(full()).unwrap();
         payload.pointer_mut(path).expect(path)["from_the_future"] = serde_json::json!([1, null]);
-        let decoded = decode(&file_of_version(2, &payload.to_string()));
+        let decoded = decode(&file_of_version(1, &payload.to_string()));
         assert_eq!(decoded, Decoded::Good(Box::new(full())), "{path}");
     }
 }
 
-/// In version 1, some fields had other names. The worker must not start without its tasks, and must
-/// not move the file aside.
+/// The worker must not start without its tasks, and must not move the file aside.
 #[tokio::test]
-async fn file_of_version_1_is_refused_unchanged() {
-    let payload = r#"{"identity":{"cluster":"0000000000000007","worker":3,"life":"0000000000000005"},
-        "epoch":2,"revision":9,"time_ms":1000,"tasks":{},"reports":{"newest":0,"waiting":{}}}"#;
-    let old = file_of_version(1, payload);
+async fn file_of_another_version_is_refused_unchanged() {
+    let other = file_of_version(2, "{}");
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("worker.state");
-    std::fs::write(&path, &old).unwrap();
+    std::fs::write(&path, &other).unwrap();
     let disk = Disk::new(io_thread(), root.path().to_owned());
     let error = disk.open(Incarnation(1)).await.unwrap_err().to_string();
     assert!(
-        error.contains("worker.state has format 1, written by a development build")
-            && error.contains("start with an empty data directory"),
+        error.contains("worker.state has format 2, written by a newer version"),
         "{error}"
     );
-    assert_eq!(std::fs::read(&path).unwrap(), old);
+    assert_eq!(std::fs::read(&path).unwrap(), other);
 }
 
 #[test]
@@ -128,7 +124,7 @@ fn an_inconsistent_state_counts_as_damage() {
     let text = String::from_utf8(encode(&full())[24..].to_vec()).unwrap();
     let payload = text.replacen("\"state\":\"preparing\"", "\"state\":\"failed\"", 1);
     assert_ne!(payload, text);
-    let bytes = file_of_version(2, &payload);
+    let bytes = file_of_version(1, &payload);
     assert!(matches!(decode(&bytes), Decoded::Damaged(why) if why.contains("inconsistent")));
 }
 

@@ -105,7 +105,6 @@ pub(crate) struct Catalog {
     index: u64,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
     /// The hosts of all workers.
-    #[serde(default)]
     workers: BTreeSet<String>,
     /// Whether certificates must be fetched again, with an answer that has everything.
     #[serde(skip)]
