@@ -6,6 +6,7 @@
 
 use crate::check;
 use base::types::TaskId;
+use fleet::Fleet;
 use scheduler::model::{Service, Status};
 use service::State;
 use service::spec::{Mode, Order};
@@ -185,7 +186,7 @@ impl Observations {
             }
             self.record_rollout(at, service);
         }
-        self.record_removed(at, cluster);
+        self.record_removed(at, &cluster.fleet);
     }
 
     /// Records changes of a service's rollout.
@@ -214,10 +215,10 @@ impl Observations {
     }
 
     /// Records services that no longer exist: no task of them is wanted.
-    fn record_removed(&mut self, at: Duration, cluster: &ClusterState) {
+    fn record_removed(&mut self, at: Duration, fleet: &Fleet) {
         let services = self.newest.fleet.view.services.values();
         for name in services.map(|service| service.current.spec.name.as_str()) {
-            if cluster.fleet.service(name).is_none() {
+            if fleet.service(name).is_none() {
                 self.samples.push(ServiceSample {
                     at,
                     service: name.to_owned(),

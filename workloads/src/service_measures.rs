@@ -9,6 +9,7 @@ use crate::concurrency;
 use crate::ledger::{DONE, KILLED, LEASE_ENDED, STOPPED, TaskProcess};
 use crate::samples::{ObservedEvent, ServiceSample, UNSTABLE, wanted};
 use crate::verdict::CheckResults;
+use fleet::Fleet;
 use scenarios::{Failure, failure};
 use scheduler::model::Status;
 use service::Spec;
@@ -469,7 +470,7 @@ pub fn not_converged(
     let mut wrong = unconverged_services(cluster);
     for run in runs.iter().filter(|run| run.ended.is_none()) {
         let task = cluster.fleet.view.tasks.get(&run.task);
-        if task.is_none_or(|task| !task.is_live()) && !is_unstable(cluster, &run.service) {
+        if task.is_none_or(|task| !task.is_live()) && !is_unstable(&cluster.fleet, &run.service) {
             wrong.push(format!(
                 "task {} of {} runs on {} but is not wanted",
                 run.task, run.service, run.host
@@ -484,7 +485,7 @@ pub fn not_converged(
         let is_pausing = ended.is_some_and(|ended| now.saturating_sub(ended) < RESTART_DELAY_MAX);
         let service = cluster.fleet.view.services.get(&task.service);
         let name = service.map_or("", |service| service.current.spec.name.as_str());
-        if !(is_there || is_pausing && is_unstable(cluster, name)) {
+        if !(is_there || is_pausing && is_unstable(&cluster.fleet, name)) {
             wrong.push(format!(
                 "task {} is reported as running but has no process",
                 task.id
@@ -504,7 +505,7 @@ pub fn not_converged(
 pub fn needless_start(cluster: &ClusterState, begun: &[TaskProcess]) -> Option<String> {
     let run = begun
         .iter()
-        .find(|run| !is_unstable(cluster, &run.service))?;
+        .find(|run| !is_unstable(&cluster.fleet, &run.service))?;
     Some(format!(
         "task {}.{} of {} was started on {} without a reason",
         run.task, run.attempt, run.service, run.host
@@ -512,8 +513,8 @@ pub fn needless_start(cluster: &ClusterState, begun: &[TaskProcess]) -> Option<S
 }
 
 /// Whether tasks of this service restart all the time by design.
-fn is_unstable(cluster: &ClusterState, service: &str) -> bool {
-    let service = cluster.fleet.service(service);
+fn is_unstable(fleet: &Fleet, service: &str) -> bool {
+    let service = fleet.service(service);
     service.is_some_and(|service| service.current.spec.labels.contains_key(UNSTABLE))
 }
 

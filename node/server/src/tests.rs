@@ -4,8 +4,7 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use access::AuthMode;
-use access::token_hash;
+use access::{AuthMode, token_hash};
 use base::config::{Config, MemberConfig, NewClusterAuth, TokenText};
 use base::knobs::Knobs;
 use base::types::Consistency;

@@ -5,8 +5,7 @@ use super::{POLL_INTERVAL, certificates, newest_fleet};
 use crate::cluster::Cluster;
 use crate::trace::Level;
 use crate::workers::send_command;
-use access::AuthMode;
-use access::Command;
+use access::{AuthMode, Command};
 use simdisk::Damage;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,8 +30,7 @@ use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use transport::wire::frame::{self, Kind};
 use transport::wire::{Hello, Purpose};
-use worker_protocol::report::{Identity, Registration};
-use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::report::{Identity, MachineInfo, Registration, WorkerReports};
 use worker_protocol::{HeartbeatCall, RegisterCall};
 
 const HOST: &str = "thief";

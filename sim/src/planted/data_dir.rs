@@ -11,8 +11,7 @@
 
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
-use base::view::{Applied, Writes};
-use base::view::{Scan, View};
+use base::view::{Applied, Scan, View, Writes};
 use bytes::Bytes;
 use kv::command::Put;
 use prost::Message;

@@ -17,6 +17,7 @@
 
 use super::{Finding, Rule};
 use base::types::{ServiceId, TaskId, WorkerId};
+use fleet::Fleet;
 use scheduler::model::{Status, Task, Worker};
 use service::Spec;
 use service::status::Availability;
@@ -264,7 +265,7 @@ fn on_unsuitable_worker(old: &ClusterState, cluster: &ClusterState, task: &Task)
     if spec.image.is_some() && !worker.containers {
         violations.push("the worker cannot run images".to_owned());
     }
-    violations.extend(too_many_copies(cluster, task, spec));
+    violations.extend(too_many_copies(&cluster.fleet, task, spec));
     for mount in &task.volumes {
         let lies = cluster
             .fleet
@@ -286,9 +287,9 @@ fn on_unsuitable_worker(old: &ClusterState, cluster: &ClusterState, task: &Task)
 }
 
 /// Describes a violation of `replicas_per_node_max`.
-fn too_many_copies(cluster: &ClusterState, task: &Task, spec: &Spec) -> Option<String> {
+fn too_many_copies(fleet: &Fleet, task: &Task, spec: &Spec) -> Option<String> {
     let most = spec.placement.replicas_per_node_max;
-    let mine = cluster.fleet.view.tasks.values().filter(|other| {
+    let mine = fleet.view.tasks.values().filter(|other| {
         other.service == task.service
             && other.worker == task.worker
             && other.state.is_on_worker()

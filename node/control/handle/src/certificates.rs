@@ -9,8 +9,7 @@
 use crate::rotation::managers_without_certificate;
 use crate::vault::Vault;
 use crate::{Condition, Handle, Status};
-use access::Command;
-use access::{AuthMode, StoredAuthority};
+use access::{AuthMode, Command, StoredAuthority};
 use base::error::{Code, Error};
 use base::types::{ClusterId, Role};
 use identity::api_key::SecretId;

@@ -54,9 +54,8 @@ use rt::Reply;
 use rt::budget::Reservation;
 use rt::{Clock, Instant};
 use serde::Serialize;
-use state::ClusterState;
-use state::MemberChange;
 use state::command::{Command, Done, FleetCommand, Op, Outcome};
+use state::{ClusterState, MemberChange};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
@@ -322,7 +321,7 @@ pub struct Handle {
     /// Places in that queue for reads of history.
     history_places: Arc<Semaphore>,
     status: watch::Receiver<Status>,
-    /// The fleet in the applied state.
+    /// The applied state.
     cluster: Subscriber,
     /// Last contact of the workers that call this node.
     last_seen: LastSeen,
@@ -491,12 +490,12 @@ impl Handle {
         self.status.clone()
     }
 
-    /// The fleet in the state that this node has applied.
+    /// The state that this node has applied.
     pub fn cluster(&self) -> Arc<ClusterState> {
         Arc::clone(&self.cluster.cluster.borrow())
     }
 
-    /// Waits until this node has loaded its state after its start. Until then the fleet is empty or
+    /// Waits until this node has loaded its state after its start. Until then the state is empty or
     /// outdated, and says nothing about rights.
     pub async fn wait_until_loaded(&self, timeout: Option<Duration>) -> Result<(), Error> {
         if self.is_loaded() {
@@ -521,7 +520,7 @@ impl Handle {
         *self.cluster.loaded.borrow()
     }
 
-    /// Subscribes to changes of the fleet.
+    /// Subscribes to changes of the state.
     pub fn subscribe_cluster(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.cluster.cluster.clone()
     }
@@ -531,13 +530,13 @@ impl Handle {
         self.cluster.workers.clone()
     }
 
-    /// The fleet, as fresh as `consistency` requires.
+    /// The state, as fresh as `consistency` requires.
     pub async fn read_cluster(
         &self,
         consistency: Consistency,
         timeout: Option<Duration>,
     ) -> Result<(Arc<ClusterState>, ReadFreshness), Error> {
-        // A read without a key, only for its freshness: the fleet is published before reads of the
+        // A read without a key, only for its freshness: the state is published before reads of the
         // same applied index are served.
         let query = Get {
             key: bytes::Bytes::from_static(&[0]),
@@ -548,7 +547,7 @@ impl Handle {
         Ok((self.cluster(), stamp))
     }
 
-    /// Commits and applies a fleet command. A refusal is an error.
+    /// Commits and applies a command of a subject. A refusal is an error.
     pub async fn command(
         &self,
         command: &dyn JsonCommand,

@@ -1,6 +1,6 @@
-//! Publishes the applied fleet to other tasks of this node.
+//! Publishes the applied state to other tasks of this node.
 //!
-//! Readers always see the newest fleet, but not every change wakes every subscriber. A worker's
+//! Readers always see the newest state, but not every change wakes every subscriber. A worker's
 //! long poll for assignments waits only for changes of workers. Otherwise each new service would
 //! wake all long polls for nothing.
 
@@ -8,7 +8,7 @@ use state::ClusterState;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Publishes the fleet.
+/// Publishes the state.
 pub struct Publisher {
     cluster: watch::Sender<Arc<ClusterState>>,
     /// Notified when workers or their assignments change.
@@ -17,26 +17,26 @@ pub struct Publisher {
     loaded: watch::Sender<bool>,
 }
 
-/// Receives the fleet. Clones are independent subscribers of the same publisher.
+/// Receives the state. Clones are independent subscribers of the same publisher.
 #[derive(Clone)]
 pub struct Subscriber {
-    /// The newest published fleet.
+    /// The newest published state.
     pub cluster: watch::Receiver<Arc<ClusterState>>,
     /// Notified when workers or their assignments change.
     pub workers: watch::Receiver<()>,
-    /// False until this node has loaded its state. Until then `fleet` is empty or outdated.
+    /// False until this node has loaded its state. Until then `cluster` is empty or outdated.
     pub loaded: watch::Receiver<bool>,
 }
 
-/// A fleet was published, but no subscriber was notified yet.
+/// A state was published, but no subscriber was notified yet.
 #[must_use = "subscribers wait for `Publisher::notify`"]
 pub struct Published {
-    /// The fleet published before.
+    /// The state published before.
     before: Arc<ClusterState>,
 }
 
 impl Publisher {
-    /// A publisher with an empty fleet, and its first subscriber.
+    /// A publisher with an empty state, and its first subscriber.
     pub fn new() -> (Publisher, Subscriber) {
         let (cluster, heard) = watch::channel(Arc::default());
         let (workers, receiver) = watch::channel(());
@@ -54,12 +54,12 @@ impl Publisher {
         (publisher, followed)
     }
 
-    /// The newest published fleet.
+    /// The newest published state.
     pub fn cluster(&self) -> Arc<ClusterState> {
         Arc::clone(&self.cluster.borrow())
     }
 
-    /// Publishes a fleet: readers see it immediately. [`Publisher::notify`] notifies the
+    /// Publishes a state: readers see it immediately. [`Publisher::notify`] notifies the
     /// subscribers that wait.
     pub fn publish(&self, mut cluster: Arc<ClusterState>) -> Published {
         self.cluster.send_if_modified(|current| {
@@ -69,7 +69,7 @@ impl Publisher {
         Published { before: cluster }
     }
 
-    /// Announces that the published fleet contains everything that this node knew to be committed
+    /// Announces that the published state contains everything that this node knew to be committed
     /// when it started.
     pub fn set_loaded(&self) {
         self.loaded.send_replace(true);

@@ -7,8 +7,8 @@ use base::error::{Code, Error};
 use base::records::CommandResult;
 use base::types::Consistency;
 use base::types::Role;
-use fleet::Command;
 use fleet::secret::Version;
+use fleet::{Command, Fleet};
 use rt::Instant;
 use secrets::VALUE_BYTES_MAX;
 use secrets::seal::{DataKey, Plaintext};
@@ -46,7 +46,7 @@ impl Handle {
             let (cluster, _) = self
                 .read_cluster(Consistency::Linearizable, Some(self.time_left(end)?))
                 .await?;
-            let version = next_version(&cluster, name, is_new)?;
+            let version = next_version(&cluster.fleet, name, is_new)?;
             let (id, key) = self.data_key(vault, end).await?;
             let command = Command::SecretPut {
                 name: name.to_owned(),
@@ -156,8 +156,8 @@ fn majority_has_key(cluster: &ClusterState, status: &Status) -> bool {
 }
 
 /// The version of the new value.
-fn next_version(cluster: &ClusterState, name: &str, is_new: bool) -> Result<u64, Error> {
-    match (cluster.fleet.view.secrets.get(name), is_new) {
+fn next_version(fleet: &Fleet, name: &str, is_new: bool) -> Result<u64, Error> {
+    match (fleet.view.secrets.get(name), is_new) {
         (None, true) => Ok(1),
         (Some(newest), false) => Ok(newest + 1),
         (Some(_), true) => {

@@ -26,8 +26,7 @@ use state::ClusterState;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use worker_protocol::assignment::Assignments;
-use worker_protocol::assignment::SealedSecret;
+use worker_protocol::assignment::{Assignments, SealedSecret};
 use zeroize::Zeroizing;
 
 /// The keys of a manager. Clones share them.

@@ -2,14 +2,13 @@
 
 use base::error::{Code, Error};
 use base::types::{Epoch, Index, WorkerId};
-use fleet::WorkerDetails;
+use fleet::{Fleet, WorkerDetails};
 use scheduler::model::{Status, Task};
 use service::{Desired, Spec};
 use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use worker_protocol::assignment::Assignment;
-use worker_protocol::assignment::Assignments;
+use worker_protocol::assignment::{Assignment, Assignments};
 
 /// Total size of the specifications that a worker gets for ended tasks, bytes. Further ended tasks
 /// carry only the name of their service. The worker then drops the rest, too.
@@ -38,7 +37,7 @@ pub fn newer(
             ended_bytes += bytes.copied().unwrap_or(0);
         }
         let is_name_only = task.state.is_end() && ended_bytes > ENDED_SPEC_BYTES_MAX;
-        assignment(cluster, task, is_name_only)
+        assignment(&cluster.fleet, task, is_name_only)
     });
     let tasks: Result<_, _> = tasks.collect();
     Ok(Some(Assignments {
@@ -86,12 +85,8 @@ pub fn newer_record(
 }
 
 /// One task in the form that its worker gets.
-fn assignment(
-    cluster: &ClusterState,
-    task: &Task,
-    is_name_only: bool,
-) -> Result<Assignment, Error> {
-    let Some(spec) = cluster.fleet.specs.get(&(task.service, task.version)) else {
+fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignment, Error> {
+    let Some(spec) = fleet.specs.get(&(task.service, task.version)) else {
         // Without this error the task would be left out, and the worker would kill it.
         let message = format!(
             "the specification of task {} (service {}, version {}) is missing",
@@ -106,7 +101,7 @@ fn assignment(
     if spec.has_volumes_per_replica() {
         Arc::make_mut(&mut spec).volumes.clone_from(&task.volumes);
     }
-    let volumes = &cluster.fleet.view.volumes;
+    let volumes = &fleet.view.volumes;
     let first = |name: &String| volumes.get(name)?.first_task;
     let is_lost = |name: &String| volumes.get(name).is_some_and(|volume| volume.is_lost);
     let names = spec.volumes.iter().map(|mount| mount.volume.clone());

@@ -7,6 +7,7 @@
 
 use base::config::is_loopback_address;
 use base::types::{ServiceId, WorkerId};
+use fleet::Fleet;
 use scheduler::model::{Service, Task};
 use service::spec::{Mode, Traffic};
 use state::ClusterState;
@@ -55,7 +56,7 @@ impl Endpoints {
         if !before.is_empty() {
             self.changed = cluster.index;
         }
-        let hosts = worker_hosts(cluster);
+        let hosts = worker_hosts(&cluster.fleet);
         if self.index == 0 || !self.workers.1.iter().eq(hosts.iter().copied()) {
             self.workers = (
                 cluster.index,
@@ -82,16 +83,11 @@ impl Endpoints {
 }
 
 /// The hosts that may connect to containers. Without containers, a new worker wakes no other one.
-fn worker_hosts(cluster: &ClusterState) -> BTreeSet<&str> {
-    if cluster
-        .fleet
-        .specs
-        .values()
-        .all(|spec| spec.image.is_none())
-    {
+fn worker_hosts(fleet: &Fleet) -> BTreeSet<&str> {
+    if fleet.specs.values().all(|spec| spec.image.is_none()) {
         return BTreeSet::new();
     }
-    let workers = cluster.fleet.worker_details.values();
+    let workers = fleet.worker_details.values();
     workers
         .filter_map(|one| Some(one.address.rsplit_once(':')?.0))
         .collect()
@@ -153,7 +149,9 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
         },
         resets: service.breaker_resets,
         version: service.current.template_version,
-        tasks: healthy.filter_map(|task| endpoint(cluster, task)).collect(),
+        tasks: healthy
+            .filter_map(|task| endpoint(&cluster.fleet, task))
+            .collect(),
         replicas: match spec.mode {
             Mode::Replicated => spec.replicas,
             Mode::Global => 0,
@@ -165,11 +163,11 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
 }
 
 /// None for a task that has reported no ports.
-fn endpoint(cluster: &ClusterState, task: &Task) -> Option<Endpoint> {
-    let details = cluster.fleet.task_details.get(&task.id)?;
-    let spec = cluster.fleet.specs.get(&(task.service, task.version))?;
+fn endpoint(fleet: &Fleet, task: &Task) -> Option<Endpoint> {
+    let details = fleet.task_details.get(&task.id)?;
+    let spec = fleet.specs.get(&(task.service, task.version))?;
     let worker = task.worker?;
-    let address = &cluster.fleet.worker_details.get(&worker)?.address;
+    let address = &fleet.worker_details.get(&worker)?.address;
     let (host, _) = address.rsplit_once(':')?;
     let mut ports = port_map(spec, &details.ports, details.container.as_ref());
     let host = match &details.container {

@@ -334,7 +334,7 @@ impl LeaderState {
             let now_ms = self.time_ms(now);
             self.liveness.on_fully_reported(heartbeat.worker, now_ms);
         }
-        if !registration::needs_lease(&self.cluster, heartbeat.worker) {
+        if !registration::needs_lease(&self.cluster.fleet, heartbeat.worker) {
             let reply = self.context.heartbeat_reply(
                 heartbeat.number,
                 heartbeat.epoch,

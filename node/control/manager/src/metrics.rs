@@ -3,6 +3,7 @@
 use base::map::PersistentMap;
 use base::records::Event;
 use base::types::{TaskId, WorkerId};
+use fleet::Fleet;
 use scheduler::model::{Status, Task};
 use service::State;
 use service::spec::Amounts;
@@ -96,12 +97,12 @@ fn set_fleet(metrics: &Metrics, cluster: &ClusterState, tally: &TaskCounts) {
         let count = workers.filter(|worker| worker.status == status).count();
         metrics.set_nodes("worker", word, count as u64);
     }
-    set_capacity(metrics, cluster, tally);
+    set_capacity(metrics, &cluster.fleet, tally);
 }
 
 /// Capacity and reservations of the workers that can run tasks.
-fn set_capacity(metrics: &Metrics, cluster: &ClusterState, tally: &TaskCounts) {
-    let workers = cluster.fleet.view.workers.values();
+fn set_capacity(metrics: &Metrics, fleet: &Fleet, tally: &TaskCounts) {
+    let workers = fleet.view.workers.values();
     let ready = workers.filter(|worker| worker.status == Status::Ready);
     let (mut whole, mut reserved) = ([0.0; 2], [0.0; 2]);
     for worker in ready {
@@ -118,18 +119,18 @@ fn set_capacity(metrics: &Metrics, cluster: &ClusterState, tally: &TaskCounts) {
 }
 
 /// Updates the metrics that come from events.
-pub(crate) fn observe_event(metrics: &Metrics, event: &Event, cluster: &ClusterState) {
+pub(crate) fn observe_event(metrics: &Metrics, event: &Event, fleet: &Fleet) {
     match event.kind.as_str() {
         "task.failed" | "task.rejected" => metrics.tasks_failed.increment(1),
         "task.assigned" => {
-            let task = event.task.and_then(|id| cluster.fleet.view.tasks.get(&id));
+            let task = event.task.and_then(|id| fleet.view.tasks.get(&id));
             if let Some(task) = task {
                 observe_span(&metrics.scheduling_seconds, task.created_ms, event.time_ms);
             }
         }
         "service.rollout.completed" => {
             let service = event.service;
-            let service = service.and_then(|id| cluster.fleet.view.services.get(&id));
+            let service = service.and_then(|id| fleet.view.services.get(&id));
             if let Some(service) = service {
                 let began_ms = service.rollout.started_ms;
                 observe_span(&metrics.rollout_seconds, began_ms, event.time_ms);
@@ -190,8 +191,8 @@ mod tests {
             user: None,
             message: String::new(),
         };
-        observe_event(&metrics, &event("task.assigned"), &cluster);
-        observe_event(&metrics, &event("task.failed"), &cluster);
+        observe_event(&metrics, &event("task.assigned"), &cluster.fleet);
+        observe_event(&metrics, &event("task.failed"), &cluster.fleet);
         metrics.oldest_pending.set(301.5);
         let page = metrics.render();
         for line in [

@@ -4,8 +4,8 @@ use super::leases::Leases;
 use access::token_hash;
 use base::error::{Code, Error};
 use base::types::{ClusterId, Epoch, WorkerId};
-use fleet::WorkerDetails;
 use fleet::command::WorkerRegistration;
+use fleet::{Fleet, WorkerDetails};
 use rt::Instant;
 use scheduler::model::{Status, Worker};
 use state::ClusterState;
@@ -147,7 +147,7 @@ fn check_replacement(
         ));
     }
     let left = leases.remaining(worker.id, now);
-    if !left.is_zero() && needs_lease(cluster, worker.id) {
+    if !left.is_zero() && needs_lease(&cluster.fleet, worker.id) {
         let message = format!(
             "the previous worker {name} may run tasks with a lease for another {} s",
             left.as_secs() + 1
@@ -160,8 +160,8 @@ fn check_replacement(
 }
 
 /// Whether a worker has an unfinished task that needs a lease.
-pub(super) fn needs_lease(cluster: &ClusterState, worker: WorkerId) -> bool {
-    let mut tasks = cluster.fleet.view.tasks.of_worker(worker);
+pub(super) fn needs_lease(fleet: &Fleet, worker: WorkerId) -> bool {
+    let mut tasks = fleet.view.tasks.of_worker(worker);
     tasks.any(|task| !task.state.is_end() && task.needs_lease)
 }
 
@@ -449,9 +449,9 @@ mod tests {
     #[test]
     fn a_volume_alone_needs_no_lease() {
         let mut cluster = cluster(Status::Ready);
-        assert!(needs_lease(&cluster, WorkerId(5)));
+        assert!(needs_lease(&cluster.fleet, WorkerId(5)));
         let task = cluster.fleet.view.tasks.get_mut(&TaskId(1)).unwrap();
         task.needs_lease = false;
-        assert!(!needs_lease(&cluster, WorkerId(5)));
+        assert!(!needs_lease(&cluster.fleet, WorkerId(5)));
     }
 }

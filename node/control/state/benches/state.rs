@@ -14,17 +14,14 @@ use prost::Message;
 use scheduler::{LeaderContext, reconcile};
 use service::Spec;
 use service::spec::Amounts;
-use state::ClusterCommand;
-use state::ClusterState;
 use state::command::{Command, FleetCommand, Limits, Op};
-use state::{Batch, Entry, Genesis};
+use state::{Batch, ClusterCommand, ClusterState, Entry, Genesis};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use store::snapshot;
-use worker_protocol::report::MachineInfo;
-use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{Identity, MachineInfo, Registration};
 
 /// Number of keys in the filled state.
 const KEYS: u64 = 20_000;

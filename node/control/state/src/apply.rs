@@ -61,9 +61,9 @@ pub struct Batch<'a> {
     applied_before: Bytes,
     /// Position after the last entry. Its hash is only updated by [`Batch::finish`].
     pub(super) applied: Applied,
-    /// The fleet after the last entry; `None` until it is needed.
+    /// The subjects after the last entry; `None` until they are needed.
     pub(super) cluster: Option<Arc<ClusterState>>,
-    /// Whether the batch changed the fleet.
+    /// Whether the batch changed them.
     pub(super) cluster_changed: bool,
     /// Whether the current entry removes compacted history even if little of it is waiting.
     pub(super) must_sweep: bool,
@@ -100,14 +100,14 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Sets the fleet, so that the batch need not load it. `fleet` must match the records of the
+    /// Sets the subjects, so that the batch need not load them. They must match the records of the
     /// view.
     pub fn with_cluster(mut self, cluster: Arc<ClusterState>) -> Self {
         self.cluster = Some(cluster);
         self
     }
 
-    /// The fleet after the last entry, if the batch changed it.
+    /// The subjects after the last entry, if the batch changed them.
     pub fn changed_cluster(&self) -> Option<Arc<ClusterState>> {
         self.cluster.clone().filter(|_| self.cluster_changed)
     }

@@ -117,7 +117,7 @@ pub enum Op {
     /// Sets the limits that all replicas share.
     #[prost(message, tag = "21")]
     SetLimits(Limits),
-    /// A command for services, tasks and workers.
+    /// A command for services, topics, access or the cluster as a whole.
     #[prost(message, tag = "22")]
     Fleet(FleetCommand),
     /// Raises the feature level.
@@ -143,7 +143,7 @@ pub struct RaiseLevel {
     pub dry_run: bool,
 }
 
-/// A command for services, tasks and workers.
+/// A command for services, topics, access or the cluster as a whole.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FleetCommand {
     /// JSON of a [`crate::ClusterCommand`].
@@ -212,7 +212,7 @@ pub enum Done {
     /// The command was rejected; nothing changed.
     #[prost(message, tag = "16")]
     Refused(Refused),
-    /// Of a command for services, tasks and workers.
+    /// Of a command for services, topics, access or the cluster as a whole.
     #[prost(message, tag = "17")]
     Fleet(FleetDone),
     /// Of raising the feature level.
@@ -220,7 +220,7 @@ pub enum Done {
     Level(LevelDone),
 }
 
-/// Result of a command for services, tasks and workers.
+/// Result of a command for services, topics, access or the cluster as a whole.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FleetDone {
     /// JSON of a [`base::records::CommandResult`].

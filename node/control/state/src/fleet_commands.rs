@@ -63,13 +63,13 @@ impl Batch<'_> {
         Ok(Done::Fleet(FleetDone { json: json.into() }))
     }
 
-    /// Applies `change` to the fleet and writes the records that it changed.
+    /// Applies `change` to the state and writes the records that it changed.
     pub(super) fn change_cluster<T>(
         &mut self,
         change: impl FnOnce(&mut ClusterState) -> T,
     ) -> Result<T, Error> {
         let mut cluster = self.take_cluster()?;
-        // This copies the fleet if it is shared: at most once per batch.
+        // This copies the state if it is shared: at most once per batch.
         let changing = Arc::make_mut(&mut cluster);
         let result = change(changing);
         let changes = changing.take_changes();
@@ -88,7 +88,7 @@ impl Batch<'_> {
         Ok(result)
     }
 
-    /// Takes the fleet after the last entry, loading it if necessary.
+    /// Takes the state after the last entry, loading it if necessary.
     fn take_cluster(&mut self) -> Result<Arc<ClusterState>, Error> {
         match self.cluster.take() {
             Some(cluster) => Ok(cluster),

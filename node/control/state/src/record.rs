@@ -56,8 +56,8 @@ pub struct Meta {
     #[prost(uint32, tag = "14")]
     pub feature_level: u32,
     /// Until when the cluster is read-only, milliseconds since the Unix epoch; zero if it is not,
-    /// the highest number if an operator must end it. A copy of `access::AccessSettings`, so that
-    /// writes of keys need not load the fleet.
+    /// the highest number if an operator must end it. A copy of `access::ReadOnly`, so that
+    /// writes of keys need not load the `ClusterState`.
     #[prost(uint64, tag = "15")]
     pub read_only_until_ms: u64,
     /// None if the cluster was never paired with another site.

@@ -15,8 +15,7 @@ use access::Holder;
 use base::member::Member;
 use base::records::EntryContext;
 use base::types::{ClusterId, Index, NodeId, Term};
-use base::view::Writes;
-use base::view::{Error, View};
+use base::view::{Error, View, Writes};
 use cluster_types::backup::RestoredFrom;
 use raft::eraftpb::ConfState;
 

@@ -16,9 +16,8 @@ use base::types::Consistency;
 use base::types::Revision;
 use bytes::Bytes;
 use handle::ReadFreshness;
-use kv::command;
 use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
-use kv::{Access, ReadError};
+use kv::{Access, ReadError, command};
 use state::command::{Done, Nothing, Op};
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {

@@ -13,9 +13,8 @@ use crate::messages::{
 use crate::status::{Code, Status, TOO_MANY_OPS};
 use base::config::Limits;
 use bytes::Bytes;
-use kv::TXN_DEPTH_MAX;
-use kv::command;
 use kv::command::{Relation, Step, StepDone, Target, Txn, TxnOp, TxnStep};
+use kv::{TXN_DEPTH_MAX, command};
 
 /// A transaction with all those inside it has at most this many times `txn_ops_max` items.
 const ITEMS_FACTOR: usize = 8;

@@ -11,8 +11,7 @@ use super::command::Compact;
 use super::record::{StoredEvent, decode};
 use super::{CHANGES_MAX, keys};
 use base::error::Refusal;
-use base::view::record_hash;
-use base::view::{Error, Record, View};
+use base::view::{Error, Record, View, record_hash};
 
 /// The sweep starts when this many revisions are compacted but not removed, because seeking the
 /// start costs more than removing some events.

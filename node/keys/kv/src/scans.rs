@@ -4,8 +4,7 @@
 //! between replicas, so no budget can count them. Instead, a transaction scans each part of the
 //! store at most once, however many of its ranges contain that part.
 
-use base::view::Overlay;
-use base::view::{Bounds, Error, Record, Scan, View};
+use base::view::{Bounds, Error, Overlay, Record, Scan, View};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

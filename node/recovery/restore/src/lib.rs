@@ -26,8 +26,7 @@ use replay::Replay;
 pub use replay::{Replayed, RestoreEnd};
 pub use unfinished::Unfinished;
 
-use access::AuthMode;
-use access::Holder;
+use access::{AuthMode, Holder};
 use base::config::Config;
 use base::knobs::Knobs;
 use base::member::Member;

@@ -1,5 +1,5 @@
 //! What the leader of a follower does besides the work of a standby. The rules are in
-//! `fleet/src/apply/follower.rs`.
+//! `state/src/cluster/follower.rs`.
 
 use crate::Context;
 use crate::peer::{Peer, conflict};

@@ -1,10 +1,10 @@
 //! The task of a manager whose cluster is paired with another one: follows the primary, fails over,
 //! and keeps the primary's lease.
 //!
-//! Reading order: [`cluster_types::site`], the roles; [`run`], here; `peer`, requests to the other site;
-//! `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`; `chain`, a
-//! third site; [`witness`]; [`hook`]. [`state::site`] applies what arrives. `docs/operate/sites.md`
-//! is the contract.
+//! Reading order: [`cluster_types::site`], the roles; [`run`], here; `peer`, requests to the other
+//! site; `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`;
+//! `chain`, a third site; [`witness`]; [`hook`]. [`state::site`] applies what arrives.
+//! `docs/operate/sites.md` is the contract.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
 //! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.

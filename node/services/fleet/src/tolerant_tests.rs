@@ -13,8 +13,7 @@ use service::spec::{Health, HealthCheck, Mount, Port, PortMode, SecretMount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use worker_protocol::assignment::Assignment;
-use worker_protocol::report::MachineInfo;
-use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{Identity, MachineInfo, Registration};
 
 /// Fields that hold maps, not structs.
 const MAPS: [&str; 4] = ["env", "labels", "tasks", "secrets"];

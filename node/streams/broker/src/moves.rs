@@ -12,8 +12,7 @@ use raft::eraftpb::{ConfChange, ConfChangeType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use topics::Command;
-use topics::{Partition, Streams};
+use topics::{Command, Partition, Streams};
 
 /// Maximum number of partitions whose members a node changes at a time. Each may need a copy of all
 /// records.
@@ -43,7 +42,7 @@ impl Reconciler {
     pub(crate) fn move_replicas(&mut self, streams: &Streams, me: NodeId) -> bool {
         let partitions = streams.partitions.iter();
         let led = partitions.filter_map(|(group, partition)| {
-            let term = self.shared.leads(*group).filter(|_| is_moved(partition));
+            let term = self.shared.leads(*group).filter(|_| partition.is_moving());
             // Only with its own term has this node seen all reports of earlier leaders.
             let term = term.filter(|term| *term == partition.term);
             Some((*group, term?, partition))
@@ -76,16 +75,6 @@ impl Reconciler {
         }
         is_moving
     }
-}
-
-/// Whether the members of the group are not the replicas of the partition.
-fn is_moved(partition: &Partition) -> bool {
-    partition.is_moving() || lacks_index(partition)
-}
-
-/// Whether an earlier version has reported a removal. No replica can return without its index.
-fn lacks_index(partition: &Partition) -> bool {
-    !partition.former.is_empty() && partition.voters_index.0 == 0
 }
 
 /// Targets of cancelled moves that are no members of the group.
@@ -198,10 +187,7 @@ fn next_step(
     let (voters, peers) = (&status.voters, &status.peers);
     let replicas = &partition.replicas;
     // Clients, and the removal of managers, go by the reported voters.
-    if !is_same(voters, &partition.voters)
-        || !absent(status, partition).is_empty()
-        || lacks_index(partition)
-    {
+    if !is_same(voters, &partition.voters) || !absent(status, partition).is_empty() {
         return match status.is_confirmed {
             true => Step::Report,
             false => Step::Wait,
@@ -340,7 +326,7 @@ mod tests {
                 Step::Remove(node) => voters.retain(|one| one != node),
                 Step::Report => {
                     partition.voters.clone_from(&voters);
-                    if !is_moved(&partition) {
+                    if !partition.is_moving() {
                         return (steps, voters);
                     }
                     continue;
@@ -396,7 +382,7 @@ mod tests {
             cancelled: nodes([2]),
             ..Partition::default()
         };
-        assert!(is_moved(&partition));
+        assert!(partition.is_moving());
         let step = |learners: &[NodeId]| {
             next_step(&group(&[ME], learners, &[]), &partition, &[ME].into(), ME)
         };

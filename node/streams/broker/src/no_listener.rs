@@ -5,8 +5,7 @@
 use crate::control::ControlGroup;
 use std::sync::Arc;
 use std::time::Duration;
-use topics::BrokerDetails;
-use topics::Command;
+use topics::{BrokerDetails, Command};
 
 /// Shorter than the time that a new topic waits for its name.
 const INTERVAL: Duration = Duration::from_secs(1);

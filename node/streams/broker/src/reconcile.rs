@@ -24,9 +24,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::partition::{Lead, Op};
-use topics::Command;
-use topics::StreamsView;
-use topics::{BrokerDetails, OFFSETS, Partition, Streams};
+use topics::{BrokerDetails, Command, OFFSETS, Partition, Streams, StreamsView};
 
 /// Pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

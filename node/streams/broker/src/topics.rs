@@ -12,9 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::topics::{Refusal, check_name, is_remote};
-use topics::Command;
-use topics::StreamsView;
-use topics::{Partition, Streams};
+use topics::{Command, Partition, Streams, StreamsView};
 
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);

@@ -81,7 +81,6 @@ pub enum Command {
         group: GroupId,
         term: Term,
         /// The commit index of the group.
-        #[serde(default)]
         index: Index,
         voters: Vec<NodeId>,
         /// Targets of cancelled moves that are no members of the group.

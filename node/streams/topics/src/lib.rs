@@ -209,7 +209,7 @@ impl Partition {
 
     /// Whether the node has to confirm that it has deleted its replica.
     pub fn awaits_deletion(&self, node: NodeId) -> bool {
-        self.former.contains(&node) && !self.has_replica(node) && self.voters_index.0 > 0
+        self.former.contains(&node) && !self.has_replica(node)
     }
 
     /// Replaces the replicas that it should have, and what a rebalance has planned.

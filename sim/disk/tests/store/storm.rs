@@ -10,8 +10,7 @@
 
 use base::knobs::Knobs;
 use base::types::{ClusterId, Index, Term};
-use base::view::View;
-use base::view::{Memory, Writes};
+use base::view::{Memory, View, Writes};
 use kv::command::{Delete, Put};
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::runtime::{Handle, Runtime};

@@ -11,6 +11,7 @@ use crate::start::{Running, start};
 use base::knobs::Knobs;
 use cli::backups::restore::failed;
 use cli::{Error, Exit};
+use fleet::Fleet;
 use handle::Handle;
 use identity::{ApiKey, Grants};
 use operator::sites::drill::{Check, CopyDrill, CopyResult};
@@ -60,7 +61,7 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     } else if cluster.fleet.secrets.keys().next().is_some() {
         result.notes.push("secrets were not checked".to_owned());
     }
-    result.notes.extend(volume_note(&cluster));
+    result.notes.extend(volume_note(&cluster.fleet));
     for program in &drill.checks {
         let ran = run_check(&env, &node, (program, drill.check_timeout), home.path());
         result.checks.push(Check::new(program, ran.await));
@@ -77,7 +78,7 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
 async fn wait_for_assignments(node: &Handle) -> Result<(), String> {
     let end = node.deadline(Some(ASSIGN_TIMEOUT));
     loop {
-        let waiting = without_workers(&node.cluster());
+        let waiting = without_workers(&node.cluster().fleet);
         if waiting.is_empty() {
             return Ok(());
         }
@@ -92,16 +93,11 @@ async fn wait_for_assignments(node: &Handle) -> Result<(), String> {
 }
 
 /// The services with a task that has no worker, or that lack the tasks which they need now.
-fn without_workers(cluster: &ClusterState) -> Vec<String> {
-    let services = cluster
-        .fleet
-        .view
-        .services
-        .values()
-        .filter(|one| !one.removing);
+fn without_workers(fleet: &Fleet) -> Vec<String> {
+    let services = fleet.view.services.values().filter(|one| !one.removing);
     let waiting = services.filter(|service| {
         let spec = &service.current.spec;
-        let tasks = || cluster.fleet.view.tasks.of_service(service.id);
+        let tasks = || fleet.view.tasks.of_service(service.id);
         let needs_task =
             spec.mode == Mode::Replicated && spec.replicas > 0 && spec.schedule.is_none();
         needs_task && tasks().next().is_none()
@@ -119,13 +115,8 @@ async fn open_secrets(node: &Handle, cluster: &ClusterState) -> Result<(), Strin
     Ok(())
 }
 
-fn volume_note(cluster: &ClusterState) -> Option<String> {
-    let specs = cluster
-        .fleet
-        .view
-        .services
-        .values()
-        .map(|one| &one.current.spec);
+fn volume_note(fleet: &Fleet) -> Option<String> {
+    let specs = fleet.view.services.values().map(|one| &one.current.spec);
     let stateful = specs.filter(|spec| !spec.volumes.is_empty());
     let names: Vec<&str> = stateful.map(|spec| spec.name.as_str()).collect();
     (!names.is_empty()).then(|| {

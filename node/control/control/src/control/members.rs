@@ -3,11 +3,11 @@
 //!
 //! Membership changes are made one at a time, each as an entry. The next one is proposed, and the
 //! change is reported as done, when a majority of the voters has durably recorded that it is
-//! committed ([`Core::is_change_confirmed`](replica::raft::Core::is_change_confirmed)). A change that
-//! would break the quorum is refused with the reason. Ids are never reused: a node that returns
-//! with another incarnation joins as a learner with a new id; once it has caught up, its old id is
-//! removed and the new one becomes a voter, without an operator. On another machine it needs a
-//! token for that.
+//! committed ([`Core::is_change_confirmed`](replica::raft::Core::is_change_confirmed)). A change
+//! that would break the quorum is refused with the reason. Ids are never reused: a node that
+//! returns with another incarnation joins as a learner with a new id; once it has caught up, its
+//! old id is removed and the new one becomes a voter, without an operator. On another machine it
+//! needs a token for that.
 //!
 //! A node that no operator added can join with a manager token. The token is checked when the
 //! node's admission, a fleet command, is applied. Only then does the node become a learner. Its
@@ -21,8 +21,7 @@ mod promotion_tests;
 use super::Control;
 use super::responder::{Responder, respond_with_error};
 use crate::Shared;
-use access::AuthMode;
-use access::token_hash;
+use access::{AuthMode, token_hash};
 use base::error::{Code, Error};
 use base::member::Member;
 use base::types::{Incarnation, NodeId, Role};

@@ -96,8 +96,7 @@ impl PendingCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use access::Holder;
-    use access::{Admission, Token, TokenRole};
+    use access::{Admission, Holder, Token, TokenRole};
     use secrets::seal::KeyPair;
     use std::sync::Arc;
 

@@ -7,6 +7,7 @@
 use api_types::slo::CascadeRoot;
 use api_types::traffic::WorkerTraffic;
 use base::types::ServiceId;
+use fleet::Fleet;
 use scheduler::model::Service;
 use service::slo::Tally;
 use state::ClusterState;
@@ -78,7 +79,7 @@ impl CallMap {
         }
         for (id, recent) in &self.recent {
             if let Some((name, service)) = find(id) {
-                let found = failure(cluster, service, *recent, is_needed.contains(name));
+                let found = failure(&cluster.fleet, service, *recent, is_needed.contains(name));
                 graph.failing.extend(found.map(|found| (name, found)));
             }
         }
@@ -91,20 +92,15 @@ pub fn has_errors(Tally { calls, bad }: Tally) -> bool {
 }
 
 /// A service without tasks fails also without recent calls, if it `is_needed` by another one.
-fn failure(
-    cluster: &ClusterState,
-    service: &Service,
-    recent: Tally,
-    is_needed: bool,
-) -> Option<Failure> {
+fn failure(fleet: &Fleet, service: &Service, recent: Tally, is_needed: bool) -> Option<Failure> {
     let Tally { calls, bad } = recent;
     let has_errors = has_errors(recent);
-    let mut tasks = cluster.fleet.view.tasks.of_service(service.id);
+    let mut tasks = fleet.view.tasks.of_service(service.id);
     let is_down = !tasks.any(|task| task.is_available());
     let mut reasons = Vec::new();
     reasons.extend(has_errors.then(|| format!("{bad} of {calls} calls failed in the last minute")));
     reasons.extend(is_down.then(|| "no task runs".to_owned()));
-    for one in cluster.fleet.switches.restrictions(service) {
+    for one in fleet.switches.restrictions(service) {
         reasons.push(format!("{} % are let in: {}", one.percent, one.reason));
     }
     let reason = reasons.join("; ");

@@ -7,7 +7,7 @@ use super::ramp_trial::{Subject, Trial};
 use api_types::traffic::WorkerTraffic;
 use base::error::Error;
 use base::types::{Role, ServiceId, Term};
-use fleet::Command;
+use fleet::{Command, Fleet};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use handle::Handle;
@@ -73,7 +73,12 @@ async fn sample(
     let mut subjects = Vec::new();
     for ((_, id, hold), trial) in trials {
         let service = &cluster.fleet.view.services[id];
-        subjects.push((service, *hold, subject(cluster, service, *hold), trial));
+        subjects.push((
+            service,
+            *hold,
+            subject(&cluster.fleet, service, *hold),
+            trial,
+        ));
     }
     let services = subjects.iter().map(|(service, ..)| service.id).collect();
     let mut reports = workers.reports(cluster, &services);
@@ -97,7 +102,7 @@ async fn sample(
     // Tasks may have failed while the workers were asked.
     let newest = handle.cluster();
     for (service, hold, _, trial) in subjects {
-        let of = subject(&newest, service, hold);
+        let of = subject(&newest.fleet, service, hold);
         let is_read = |task: &Task| {
             let worker = task
                 .worker
@@ -123,15 +128,10 @@ async fn sample(
     }
 }
 
-fn subject<'a>(cluster: &'a ClusterState, service: &'a Service, hold: Hold) -> Subject<'a> {
-    let tasks = cluster
-        .fleet
-        .view
-        .tasks
-        .of_service(service.id)
-        .filter(|task| {
-            hold.kind == RampKind::Resume || task.version == service.current.template_version
-        });
+fn subject<'a>(fleet: &'a Fleet, service: &'a Service, hold: Hold) -> Subject<'a> {
+    let tasks = fleet.view.tasks.of_service(service.id).filter(|task| {
+        hold.kind == RampKind::Resume || task.version == service.current.template_version
+    });
     Subject {
         update: &service.current.spec.update,
         since_ms: hold.since_ms,

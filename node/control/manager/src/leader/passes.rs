@@ -90,7 +90,7 @@ impl LeaderState {
         let metrics = &self.context.metrics;
         crate::metrics::observe_pass(metrics, took, &self.cluster, &mut self.task_counts);
         for event in self.cluster.events.range((self.counted_index + 1, 0)..) {
-            crate::metrics::observe_event(metrics, event.1, &self.cluster);
+            crate::metrics::observe_event(metrics, event.1, &self.cluster.fleet);
         }
         self.counted_index = self.cluster.index;
     }

@@ -16,9 +16,7 @@ use service::spec::Mount;
 use service::{Spec, State};
 use state::MemberChange;
 use std::time::Duration;
-use worker_protocol::report::Observation;
-use worker_protocol::report::Report;
-use worker_protocol::report::WorkerReports;
+use worker_protocol::report::{Observation, Report, WorkerReports};
 use worker_protocol::{Call, HeartbeatCall, Reply};
 
 /// A service with a single-writer volume and a lease.

@@ -3,8 +3,7 @@
 
 use base::error::{Code, Error};
 use base::knobs::Knobs;
-use base::records::EntryContext;
-use base::records::JsonCommand;
+use base::records::{EntryContext, JsonCommand};
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, Revision, Role, Term, WorkerId};
 use fleet::Command;
 use handle::QueuedCall;
@@ -14,17 +13,14 @@ use kv::command::{GetDone, Refused};
 use rt::{Env, TaskGroup};
 use scheduler::model;
 use service::spec::Amounts;
-use state::ClusterCommand;
-use state::ClusterState;
-use state::MemberChange;
 use state::command::{Done, FleetDone, Op, Outcome};
+use state::{ClusterCommand, ClusterState, MemberChange};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use telemetry::Metrics;
 use tokio::sync::{mpsc, oneshot, watch};
-use worker_protocol::report::MachineInfo;
-use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{Identity, MachineInfo, Registration};
 use worker_protocol::{Call, HeartbeatCall, RegisterCall, Reply};
 
 /// State of the fake replica.

@@ -5,8 +5,7 @@ use base::feature_level::{MAX, Release};
 use base::types::{Epoch, Incarnation};
 use fleet::command::WorkerRegistration;
 use std::collections::BTreeMap;
-use worker_protocol::report::MachineInfo;
-use worker_protocol::report::{Identity, Registration};
+use worker_protocol::report::{Identity, MachineInfo, Registration};
 
 const NEXT: u32 = MAX + 1;
 

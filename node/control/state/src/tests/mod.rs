@@ -19,8 +19,7 @@ use base::error::Refusal;
 use base::member::Member;
 use base::records::JsonCommand;
 use base::types::{ClusterId, Index, LeaseId, NodeId, Revision, Term};
-use base::view::Error;
-use base::view::{Memory, Writes, applied, full_hash};
+use base::view::{Error, Memory, Writes, applied, full_hash};
 use bytes::Bytes;
 use kv::command::*;
 use kv::{

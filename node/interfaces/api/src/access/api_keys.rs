@@ -8,8 +8,7 @@ use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::services::{commit, not_found, read};
 use crate::workers::nodes::commit_command;
-use access::AuthMode;
-use access::Command;
+use access::{AuthMode, Command};
 use api_types::access::{
     ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, KeysRequest,
     RotateRequest,

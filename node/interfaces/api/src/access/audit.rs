@@ -1,5 +1,5 @@
-//! Writes to the audit log ([`state::cluster::audit`]) what has no event: refusals, issued tokens and
-//! certificates, and requests that change something outside the fleet, such as the members.
+//! Writes to the audit log ([`state::cluster::audit`]) what has no event: refusals, issued tokens
+//! and certificates, and requests that change something outside the fleet, such as the members.
 //!
 //! No request fails because of this: a backup must work without a leader. Entries wait in memory
 //! until a leader accepts them, and are also written to the manager's own log. While auth is off,

@@ -37,8 +37,7 @@ use crate::keys::txn::txn_command;
 use crate::server::request::ApiRequest;
 use crate::services::secrets;
 use crate::workers::access as worker_access;
-use access::AuthMode;
-use access::TokenRole;
+use access::{AuthMode, TokenRole};
 use api_types::operation::ExtraRight;
 use api_types::operations::Id;
 use api_types::params::{
@@ -51,6 +50,7 @@ use api_types::txn::TxnRequest;
 use api_types::{Role, Route};
 use base::error::{Code, Error};
 use bytes::Bytes;
+use fleet::Fleet;
 pub(crate) use handle::Checked;
 use handle::Handle;
 use http::Method;
@@ -189,7 +189,7 @@ fn authorize(cluster: &ClusterState, call: &ApiRequest) -> Result<Scope, Error> 
     let Some(role) = role_of(call) else {
         return Ok(Scope::Everything);
     };
-    let scope = check_role(cluster, call, &caller, role)?;
+    let scope = check_role(&cluster.fleet, call, &caller, role)?;
     check_extra_right(cluster, call, &caller)?;
     if gives_lasting_access(call.route) && matches!(caller.credential, Credential::Derived { .. }) {
         let message = "a token or certificate cannot do this: the result would outlast it";
@@ -210,7 +210,7 @@ fn gives_lasting_access(route: &Route) -> bool {
 }
 
 fn check_role(
-    cluster: &ClusterState,
+    fleet: &Fleet,
     call: &ApiRequest,
     caller: &Caller<'_>,
     role: rights::Role,
@@ -228,7 +228,7 @@ fn check_role(
         Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
         // Whoever may write keys may also repeat writes safely.
         Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
-        _ => match object(cluster, call)? {
+        _ => match object(fleet, call)? {
             Some((kind, name)) => caller.check(&Needed::Role(role, Object::Named(kind, &name)))?,
             None => caller.check(&everything)?,
         },
@@ -238,13 +238,13 @@ fn check_role(
 
 /// The object of a request, or the prefix of the names of several; none for the cluster. The list
 /// of operations has its kind, and parameters or the body have its name.
-fn object(cluster: &ClusterState, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
+fn object(fleet: &Fleet, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
     let Some(kind) = call.route.kind else {
         return Ok(None);
     };
     let name = match kind {
         Kind::Key => Some(keys(call)?),
-        Kind::Service => service_name(cluster, call)?.map(Bytes::from),
+        Kind::Service => service_name(fleet, call)?.map(Bytes::from),
         Kind::Secret => Some(Bytes::from(name(call, &SECRET)?)),
         Kind::Volume => Some(Bytes::from(name(call, &VOLUME)?)),
         Kind::Topic => Some(Bytes::from(name(call, &TOPIC)?)),
@@ -272,10 +272,10 @@ fn name(call: &ApiRequest, in_path: &Param<String>) -> Result<String, Error> {
 
 /// As [`name`]; for requests about tasks and events, the name of their service. None if they are
 /// about those of all services.
-fn service_name(cluster: &ClusterState, call: &ApiRequest) -> Result<Option<String>, Error> {
+fn service_name(fleet: &Fleet, call: &ApiRequest) -> Result<Option<String>, Error> {
     if call.route.has(&TASK.info) {
-        let task = cluster.fleet.view.tasks.get(&call.required(&TASK));
-        let service = task.and_then(|task| cluster.fleet.view.services.get(&task.service));
+        let task = fleet.view.tasks.get(&call.required(&TASK));
+        let service = task.and_then(|task| fleet.view.services.get(&task.service));
         return Ok(service.map(|one| one.current.spec.name.clone()));
     }
     if call.route.has(&OF_SERVICE.info) {

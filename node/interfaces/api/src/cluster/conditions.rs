@@ -11,6 +11,7 @@ use api_types::cluster::{DiskSpace, REMOVED};
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
 use base::types::{ServiceId, WorkerId};
 use cluster_types::site::SiteRole;
+use fleet::Fleet;
 use handle::{Condition, Status};
 use rt::Instant;
 use rt::budget::Purpose;
@@ -77,7 +78,7 @@ pub(crate) async fn observe(api: Arc<Api>) {
         for service in cluster.fleet.view.services.values() {
             let since = observed(&api).without_tasks.get(&service.id).copied();
             let since = since.unwrap_or(now);
-            let standing = Standing::of(&cluster, service, &|_| false);
+            let standing = Standing::of(&cluster.fleet, service, &|_| false);
             without_tasks.extend(standing.is_without_tasks.then_some((service.id, since)));
             found.extend(standing.condition(service, now.since(since)));
             if standing.counts.desired > YIELD_TASKS {
@@ -284,7 +285,7 @@ pub(crate) fn of_cluster(
     let is_silent = |worker| silent.get(&worker).is_some_and(|time| *time >= DOWN_AFTER);
     found.extend(cluster.fleet.view.services.values().filter_map(|service| {
         let since = without_tasks.get(&service.id).copied().unwrap_or(now);
-        Standing::of(cluster, service, &is_silent).condition(service, now.since(since))
+        Standing::of(&cluster.fleet, service, &is_silent).condition(service, now.since(since))
     }));
     found
 }
@@ -333,19 +334,15 @@ struct Standing {
 }
 
 impl Standing {
-    fn of(
-        cluster: &ClusterState,
-        service: &Service,
-        is_silent: &dyn Fn(WorkerId) -> bool,
-    ) -> Standing {
+    fn of(fleet: &Fleet, service: &Service, is_silent: &dyn Fn(WorkerId) -> bool) -> Standing {
         let (counts, mut tasks) = (
-            count_tasks(cluster, service),
-            cluster.fleet.view.tasks.of_service(service.id),
+            count_tasks(fleet, service),
+            fleet.view.tasks.of_service(service.id),
         );
         let serves = counts.running > 0
             && tasks.any(|task| task.is_available() && !task.worker.is_some_and(is_silent));
         let is_wanted = !service.removing
-            && !cluster.fleet.view.is_suspended
+            && !fleet.view.is_suspended
             && service.current.spec.schedule.is_none()
             && counts.completed < counts.desired;
         let is_without_tasks = is_wanted && !serves;

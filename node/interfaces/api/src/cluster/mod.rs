@@ -26,8 +26,7 @@ use base::types::{NodeId, Role};
 use state::MemberChange;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use topics::Command;
-use topics::Streams;
+use topics::{Command, Streams};
 
 /// A manager that was not connected for this time is taken for lost.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);

@@ -43,7 +43,7 @@ pub(crate) async fn restart_worker(call: ApiRequest) -> Result<Reply<RestartAnsw
     let (cluster, _) = handle
         .read_cluster(Consistency::Linearizable, call.timeout())
         .await?;
-    let worker = nodes::worker(&cluster, &handle.status(), &name)?.id;
+    let worker = nodes::worker(&cluster.fleet, &handle.status(), &name)?.id;
     let details = cluster.fleet.worker_details.get(&worker);
     let details =
         details.ok_or_else(|| Error::new(Code::Conflict, format!("{name} has no address")))?;

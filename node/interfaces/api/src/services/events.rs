@@ -59,7 +59,7 @@ impl Filter {
         });
         let node = self.node.as_ref().is_none_or(|wanted| {
             let id = event.worker;
-            id.is_some_and(|id| is_called(wanted, id.0, &worker_name(cluster, id)))
+            id.is_some_and(|id| is_called(wanted, id.0, &worker_name(&cluster.fleet, id)))
         });
         service && node && (self.task.is_none() || event.task == self.task)
     }

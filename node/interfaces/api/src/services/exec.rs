@@ -14,8 +14,8 @@ use api_types::params::{EXEC, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::{Call, CallParts};
 use base::error::{Code, Error};
 use base::types::Consistency;
+use fleet::Fleet;
 use serde::de::DeserializeOwned;
-use state::ClusterState;
 
 pub(crate) async fn start(
     call: ApiRequest,
@@ -33,7 +33,7 @@ pub(crate) async fn start(
     // Without the arguments, which may contain passwords.
     tracing::info!(user = user(&call), %task, ?program, "starting a program in a task");
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
-    let started = forward(&call, &cluster, request.into_parts()).await;
+    let started = forward(&call, &cluster.fleet, request.into_parts()).await;
     reply(started.map_err(once_only)?)
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn input(
     let request = Call::<WriteExecInput>::new()
         .with(&TASK, call.required(&TASK))
         .with(&EXEC, call.required(&EXEC));
-    reply(forward(&call, &cluster, request.body(&body).into_parts()).await?)
+    reply(forward(&call, &cluster.fleet, request.body(&body).into_parts()).await?)
 }
 
 pub(crate) async fn output(call: ApiRequest) -> Result<Reply<ExecOutput>, Error> {
@@ -55,19 +55,17 @@ pub(crate) async fn output(call: ApiRequest) -> Result<Reply<ExecOutput>, Error>
         .with(&EXEC, call.required(&EXEC))
         .with_some(&STDOUT_OFFSET, call.get(&STDOUT_OFFSET))
         .with_some(&STDERR_OFFSET, call.get(&STDERR_OFFSET));
-    reply(forward(&call, &cluster, request.into_parts()).await?)
+    reply(forward(&call, &cluster.fleet, request.into_parts()).await?)
 }
 
 /// Sends a request to the worker of the task, which has the same routes.
 async fn forward<T: DeserializeOwned>(
     call: &ApiRequest,
-    cluster: &ClusterState,
+    fleet: &Fleet,
     parts: CallParts,
 ) -> Result<T, Error> {
-    let task = find_task(cluster, call.required(&TASK))?;
-    let details = task
-        .worker
-        .and_then(|id| cluster.fleet.worker_details.get(&id));
+    let task = find_task(fleet, call.required(&TASK))?;
+    let details = task.worker.and_then(|id| fleet.worker_details.get(&id));
     let Some((worker, details)) = task.worker.zip(details) else {
         let error = Error::new(Code::Conflict, format!("task {} is not on a node", task.id));
         return Err(error.hint("`seaworthy service ps` lists the running tasks"));
@@ -79,6 +77,6 @@ async fn forward<T: DeserializeOwned>(
         head: head.header(INCARNATION_HEADER, details.incarnation.0),
         body: parts.body,
     };
-    let node = worker_name(cluster, worker);
+    let node = worker_name(fleet, worker);
     ask_json(call, (worker, &node, &details.address), request).await
 }

@@ -10,6 +10,7 @@ use api_types::params::SERVICE;
 use api_types::services::TaskInfo;
 use base::error::Error;
 use base::types::{NodeId, TaskId};
+use fleet::Fleet;
 use manager::dry_run::leader_clock;
 use scheduler::model::{Service, Task};
 use scheduler::{Explainer, Explanation};
@@ -48,12 +49,12 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<Reply<ExplainAnswer>, Er
     let leader_context = leader_clock(call.api.clock.wall_ms().max(cluster.newest_ms()));
     let leaderless = call.api.handle.status().leader == NodeId(0);
     let mut explainer = Explainer::new(&cluster.fleet.view, &leader_context);
-    let tasks = tasks_of(&cluster, Some(service.id));
+    let tasks = tasks_of(&cluster.fleet, Some(service.id));
     let stories: Vec<TaskReason> = tasks
         .into_iter()
         .map(|task| TaskReason::of(&cluster, &mut explainer, service, task))
         .collect();
-    let mut summary = summary(&cluster, service, &stories, leaderless);
+    let mut summary = summary(&cluster.fleet, service, &stories, leaderless);
     summary.extend(manager::calls::ramps::controls(&cluster, service));
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {
@@ -110,7 +111,7 @@ fn explain_tasks(
         let known = seen.contains(&explanation);
         let unfit = explanation.workers.iter().filter(|_| !known);
         let nodes = unfit.map(|(worker, reason)| RejectedNode {
-            node: worker_name(cluster, *worker),
+            node: worker_name(&cluster.fleet, *worker),
             reason: reason.to_string(),
         });
         let nodes: Vec<RejectedNode> = nodes.collect();
@@ -215,17 +216,17 @@ fn describe_task(service: &Service, task: &Task, info: &TaskInfo) -> String {
 }
 
 fn summary(
-    cluster: &ClusterState,
+    fleet: &Fleet,
     service: &Service,
     tasks: &[TaskReason],
     leaderless: bool,
 ) -> Vec<String> {
-    let info = service_info(cluster, service);
+    let info = service_info(fleet, service);
     let mut lines = vec![format!(
         "{} of {} tasks running",
         info.running_tasks, info.desired_tasks
     )];
-    if !cluster.fleet.view.runs(service) {
+    if !fleet.view.runs(service) {
         lines.push("no task runs here: another site is the primary".to_owned());
     }
     if leaderless {

@@ -80,7 +80,7 @@ pub(crate) struct NodeResponse {
 pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
     let id = call.required(&TASK);
     let (cluster, _) = read(&call).await?;
-    let task = find_task(&cluster, id)?;
+    let task = find_task(&cluster.fleet, id)?;
     let Some(worker) = task.worker else {
         let error = Error::new(
             Code::NotFound,
@@ -88,7 +88,7 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         );
         return Err(error.hint("`seaworthy service explain` shows why it is pending"));
     };
-    let node = worker_name(&cluster, worker);
+    let node = worker_name(&cluster.fleet, worker);
     let details = cluster.fleet.worker_details.get(&worker);
     let Some(address) = details.map(|details| details.address.clone()) else {
         let message = format!("the output of task {id} is gone: its node {node} was removed");
@@ -102,7 +102,7 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
 pub(crate) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAnswer>, Error> {
     let (cluster, _) = read(&call).await?;
     let name = call.required(&NODE);
-    let worker = nodes::worker(&cluster, &call.api.handle.status(), &name)?.id;
+    let worker = nodes::worker(&cluster.fleet, &call.api.handle.status(), &name)?.id;
     let details = cluster.fleet.worker_details.get(&worker);
     let address = details.map_or("", |details| details.address.as_str());
     // The worker's list has the same path as that of managers.

@@ -35,10 +35,9 @@ use api_types::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
 };
 use base::error::{Code, Error};
-use base::records::CommandResult;
-use base::records::JsonCommand;
+use base::records::{CommandResult, JsonCommand};
 use base::types::{Index, ServiceId, TaskId};
-use fleet::{Command, PutCondition};
+use fleet::{Command, Fleet, PutCondition};
 use scheduler::model::{Service, Task};
 use service::{Spec, State};
 use state::ClusterState;
@@ -264,7 +263,9 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Erro
     let services = cluster.fleet.view.services.values();
     let services = services.filter(|one| filter.matches(one));
     let (services, next_page) = page(&call, services.map(|one| ([one.id.0], one)))?;
-    let services = services.into_iter().map(|one| service_info(&cluster, one));
+    let services = services
+        .into_iter()
+        .map(|one| service_info(&cluster.fleet, one));
     reply(ServicesAnswer {
         services: services.collect(),
         next_page,
@@ -274,7 +275,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Erro
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ServiceAnswer>, Error> {
     let (cluster, fresh) = read(&call).await?;
-    let service = service_info(&cluster, find(&cluster, &call.required(&SERVICE))?);
+    let service = service_info(&cluster.fleet, find(&cluster, &call.required(&SERVICE))?);
     let (id, version) = (service.id, service.version);
     Ok(reply(ServiceAnswer { service, fresh })?.etag(ETag { id, version }))
 }
@@ -331,7 +332,7 @@ impl TaskFilter {
 
     pub(crate) fn matches(&self, cluster: &ClusterState, task: &Task) -> bool {
         self.matches_service(task.service, || service_name(cluster, task.service))
-            && is_on_node(cluster, task, self.node.as_deref())
+            && is_on_node(&cluster.fleet, task, self.node.as_deref())
     }
 
     pub(crate) fn matches_service(&self, id: ServiceId, name: impl FnOnce() -> String) -> bool {
@@ -340,10 +341,10 @@ impl TaskFilter {
     }
 }
 
-fn is_on_node(cluster: &ClusterState, task: &Task, wanted: Option<&str>) -> bool {
+fn is_on_node(fleet: &Fleet, task: &Task, wanted: Option<&str>) -> bool {
     wanted.is_none_or(|wanted| {
         let worker = task.worker;
-        worker.is_some_and(|id| is_called(wanted, id.0, &worker_name(cluster, id)))
+        worker.is_some_and(|id| is_called(wanted, id.0, &worker_name(fleet, id)))
     })
 }
 
@@ -351,15 +352,15 @@ pub(crate) async fn tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error>
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let service = find(&cluster, &call.required(&SERVICE))?.id;
     let node = call.get(&ON_NODE);
-    let mut tasks = tasks_of(&cluster, Some(service));
-    tasks.retain(|task| is_on_node(&cluster, task, node.as_deref()));
+    let mut tasks = tasks_of(&cluster.fleet, Some(service));
+    tasks.retain(|task| is_on_node(&cluster.fleet, task, node.as_deref()));
     task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
 
 pub(crate) async fn all_tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error> {
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let filter = TaskFilter::of(&call);
-    let mut tasks = tasks_of(&cluster, None);
+    let mut tasks = tasks_of(&cluster.fleet, None);
     tasks.retain(|task| filter.matches(&cluster, task));
     task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
@@ -388,8 +389,8 @@ fn task_page(
 }
 
 /// Tasks of one service, or of all. Sorted by service and slot, newest task of a slot first.
-pub(crate) fn tasks_of(cluster: &ClusterState, service: Option<ServiceId>) -> Vec<&Task> {
-    let all = &cluster.fleet.view.tasks;
+pub(crate) fn tasks_of(fleet: &Fleet, service: Option<ServiceId>) -> Vec<&Task> {
+    let all = &fleet.view.tasks;
     let mut tasks: Vec<&Task> = match service {
         Some(service) => all.of_service(service).collect(),
         None => all.values().collect(),
@@ -400,13 +401,13 @@ pub(crate) fn tasks_of(cluster: &ClusterState, service: Option<ServiceId>) -> Ve
 
 pub(crate) async fn task(call: ApiRequest) -> Result<Reply<TaskAnswer>, Error> {
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
-    let task = find_task(&cluster, call.required(&TASK))?;
+    let task = find_task(&cluster.fleet, call.required(&TASK))?;
     let task = last_contacts.of_task(task_info(&cluster, task));
     reply(TaskAnswer { task, fresh })
 }
 
-pub(crate) fn find_task(cluster: &ClusterState, id: TaskId) -> Result<&Task, Error> {
-    let task = cluster.fleet.view.tasks.get(&id);
+pub(crate) fn find_task(fleet: &Fleet, id: TaskId) -> Result<&Task, Error> {
+    let task = fleet.view.tasks.get(&id);
     task.ok_or_else(|| {
         Error::new(Code::NotFound, format!("task {id} not found"))
             .hint("ended tasks are removed after a while; GET /v1/events shows their history")

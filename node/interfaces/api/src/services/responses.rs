@@ -1,4 +1,4 @@
-//! Builds the JSON types of services, tasks, nodes, volumes, events and secrets from a [`Fleet`].
+//! Builds the JSON types of services, tasks, nodes, volumes, events and secrets from the state.
 
 use api_types::events::EventInfo;
 use api_types::nodes::{NodeInfo, NodeRole, WorkerInfo};
@@ -7,6 +7,7 @@ use api_types::services::{RolloutInfo, ServiceInfo, TaskInfo};
 use api_types::volumes::VolumeInfo;
 use base::records::Event;
 use base::types::{ServiceId, TaskId, WorkerId};
+use fleet::Fleet;
 use fleet::secret::Secret;
 use handle::MemberStatus;
 use scheduler::count_done;
@@ -24,13 +25,13 @@ pub(crate) struct TaskCounts {
     pub(crate) completed: u64,
 }
 
-pub(crate) fn count_tasks(cluster: &ClusterState, service: &Service) -> TaskCounts {
-    let tasks: Vec<&Task> = cluster.fleet.view.tasks.of_service(service.id).collect();
+pub(crate) fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
+    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
     let count = |holds: fn(&Task) -> bool| tasks.iter().filter(|task| holds(task)).count() as u64;
     TaskCounts {
         desired: match service.current.spec.schedule {
             Some(_) => count(Task::is_live),
-            None => count_desired(&cluster.fleet.view, service),
+            None => count_desired(&fleet.view, service),
         },
         running: count(Task::is_available),
         // Sorting the tasks into their slots takes far longer than this.
@@ -42,15 +43,14 @@ pub(crate) fn count_tasks(cluster: &ClusterState, service: &Service) -> TaskCoun
 }
 
 /// A service and its status.
-pub(crate) fn service_info(cluster: &ClusterState, service: &Service) -> ServiceInfo {
-    let note = cluster
-        .fleet
+pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
+    let note = fleet
         .service_details
         .get(&service.id)
         .copied()
         .unwrap_or_default();
     let current = &service.current;
-    let tasks: Vec<&Task> = cluster.fleet.view.tasks.of_service(service.id).collect();
+    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
     let count = |holds: &dyn Fn(&Task) -> bool| {
         let found = tasks.iter().filter(|task| holds(task)).count();
         u64::try_from(found).unwrap_or(u64::MAX)
@@ -61,7 +61,7 @@ pub(crate) fn service_info(cluster: &ClusterState, service: &Service) -> Service
         desired: desired_tasks,
         running,
         completed,
-    } = count_tasks(cluster, service);
+    } = count_tasks(fleet, service);
     let updated = count(&|task| task.is_available() && right(task));
     let unfinished = count(&|task| !task.state.is_end());
     let rollout = service.rollout;
@@ -92,7 +92,7 @@ pub(crate) fn service_info(cluster: &ClusterState, service: &Service) -> Service
         },
         admitted: service.admitted,
         previous_version: service.rollback_target().map(|target| target.version),
-        versions: cluster.fleet.versions(service.id).collect(),
+        versions: fleet.versions(service.id).collect(),
         created_ms: note.created_ms,
         updated_ms: note.updated_ms,
         spec: Spec::clone(&current.spec),
@@ -148,7 +148,9 @@ pub(crate) fn task_info(cluster: &ClusterState, task: &Task) -> TaskInfo {
         service_id: task.service,
         slot: task.slot,
         version: task.version,
-        node: task.worker.map(|worker| worker_name(cluster, worker)),
+        node: task
+            .worker
+            .map(|worker| worker_name(&cluster.fleet, worker)),
         node_id: task.worker,
         state: task.state,
         restarting: task.restarting,
@@ -172,13 +174,12 @@ pub(crate) fn service_name(cluster: &ClusterState, id: ServiceId) -> String {
 }
 
 /// The name of a worker, even if it was removed.
-pub(crate) fn worker_name(cluster: &ClusterState, id: WorkerId) -> String {
-    cluster.fleet.view.worker_name(id)
+pub(crate) fn worker_name(fleet: &Fleet, id: WorkerId) -> String {
+    fleet.view.worker_name(id)
 }
 
-pub(crate) fn worker_info(cluster: &ClusterState, worker: &Worker) -> NodeInfo {
-    let note = cluster
-        .fleet
+pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
+    let note = fleet
         .worker_details
         .get(&worker.id)
         .cloned()
@@ -197,7 +198,7 @@ pub(crate) fn worker_info(cluster: &ClusterState, worker: &Worker) -> NodeInfo {
         last_seen_ms_ago: None,
         suspected: false,
     };
-    let tasks = cluster.fleet.view.tasks.of_worker(worker.id);
+    let tasks = fleet.view.tasks.of_worker(worker.id);
     for task in tasks.filter(|task| task.state.is_on_worker()) {
         info.tasks += 1;
         info.reserved.cpu_milli += task.reservations.cpu_milli;
@@ -275,20 +276,20 @@ impl<'a> VolumeUsers<'a> {
 }
 
 pub(crate) fn volume_info(
-    cluster: &ClusterState,
+    fleet: &Fleet,
     users: &VolumeUsers,
     name: &str,
     node: Option<WorkerId>,
 ) -> VolumeInfo {
     let services = users.services.get(name).into_iter().flatten();
     let tasks = users.tasks.get(name).into_iter().flatten();
-    let volume = cluster.fleet.view.volumes.get(name);
+    let volume = fleet.view.volumes.get(name);
     VolumeInfo {
         name: name.to_owned(),
-        node: node.map(|id| worker_name(cluster, id)),
+        node: node.map(|id| worker_name(fleet, id)),
         node_id: node,
         first_task: volume.and_then(|volume| volume.first_task),
-        node_removed: node.is_some_and(|id| !cluster.fleet.view.workers.contains_key(&id)),
+        node_removed: node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
         services: services.map(|&name| name.to_owned()).collect(),
         tasks: tasks.copied().collect(),
     }
@@ -308,7 +309,7 @@ pub(crate) fn event_info(
         service: event_service(cluster, event),
         service_id: event.service,
         task: event.task,
-        node: event.worker.map(|id| worker_name(cluster, id)),
+        node: event.worker.map(|id| worker_name(&cluster.fleet, id)),
         node_id: event.worker,
         user: event.user.clone(),
         message: event.message.clone(),

@@ -10,8 +10,8 @@ use api_types::operations::ShowUsage;
 use api_types::usage::UsageAnswer;
 use base::error::Error;
 use base::types::{TaskId, WorkerId};
+use fleet::Fleet;
 use futures::{StreamExt, stream};
-use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Workers that are asked at the same time.
@@ -32,7 +32,7 @@ pub(crate) async fn usage(call: ApiRequest) -> Result<Reply<UsageAnswer>, Error>
     }
     let mut asking = Vec::new();
     for (worker, tasks) in wanted {
-        asking.push(of_worker(&call, &cluster, worker, tasks));
+        asking.push(of_worker(&call, &cluster.fleet, worker, tasks));
     }
     let mut answers = stream::iter(asking).buffered(ASKED_MAX);
     let mut all = UsageAnswer::default();
@@ -47,14 +47,14 @@ pub(crate) async fn usage(call: ApiRequest) -> Result<Reply<UsageAnswer>, Error>
 
 async fn of_worker(
     call: &ApiRequest,
-    cluster: &ClusterState,
+    fleet: &Fleet,
     worker: WorkerId,
     mut tasks: BTreeSet<TaskId>,
 ) -> Result<UsageAnswer, Error> {
-    let details = cluster.fleet.worker_details.get(&worker);
+    let details = fleet.worker_details.get(&worker);
     let address = details.map_or("", |details| details.address.as_str());
     let (node, target) = (
-        worker_name(cluster, worker),
+        worker_name(fleet, worker),
         Call::<ShowUsage>::new().into_parts().target,
     );
     let mut answer: UsageAnswer = ask_json(call, (worker, &node, address), target).await?;

@@ -16,7 +16,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error
     let (cluster, fresh) = read(&call).await?;
     let users = VolumeUsers::of(&cluster);
     let volumes = cluster.fleet.view.volumes.values();
-    let volumes = volumes.map(|one| volume_info(&cluster, &users, &one.name, one.worker));
+    let volumes = volumes.map(|one| volume_info(&cluster.fleet, &users, &one.name, one.worker));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let node = call.get(&ON_NODE);
     let is_on = |volume: &VolumeInfo, wanted: &String| match (volume.node_id, &volume.node) {
@@ -41,7 +41,12 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<VolumeAnswer>, Error>
     let volume = volumes.get(&name);
     let volume =
         volume.ok_or_else(|| not_found("volume", &name, volumes.keys().map(|key| &**key)))?;
-    let volume = volume_info(&cluster, &VolumeUsers::of(&cluster), &name, volume.worker);
+    let volume = volume_info(
+        &cluster.fleet,
+        &VolumeUsers::of(&cluster),
+        &name,
+        volume.worker,
+    );
     reply(VolumeAnswer { volume, fresh })
 }
 

@@ -7,7 +7,7 @@
 //! A stream compares the state that the client knows with the newest one. A client that continues
 //! may know a state that this manager never had, because managers apply entries in different
 //! batches. So it first receives everything that was touched since
-//! ([`Fleet::recent`](state::ClusterState::recent)), even if it looks unchanged. If that is not known any
+//! ([`fleet::Fleet::recent`]), even if it looks unchanged. If that is not known any
 //! more, the response is a `compacted` error, and the client lists again.
 
 use crate::keys::watch::write_event;
@@ -121,7 +121,7 @@ impl Filter for ServiceFilter {
         let info = |cluster: &ClusterState, id: ServiceId| {
             let service = cluster.fleet.view.services.get(&id);
             let service = service.filter(|service| self.matches(service));
-            service.map(|service| service_info(cluster, service))
+            service.map(|service| service_info(&cluster.fleet, service))
         };
         let removed = |service: ServiceInfo| ServiceRemoved {
             id: service.id,
@@ -152,7 +152,7 @@ impl Filter for ServiceFilter {
                 && (is_touched || touched.workers && needs_workers)
         });
         let existing = services.map(|service| match self.matches(service) {
-            true => Change::Put(service_info(now, service)),
+            true => Change::Put(service_info(&now.fleet, service)),
             false => Change::Delete(ServiceRemoved {
                 id: service.id,
                 name: service.current.spec.name.clone(),

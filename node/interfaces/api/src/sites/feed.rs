@@ -15,6 +15,7 @@ use base::view::record_hash;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cluster_types::site::PEER_KEY_SECRET;
+use fleet::Fleet;
 use handle::Handle;
 use kv::site::{Cursor, Feed, FeedQuery};
 use secrets::{PublicKey, Sealed};
@@ -85,10 +86,11 @@ pub(crate) async fn catalog(
     body: SiteCatalogRequest,
 ) -> Result<Reply<SiteCatalogAnswer>, Error> {
     let (cluster, source) = current(&call.api.handle).await?;
-    let digest = stamps(&cluster).fold(0u64, |sum, (_, name, stamp)| {
+    let digest = stamps(&cluster.fleet).fold(0u64, |sum, (_, name, stamp)| {
         sum.wrapping_add(record_hash(name.as_bytes(), &stamp.to_le_bytes()))
     });
-    let named = stamps(&cluster).map(|(prefix, name, stamp)| (format!("{prefix}{name}"), stamp));
+    let named =
+        stamps(&cluster.fleet).map(|(prefix, name, stamp)| (format!("{prefix}{name}"), stamp));
     let objects = (body.digest != Some(digest)).then(|| named.collect());
     reply(SiteCatalogAnswer {
         source,
@@ -98,19 +100,13 @@ pub(crate) async fn catalog(
 }
 
 /// Kind and name of each object, and a number that changes with it.
-fn stamps(cluster: &ClusterState) -> impl Iterator<Item = (&'static str, &str, u64)> {
-    let services = cluster
-        .fleet
-        .view
-        .services
-        .values()
-        .filter(|one| !one.removing);
+fn stamps(fleet: &Fleet) -> impl Iterator<Item = (&'static str, &str, u64)> {
+    let services = fleet.view.services.values().filter(|one| !one.removing);
     let services = services.map(|one| {
         let stamp = record_hash(&one.id.0.to_le_bytes(), &one.current.version.to_le_bytes());
         (SERVICE_PREFIX, one.current.spec.name.as_str(), stamp)
     });
-    let secrets = cluster
-        .fleet
+    let secrets = fleet
         .secrets
         .iter()
         .filter(|(name, _)| *name != PEER_KEY_SECRET);

@@ -8,11 +8,11 @@ use crate::services::responses::service_info;
 use api_types::site::{SiteServicesAnswer, StandbyService};
 use base::error::Error;
 use base::types::WorkerId;
+use fleet::Fleet;
 use fleet::pulls::may_run_on;
 use futures::{StreamExt, stream};
 use scheduler::model::{Service, Status, Worker};
 use service::spec::Standby;
-use state::ClusterState;
 use std::collections::BTreeMap;
 use worker_protocol::assignment::PullResults;
 
@@ -38,14 +38,14 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, 
     let mut asking = Vec::new();
     for worker in cluster.fleet.view.workers.values() {
         if has_images && worker.containers && worker.status != Status::Down {
-            asking.push(report(&call, &cluster, worker));
+            asking.push(report(&call, &cluster.fleet, worker));
         }
     }
     let reports: Reports = stream::iter(asking).buffered(ASKED_MAX).collect().await;
     let described = services().map(|service| StandbyService {
         name: service.current.spec.name.clone(),
         standby: service.current.spec.standby,
-        problem: problem(&cluster, service, &reports),
+        problem: problem(&cluster.fleet, service, &reports),
     });
     reply(SiteServicesAnswer {
         services: described.collect(),
@@ -54,21 +54,21 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, 
 
 async fn report(
     call: &ApiRequest,
-    cluster: &ClusterState,
+    fleet: &Fleet,
     worker: &Worker,
 ) -> (WorkerId, Result<PullResults, Error>) {
-    let details = cluster.fleet.worker_details.get(&worker.id);
+    let details = fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
     (worker.id, ask_json(call, to, "/v1/images".to_owned()).await)
 }
 
-fn problem(cluster: &ClusterState, service: &Service, reports: &Reports) -> Option<String> {
+fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String> {
     let spec = &service.current.spec;
     if spec.standby == Standby::Cold {
         return None;
     }
-    let (matches, workers) = (may_run_on(service), cluster.fleet.view.workers.values());
+    let (matches, workers) = (may_run_on(service), fleet.view.workers.values());
     let workers: Vec<&Worker> = workers
         .filter(|worker| worker.status != Status::Down && matches(worker))
         .collect();
@@ -76,7 +76,7 @@ fn problem(cluster: &ClusterState, service: &Service, reports: &Reports) -> Opti
         return Some("no worker can run it".to_owned());
     }
     if spec.standby == Standby::Warm {
-        let info = service_info(cluster, service);
+        let info = service_info(fleet, service);
         let (running, desired) = (info.updated_tasks, info.desired_tasks);
         return (running < desired).then(|| format!("{running} of {desired} tasks run"));
     }
@@ -104,11 +104,11 @@ fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
     spec.image = Some("web:1".to_owned());
     let (service, mut cluster) = (
         Service::new(base::types::ServiceId(1), spec),
-        ClusterState::default(),
+        state::ClusterState::default(),
     );
     let mut reports = Reports::new();
     assert_eq!(
-        problem(&cluster, &service, &reports).unwrap(),
+        problem(&cluster.fleet, &service, &reports).unwrap(),
         "no worker can run it"
     );
     for (id, containers) in [(1, true), (2, true), (3, false)] {
@@ -122,7 +122,7 @@ fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
     }
     let problems = [(1, Ok(())), (2, Err("denied".to_owned())), (2, Ok(()))].map(|(id, result)| {
         reports.insert(WorkerId(id), Ok([("web:1".to_owned(), result)].into()));
-        problem(&cluster, &service, &reports)
+        problem(&cluster.fleet, &service, &reports)
     });
     let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
     assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);

@@ -15,9 +15,8 @@ use base::error::{Code, Error};
 use base::types::Consistency;
 use base::types::NodeId;
 use handle::Status;
-use topics::Command;
-use topics::Streams;
 use topics::placement::Assignments;
+use topics::{Command, Streams};
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error> {
     let (cluster, fresh) = read(&call).await?;

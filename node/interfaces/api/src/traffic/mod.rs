@@ -15,6 +15,7 @@ use api_types::slo::{CascadeRoot, Percentiles};
 use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
 use base::error::Error;
 use base::types::ServiceId;
+use fleet::Fleet;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
 use identity::rights::{Kind, Needed, Object, Role};
@@ -70,7 +71,7 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
     }
     sums.keep_those_of(service);
     let may_read = readable_services(&call)?;
-    let calls = sums.named(|id| name_of(&cluster, id).filter(|name| may_read(name)));
+    let calls = sums.named(|id| name_of(&cluster.fleet, id).filter(|name| may_read(name)));
     let mut latency = Histogram::default();
     for one in nodes.iter().flat_map(|node| &node.traffic) {
         latency += one.outcomes.recent_latency;
@@ -103,7 +104,7 @@ pub(crate) async fn roots(
     if !spec.is_reachable() && spec.upstreams.is_empty() {
         return Ok((Vec::new(), 0));
     }
-    let asking = requests::<WorkerTraffic>(&call.api, cluster, TARGET.to_owned());
+    let asking = requests::<WorkerTraffic>(&call.api, &cluster.fleet, TARGET.to_owned());
     let (mut map, mut unread) = (CallMap::default(), asking.len());
     let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
@@ -132,7 +133,7 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
             Err(error) => problems.push(error.message),
         }
     }
-    let calls = sums.named(|id| name_of(&cluster, id));
+    let calls = sums.named(|id| name_of(&cluster.fleet, id));
     let services = cluster.fleet.view.services.values();
     reply(CallsAnswer {
         calls,
@@ -149,7 +150,7 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
         disk: Option<String>,
         unpublished: Vec<String>,
     }
-    let asking = requests::<Health>(api, cluster, "/health".to_owned());
+    let asking = requests::<Health>(api, &cluster.fleet, "/health".to_owned());
     let answers = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let (mut answers, mut found) = (answers.take_until(api.clock.sleep(HEALTH_STEP)), Vec::new());
     while let Some((name, health)) = answers.next().await {
@@ -202,7 +203,7 @@ pub(crate) async fn failing_services(api: &Api, cluster: &ClusterState) -> Vec<H
         // Without new calls, a service that has only failed still does.
         let goes_on = has_errors(now) || now.calls == 0 && minute.bad == minute.calls;
         let fails = (goes_on || hanging.contains(&id)) && minute.bad >= FAILED_CALLS_MIN;
-        let (name, Tally { calls, bad }) = (name_of(cluster, id).filter(|_| fails)?, minute);
+        let (name, Tally { calls, bad }) = (name_of(&cluster.fleet, id).filter(|_| fails)?, minute);
         let message = format!("calls to service {name} fail: {bad} of {calls} in the last minute");
         Some(ConditionKind::CallsFail.of(name, message))
     };
@@ -234,7 +235,7 @@ async fn count_calls(
 
 /// Asks each worker that is not down.
 pub(crate) fn reports(api: &Api, cluster: &ClusterState) -> impl Stream<Item = Report> + Unpin {
-    stream::iter(requests(api, cluster, TARGET.to_owned())).buffered(ASKED_MAX)
+    stream::iter(requests(api, &cluster.fleet, TARGET.to_owned())).buffered(ASKED_MAX)
 }
 
 impl Workers for Api {
@@ -250,39 +251,39 @@ impl Workers for Api {
             TARGET.to_owned()
         };
         // In any order: a silent worker does not delay those after it.
-        let asking = stream::iter(requests(self, cluster, target));
+        let asking = stream::iter(requests(self, &cluster.fleet, target));
         asking.buffer_unordered(ASKED_MAX).boxed()
     }
 }
 
 fn requests<T: DeserializeOwned>(
     api: &Api,
-    cluster: &ClusterState,
+    fleet: &Fleet,
     target: String,
 ) -> Vec<impl Future<Output = Report<T>>> {
-    let workers = cluster.fleet.view.workers.values();
+    let workers = fleet.view.workers.values();
     let mut asking = Vec::new();
     for worker in workers.filter(|worker| worker.status != Status::Down) {
-        asking.push(report(api, cluster, worker, target.clone()));
+        asking.push(report(api, fleet, worker, target.clone()));
     }
     asking
 }
 
 async fn report<T: DeserializeOwned>(
     api: &Api,
-    cluster: &ClusterState,
+    fleet: &Fleet,
     worker: &Worker,
     target: String,
 ) -> Report<T> {
-    let details = cluster.fleet.worker_details.get(&worker.id);
+    let details = fleet.worker_details.get(&worker.id);
     let address = details.map_or("", |details| details.address.as_str());
     let to = (worker.id, worker.name.as_str(), address);
     let response = read_json(api, to, target).await;
     (worker.name.clone(), response)
 }
 
-fn name_of(cluster: &ClusterState, id: ServiceId) -> Option<&str> {
-    Some(&cluster.fleet.view.services.get(&id)?.current.spec.name)
+fn name_of(fleet: &Fleet, id: ServiceId) -> Option<&str> {
+    Some(&fleet.view.services.get(&id)?.current.spec.name)
 }
 
 /// Calls and errors of all workers, by caller and service.

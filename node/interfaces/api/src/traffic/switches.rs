@@ -16,7 +16,7 @@ use api_types::switches::{
 use axum::response::Response;
 use base::error::Error;
 use base::types::Index;
-use fleet::Command;
+use fleet::{Command, Fleet};
 use service::policy::Feature;
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +57,7 @@ pub(crate) async fn set_feature(
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SwitchesAnswer>, Error> {
     let (cluster, fresh) = read(&call).await?;
-    let switches = info(&cluster);
+    let switches = info(&cluster.fleet);
     reply(SwitchesAnswer { switches, fresh })
 }
 
@@ -81,7 +81,7 @@ impl Source for Watch {
         let mut text = String::new();
         // A stream also looks after each change of the node's status.
         if self.sent.is_none() || self.index.0 != cluster.index {
-            let now = Some(info(cluster));
+            let now = Some(info(&cluster.fleet));
             if self.sent != now {
                 write_event(&mut text, None, "put", &now);
             }
@@ -97,17 +97,11 @@ impl Source for Watch {
     }
 }
 
-fn info(cluster: &ClusterState) -> SwitchesInfo {
-    let switches = &cluster.fleet.switches;
+fn info(fleet: &Fleet) -> SwitchesInfo {
+    let switches = &fleet.switches;
     let mut users: BTreeMap<Feature, BTreeSet<String>> = BTreeMap::new();
     let mut degraded = Vec::new();
-    for spec in cluster
-        .fleet
-        .view
-        .services
-        .values()
-        .map(|one| &one.current.spec)
-    {
+    for spec in fleet.view.services.values().map(|one| &one.current.spec) {
         for feature in spec.features() {
             let services = users.entry(feature.clone()).or_default();
             services.insert(spec.name.clone());

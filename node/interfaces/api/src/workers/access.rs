@@ -4,12 +4,12 @@
 
 use crate::access::Scope;
 use crate::server::request::ApiRequest;
-use access::AuthMode;
-use access::token_hash;
+use access::{AuthMode, token_hash};
 use api_types::operations::Id;
 use api_types::params::{INCARNATION, WORKER};
 use base::error::{Code, Error};
 use base::types::{ClusterId, WorkerId};
+use fleet::Fleet;
 use identity::{Identity, Peer, Subject};
 use scheduler::model::Worker;
 use serde::Deserialize;
@@ -64,14 +64,10 @@ pub(crate) fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
 /// same id, but only it knows its incarnation. `fleet` must have the caller's epoch.
 pub(crate) fn check_incarnation(
     call: &ApiRequest,
-    cluster: &ClusterState,
+    fleet: &Fleet,
     worker: WorkerId,
 ) -> Result<(), Error> {
-    let known = cluster
-        .fleet
-        .worker_details
-        .get(&worker)
-        .map(|one| one.incarnation);
+    let known = fleet.worker_details.get(&worker).map(|one| one.incarnation);
     if call.api.handle.auth_mode() != AuthMode::Required || call.get(&INCARNATION) == known {
         return Ok(());
     }

@@ -6,12 +6,12 @@ use crate::Api;
 use crate::services::logs::exchange;
 use base::error::{Code, Error};
 use bytes::Bytes;
+use fleet::Fleet;
 use http::Request;
 use http::header::HOST;
 use proxy::allowed_ips;
 use rt::connection::{Connection, Outgoing};
 use serde_json::Value;
-use state::ClusterState;
 use std::net::IpAddr;
 use std::time::Duration;
 use worker_protocol::RegisterCall;
@@ -28,13 +28,13 @@ pub(crate) fn check_address(
     call: &RegisterCall,
     caller: &str,
     managers: &[String],
-    cluster: &ClusterState,
+    fleet: &Fleet,
 ) -> Result<bool, Error> {
     let (machine, identity) = (&call.machine, call.worker_state.identity);
     let is_manager = |from| managers.iter().any(|one| ip(one) == Some(from));
     let is_remote = ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from));
     // A worker that has joined over loopback learns the other addresses of the managers.
-    let details = cluster.fleet.worker_details.get(&identity.worker);
+    let details = fleet.worker_details.get(&identity.worker);
     let is_known = details.is_some_and(|one| {
         one.incarnation == identity.incarnation && one.address == machine.address
     });
@@ -105,6 +105,7 @@ fn host(address: &str) -> &str {
 mod tests {
     use super::*;
     use api_types::operations::Id;
+    use state::ClusterState;
 
     #[test]
     fn a_worker_on_another_machine_cannot_advertise_loopback() {
@@ -113,7 +114,7 @@ mod tests {
         let is_accepted = |address: &str, caller: &str, cluster: &ClusterState| {
             let mut call = call.clone();
             call.machine.address = address.to_owned();
-            check_address(&call, caller, &["10.0.0.1:8001".to_owned()], cluster).is_ok()
+            check_address(&call, caller, &["10.0.0.1:8001".to_owned()], &cluster.fleet).is_ok()
         };
         let (mut cluster, remote) = (ClusterState::default(), "10.0.0.9:40000");
         for host in [

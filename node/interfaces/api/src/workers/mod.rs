@@ -19,8 +19,7 @@ use identity::Subject;
 use manager::assignments;
 use state::ClusterState;
 use std::time::Duration;
-use worker_protocol::report::Observation;
-use worker_protocol::report::WorkerReports;
+use worker_protocol::report::{Observation, WorkerReports};
 use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
 
 const WAIT_MS_MAX: u64 = 60_000;
@@ -45,7 +44,7 @@ pub(crate) async fn register(
         &body,
         call.connected.connection.address(),
         &managers,
-        &handle.cluster(),
+        &handle.cluster().fleet,
     )?;
     // Otherwise anybody can run anything on the workers.
     if is_unproven && handle.auth_mode() == AuthMode::Required {
@@ -171,7 +170,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     let found = match found {
         None => None,
         Some((cluster, mut given)) => {
-            check_incarnation(&call, &cluster, worker)?;
+            check_incarnation(&call, &cluster.fleet, worker)?;
             let node = status.borrow().id;
             if given
                 .tasks
@@ -205,7 +204,7 @@ async fn pulls(
     let (handle, cluster) = (&call.api.handle, call.api.handle.cluster());
     let mut pulls = cluster.fleet.pulls(worker);
     if !pulls.is_empty() {
-        check_incarnation(call, &cluster, worker)?;
+        check_incarnation(call, &cluster.fleet, worker)?;
         if let Ok(vault) = handle.vault() {
             let to = (handle.status().id, worker);
             vault.add_credentials(&cluster, to, &mut pulls).await;

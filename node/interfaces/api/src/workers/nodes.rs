@@ -13,6 +13,7 @@ use base::error::{Code, Error};
 use base::records::JsonCommand;
 use base::types::Consistency;
 use base::types::WorkerId;
+use fleet::Fleet;
 
 use fleet::Command;
 use handle::Status;
@@ -29,7 +30,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> 
     let status = call.api.handle.status();
     let managers = status.members.iter().map(manager_info);
     let workers = cluster.fleet.view.workers.values();
-    let workers = workers.map(|worker| silences.of_node(worker_info(&cluster, worker)));
+    let workers = workers.map(|worker| silences.of_node(worker_info(&cluster.fleet, worker)));
     let (role, label) = (call.get(&OF_ROLE), call.get(&WITH_LABEL));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let has = |node: &NodeInfo, label: &String| {
@@ -61,10 +62,10 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<NodeAnswer>, Error> {
             let here = cluster.fleet.view.tasks.of_worker(worker.id);
             let here = here.filter(|task| !task.state.is_end());
             let tasks = here.map(|task| silences.of_task(task_info(&cluster, task)));
-            let node = silences.of_node(worker_info(&cluster, worker));
+            let node = silences.of_node(worker_info(&cluster.fleet, worker));
             (node, tasks.collect())
         }
-        None => (manager(&cluster, &status, &name)?, Vec::new()),
+        None => (manager(&cluster.fleet, &status, &name)?, Vec::new()),
     };
     reply(NodeAnswer { node, tasks, fresh })
 }
@@ -139,29 +140,29 @@ impl LastContacts {
 }
 
 /// The manager with this name.
-fn manager(cluster: &ClusterState, status: &Status, name: &str) -> Result<NodeInfo, Error> {
+fn manager(fleet: &Fleet, status: &Status, name: &str) -> Result<NodeInfo, Error> {
     let mut members = status.members.iter();
     let found = members.find(|one| one.member.name == name);
     found.map(manager_info).ok_or_else(|| {
         let members = status.members.iter().map(|one| one.member.name.as_str());
-        let workers = cluster.fleet.view.workers.values();
+        let workers = fleet.view.workers.values();
         not_found("node", name, members.chain(workers.map(|one| &*one.name)))
     })
 }
 
 /// The worker with this name. If a manager has the name, the error says so.
 pub(crate) fn worker<'a>(
-    cluster: &'a ClusterState,
+    fleet: &'a Fleet,
     status: &Status,
     name: &str,
 ) -> Result<&'a Worker, Error> {
-    cluster.fleet.worker(name).ok_or_else(|| {
+    fleet.worker(name).ok_or_else(|| {
         let mut members = status.members.iter();
         if members.any(|one| one.member.name == name) {
             return Error::new(Code::Conflict, format!("{name} is a manager, not a worker"))
                 .hint("use `seaworthy cluster members` for managers");
         }
-        let workers = cluster.fleet.view.workers.values();
+        let workers = fleet.view.workers.values();
         not_found("worker", name, workers.map(|one| one.name.as_str()))
     })
 }
@@ -206,7 +207,7 @@ async fn set(
 async fn worker_from_path(call: &ApiRequest) -> Result<String, Error> {
     let name = call.required(&NODE);
     let (cluster, status) = (call.api.handle.cluster(), call.api.handle.status());
-    match worker(&cluster, &status, &name) {
+    match worker(&cluster.fleet, &status, &name) {
         Err(error) if error.code == Code::Conflict => Err(error),
         _ => Ok(name),
     }

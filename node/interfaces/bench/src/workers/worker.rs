@@ -23,10 +23,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use worker_protocol::assignment::Assignments;
-use worker_protocol::report::Observation;
-use worker_protocol::report::Report;
-use worker_protocol::report::{Identity, Registration};
-use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::report::{
+    Identity, MachineInfo, Observation, Registration, Report, WorkerReports,
+};
 use worker_protocol::{HeartbeatCall, RegisterCall, Reply};
 
 /// Heartbeat interval.

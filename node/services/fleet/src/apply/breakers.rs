@@ -3,8 +3,7 @@
 
 use super::events::EventSubject;
 use crate::Fleet;
-use base::records::CommandResult;
-use base::records::{EntryContext, Refused};
+use base::records::{CommandResult, EntryContext, Refused};
 use base::types::ServiceId;
 
 impl Fleet {

@@ -7,8 +7,7 @@
 
 use crate::records::Key;
 use crate::{Fleet, TaskDetails};
-use base::records::CommandResult;
-use base::records::EntryContext;
+use base::records::{CommandResult, EntryContext};
 use base::types::{Epoch, ServiceId, TaskId, Term, WorkerId};
 use scheduler::Change;
 use scheduler::filter::Requirements;

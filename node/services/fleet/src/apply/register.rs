@@ -6,13 +6,11 @@ use crate::{Fleet, WorkerDetails};
 use access::Access;
 use base::config::is_forbidden_ip;
 use base::error::Refusal;
-use base::records::CommandResult;
-use base::records::{EntryContext, Refused, refuse};
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{Epoch, TaskId, WorkerId};
 use scheduler::model::{Status, Worker};
 use service::State;
-use worker_protocol::report::Identity;
-use worker_protocol::report::MachineInfo;
+use worker_protocol::report::{Identity, MachineInfo};
 
 /// Longest address or platform of a worker, bytes.
 const TEXT_LEN_MAX: usize = 255;

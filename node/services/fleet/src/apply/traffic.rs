@@ -5,16 +5,14 @@ use crate::Fleet;
 use crate::records::Key;
 use crate::switches::{SWITCHES_MAX, Switches};
 use base::error::Refusal;
-use base::records::CommandResult;
-use base::records::{EntryContext, Refused, refuse};
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::ServiceId;
 use scheduler::model::Service;
 use scheduler::ramp::{Hold, RampKind};
 use service::class::Class;
 use service::policy::DegradationLevel;
 use service::spec::OnFailure;
-use service::status::AdmittedShare;
-use service::status::Phase;
+use service::status::{AdmittedShare, Phase};
 use std::sync::Arc;
 
 impl Fleet {

@@ -3,15 +3,13 @@
 use crate::records::Key;
 use crate::{Fleet, REMOVED_MAX, WorkerDetails};
 use base::error::Refusal;
-use base::records::CommandResult;
-use base::records::{EntryContext, Refused, refuse};
+use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{Epoch, TaskId, Term, WorkerId};
 use scheduler::model::{RemovedWorker, Status, Worker};
 use service::State;
 use service::status::Availability;
 use std::collections::{BTreeMap, BTreeSet};
-use worker_protocol::report::WorkerReports;
-use worker_protocol::report::{Exit, Observation};
+use worker_protocol::report::{Exit, Observation, WorkerReports};
 
 /// Longest message of a worker that is stored, characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;

@@ -7,8 +7,7 @@
 use base::types::TaskId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use worker_protocol::report::Observation;
-use worker_protocol::report::Report;
+use worker_protocol::report::{Observation, Report};
 
 /// Reports that managers have not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

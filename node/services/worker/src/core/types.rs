@@ -9,9 +9,7 @@ use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use worker_protocol::assignment::Assignments;
-use worker_protocol::report::Identity;
-use worker_protocol::report::Registration;
-use worker_protocol::report::Report;
+use worker_protocol::report::{Identity, Registration, Report};
 
 /// Everything that a worker keeps on its disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -6,8 +6,7 @@ use base::types::{Epoch, ServiceId, TaskId};
 use serde::Serialize;
 use service::Desired;
 use std::collections::BTreeMap;
-use worker_protocol::report::Identity;
-use worker_protocol::report::Observation;
+use worker_protocol::report::{Identity, Observation};
 
 /// The status of a worker at one moment.
 #[derive(Clone, Debug, PartialEq, Serialize)]

@@ -8,8 +8,7 @@ use base::types::Epoch;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use worker_protocol::report::Registration;
-use worker_protocol::report::Report;
+use worker_protocol::report::{Registration, Report};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Heartbeat {

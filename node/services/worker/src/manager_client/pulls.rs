@@ -1,4 +1,4 @@
-//! Keeps the images of prepared services on a worker of a standby site ([`fleet::pulls`]).
+//! Keeps the images of prepared services on a worker of a standby site (`fleet::pulls`).
 //!
 //! One image is pulled at a time, so that tasks can pull theirs. Nothing is saved: after a restart,
 //! managers send the list again, and the pulls find the images in the cache.

@@ -11,8 +11,7 @@
 //! authority whose key may be in the wrong hands.
 
 use crate::disk::Disk;
-use access::AuthMode;
-use access::token_hash;
+use access::{AuthMode, token_hash};
 use base::error::{Code, Error};
 use base::types::{ClusterId, WorkerId};
 use identity::{

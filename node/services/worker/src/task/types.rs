@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use service::Desired;
 use service::spec::StopSignal;
 use worker_protocol::assignment::ContainerAddress;
-use worker_protocol::report::Exit;
-use worker_protocol::report::Observation;
+use worker_protocol::report::{Exit, Observation};
 
 /// Timing parameters, milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,12 +27,8 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use worker_protocol::assignment::Assignment;
-use worker_protocol::assignment::Assignments;
-use worker_protocol::report::Exit;
-use worker_protocol::report::MachineInfo;
-use worker_protocol::report::Registration;
-use worker_protocol::report::Report;
+use worker_protocol::assignment::{Assignment, Assignments};
+use worker_protocol::report::{Exit, MachineInfo, Registration, Report};
 use worker_protocol::{AssignmentsAnswer, Call, HeartbeatCall, Reply};
 
 /// Timeout of every wait in a test.

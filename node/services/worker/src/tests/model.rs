@@ -11,8 +11,7 @@ use crate::task::types::{ExecutorError, NO_LEASE_NEEDED, ProcessHandle, Signal};
 use base::types::{Incarnation, TaskId};
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use worker_protocol::report::Exit;
-use worker_protocol::report::Report;
+use worker_protocol::report::{Exit, Report};
 
 /// A random action: its kind, and two numbers as parameters.
 pub(super) type Op = (u8, u16, u16);

@@ -7,10 +7,8 @@ use crate::core::types::{PersistentState, RunningAttempt};
 use crate::task::types::{Effect, Input, ProcessHandle, Signal};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use service::{Desired, Spec, State};
-use worker_protocol::assignment::Assignment;
-use worker_protocol::assignment::{Assignments, SealedSecret};
-use worker_protocol::report::Exit;
-use worker_protocol::report::Identity;
+use worker_protocol::assignment::{Assignment, Assignments, SealedSecret};
+use worker_protocol::report::{Exit, Identity};
 
 const INCARNATION: Incarnation = Incarnation(5);
 

@@ -19,8 +19,7 @@ use service::Spec;
 use service::spec::SecretMount;
 use state::ClusterState;
 use std::path::Path;
-use worker_protocol::assignment::Assignment;
-use worker_protocol::assignment::Assignments;
+use worker_protocol::assignment::{Assignment, Assignments};
 use zeroize::Zeroizing;
 
 const VALUE: &[u8] = b"correct horse battery staple";

@@ -2,9 +2,7 @@
 
 use super::*;
 use crate::cluster::audit::{ACCESS_MAX, AuditEntry};
-use ::access::Command;
-use ::access::{AuthMode, StoredAuthority};
-use ::access::{KeyRotation, PreviousKey};
+use ::access::{AuthMode, Command, KeyRotation, PreviousKey, StoredAuthority};
 use ::secrets::seal::{DataKey, SealContext};
 use fleet::secret::Version;
 use identity::{ApiKey, Authority, Grants, PrivateKey};

@@ -17,11 +17,7 @@ use crate::ClusterCommand;
 use crate::ClusterState;
 use base::error::Refusal;
 use base::feature_level::Release;
-use base::records::Changed;
-use base::records::CommandResult;
-use base::records::Event;
-use base::records::JsonCommand;
-use base::records::{EntryContext, Refused};
+use base::records::{Changed, CommandResult, EntryContext, Event, JsonCommand, Refused};
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, Term, WorkerId};
 use base::view::{Memory, Writes};
 use fleet::command::WorkerRegistration;
@@ -30,10 +26,9 @@ use scheduler::model::{LeaderContext, Status, Task, Worker};
 use scheduler::{Change, reconcile};
 use service::spec::Amounts;
 use service::{Spec, State};
-use worker_protocol::report::Observation;
-use worker_protocol::report::Report;
-use worker_protocol::report::{Identity, Registration};
-use worker_protocol::report::{MachineInfo, WorkerReports};
+use worker_protocol::report::{
+    Identity, MachineInfo, Observation, Registration, Report, WorkerReports,
+};
 
 /// The hash of the test token `letter`.
 fn hash(letter: char) -> String {
