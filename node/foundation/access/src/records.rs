@@ -19,6 +19,7 @@ pub enum Key {
     Token(u64),
     Keyring,
     Settings,
+    #[expect(clippy::enum_variant_names, reason = "an API key is called that")]
     ApiKey(String),
     Revocation(Serial),
 }

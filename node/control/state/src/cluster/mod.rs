@@ -50,7 +50,7 @@ pub struct ClusterState {
     pub audit: audit::AuditLog,
     /// The last entry that changed any of this.
     pub index: u64,
-    pub changes: Changes<records::Key>,
+    changes: Changes<records::Key>,
 }
 
 impl ClusterState {

@@ -21,7 +21,7 @@ const END: u8 = 0x80;
 
 /// Identifies a record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub(super) enum Key {
     Meta,
     Event(u64, u32),
     Audit(u64, u32),

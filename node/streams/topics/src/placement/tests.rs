@@ -298,7 +298,7 @@ proptest! {
         prop_assert_eq!(streams.counters.rebalance, None);
         prop_assert_eq!(streams.plan_rebalance(), []);
         let all: BTreeSet<_> = streams.brokers.values().map(|one| &one.zone).collect();
-        for (one, zones) in streams.partitions.values().zip(zones(&streams)) {
+        for (one, zones) in streams.partitions.values().zip(zones(streams)) {
             let wanted = streams.wanted_replicas(one) as usize;
             prop_assert_eq!(one.replicas.iter().collect::<BTreeSet<_>>().len(), wanted);
             prop_assert_eq!(one.replicas.len(), wanted);
@@ -311,7 +311,7 @@ proptest! {
         let is_uniform = all.len() == 1 && topics.iter().all(|(_, replicas)| *replicas == 3);
         for (node, broker) in streams.brokers.iter() {
             for (other, _) in streams.brokers.iter().filter(|(_, one)| one.zone == broker.zone) {
-                prop_assert!(replicas_on(&streams, node.0) <= replicas_on(&streams, other.0) + 1);
+                prop_assert!(replicas_on(streams, node.0) <= replicas_on(streams, other.0) + 1);
                 prop_assert!(!is_uniform || leads(node) <= leads(other) + 1);
             }
         }
