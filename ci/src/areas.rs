@@ -17,11 +17,14 @@ const LEVELS: [&[&str]; 7] = [
     &["server"],
 ];
 
-/// The API's types and its clients lie below all who call them, workers included.
+/// The API's types and its client lie below all who call them, workers included.
 const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
-const PURE: [&str; 13] = [
+const PURE: [&str; 16] = [
+    "cluster-types",
+    "compose",
+    "worker-protocol",
     "access",
     "api-types",
     "base",

@@ -2,7 +2,7 @@
 //! documents exist, and the glossary is sorted and has no duplicates.
 
 use crate::tree::Tree;
-use crate::{Finding, numbered};
+use crate::{Finding, is_part_of_word, numbered};
 use std::collections::BTreeSet;
 
 /// The folder from which `ci/book` builds the book.
@@ -70,6 +70,24 @@ pub fn missing_documents(path: &str, text: &str, exists: impl Fn(&str) -> bool) 
             let name = name.trim_end_matches('.');
             let document = name.starts_with("docs/") && name.ends_with(".md");
             if document && !exists(name) {
+                found.push(Finding::new(path, line, format!("{name} does not exist")));
+            }
+        }
+    }
+    found
+}
+
+/// Finds paths of source files and folders, in backticks, that do not exist. A path that begins
+/// with an area is below `node`.
+pub fn missing_sources(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (line, content) in numbered(text) {
+        for name in content.split('`').skip(1).step_by(2) {
+            let is_plain = name
+                .chars()
+                .all(|letter| is_part_of_word(letter) || "/.-".contains(letter));
+            let is_source = name.starts_with("node/") || name.contains("/src/");
+            if is_plain && is_source && !exists(name) && !exists(&format!("node/{name}")) {
                 found.push(Finding::new(path, line, format!("{name} does not exist")));
             }
         }
@@ -251,6 +269,13 @@ mod tests {
         let found = unlisted_pages(&tree_of(&pages));
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].path, "docs/a.md");
+    }
+
+    #[test]
+    fn missing_source_is_found() {
+        let text = "`keys/kv/src/a.rs`, `node/keys/kv`, `node/kv` and `sim/src/*.rs`";
+        let found = missing_sources("a.md", text, |path| path.starts_with("node/keys/kv"));
+        assert_eq!(found.len(), 1, "{found:?}");
     }
 
     #[test]

@@ -62,6 +62,14 @@ fn named_documents_exist() {
 }
 
 #[test]
+fn named_sources_exist() {
+    let exists = |path: &str| tree::root().join(path).exists();
+    over(&tree::read(), ".md", |path, text| {
+        docs::missing_sources(path, text, exists)
+    });
+}
+
+#[test]
 fn glossary_is_sorted_without_duplicates() {
     over(&tree::read(), "docs/reference/glossary.md", docs::glossary);
 }
