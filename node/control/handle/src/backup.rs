@@ -4,6 +4,7 @@
 use crate::Handle;
 use crate::vault::no_share;
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::{Index, Term};
 use cluster_types::backup::DATA_KEY;
 use rt::io_thread::Closed;
@@ -140,8 +141,7 @@ impl SnapshotReader {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Entry, OpenFile>> {
-        let open = self.open.lock();
-        open.expect("no code panics while it holds this lock")
+        lock(&self.open)
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::Handle;
 use access::AuthMode;
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::Consistency;
 use identity::admin_key::{self, AdminKeyRefused};
 use identity::api_key::id_of;
@@ -20,10 +21,7 @@ impl Handle {
     /// revoked must not accept it.
     pub async fn confirm_rights(&self, timeout: Option<Duration>) -> Result<(), Error> {
         let now = self.clock().now();
-        let confirmed_at = || {
-            let at = self.rights_confirmed_at.lock();
-            at.expect("no code panics while it holds this lock")
-        };
+        let confirmed_at = || lock(&self.rights_confirmed_at);
         if confirmed_at().is_some_and(|at| now.since(at) < RIGHTS_AGE_MAX) {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! When this node's own API last heard from each worker, for a leader that checks whether it is
 //! partitioned.
 
+use base::sync::lock;
 use base::types::WorkerId;
 use rt::Instant;
 use state::ClusterState;
@@ -56,9 +57,7 @@ impl LastSeen {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<WorkerId, Instant>> {
-        self.0
-            .lock()
-            .expect("no code panics while it holds the lock")
+        lock(&self.0)
     }
 }
 

@@ -42,6 +42,7 @@ use base::error::{Code, Error, Leader};
 use base::feature_level::Release;
 use base::member::Member;
 use base::records::JsonCommand;
+use base::sync::lock;
 use base::types::Consistency;
 use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
@@ -473,10 +474,7 @@ impl Handle {
     /// once, this stays ahead of the clocks, too.
     pub fn log_time_ms(&self) -> u64 {
         let (now, newest_ms) = (self.clock.now(), self.cluster.cluster.borrow().newest_ms());
-        let mut known = self
-            .log_time
-            .lock()
-            .expect("no code panics while it holds this lock");
+        let mut known = lock(&self.log_time);
         let passed = u64::try_from(now.since(known.0).as_millis()).unwrap_or(u64::MAX);
         let mut log_ms = known.1.saturating_add(passed);
         if newest_ms > log_ms {

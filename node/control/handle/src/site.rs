@@ -4,6 +4,7 @@
 use crate::vault::no_share;
 use crate::{Handle, ReadFreshness, Request, refusal};
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::Consistency;
 use cluster_types::site::{Site, SiteRole};
 use fleet::secret::Version;
@@ -137,8 +138,7 @@ impl Handle {
     }
 
     fn lock_site_lease(&self) -> MutexGuard<'_, Option<SiteLease>> {
-        let lease = self.site_lease.lock();
-        lease.expect("no code panics while it holds this lock")
+        lock(&self.site_lease)
     }
 
     /// Commits and applies a command of the site. A refusal is an error.

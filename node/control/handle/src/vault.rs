@@ -4,6 +4,7 @@
 use crate::certificates::Issued;
 use access::{Holder, KeyRotation, Keyring, PreviousKey};
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::{NodeId, WorkerId};
 use fleet::secret::Version;
 use identity::authority::{RotationRefused, USER_LIFETIME};
@@ -59,12 +60,7 @@ impl Vault {
 
     /// Returns this manager's key pair; creates it if there is none.
     pub async fn pair(&self) -> Result<Arc<KeyPair>, Error> {
-        let known = self
-            .0
-            .pair
-            .lock()
-            .expect("no code panics while holding this lock")
-            .clone();
+        let known = lock(&self.0.pair).clone();
         if let Some(pair) = known {
             return Ok(pair);
         }
@@ -81,11 +77,7 @@ impl Vault {
             Ok(Err(message)) => return Err(Error::new(Code::ReadOnly, message)),
             Err(closed) => return Err(Error::new(Code::ShuttingDown, closed.to_string())),
         };
-        *self
-            .0
-            .pair
-            .lock()
-            .expect("no code panics while holding this lock") = Some(Arc::clone(&pair));
+        *lock(&self.0.pair) = Some(Arc::clone(&pair));
         Ok(pair)
     }
 
@@ -131,11 +123,7 @@ impl Vault {
     ) -> Option<DataKey> {
         let holder = cluster.access.keyring.managers.get(&node)?;
         let share = holder.share.as_ref()?;
-        let mut opened = self
-            .0
-            .opened
-            .lock()
-            .expect("no code panics while holding this lock");
+        let mut opened = lock(&self.0.opened);
         if let Some((known, key)) = &*opened
             && known == share
         {
@@ -188,8 +176,7 @@ impl Vault {
     }
 
     fn rng(&self) -> MutexGuard<'_, ChaCha8Rng> {
-        let rng = self.0.rng.lock();
-        rng.expect("no code panics while holding this lock")
+        lock(&self.0.rng)
     }
 
     /// Encrypts a value for the log.

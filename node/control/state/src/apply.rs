@@ -45,7 +45,7 @@ impl CommandContext {
     pub(super) fn unreadable(&self, why: String) -> Abort {
         match self.writer {
             0 | WRITER => refuse(Refusal::Invalid, why),
-            writer => Abort::Error(Error::foreign(self.index, writer, WRITER, why)),
+            writer => Abort::Error(Error::unknown_entry(self.index, writer, WRITER, why)),
         }
     }
 }
@@ -188,12 +188,12 @@ impl<'a> Batch<'a> {
 
     /// Moves the position to the next entry.
     pub(super) fn advance(&mut self, index: Index, term: Term) {
-        assert_eq!(
+        debug_assert_eq!(
             index.0,
             self.applied.index + 1,
             "entries are applied in order, each once"
         );
-        assert!(
+        debug_assert!(
             term.0 >= self.applied.term,
             "terms never fall along the log"
         );

@@ -120,9 +120,9 @@ pub(super) struct FoundedState {
     pub(super) applied_bytes: Bytes,
 }
 
-/// Meta record and position; [`Error::Unfounded`] if the store is empty.
+/// Meta record and position; [`Error::NoState`] if the store is empty.
 pub(super) fn founded(view: &dyn View) -> Result<FoundedState, Error> {
-    let read = |key: &[u8]| view.get(key)?.ok_or(Error::Unfounded);
+    let read = |key: &[u8]| view.get(key)?.ok_or(Error::NoState);
     let (meta_bytes, applied_bytes) = (
         read(&base::view::META_KEY)?,
         read(&base::view::APPLIED_KEY)?,

@@ -29,6 +29,7 @@ pub mod permissions;
 pub mod records;
 pub mod rng;
 pub mod state_hashes;
+pub mod sync;
 pub mod time;
 pub mod tolerant;
 pub mod types;

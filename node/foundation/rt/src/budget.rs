@@ -16,13 +16,14 @@
 //! requests can wait for each other.
 
 use crate::{Clock, Instant};
+use base::sync::lock;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::ready;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -112,11 +113,6 @@ struct Amount {
     within: usize,
     /// What the one oversized reservation has beyond its share. It takes nothing from others.
     beyond: usize,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    let guard = mutex.lock();
-    guard.expect("no code panics while it holds this lock")
 }
 
 impl Budget {

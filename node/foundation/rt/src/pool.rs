@@ -3,6 +3,7 @@
 //! It is for what a good client holds only briefly, such as a call without a key. If the newest
 //! were refused instead, one slow client could lock out all others.
 
+use base::sync::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
@@ -49,8 +50,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, Holders> {
-        let holders = self.0.lock();
-        holders.expect("no code panics while it holds this lock")
+        lock(&self.0)
     }
 }
 

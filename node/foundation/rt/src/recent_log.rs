@@ -2,6 +2,7 @@
 //!
 //! The program adds the lines. In a simulation there are none.
 
+use base::sync::lock;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -45,7 +46,7 @@ impl RecentLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Lines> {
-        self.0.lock().expect("no holder of the lock panics")
+        lock(&self.0)
     }
 }
 

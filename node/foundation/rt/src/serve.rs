@@ -13,8 +13,9 @@
 use crate::budget::{Account, Budget, in_turns};
 use crate::net::Listener;
 use crate::{Stream, TaskGroup};
+use base::sync::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -55,11 +56,6 @@ pub struct TooManyConnections {
     owner: String,
     open: usize,
     most: usize,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    let guard = mutex.lock();
-    guard.expect("no code panics while it holds this lock")
 }
 
 impl Port {

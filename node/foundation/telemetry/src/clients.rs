@@ -1,11 +1,12 @@
 //! Metrics of clients: requests of Kafka and etcd, failures, and the memory that all of them use.
 
 use super::{Metrics, float};
+use base::sync::lock;
 use metrics::{Counter, Histogram, Label};
 use rt::budget::{Budget, Purpose};
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Series by metric, request and code. The tables of the protocols bound their number. A lookup in
@@ -42,11 +43,6 @@ pub struct Outcomes {
     /// Those that have failed because of the cluster, not of the client.
     pub failed: u64,
     pub last_error: String,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    let guard = mutex.lock();
-    guard.expect("no code panics while it holds this lock")
 }
 
 type Labels = (&'static str, &'static str, i16);

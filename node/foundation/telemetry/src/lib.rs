@@ -27,6 +27,7 @@ pub use page::Page;
 pub use streams::{CopyLag, LedPartition, StreamReport};
 pub use table::Values;
 
+use base::sync::lock;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
@@ -124,11 +125,7 @@ impl Metrics {
 
     /// Sets the entries that each peer lacks, by name. Peers of earlier calls get zero.
     pub fn set_replication_lags(&self, lags: &BTreeMap<String, u64>) {
-        let mut known = self
-            .0
-            .reported_peers
-            .lock()
-            .expect("no code panics while it holds this lock");
+        let mut known = lock(&self.0.reported_peers);
         known.extend(lags.keys().cloned());
         for peer in known.iter() {
             let lag = lags.get(peer).copied().unwrap_or_default();
@@ -170,11 +167,7 @@ impl Metrics {
         status: u16,
         took: Duration,
     ) {
-        let mut answers = self
-            .0
-            .http
-            .lock()
-            .expect("no code panics while it holds this lock");
+        let mut answers = lock(&self.0.http);
         let series = answers.entry((route, method, status));
         let (count, seconds) = series.or_insert_with(|| self.register_http(method, route, status));
         count.increment(1);

@@ -1,9 +1,10 @@
 //! Metrics of topics and consumer groups.
 
 use super::{Metrics, float};
+use base::sync::lock;
 use metrics::{Counter, Gauge, Label};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 /// Series of topics and groups. A lookup in the recorder would build and hash a key with all
 /// labels.
@@ -50,12 +51,6 @@ pub struct LedPartition {
     pub start_offset: i64,
     pub end_offset: i64,
     pub is_under_replicated: bool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .expect("no code panics while it holds this lock")
 }
 
 impl Metrics {

@@ -39,6 +39,7 @@ mod tests;
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::Error;
+use base::sync::lock;
 use handle::Handle;
 use http::HeaderValue;
 use manager::endpoints::Endpoints;
@@ -120,8 +121,7 @@ impl Api {
     /// Logs a request that would be refused if auth were `required`; at most one a second.
     fn warn_unauthorized(&self, operation: &str, error: &Error) {
         let now = self.clock.now();
-        let last = self.unauthorized_at.lock();
-        let mut last = last.expect("no code panics while it holds this lock");
+        let mut last = lock(&self.unauthorized_at);
         if last.is_some_and(|last| now.since(last) < UNAUTHORIZED_PAUSE) {
             return;
         }

@@ -48,6 +48,7 @@ use api_types::params::{SEQ, SESSION, TIMEOUT_MS};
 use api_types::{Call, CallParts, Idempotency, Operation};
 use base::config::TokenText;
 use base::error::{Code, Error, Leader};
+use base::sync::lock;
 use base::types::SessionId;
 use http::HeaderValue;
 use http::header::ACCEPT;
@@ -310,10 +311,7 @@ impl Client {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0
-            .state
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.0.state)
     }
 
     /// Calls an operation.

@@ -4,6 +4,7 @@
 
 use crate::errors::{connection_error, timeout_error};
 use base::error::{Code, Error};
+use base::sync::lock;
 use rt::connection::{Connection, Outgoing, RawResponse};
 use rt::{Clock, Instant};
 use std::collections::BTreeMap;
@@ -105,7 +106,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, Idle> {
-        self.idle.lock().expect("no holder of the lock panics")
+        lock(&self.idle)
     }
 }
 

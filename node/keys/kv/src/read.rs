@@ -165,7 +165,7 @@ impl ReadError {
             ReadError::TooFar { .. } | ReadError::RangeTooLarge => Code::TooLarge,
             // A node without data is too old for any request, but only temporarily and without
             // damage.
-            ReadError::State(Error::Unfounded) | ReadError::Installing => Code::TooStale,
+            ReadError::State(Error::NoState) | ReadError::Installing => Code::TooStale,
             ReadError::State(Error::Shortage { .. }) => Code::Overloaded,
             ReadError::State(_) => Code::Poisoned,
         }
@@ -176,7 +176,7 @@ impl From<ReadError> for base::error::Error {
     fn from(error: ReadError) -> Self {
         let answer = base::error::Error::new(error.code(), error.to_string());
         match error {
-            ReadError::State(Error::Unfounded) => {
+            ReadError::State(Error::NoState) => {
                 answer.hint("try again in a moment, or use another node")
             }
             ReadError::State(Error::Shortage { .. }) => answer.hint("try again in a moment"),

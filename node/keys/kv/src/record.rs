@@ -95,10 +95,10 @@ pub fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }
 
-/// Meta record and position; [`Error::Unfounded`] if the store is empty.
+/// Meta record and position; [`Error::NoState`] if the store is empty.
 pub(crate) fn founded(view: &dyn View) -> Result<(Meta, Applied), Error> {
-    let meta: Meta = fetch(view, "meta", &META_KEY)?.ok_or(Error::Unfounded)?;
-    let applied = base::view::applied(view)?.ok_or(Error::Unfounded)?;
+    let meta: Meta = fetch(view, "meta", &META_KEY)?.ok_or(Error::NoState)?;
+    let applied = base::view::applied(view)?.ok_or(Error::NoState)?;
     base::view::check_format(meta.format)?;
     Ok((meta, applied))
 }

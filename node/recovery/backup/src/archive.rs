@@ -7,6 +7,7 @@
 
 use super::manifest::{Decoded, FOOTER_BYTES, Manifest, Position, SUFFIX, parse_name};
 use super::{Error, file};
+use base::sync::lock;
 use base::types::ClusterId;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -112,10 +113,7 @@ pub async fn store(
     let sent = Arc::new(Mutex::new(Checksum::default()));
     let content = read_parts(io_thread.clone(), path, Arc::clone(&sent));
     storage.put(&name, content.boxed()).await?;
-    let sent = sent
-        .lock()
-        .expect("no code panics while it holds this lock")
-        .clone();
+    let sent = lock(&sent).clone();
     let object = Object {
         name,
         bytes: sent.bytes,
@@ -166,9 +164,7 @@ fn read_parts(
             };
             let mut part = Vec::new();
             (&file).take(PART_BYTES).read_to_end(&mut part)?;
-            sent.lock()
-                .expect("no code panics while it holds this lock")
-                .add(&part);
+            lock(&sent).add(&part);
             Ok((Bytes::from(part), file))
         });
         async move {

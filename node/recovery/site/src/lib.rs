@@ -23,6 +23,7 @@ pub mod witness;
 
 use base::error::Error;
 use base::knobs::Knobs;
+use base::sync::lock;
 use base::types::{Role, Term};
 use broker::ClusterBroker;
 use catalog::Catalog;
@@ -35,7 +36,7 @@ use rt::{Env, Instant, TaskGroup};
 use state::ClusterState;
 use state::cluster::SiteChange;
 use state::site::{SiteCommand, SiteStep};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use telemetry::Metrics;
 
@@ -216,12 +217,6 @@ impl Context {
         lock(&self.nonces).fill_bytes(&mut nonce);
         nonce
     }
-}
-
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value
-        .lock()
-        .expect("no code panics while it holds this lock")
 }
 
 /// Writes lasting failures to the state, so that every manager can show them.

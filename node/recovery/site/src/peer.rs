@@ -57,7 +57,7 @@ impl<'a> Peer<'a> {
         }
         // Also a refusal: a primary that has left the pair accepts writes without any lease.
         if !answer.as_ref().is_err_and(|error| error.retryable) {
-            *crate::lock(&self.context.peer_heard) = now;
+            *base::sync::lock(&self.context.peer_heard) = now;
         }
         self.turn += usize::from(answer.is_err());
         O::Response::decode(&answer?.body)

@@ -1,6 +1,7 @@
 //! Topics get what the keys leave of `site.copy_bytes_per_s`. A failover has no limit.
 
-use crate::{Context, lock};
+use crate::Context;
+use base::sync::lock;
 use std::time::Duration;
 
 /// The requests for records together are as long as so many batches of keys.

@@ -5,12 +5,13 @@
 
 use crate::limits::stall::{Pace, StallTimer};
 use base::knobs::Knobs;
+use base::sync::lock;
 use replica::state_machine::{Applied, Committed, StateMachine};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, IoThread};
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 /// Pause before a retry after the state machine lacked disk space.
@@ -294,13 +295,6 @@ impl<M: StateMachine> Applier<M> {
         debug_assert!(!self.queue.is_empty() || self.bytes == 0);
         batch
     }
-}
-
-/// A job that panics ends the process, so the lock is never poisoned.
-pub fn lock<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
-    machine
-        .lock()
-        .expect("no job panics while it holds the state machine")
 }
 
 /// Passes a batch to the state machine: entries, or one other task.

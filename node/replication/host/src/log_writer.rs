@@ -5,6 +5,7 @@
 //! as durable before its sync has ended. If the disk is full, or file descriptors or memory run
 //! out, the writer waits; any other error stops the node.
 
+use base::sync::lock;
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use raft::eraftpb::{Entry, HardState};
 use replica::Write;
@@ -13,7 +14,7 @@ use rt::clock::{Clock, Instant};
 use rt::net::BoxFuture;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wal::{Record, SlowEntries, SlowGroups, SnapshotMark, Wal};
 
@@ -445,11 +446,6 @@ fn trim(wal: &mut Wal, slow: SlowEntries) -> Result<LogTrimmed, String> {
         held_by,
         log_bytes: wal.stats().bytes,
     })
-}
-
-/// A job that panics ends the process, so the lock is never poisoned.
-pub fn lock(wal: &Mutex<Wal>) -> MutexGuard<'_, Wal> {
-    wal.lock().expect("no job panics while it holds the log")
 }
 
 /// Fills a segment on `spare_thread` and adds it to the log on `io_thread`, unless the log has a

@@ -4,6 +4,7 @@ use super::memory_table::MemoryTable;
 use super::merges::{Extent, Limit, Merger, Reclaimed};
 use super::view::Flushed;
 use super::{Error, disk_space, marker};
+use base::sync::lock;
 use base::types::Index;
 use base::view::{Scan, overlay};
 use bytes::Bytes;
@@ -102,12 +103,6 @@ pub(super) struct Layers {
     /// Knows which state of fjall the next view reads. None if the store was dropped: views must
     /// not keep the database open.
     database: Mutex<Option<Database>>,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .expect("no code panics while it holds this lock")
 }
 
 impl Layers {

@@ -15,8 +15,9 @@
     reason = "the store's files are managed on I/O threads; the simulator replaces the system calls"
 )]
 
-use super::layers::{Layers, lock};
+use super::layers::Layers;
 use super::{Error, disk_space, manifest, marker};
+use base::sync::lock;
 use fjall::compaction::filter::{
     CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
 };

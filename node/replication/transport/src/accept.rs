@@ -11,6 +11,7 @@ use crate::wire::frame;
 use crate::wire::frame::{Frame, Kind, Received};
 use crate::wire::{Hello, Probe, Purpose, Reason, Reject, Welcome};
 use base::feature_level::Release;
+use base::sync::lock;
 use base::types::{GroupId, NodeId};
 use raft::eraftpb::Message;
 use replica::message::{Invalid, RaftMessage};
@@ -111,8 +112,7 @@ impl Pacer {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
-        let hosts = self.0.lock();
-        hosts.expect("no code panics while it holds this lock")
+        lock(&self.0)
     }
 }
 

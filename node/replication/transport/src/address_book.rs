@@ -8,6 +8,7 @@
 
 use super::PeerAddress;
 use base::feature_level::Release;
+use base::sync::lock;
 use base::types::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -48,9 +49,7 @@ pub(super) struct AddressBook(Mutex<BTreeMap<NodeId, PeerEntry>>);
 
 impl AddressBook {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerEntry>> {
-        self.0
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.0)
     }
 
     /// The addresses to try for `id`, in this order.

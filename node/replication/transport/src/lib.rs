@@ -53,6 +53,7 @@ use crate::wire::{Hello, Join, Joined, Probe, ProbeAnswer, Purpose, Reject, Snap
 use base::error::Error;
 use base::feature_level::Release;
 use base::knobs::Knobs;
+use base::sync::lock;
 use base::types::{CONTROL_GROUP, GroupId, Incarnation, NODE_GROUP, NodeId};
 use bytes::Bytes;
 use raft::eraftpb::Message;
@@ -190,15 +191,11 @@ struct Peer {
 
 impl Shared {
     fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        self.peers
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.peers)
     }
 
     fn incoming(&self) -> MutexGuard<'_, BTreeMap<(NodeId, Purpose), CancellationToken>> {
-        self.incoming
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.incoming)
     }
 
     /// Resolves when a stream without progress must be closed.

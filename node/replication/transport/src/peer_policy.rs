@@ -6,6 +6,7 @@
 //! does not know it was removed.
 
 use crate::wire::{Hello, Reason, Reject};
+use base::sync::lock;
 use base::types::{ClusterId, Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -121,9 +122,7 @@ impl MembershipPolicy {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.known)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::{Inbound, Shared};
 use crate::wire::Reject;
+use base::sync::lock;
 use base::types::NodeId;
 use rt::Instant;
 use std::collections::BTreeMap;
@@ -42,20 +43,14 @@ impl Reports {
     }
 
     fn note(&self, peer: NodeId, set: impl FnOnce(&mut PeerReport)) {
-        let mut waiting = self
-            .waiting
-            .lock()
-            .expect("no code panics while it holds this lock");
+        let mut waiting = lock(&self.waiting);
         set(waiting.entry(peer).or_default());
         drop(waiting);
         self.changed.notify_one();
     }
 
     fn take(&self) -> Option<(NodeId, PeerReport)> {
-        let mut waiting = self
-            .waiting
-            .lock()
-            .expect("no code panics while it holds this lock");
+        let mut waiting = lock(&self.waiting);
         waiting.pop_first()
     }
 }
@@ -97,10 +92,7 @@ impl LogThrottle {
     /// Returns true and stores `text` if neither `text` nor too many others were logged within
     /// `span` before `now`.
     pub(super) fn allow(&self, text: &str, now: Instant, span: Duration) -> bool {
-        let mut logged = self
-            .0
-            .lock()
-            .expect("no code panics while it holds this lock");
+        let mut logged = lock(&self.0);
         logged.retain(|_, at| now.since(*at) < span);
         if logged.contains_key(text) || logged.len() >= LOGGED_REFUSALS_MAX {
             return false;

@@ -10,6 +10,7 @@ use crate::relay::Relay;
 use crate::sessions::Destination;
 use crate::sockets::{self, InUse, PROXY_PORT, Sockets};
 use crate::subnet::Subnet;
+use base::sync::lock;
 use proxy::{Named, Proxy, Service, Table};
 use rt::{Clock, TaskGroup};
 use socket2::{SockRef, TcpKeepalive};
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -399,8 +400,4 @@ async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()>
     stream
         .write_all(&[&length.to_be_bytes(), message].concat())
         .await
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds a lock")
 }

@@ -1,12 +1,12 @@
 //! The network of one worker: its containers, and the bridge and the rules that follow from them.
 
 use crate::control::Caller;
-use crate::gateway::lock;
 use crate::host::Host;
 use crate::rules::Rules;
 use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
 use crate::supervisor::{HostPort, Supervisor};
 use crate::{dns, host_ports, sockets};
+use base::sync::lock;
 use base::types::TaskId;
 use futures::{StreamExt, stream};
 use ipnet::Ipv4Net;

@@ -8,12 +8,14 @@
 use crate::control::{
     self, Channel, PROTOCOL, Request, Response, SOCKET_FILE, Setup, invalid, is_lost,
 };
-use crate::gateway::{self, Context, ERROR_PAUSE, Gateway, lock};
+use crate::gateway;
+use crate::gateway::{Context, ERROR_PAUSE, Gateway};
 use crate::host::Host;
 use crate::relay::Relay;
 use crate::sessions::Destination;
 use crate::sockets::{self, InUse, Role, Sockets};
 use crate::subnet::Subnet;
+use base::sync::lock;
 use proxy::{Certificate, Limits, Named, Proxy, Table};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Env, IoThread, Net, Stream, real};

@@ -4,10 +4,11 @@
 //! that finds no task or no room is dropped.
 
 use crate::datagrams::{self, BYTES_MAX, Client};
-use crate::gateway::{ERROR_PAUSE, lock};
+use crate::gateway::ERROR_PAUSE;
 use crate::resolver::Resolver;
 use crate::sessions::{Balancer, Destination, Sessions};
 use crate::sockets::InUse;
+use base::sync::lock;
 use base::types::TaskId;
 use proxy::{Proxy, Table, allowed_ips};
 use rt::net::IpFilter;

@@ -3,7 +3,7 @@
 //! Anybody can begin a session, and a lookup blocks a thread that no timeout frees. So all sessions
 //! to a host share one lookup.
 
-use crate::gateway::lock;
+use base::sync::lock;
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, TaskGroup};
 use std::collections::BTreeMap;

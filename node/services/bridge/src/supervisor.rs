@@ -6,13 +6,13 @@
 //! from the worker.
 
 use crate::control::{Caller, SOCKET_FILE, Setup};
-use crate::gateway::lock;
 use crate::proxy_client::{self, ProxyClient};
 use crate::proxy_process::ProxyOptions;
 use crate::relay;
 use crate::sockets::{self, Role, Sockets};
 use crate::subnet::Subnet;
 use api_types::traffic::WorkerTraffic;
+use base::sync::lock;
 use proxy::{Named, Table, WorkerState};
 use rt::net::BoxFuture;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};

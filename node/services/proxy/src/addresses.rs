@@ -1,5 +1,6 @@
 //! Counts connections or calls by the address of their client.
 
+use base::sync::lock;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -31,8 +32,7 @@ impl Addresses {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        let counts = self.0.lock();
-        counts.expect("no code panics while it holds this lock")
+        lock(&self.0)
     }
 }
 

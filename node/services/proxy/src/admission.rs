@@ -5,6 +5,7 @@ use crate::addresses::{Addresses, Counted};
 use crate::gate::{Entry, Gate};
 use crate::rate::Rate;
 use crate::shed;
+use base::sync::lock;
 use rt::{Clock, Instant};
 use service::class::Class;
 use service::spec::Traffic;
@@ -175,9 +176,7 @@ impl Inner {
 
 impl Admission {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.0)
     }
 
     /// Sets the limits. Those that wait come in if there is more space now.

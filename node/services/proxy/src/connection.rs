@@ -8,6 +8,7 @@ use crate::outlier::Sample;
 use crate::pool::{Choice, Nobody, Target};
 use crate::response_time::ResponseTime;
 use base::config::is_forbidden_ip;
+use base::sync::lock;
 use base::types::TaskId;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future};
@@ -186,10 +187,7 @@ pub(crate) async fn connect(
         if proxy.clock.now() >= until {
             return None;
         }
-        let pause = {
-            let rng = proxy.rng.lock();
-            backoff.next(&mut *rng.expect("no code panics while it holds this lock"))
-        };
+        let pause = { backoff.next(&mut *lock(&proxy.rng)) };
         tokio::select! {
             biased; // A change is worth an attempt, whatever the budget.
             changed = changes.changed() => {

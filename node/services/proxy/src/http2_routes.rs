@@ -18,6 +18,7 @@ use crate::outlier::Sample;
 use crate::response_time::ResponseTime;
 use crate::retry::TRIES_MAX;
 use crate::{http_headers, probe};
+use base::sync::lock;
 use base::types::TaskId;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -193,8 +194,7 @@ impl Relay {
     /// Sends a head on the connection to the destination, or on a new one if that has ended.
     async fn send(&self, call: &Call, head: &Parts, has_body: bool) -> Result<Sent, Refusal> {
         let slot = {
-            let upstreams = self.upstreams.lock();
-            let mut upstreams = upstreams.expect("no code panics while it holds this lock");
+            let mut upstreams = lock(&self.upstreams);
             Arc::clone(upstreams.entry(call.destination).or_default())
         };
         let proxy = &self.client.proxy;

@@ -18,6 +18,7 @@ use crate::response_time::{AskOnDrop, ResponseTime};
 use crate::retry::{Failure, Tries};
 use crate::{http_headers, http2_routes, probe, tls};
 use ::tls::first_bytes::FirstBytes;
+use base::sync::lock;
 use base::types::{ServiceId, TaskId};
 use bytes::Bytes;
 use http::header::CONNECTION;
@@ -193,8 +194,7 @@ pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accep
 
 impl Client {
     fn state(&self) -> MutexGuard<'_, State> {
-        let state = self.state.lock();
-        state.expect("no code panics while it holds this lock")
+        lock(&self.state)
     }
 
     async fn run(mut self, mut stream: Stream, is_tls: bool) -> Result<(), Error> {
@@ -453,8 +453,7 @@ impl Client {
     fn retry(&self, call: &Call, tries: &mut Tries, failure: Failure) -> Option<Duration> {
         let rules = call.traffic.retry.as_ref();
         let random = rules.map_or(0, |_| {
-            let rng = self.proxy.rng.lock();
-            let mut rng = rng.expect("no code panics while it holds this lock");
+            let mut rng = lock(&self.proxy.rng);
             rng.next_u32()
         });
         let mut pool = call.shared.pool();

@@ -9,6 +9,7 @@ use crate::pool::{Listed, Pool, Target};
 use crate::probe::Verdict;
 use crate::table::{Frontend, Named, Service, Table};
 use crate::{connection, http_routes};
+use base::sync::lock;
 use base::types::{ServiceId, TaskId};
 use rand_chacha::ChaCha8Rng;
 use rt::net::{Accepted, LimitedListener, Listener};
@@ -104,28 +105,22 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn update(&self, service: &Service) {
-        let name = self.name.lock();
-        name.expect("no code panics while it holds this lock")
-            .clone_from(&service.name);
+        lock(&self.name).clone_from(&service.name);
         self.admission.set_limits(service.limits);
         self.pool().update(service);
         self.changed.send_replace(());
     }
 
     pub(crate) fn callers(&self) -> MutexGuard<'_, Callers> {
-        let callers = self.callers.lock();
-        callers.expect("no code panics while it holds this lock")
+        lock(&self.callers)
     }
 
     pub(crate) fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
-        let outcomes = self.outcomes.lock();
-        outcomes.expect("no code panics while it holds this lock")
+        lock(&self.outcomes)
     }
 
     pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pool
-            .lock()
-            .expect("no code panics while it holds this lock")
+        lock(&self.pool)
     }
 }
 
@@ -338,13 +333,11 @@ impl Proxy {
     }
 
     fn lock_services(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Arc<Shared>>> {
-        let services = self.services.lock();
-        services.expect("no code panics while it holds this lock")
+        lock(&self.services)
     }
 
     fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<Address, String>> {
-        let problems = self.problems.lock();
-        problems.expect("no code panics while it holds this lock")
+        lock(&self.problems)
     }
 
     fn update(&self, table: &Arc<Table>, ports: &mut BTreeMap<Address, Port>) {

@@ -3,6 +3,7 @@
 use crate::callers::Caller;
 use crate::listener::Shared;
 use crate::outcomes::SwitchedOff;
+use base::sync::lock;
 use base::types::TaskId;
 use rt::{Clock, Instant};
 use service::policy::Feature;
@@ -53,8 +54,7 @@ impl Measured {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        let progress = self.progress.lock();
-        progress.expect("no code panics while it holds this lock")
+        lock(&self.progress)
     }
 
     /// The call goes to `task`, perhaps after another one has failed.

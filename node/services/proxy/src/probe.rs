@@ -7,6 +7,7 @@
 use crate::connection::{self, ConnectionGuard};
 use crate::listener::{Proxy, Shared};
 use crate::pool::{Choice, Target};
+use base::sync::lock;
 use std::future::pending;
 use std::io::ErrorKind::{ConnectionRefused, ConnectionReset};
 use std::sync::Arc;
@@ -50,8 +51,7 @@ pub(crate) async fn machine_lost(proxy: &Proxy, place: &ConnectionGuard, retry: 
 
 /// Begins to probe a task, unless that is under way. It goes on if its request ends.
 pub(crate) fn join(proxy: &Proxy, shared: &Arc<Shared>, choice: &Choice) -> Verdict {
-    let probes = shared.probes.lock();
-    let mut probes = probes.expect("no code panics while it holds this lock");
+    let mut probes = lock(&shared.probes);
     probes.retain(|_, verdict| verdict.has_changed().is_ok());
     let begin = || {
         let (sender, verdict) = watch::channel(false);

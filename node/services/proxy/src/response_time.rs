@@ -3,6 +3,7 @@
 //! It counts from the last part of the request, so a slow client does not make a task slow.
 
 use crate::outlier::Sample;
+use base::sync::lock;
 use rt::{Clock, Instant};
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,8 +70,7 @@ impl ResponseTime {
     }
 
     fn asked_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        let asked_at = self.asked_at.lock();
-        asked_at.expect("no code panics while it holds this lock")
+        lock(&self.asked_at)
     }
 }
 

@@ -104,7 +104,7 @@ impl RefusalLog {
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        let (now, mut last) = (self.clock.now(), crate::lock(&self.last));
+        let (now, mut last) = (self.clock.now(), base::sync::lock(&self.last));
         let is_due = last.is_none_or(|last| now.since(last) >= LOG_PAUSE);
         if is_due {
             *last = Some(now);

@@ -44,9 +44,3 @@ pub mod wire;
 
 pub use broker::Broker;
 pub use server::{Limits, Server};
-
-fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    state
-        .lock()
-        .expect("no code panics while it holds this lock")
-}

@@ -286,6 +286,6 @@ async fn with_newest_keys<T>(
 }
 
 fn nonce(context: &Context) -> String {
-    let mut rng = crate::lock(&context.nonces);
+    let mut rng = base::sync::lock(&context.nonces);
     format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64())
 }

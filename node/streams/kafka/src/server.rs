@@ -1,14 +1,15 @@
 //! Connections: their requests are read and answered in order, within their owner's share of the
 //! memory.
 
+use crate::Broker;
 use crate::access::{Accounts, Caller, RefusalLog};
 use crate::apis::{FETCH, HEARTBEAT, PRODUCE, READS};
 use crate::broker::TransactionCoordinator;
 use crate::login::{self, Failure, Opened};
 use crate::quotas::{Buckets, Client, Resource};
 use crate::request::{ConnectionState, Reply, handle, memory_max, peek};
-use crate::{Broker, lock};
 use access::AuthMode;
+use base::sync::lock;
 use bytes::{Buf, Bytes, BytesMut};
 use rand_core::RngCore;
 use rt::budget::{Budget, Purpose, Reservation};

@@ -17,7 +17,7 @@ impl ClusterState {
             ClusterCommand::Control(command) => self.apply_control(command, at),
         };
         let has_changed = self.end_command(at.index);
-        assert!(
+        debug_assert!(
             result.is_ok() || !has_changed,
             "a refused command changes nothing"
         );

@@ -23,7 +23,7 @@ impl ClusterState {
     ) -> Result<(), Refused> {
         let result = self.execute_site(change, keys, at);
         let has_changed = self.end_command(at.index);
-        assert!(
+        debug_assert!(
             result.is_ok() || !has_changed,
             "a refused command changes nothing"
         );

@@ -700,7 +700,7 @@ fn a_damaged_record_is_an_error_not_a_panic() {
 #[test]
 fn reads_on_a_node_without_state_fail_as_retryable() {
     let empty = Memory::default();
-    assert_eq!(Batch::new(&empty).err(), Some(Error::Unfounded));
+    assert_eq!(Batch::new(&empty).err(), Some(Error::NoState));
     let get = Get {
         key: "a".into(),
         ..Get::default()

@@ -671,7 +671,7 @@ proptest! {
         match batch.apply(&entry) {
             Ok(outcome) => prop_assert!(outcome.done.is_some()),
             // Another version may have executed it, so this one must not skip it.
-            Err(base::view::Error::Foreign { .. }) => prop_assert!(![0, WRITER].contains(&writer)),
+            Err(base::view::Error::UnknownEntry { .. }) => prop_assert!(![0, WRITER].contains(&writer)),
             Err(error) => prop_assert!(false, "{error}"),
         }
     }

@@ -17,7 +17,7 @@ use crate::format_version::refusal;
 use bytes::{BufMut, Bytes, BytesMut};
 use std::iter::Peekable;
 
-/// Why the state could not be read. Never caused by a command. Except for [`Error::Unfounded`] and
+/// Why the state could not be read. Never caused by a command. Except for [`Error::NoState`] and
 /// [`Error::Shortage`], the node's store or version is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -46,7 +46,7 @@ pub enum Error {
         "entry {index} was written by version {writer}, and this manager is version {reader}: {why}; \
              run version {writer} or a newer one here"
     )]
-    Foreign {
+    UnknownEntry {
         index: u64,
         /// The version that wrote it.
         writer: String,
@@ -67,7 +67,7 @@ pub enum Error {
     /// The node has no state yet: it lost its disk or just joined, and the leader has not sent a
     /// snapshot.
     #[error("this node has no data yet; it is waiting for a snapshot from the leader")]
-    Unfounded,
+    NoState,
 }
 
 /// Formats a version number: 1002003 is 1.2.3.
@@ -78,9 +78,9 @@ fn version(number: u32) -> String {
 
 impl Error {
     /// An entry of version `writer` that this manager of version `reader` cannot read.
-    pub fn foreign(index: u64, writer: u32, reader: u32, why: String) -> Self {
+    pub fn unknown_entry(index: u64, writer: u32, reader: u32, why: String) -> Self {
         let (writer, reader) = (version(writer), version(reader));
-        Error::Foreign {
+        Error::UnknownEntry {
             index,
             writer,
             reader,

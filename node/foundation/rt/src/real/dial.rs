@@ -9,6 +9,7 @@
 
 use crate::net::BoxFuture;
 use crate::real::watchdog::boot_time;
+use base::sync::lock;
 use futures::future::{Shared, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -81,7 +82,7 @@ impl Resolver {
         lookup: BoxFuture<'static, io::Result<Vec<SocketAddr>>>,
     ) -> io::Result<Vec<SocketAddr>> {
         let (newest, previous) = {
-            let mut names = self.0.lock().expect("no code panics with this lock");
+            let mut names = lock(&self.0);
             names.retain(|_, (newest, _)| newest.is_recent());
             let lookups = match names.remove(name) {
                 None => (Lookup::start(lookup), None),

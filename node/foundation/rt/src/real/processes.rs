@@ -30,6 +30,7 @@ use crate::real::proc;
 use crate::real::proc::{MARK, ProcessScanner, Stat};
 use crate::real::watchdog;
 use crate::real::watchdog::LeasePage;
+use base::sync::lock;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Resource, WaitId, WaitIdOptions, WaitOptions, getpgrp, getrlimit,
@@ -156,12 +157,12 @@ impl ProcessesDriver for OsProcesses {
 
 impl Inner {
     fn resources(&self) -> MutexGuard<'_, Resources> {
-        self.resources.lock().expect("no holder of the lock panics")
+        lock(&self.resources)
     }
 
     /// The shared memory with the end of the lease; created at the first call.
     fn page(&self) -> io::Result<Arc<LeasePage>> {
-        let mut page = self.page.lock().expect("no holder of the lock panics");
+        let mut page = lock(&self.page);
         match &*page {
             Some(page) => Ok(Arc::clone(page)),
             None => Ok(Arc::clone(page.insert(Arc::new(LeasePage::new()?)))),
@@ -170,7 +171,7 @@ impl Inner {
 
     /// Where cgroups are created; `None` if they are not available.
     fn groups(&self) -> Option<Arc<Groups>> {
-        let mut groups = self.groups.lock().expect("no holder of the lock panics");
+        let mut groups = lock(&self.groups);
         let found = groups.get_or_insert_with(|| match Groups::find() {
             Ok(groups) => Some(Arc::new(groups)),
             Err(reason) => {

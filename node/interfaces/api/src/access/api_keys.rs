@@ -16,6 +16,7 @@ use api_types::access::{
 use api_types::header::WriteHeader;
 use api_types::params::API_KEY;
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::Consistency;
 use identity::api_key::{ApiKey, ApiKeyText};
 use identity::{Grants, MissingRight, UserName};
@@ -172,11 +173,7 @@ fn generate(
     call: &ApiRequest,
     make: impl FnOnce(&mut ChaCha8Rng) -> Result<(ApiKeyText, ApiKey), MissingRight>,
 ) -> Result<(ApiKeyText, ApiKey), Error> {
-    let mut rng = call
-        .api
-        .token_rng
-        .lock()
-        .expect("no code panics while it holds this lock");
+    let mut rng = lock(&call.api.token_rng);
     make(&mut rng).map_err(|missing| forbidden(&missing))
 }
 

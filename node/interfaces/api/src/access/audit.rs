@@ -13,6 +13,7 @@ use api_types::Route;
 use api_types::operations::Id;
 use api_types::upgrade::UpgradeRequest;
 use base::error::{Code, Error};
+use base::sync::lock;
 use http::{Method, Uri};
 use state::cluster::audit::AuditEntry;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -274,8 +275,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        let waiting = self.waiting.lock();
-        waiting.expect("no code panics while it holds this lock")
+        lock(&self.waiting)
     }
 }
 

@@ -12,6 +12,7 @@ use api_types::params::TOKEN;
 use api_types::tokens::{TOKEN_PREFIX, TokenCreated, TokenInfo, TokenRequest, TokensAnswer};
 use base::error::Error;
 use base::records::CommandResult;
+use base::sync::lock;
 use identity::JoinToken;
 use rand_core::RngCore;
 
@@ -50,8 +51,7 @@ pub(crate) async fn create(
 /// Generates the text of a token. It names the cluster's authority, if there is one, so that the
 /// new node shows the token only to managers of this cluster.
 fn generate_token(call: &ApiRequest) -> String {
-    let rng = call.api.token_rng.lock();
-    let mut rng = rng.expect("no code panics while it holds this lock");
+    let mut rng = lock(&call.api.token_rng);
     if let Some(trust) = call.api.handle.trust() {
         let token = JoinToken::generate(trust.root.fingerprint(), &mut *rng);
         return token.reveal().to_string();

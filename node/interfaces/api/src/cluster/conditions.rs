@@ -9,6 +9,7 @@ use crate::services::responses::{TaskCounts, count_tasks};
 use crate::topics::topic_info;
 use api_types::cluster::{DiskSpace, REMOVED};
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
+use base::sync::lock;
 use base::types::{ServiceId, WorkerId};
 use cluster_types::site::SiteRole;
 use fleet::Fleet;
@@ -58,8 +59,7 @@ struct Sample {
 }
 
 fn observed(api: &Api) -> MutexGuard<'_, Observed> {
-    let observed = api.observed.lock();
-    observed.expect("no code panics while it holds this lock")
+    lock(&api.observed)
 }
 
 /// Runs as long as the API server.
@@ -121,8 +121,7 @@ pub(crate) fn report(api: &Api) {
 /// The disk with the data directory; none until it is known.
 pub(crate) fn disk(api: &Api) -> Option<DiskSpace> {
     let [free_bytes, size_bytes] = api.metrics.disk();
-    let forecast = api.disk_forecast.lock();
-    let forecast = forecast.expect("no code panics while it holds this lock");
+    let forecast = lock(&api.disk_forecast);
     let full_in = forecast.full_in(api.clock.now(), free_bytes);
     (size_bytes > 0).then(|| DiskSpace {
         free_bytes,

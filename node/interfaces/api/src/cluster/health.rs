@@ -15,6 +15,7 @@ use api_types::cluster::{
 use api_types::conditions::{HealthCondition, Severity, Subject, status_of};
 use axum::response::Response;
 use base::error::{Code, Error};
+use base::sync::lock;
 use bytes::Bytes;
 use handle::{Condition, Status};
 use http::StatusCode;
@@ -96,8 +97,7 @@ pub(crate) async fn stats(call: ApiRequest) -> Result<Reply<StatsAnswer>, Error>
 
 /// Anybody may ask for the document, so it is built only once.
 pub(crate) async fn openapi(call: ApiRequest) -> Result<Response, Error> {
-    let known = call.api.openapi.lock();
-    let mut known = known.expect("no code panics while it holds this lock");
+    let mut known = lock(&call.api.openapi);
     let text = known.get_or_insert_with(|| crate::server::openapi::document().to_string().into());
     Ok(content_response(
         StatusCode::OK,

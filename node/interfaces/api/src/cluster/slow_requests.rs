@@ -10,6 +10,7 @@ use api_types::operation::Class;
 use api_types::operations::Id;
 use api_types::params::WAIT_MS;
 use base::error::Error;
+use base::sync::lock;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -49,7 +50,7 @@ impl SlowRequests {
             path: path.chars().take(PATH_CHARS_MAX).collect(),
             status,
         };
-        let mut kept = self.0.lock().expect("no code panics while it holds this");
+        let mut kept = lock(&self.0);
         if kept.len() == KEPT_MAX {
             kept.pop_front();
         }
@@ -58,8 +59,7 @@ impl SlowRequests {
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SlowRequestsAnswer>, Error> {
-    let kept = call.api.slow_requests.0.lock();
-    let kept = kept.expect("no code panics while it holds this");
+    let kept = lock(&call.api.slow_requests.0);
     let requests = kept.iter().rev().cloned().collect();
     drop(kept);
     reply(SlowRequestsAnswer { requests })

@@ -29,6 +29,7 @@ mod web_page_tests;
 use crate::Api;
 use crate::server::routes::HttpService;
 use crate::workers::access::Connected;
+use base::sync::lock;
 use handle::Condition;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -57,8 +58,7 @@ pub(crate) async fn upkeep_metrics(api: Arc<Api>) {
         api.metrics.upkeep();
         let [free_bytes, size_bytes] = api.metrics.disk();
         if size_bytes > 0 {
-            let forecast = api.disk_forecast.lock();
-            let mut forecast = forecast.expect("no code panics while it holds this lock");
+            let mut forecast = lock(&api.disk_forecast);
             forecast.add(api.clock.now(), free_bytes);
         }
     }

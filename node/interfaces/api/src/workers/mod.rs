@@ -12,6 +12,7 @@ use crate::workers::address::{check_address, confirm_address};
 use ::access::AuthMode;
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::WorkerId;
 use handle::certificates::Issuer;
 use handle::{Handle, manager_addresses};
@@ -253,8 +254,7 @@ fn newer_endpoints(
     worker: WorkerId,
     after: u64,
 ) -> Option<EndpointsAnswer> {
-    let endpoints = call.api.endpoints.lock();
-    let mut endpoints = endpoints.expect("no code panics while it holds this lock");
+    let mut endpoints = lock(&call.api.endpoints);
     endpoints.update(cluster);
     endpoints.newer(worker, after)
 }

@@ -11,6 +11,7 @@ use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, Send
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_MS, WORKER};
 use base::error::{Code, Error};
 use base::feature_level::Release;
+use base::sync::lock;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
@@ -313,9 +314,7 @@ impl Worker {
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkerState> {
-        self.state
-            .lock()
-            .expect("no code panics while holding this lock")
+        lock(&self.state)
     }
 }
 

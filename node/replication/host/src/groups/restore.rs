@@ -9,10 +9,10 @@
 //! it has acknowledged, and requests a snapshot from the leader.
 
 use crate::BOOTSTRAP_POSITION;
-use crate::applier::lock;
 use crate::datadir::create_dir_durably;
 use crate::recovered_log::{build_log, continues_snapshot, last_index, term_at};
 use crate::snapshots::files::existing_snapshots;
+use base::sync::lock;
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::ConfState;
 use replica::raft::Log;

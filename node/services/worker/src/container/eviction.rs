@@ -9,6 +9,7 @@ use super::key::parse_handle;
 use super::{ContainerExecutor, Key, Signal, overlay};
 use crate::files::space::free_and_reserve;
 use crate::process::remove_dir;
+use base::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -57,8 +58,7 @@ impl ContainerExecutor {
     }
 
     fn evicted(&self) -> MutexGuard<'_, BTreeSet<Key>> {
-        let evicted = self.evicted.lock();
-        evicted.expect("no code panics while it holds this lock")
+        lock(&self.evicted)
     }
 }
 

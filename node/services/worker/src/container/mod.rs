@@ -77,6 +77,7 @@ use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
 use base::error::Error;
 use base::knobs::Knobs;
+use base::sync::lock;
 use base::types::TaskId;
 use bundle::{Bundle, STOP_SIGNAL};
 use files::disk_error;
@@ -387,7 +388,7 @@ impl ContainerExecutor {
     }
 
     fn early(&self) -> MutexGuard<'_, BTreeMap<ProcessId, ExitInfo>> {
-        self.early.lock().expect("no holder of the lock panics")
+        lock(&self.early)
     }
 
     /// Kills what is left of an attempt and deletes it in the runtime.

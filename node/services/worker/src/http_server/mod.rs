@@ -23,6 +23,7 @@ use api_types::exec::INCARNATION_HEADER;
 use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::TaskId;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
@@ -110,8 +111,7 @@ impl Turn {
     async fn wait(&self) {
         let permit = Arc::clone(&self.turns).acquire_owned().await;
         let permit = permit.expect("the semaphore is never closed");
-        let held = self.held.lock();
-        *held.expect("no code panics while it holds this lock") = Some(permit);
+        *lock(&self.held) = Some(permit);
         // If that fails, the request is served all the same, but may be evicted.
         self.counted.identify(&self.counted.address_as_owner()).ok();
     }

@@ -41,6 +41,7 @@ use api_types::params::{
 use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
+use base::sync::lock;
 use base::types::{ClusterId, Epoch, Incarnation, WorkerId};
 use client::{Attempts, Pool, Retry, request};
 use rand_chacha::ChaCha8Rng;
@@ -49,7 +50,7 @@ use rt::connection::{Connection, RawResponse};
 use rt::{Clock, Env, Instant, Net, TaskGroup};
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use worker_protocol::report::{MachineInfo, Registration, Report, WorkerReports};
@@ -714,8 +715,4 @@ fn unexpected(reply: &Reply) -> Failure {
 
 fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().expect("no holder of the lock panics")
 }

@@ -4,6 +4,7 @@
 //! the older one of the same task. So the size is bounded by the number of the worker's tasks,
 //! however long managers are unavailable, and the worker's loop never waits for the network.
 
+use base::sync::lock;
 use base::types::Epoch;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -129,7 +130,7 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Unsent> {
-        self.unsent.lock().expect("no holder of the lock panics")
+        lock(&self.unsent)
     }
 }
 

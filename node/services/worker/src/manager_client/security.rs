@@ -13,6 +13,7 @@
 use crate::disk::Disk;
 use access::{AuthMode, token_hash};
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::{ClusterId, WorkerId};
 use identity::{
     Credentials, Fingerprint, Identity, JoinToken, Peer, PrivateKey, Rejection, SigningRequest,
@@ -343,7 +344,7 @@ impl Security {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().expect("no holder of the lock panics")
+        lock(&self.0.state)
     }
 }
 

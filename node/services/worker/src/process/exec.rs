@@ -12,6 +12,7 @@ use crate::process::exec_input::Input;
 use crate::process::{ProcessExecutor, remove_dir};
 use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, INPUT_BYTES_MAX};
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -93,7 +94,7 @@ impl Execs {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Exec>> {
-        self.all.lock().expect("no holder of the lock panics")
+        lock(&self.all)
     }
 
     fn add(

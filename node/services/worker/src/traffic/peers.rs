@@ -5,6 +5,7 @@ use crate::manager_client::security::Security;
 use crate::traffic::peer_health::{Owners, Pacer, PeerHealth, Question, ROUND};
 use crate::traffic::{Catalog, Local};
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::{ClusterId, TaskId, WorkerId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -59,8 +60,7 @@ impl Responder {
             let why = "the worker does not know its tasks: it is starting, or was removed";
             return Err(Error::new(Code::Overloaded, why).hint("retry in a moment"));
         };
-        let pacer = self.pacer.lock();
-        let again = pacer.expect("no holder of the lock panics").ask_again(now);
+        let again = lock(&self.pacer).ask_again(now);
         Ok(Serving {
             cluster,
             worker,

@@ -8,6 +8,7 @@ use crate::executor::Executor;
 use crate::network::{Network, Networking};
 use crate::process::temporary_error;
 use crate::task::types::{ExecutorError, Listening};
+use base::sync::lock;
 use base::types::TaskId;
 use rt::Net;
 use service::check::LIST_LEN_MAX;
@@ -59,8 +60,7 @@ impl TaskPorts {
     }
 
     fn taken(&self) -> MutexGuard<'_, BTreeMap<u16, TaskId>> {
-        let taken = self.taken.lock();
-        taken.expect("no code panics while it holds this lock")
+        lock(&self.taken)
     }
 
     /// Records the ports and addresses of tasks from an earlier run of the worker.

@@ -84,7 +84,12 @@ pub(crate) fn charge(context: &Context, header: &Header, response: &FetchRespons
         .map(Bytes::len)
         .sum();
     let (access, now) = (context.accounts.access(), context.clock.now());
-    crate::lock(&context.buckets).charge(client(header, &access.quotas), FetchedBytes, bytes, now)
+    base::sync::lock(&context.buckets).charge(
+        client(header, &access.quotas),
+        FetchedBytes,
+        bytes,
+        now,
+    )
 }
 
 fn client<'a>(header: &'a Header, quotas: &'a [Quota]) -> Client<'a> {

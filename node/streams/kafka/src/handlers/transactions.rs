@@ -3,12 +3,12 @@
 use super::groups::Commits;
 use super::{code, distinct_partitions, partition_counts, place};
 use crate::broker::Transactional;
-use crate::lock;
 use crate::messages::groups::{CommitPartition, CommitTopic};
 use crate::messages::records::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::messages::transactions::*;
 use crate::request::{Header, Reply};
 use crate::server::Context;
+use base::sync::lock;
 use identity::rights::Kind::{Group, Topic, Transaction};
 use stream::ErrorCode;
 use stream::group::Sender;
