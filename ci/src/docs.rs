@@ -146,9 +146,10 @@ pub fn missing_evidence(path: &str, text: &str, tree: &Tree) -> Vec<Finding> {
     let is_mentioned = |words: &[String]| {
         sources().any(|(_, source)| words.iter().any(|words| source.contains(words.as_str())))
     };
-    let is_there = |name: &str| match name.contains('_') {
-        true => is_mentioned(&[format!("fn {name}("), format!("\"{name}: ")]),
-        false => {
+    let is_there = |name: &str| {
+        if name.contains('_') {
+            is_mentioned(&[format!("fn {name}("), format!("\"{name}: ")])
+        } else {
             tree.contains_key(&format!("scenarios/files/{name}.toml"))
                 || is_mentioned(&[format!("name: \"{name}\"")])
         }

@@ -28,9 +28,10 @@ pub fn read() -> Tree {
     let mut folders = vec![String::new()];
     while let Some(folder) = folders.pop() {
         for (path, is_folder) in entries(&folder) {
-            match is_folder {
-                true => folders.push(path),
-                false => tree.extend(text_of(&path).map(|text| (path, text))),
+            if is_folder {
+                folders.push(path);
+            } else {
+                tree.extend(text_of(&path).map(|text| (path, text)));
             }
         }
     }

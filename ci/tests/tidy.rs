@@ -30,9 +30,12 @@ fn prose_ends_at_column_100() {
     // `storm handbook` writes these pages, and an entry of the summary cannot be wrapped.
     let generated =
         |path: &str| path.starts_with("docs/operate/handbook/") || path == "docs/SUMMARY.md";
-    over(&tree::read(), "", |path, text| match generated(path) {
-        true => Vec::new(),
-        false => prose::long_lines(path, text),
+    over(&tree::read(), "", |path, text| {
+        if generated(path) {
+            Vec::new()
+        } else {
+            prose::long_lines(path, text)
+        }
     });
 }
 
@@ -55,9 +58,12 @@ fn named_documents_exist() {
     let tree = tree::read();
     let exists = |path: &str| tree.contains_key(path);
     let planted = |path: &str| path.starts_with("ci/src/"); // Its tests name missing documents.
-    over(&tree, ".rs", |path, text| match planted(path) {
-        true => Vec::new(),
-        false => docs::missing_documents(path, text, exists),
+    over(&tree, ".rs", |path, text| {
+        if planted(path) {
+            Vec::new()
+        } else {
+            docs::missing_documents(path, text, exists)
+        }
     });
 }
 

@@ -66,9 +66,10 @@ impl From<SpanText> for Span {
 
 impl From<Span> for SpanText {
     fn from(span: Span) -> Self {
-        match span.low == span.high {
-            true => SpanText::One(span.low),
-            false => SpanText::Two([span.low, span.high]),
+        if span.low == span.high {
+            SpanText::One(span.low)
+        } else {
+            SpanText::Two([span.low, span.high])
         }
     }
 }
@@ -454,9 +455,12 @@ impl Scenario {
             let called =
                 |name: &String| self.workload.calls.contains(name) || self.caller(name).is_some();
             let of_calls = expectation.measure.starts_with("call");
-            let known = |name: &String| match of_calls {
-                true => called(name),
-                false => self.service_table(name).is_some(),
+            let known = |name: &String| {
+                if of_calls {
+                    called(name)
+                } else {
+                    self.service_table(name).is_some()
+                }
             };
             if let Some(name) = expectation.service.as_ref().filter(|name| !known(name)) {
                 return wrong(format!(

@@ -35,9 +35,10 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
         },
         cluster: ClusterConfig {
             members: names.iter().map(founder).collect(),
-            auth: Some(match plan.auth {
-                true => NewClusterAuth::Required,
-                false => NewClusterAuth::Off,
+            auth: Some(if plan.auth {
+                NewClusterAuth::Required
+            } else {
+                NewClusterAuth::Off
             }),
             ..ClusterConfig::default()
         },

@@ -46,9 +46,12 @@ pub(crate) fn read(path: &Path) -> Result<Scenario> {
 pub fn parse(text: &str) -> Result<Scenario, Error> {
     let scenario = Scenario::parse(text)?;
     let workload = &scenario.workload;
-    let unknown = |what, word: &str, known: &[&str]| match known.contains(&word) {
-        true => Ok(()),
-        false => Err(Error::unknown_name(text, what, word, known)),
+    let unknown = |what, word: &str, known: &[&str]| {
+        if known.contains(&word) {
+            Ok(())
+        } else {
+            Err(Error::unknown_name(text, what, word, known))
+        }
     };
     let kinds = Kind::NAMES.map(|(name, _)| name);
     for word in workload.mix.keys().chain(&workload.always) {

@@ -104,9 +104,10 @@ impl Clients {
         ended.sort();
         let mut failures = Failures::new();
         for (began, kind, has_failed) in ended {
-            match has_failed {
-                true => failures.entry(kind).or_default().push(began),
-                false => drop(failures.remove(&kind)),
+            if has_failed {
+                failures.entry(kind).or_default().push(began);
+            } else {
+                drop(failures.remove(&kind));
             }
         }
         failures

@@ -45,9 +45,10 @@ impl KeyHistory {
             let batch = handle.history(query).await?;
             let new = batch.events.into_iter().map(|event| {
                 let text = String::from_utf8_lossy(&event.kv.value).into_owned();
-                let kind = match event.deleted {
-                    true => EventKind::Delete,
-                    false => EventKind::Put(value_id(&text)),
+                let kind = if event.deleted {
+                    EventKind::Delete
+                } else {
+                    EventKind::Put(value_id(&text))
                 };
                 Event {
                     revision: event.kv.mod_revision,

@@ -330,9 +330,10 @@ impl Faults {
                 exit,
             } => {
                 for name in self.resolve_target(who) {
-                    match stays_on {
-                        true => join::remove_running(&self.cluster, &name, *exit).await,
-                        false => join::remove_lost(&self.cluster, &name).await,
+                    if *stays_on {
+                        join::remove_running(&self.cluster, &name, *exit).await;
+                    } else {
+                        join::remove_lost(&self.cluster, &name).await;
                     }
                 }
             }

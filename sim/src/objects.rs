@@ -93,9 +93,10 @@ impl Connection {
             let fails = rng.random_bool(FAILURES) || outage.contains(&recorder.now());
             async move {
                 time::sleep(delay).await;
-                match fails {
-                    true => Err(Error::Failed("the connection was reset".to_owned())),
-                    false => Ok(()),
+                if fails {
+                    Err(Error::Failed("the connection was reset".to_owned()))
+                } else {
+                    Ok(())
                 }
             }
         });

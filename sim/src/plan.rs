@@ -268,15 +268,10 @@ impl Plan {
             auth,
             heals_majority: scenario.short && draw_apart("plan.majority", MAJORITY),
             // Two fetches at a time, or one transaction that reads.
-            memory_bytes: match scenario.short && draw_apart("plan.memory", LITTLE_MEMORY) {
-                true => {
-                    if streams {
-                        64 << 20
-                    } else {
-                        4 << 20
-                    }
-                }
-                false => 0,
+            memory_bytes: if scenario.short && draw_apart("plan.memory", LITTLE_MEMORY) {
+                if streams { 64 << 20 } else { 4 << 20 }
+            } else {
+                0
             },
             two_versions: draw_apart("plan.versions", TWO_VERSIONS),
             duration: drawn.max(last + Duration::from_secs(1)),
@@ -314,9 +309,10 @@ fn draw_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
         let number = sampling::fixed_or_drawn(span, rng);
         let known = &mut knobs[name.as_str()];
         // Durations are serialised as seconds and nanoseconds.
-        *known = match known.is_object() {
-            true => serde_json::json!(Duration::from_millis(number)),
-            false => serde_json::json!(number),
+        *known = if known.is_object() {
+            serde_json::json!(Duration::from_millis(number))
+        } else {
+            serde_json::json!(number)
         };
     }
     serde_json::from_value(knobs)

@@ -512,9 +512,10 @@ fn shared_clock(recorder: &Recorder) -> SharedClock {
 fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
     let plan = &cluster.plan;
     let comes = |step: &&PlannedStep| matches!(step.step.action, Action::AddManager { .. });
-    let more = match plan.nodes < 3 {
-        true => plan.steps.iter().filter(comes).count(),
-        false => 0,
+    let more = if plan.nodes < 3 {
+        plan.steps.iter().filter(comes).count()
+    } else {
+        0
     };
     let numbers = 1..=plan.nodes as usize + more;
     numbers.map(|number| format!("n{number}")).collect()

@@ -190,9 +190,10 @@ fn start(job: Job, place: usize, is_alone: bool, work: fn(&Job) -> Report) -> Ch
     if pid == 0 {
         // SAFETY: the reading end belongs to the parent.
         unsafe { libc::close(ends[0]) };
-        match is_alone {
-            true => simdisk::World::stay_on_core(),
-            false => simdisk::World::pin_to_core(place),
+        if is_alone {
+            simdisk::World::stay_on_core();
+        } else {
+            simdisk::World::pin_to_core(place);
         }
         child_main(&job, work, ends[1]);
     }

@@ -148,9 +148,10 @@ pub fn scenario_of(
             random_knobs: 0.0,
             workers: Span::one(plan.workers.into()),
             knobs: knobs.clone(),
-            auth: match plan.auth {
-                true => Some(scenarios::Auth::Required),
-                false => plan.scenario.cluster.auth,
+            auth: if plan.auth {
+                Some(scenarios::Auth::Required)
+            } else {
+                plan.scenario.cluster.auth
             },
             ..plan.scenario.cluster.clone()
         },

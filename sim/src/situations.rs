@@ -82,14 +82,12 @@ impl SituationTracker {
                     self.transfers.insert(name.to_owned(), *to);
                 }
                 let deaf = reason.contains("workers");
-                let probe = match deaf {
-                    true => {
-                        "a leader transferred leadership to a manager that reaches more workers"
-                    }
-                    false if reason.contains("cannot apply") => {
-                        "a leader that cannot apply entries transferred leadership"
-                    }
-                    false => "a stalled leader transferred leadership",
+                let probe = if deaf {
+                    "a leader transferred leadership to a manager that reaches more workers"
+                } else if reason.contains("cannot apply") {
+                    "a leader that cannot apply entries transferred leadership"
+                } else {
+                    "a stalled leader transferred leadership"
                 };
                 (!full && !reason.contains("stopping")).then_some(probe)
             }
@@ -168,10 +166,12 @@ impl SituationTracker {
     /// The process of `name` has ended.
     pub fn on_process_ended(&mut self, name: &str) -> Option<&'static str> {
         let led = self.leader.as_deref() == Some(name);
-        match led {
-            true if self.replacing => Some("the leader died between removal and promotion"),
-            true if self.learning => Some("the leader died while a learner caught up"),
-            _ => None,
+        if led && self.replacing {
+            Some("the leader died between removal and promotion")
+        } else if led && self.learning {
+            Some("the leader died while a learner caught up")
+        } else {
+            None
         }
     }
 }

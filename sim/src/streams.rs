@@ -202,9 +202,10 @@ impl StreamClients {
             partitions.push(reader.records);
         }
         // The decisions were lost with the offsets.
-        match self.are_offsets_lost() {
-            true => Ok(()),
-            false => check::transactions(&self.recorder.edit(), &partitions),
+        if self.are_offsets_lost() {
+            Ok(())
+        } else {
+            check::transactions(&self.recorder.edit(), &partitions)
         }
     }
 

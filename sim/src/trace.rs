@@ -364,9 +364,10 @@ impl NodeJournal {
         let bytes = compact(event);
         inner.digest(at, &self.name, &bytes);
         let is_control = !event.is_of_other_group();
-        let level = match is_control {
-            true => level_of(event),
-            false => Level::All,
+        let level = if is_control {
+            level_of(event)
+        } else {
+            Level::All
         };
         inner.keep_line(at, &self.name, level, || match event.group() {
             Some(group) if !is_control => format!("{group}: {}", describe(event)),
@@ -398,9 +399,10 @@ impl NodeJournal {
                 event: event.clone(),
             });
         }
-        let refused = match is_control {
-            true => inner.refusals.check(at, &self.name, event),
-            false => None,
+        let refused = if is_control {
+            inner.refusals.check(at, &self.name, event)
+        } else {
+            None
         };
         let forgot = inner.oracle.durability.check_start(&self.name, event);
         if std::mem::take(&mut inner.oracle.durability.disks.trimmed) {

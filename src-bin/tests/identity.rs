@@ -34,9 +34,10 @@ impl Operator {
     /// Runs a command; returns its JSON, or the error.
     fn run(&self, line: &str) -> Result<Value, String> {
         let output = self.command(line).output().unwrap();
-        match output.status.success() {
-            true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
-            false => Err(String::from_utf8(output.stderr).unwrap()),
+        if output.status.success() {
+            Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+        } else {
+            Err(String::from_utf8(output.stderr).unwrap())
         }
     }
 

@@ -286,9 +286,10 @@ fn task_with_changed_title_is_taken_over_without_cgroups() {
 #[test]
 fn tasks_are_stopped_although_other_processes_are_unreadable() {
     let tried = Command::new("env").args(HIDE_PID).arg("true").status();
-    match tried.unwrap().success() {
-        true => check_task_with_changed_title(Rights::HidePid),
-        false => eprintln!("cannot mount /proc here: nothing is tested"),
+    if tried.unwrap().success() {
+        check_task_with_changed_title(Rights::HidePid);
+    } else {
+        eprintln!("cannot mount /proc here: nothing is tested");
     }
 }
 

@@ -31,9 +31,10 @@ impl Operator {
             .env_clear();
         command.env("HOME", &self.0).env("SEAWORTHY_OUTPUT", "json");
         let output = command.envs(variables.iter().copied()).output().unwrap();
-        match output.status.success() {
-            true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
-            false => Err(String::from_utf8([output.stderr, output.stdout].concat()).unwrap()),
+        if output.status.success() {
+            Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+        } else {
+            Err(String::from_utf8([output.stderr, output.stdout].concat()).unwrap())
         }
     }
 
@@ -651,9 +652,10 @@ fn standby_takes_over_topics_with_their_offsets_and_groups() {
     west.start();
     until(WAIT_TIMEOUT, "a rejoin", || {
         let line = "site rejoin --context west --export lost.jsonl";
-        match dir.join("lost.jsonl").exists() {
-            false => operator.run(line).ok(),
-            true => operator.run("site rejoin --context west --discard").ok(),
+        if dir.join("lost.jsonl").exists() {
+            operator.run("site rejoin --context west --discard").ok()
+        } else {
+            operator.run(line).ok()
         };
         let status = ask::<Value>(west.http, "GET", "/v1/site", "").ok()?;
         (status["site"]["role"] == "standby").then_some(())

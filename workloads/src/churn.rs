@@ -191,13 +191,13 @@ impl Churn {
                 may_be_refused: false,
             };
         }
-        let command = match self.removed_workers.contains(&name) || dice % 2 == 0 {
-            true => self.toggle(workers, rng),
-            false if self.labelled.remove(&name) => label(name, None),
-            false => {
-                self.labelled.insert(name.clone());
-                label(name, Some(SLOW))
-            }
+        let command = if self.removed_workers.contains(&name) || dice % 2 == 0 {
+            self.toggle(workers, rng)
+        } else if self.labelled.remove(&name) {
+            label(name, None)
+        } else {
+            self.labelled.insert(name.clone());
+            label(name, Some(SLOW))
         };
         // A removed worker may not have joined again yet.
         Step {

@@ -201,9 +201,10 @@ fn faults(families: &[Family], steps_max: u32, duration_s: f64, rng: &mut ChaCha
     let many = rng.random_range(1..=steps_max.max(1));
     let mut steps = Vec::new();
     for _ in 0..many {
-        let at = match rng.random_bool(0.8) {
-            true => one_of(&bursts, rng) + rng.random_range(0.0..BURST_S),
-            false => rng.random_range(1.0..duration_s),
+        let at = if rng.random_bool(0.8) {
+            one_of(&bursts, rng) + rng.random_range(0.0..BURST_S)
+        } else {
+            rng.random_range(1.0..duration_s)
         };
         steps.push(step(at, fault(one_of(&families, rng), rng)));
     }
@@ -266,17 +267,20 @@ fn fault(family: Family, rng: &mut ChaCha8Rng) -> Action {
             },
             _ => Action::StoreDamage { who: one },
         },
-        Family::LostDisks => match rng.random_bool(0.5) {
-            true => Action::Wipe {
-                who: one,
-                down_s: for_s,
-                keeps_config: false,
-            },
-            false => Action::BitRot {
-                who: one,
-                down_s: for_s,
-            },
-        },
+        Family::LostDisks => {
+            if rng.random_bool(0.5) {
+                Action::Wipe {
+                    who: one,
+                    down_s: for_s,
+                    keeps_config: false,
+                }
+            } else {
+                Action::BitRot {
+                    who: one,
+                    down_s: for_s,
+                }
+            }
+        }
         Family::Clocks => match rng.random_range(0..3) {
             0 => Action::ClockDrift {
                 who: Target::All,

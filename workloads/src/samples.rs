@@ -255,9 +255,10 @@ fn sample(at: Duration, cluster: &ClusterState, service: &Service) -> ServiceSam
     let mine = || cluster.fleet.view.tasks.of_service(service.id);
     let serving = || mine().filter(|task| task.is_available());
     let slots: BTreeSet<u64> = serving().map(|task| task.slot).collect();
-    let wanted = match service.removing {
-        true => 0,
-        false => wanted(cluster, service),
+    let wanted = if service.removing {
+        0
+    } else {
+        wanted(cluster, service)
     };
     let live = mine().filter(|task| task.is_live());
     ServiceSample {

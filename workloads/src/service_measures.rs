@@ -216,11 +216,13 @@ impl Evidence {
         let mut broken: BTreeSet<&str> = BTreeSet::new();
         let (earlier, later): (Vec<&ServiceSample>, Vec<&ServiceSample>) =
             self.samples.iter().partition(|look| look.at < begin);
-        let note =
-            |broken: &mut BTreeSet<&'a str>, look: &'a ServiceSample| match look.is_converged() {
-                true => drop(broken.remove(look.service.as_str())),
-                false => drop(broken.insert(&look.service)),
-            };
+        let note = |broken: &mut BTreeSet<&'a str>, look: &'a ServiceSample| {
+            if look.is_converged() {
+                drop(broken.remove(look.service.as_str()))
+            } else {
+                drop(broken.insert(&look.service))
+            }
+        };
         earlier.into_iter().for_each(|look| note(&mut broken, look));
         let mut was_broken = !broken.is_empty();
         let mut since = begin;
@@ -249,9 +251,10 @@ impl Evidence {
             if look.at > begin && look.at > since && broken.is_empty() {
                 return Some(since);
             }
-            match look.is_converged() {
-                true => drop(broken.remove(look.service.as_str())),
-                false => drop(broken.insert(&look.service)),
+            if look.is_converged() {
+                drop(broken.remove(look.service.as_str()));
+            } else {
+                drop(broken.insert(&look.service));
             }
             since = since.max(look.at);
         }

@@ -44,9 +44,10 @@ impl Nodes {
             Target::Follower => {
                 let mut others = self.candidates().to_vec();
                 others.retain(|name| Some(name) != self.leader.as_ref());
-                vec![match others.is_empty() {
-                    true => self.any(rng),
-                    false => one_of(&others, rng),
+                vec![if others.is_empty() {
+                    self.any(rng)
+                } else {
+                    one_of(&others, rng)
                 }]
             }
             Target::Minority => {
@@ -114,9 +115,10 @@ impl Nodes {
 
     /// The running managers, or all if none runs.
     fn candidates(&self) -> &[String] {
-        match self.running_managers.is_empty() {
-            true => &self.managers,
-            false => &self.running_managers,
+        if self.running_managers.is_empty() {
+            &self.managers
+        } else {
+            &self.running_managers
         }
     }
 

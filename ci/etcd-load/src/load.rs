@@ -103,9 +103,10 @@ pub(crate) fn connections(options: &Options) -> u32 {
 
 /// One client per connection, to be cloned.
 async fn connect(options: &Options) -> anyhow::Result<Vec<Client>> {
-    let targets = match options.leader_only {
-        true => vec![leader(&options.endpoints).await?],
-        false => options.endpoints.clone(),
+    let targets = if options.leader_only {
+        vec![leader(&options.endpoints).await?]
+    } else {
+        options.endpoints.clone()
     };
     let value = Bytes::from(vec![b'x'; options.value_bytes]);
     let mut clients = Vec::new();

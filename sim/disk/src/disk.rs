@@ -187,12 +187,13 @@ impl Disk {
         let (parent, name) = self.parent(path)?;
         let ino = Ino(self.next_ino);
         self.next_ino += 1;
-        let node = match dir {
-            true => Node::Dir {
+        let node = if dir {
+            Node::Dir {
                 visible: BTreeMap::new(),
                 durable: BTreeMap::new(),
-            },
-            false => Node::File(FileData::default()),
+            }
+        } else {
+            Node::File(FileData::default())
         };
         let inode = Inode {
             node,

@@ -376,9 +376,10 @@ fn wait_at(word: &AtomicU32, value: u32, deadline: Option<u64>, absolute: bool) 
     // An absolute deadline uses the clock of this thread's runtime, which is virtual time.
     let until = deadline.map(|d| if absolute { d } else { now.saturating_add(d) });
     if with(|w| w.sched.running) != Some(0) {
-        return match sched::wait_as_worker(State::Futex(addr, until)) {
-            true => fail(libc::ETIMEDOUT) as c_long,
-            false => 0,
+        return if sched::wait_as_worker(State::Futex(addr, until)) {
+            fail(libc::ETIMEDOUT) as c_long
+        } else {
+            0
         };
     }
     with(|w| w.sched.threads[0].state = State::Futex(addr, until));

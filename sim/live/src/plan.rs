@@ -183,9 +183,10 @@ impl Plan {
         if reasons.is_empty() {
             return Ok(());
         }
-        let advice = match reasons.iter().any(|(_, always)| *always) {
-            true => "this applies to every seed",
-            false => "another seed may draw other steps",
+        let advice = if reasons.iter().any(|(_, always)| *always) {
+            "this applies to every seed"
+        } else {
+            "another seed may draw other steps"
         };
         let reasons: Vec<String> = reasons.into_iter().map(|(reason, _)| reason).collect();
         bail!(

@@ -42,10 +42,7 @@ pub(super) fn expired(cluster: &Cluster, name: &str) -> Option<Credentials> {
 
 /// Advances all wall clocks: day by day over `span`, or at once if that is zero.
 pub(crate) async fn let_days_pass(cluster: &Cluster, days: u32, span: Duration) {
-    let (jumps, days_per_jump) = match span.is_zero() {
-        true => (1, days),
-        false => (days, 1),
-    };
+    let (jumps, days_per_jump) = if span.is_zero() { (1, days) } else { (days, 1) };
     for _ in 0..jumps {
         madsim::time::sleep(span / jumps).await;
         let by_ms = i64::from(days_per_jump) * DAY_MS;

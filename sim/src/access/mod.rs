@@ -181,9 +181,10 @@ async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
     let line = "key create operator --all";
     let created = crate::join::run_until_success(cluster, line, &[]).await;
     created.ok_or("the admin key did not create one")?;
-    match wait_for_all(cluster, |state| !state.access.api_keys.is_empty()).await {
-        true => Ok(()),
-        false => Err(format!("managers do not know it after {SETUP_MAX:?}")),
+    if wait_for_all(cluster, |state| !state.access.api_keys.is_empty()).await {
+        Ok(())
+    } else {
+        Err(format!("managers do not know it after {SETUP_MAX:?}"))
     }
 }
 

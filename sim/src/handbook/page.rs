@@ -256,9 +256,10 @@ fn measures(page: &Page) -> String {
     let lines = rows.map(|(expectation, cells)| {
         let text = expectation.text.trim_end_matches('.');
         let (median, worst) = (&cells.median, &cells.worst);
-        let limit = match expectation.is_minimum() {
-            true => "at least",
-            false => "at worst",
+        let limit = if expectation.is_minimum() {
+            "at least"
+        } else {
+            "at worst"
         };
         match cells.runs.as_str() {
             "1" => format!("- {text}: **{worst}** in the only run that measured it."),

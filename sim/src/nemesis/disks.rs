@@ -93,9 +93,10 @@ impl Faults {
             }
             // A node retries a failed snapshot, taken or received; after a failed sync of the log
             // it stops.
-            let (what, part) = match self.with_rng(|rng| rng.random_bool(0.7)) {
-                true => ("log", "/wal/"),
-                false => ("snapshot", "/snapshots/"),
+            let (what, part) = if self.with_rng(|rng| rng.random_bool(0.7)) {
+                ("log", "/wal/")
+            } else {
+                ("snapshot", "/snapshots/")
             };
             self.mark_fault(name, FaultKind::Disk, Duration::ZERO, "sync fails");
             self.log(name, format!("its next {what} sync FAILS"));
@@ -216,9 +217,10 @@ impl Faults {
                     &name,
                     format!("a bit FLIPS in {} at {}", flipped.path, flipped.offset),
                 );
-                self.cluster.recorder.sometimes(match of_log {
-                    true => "a bit of a log flipped",
-                    false => "a bit of a snapshot flipped",
+                self.cluster.recorder.sometimes(if of_log {
+                    "a bit of a log flipped"
+                } else {
+                    "a bit of a snapshot flipped"
                 });
             }
             // If its log is lost with that, the node has no identity until it has rejoined.

@@ -240,9 +240,10 @@ impl Core {
     /// Whether `process` is the host's current process and the network has not ended.
     pub(super) fn is_current(&self, process: ProcessId) -> bool {
         let host = &self.hosts[usize::from(process.host.0)];
-        let current = match process.is_beside {
-            true => host.power_losses,
-            false => host.incarnation,
+        let current = if process.is_beside {
+            host.power_losses
+        } else {
+            host.incarnation
         };
         !self.ended && host.up && current == process.incarnation
     }

@@ -180,9 +180,10 @@ impl ConnectionEditor {
             }
             (BrokerBug::ShiftedIndex, FETCH) => {
                 self.reads += 1;
-                match self.reads.is_multiple_of(SHIFTED_ONE_IN) {
-                    true => edit(&request, head, (key, version), read_later),
-                    false => request,
+                if self.reads.is_multiple_of(SHIFTED_ONE_IN) {
+                    edit(&request, head, (key, version), read_later)
+                } else {
+                    request
                 }
             }
             (BrokerBug::ActiveSegment, CREATE_TOPICS) => {
@@ -312,11 +313,10 @@ fn empty_compacted(answer: &mut FetchResponse) {
         let mut edited = Vec::new();
         while let Ok(header) = Header::parse(&rest) {
             let (one, delta) = (rest.split_to(header.bytes), header.last_offset_delta);
-            match header.record_count > delta {
-                true => edited.extend(one),
-                false => {
-                    edited.extend(batch::empty(header.base_offset, delta, header.leader_epoch))
-                }
+            if header.record_count > delta {
+                edited.extend(one);
+            } else {
+                edited.extend(batch::empty(header.base_offset, delta, header.leader_epoch));
             }
         }
         partition.records = Some(edited.into());

@@ -195,13 +195,13 @@ impl Message {
     fn set(&mut self, body: &Value) {
         self.body = body.to_string().into_bytes();
         let length = self.body.len();
-        let lines = self
-            .head
-            .split("\r\n")
-            .map(|line| match length_of(line).is_some() {
-                true => format!("content-length: {length}"),
-                false => line.to_owned(),
-            });
+        let lines = self.head.split("\r\n").map(|line| {
+            if length_of(line).is_some() {
+                format!("content-length: {length}")
+            } else {
+                line.to_owned()
+            }
+        });
         self.head = lines.collect::<Vec<_>>().join("\r\n");
     }
 }

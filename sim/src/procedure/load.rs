@@ -119,9 +119,10 @@ async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<Stri
             Err(error) => {
                 let errors = &mut state.report.errors;
                 *errors.entry(format!("{:?}", error.code)).or_default() += 1;
-                match error.outcome_unknown {
-                    true => state.timeline.unknown_us.push(micros(sent)),
-                    false => state.timeline.refused_us.push(micros(now)),
+                if error.outcome_unknown {
+                    state.timeline.unknown_us.push(micros(sent));
+                } else {
+                    state.timeline.refused_us.push(micros(now));
                 }
             }
         }

@@ -52,9 +52,10 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     run.replace_disk(&first);
     let half = run.cluster.plan.nodes as usize / 2;
     let is_majority = run.draw(0..2) == 0;
-    others.truncate(match is_majority {
-        true => half,
-        false => run.draw(0..half as u64) as usize,
+    others.truncate(if is_majority {
+        half
+    } else {
+        run.draw(0..half as u64) as usize
     });
     let mut dirs = format!("/simdisk/{last}/data");
     for name in &others {
@@ -132,9 +133,12 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
 
     run.step("The operator recovers the cluster from what is intact.");
     let first = run.pick(&names);
-    let old_dir = |name: &String| match *name == first {
-        true => format!("/simdisk/{name}/data.old"),
-        false => format!("/simdisk/{name}/data"),
+    let old_dir = |name: &String| {
+        if *name == first {
+            format!("/simdisk/{name}/data.old")
+        } else {
+            format!("/simdisk/{name}/data")
+        }
     };
     let moved = std::fs::rename(format!("/simdisk/{first}/data"), old_dir(&first));
     moved.map_err(|error| failure!("moving the directory of {first}: {error}"))?;

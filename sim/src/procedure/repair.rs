@@ -23,9 +23,10 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), Failure> {
     };
     let allowed = |now: &BTreeSet<String>| {
         let is_kept = voters.iter().all(|one| *one == victim || now.contains(one));
-        match is_kept && now.len() >= voters.len() {
-            true => Ok(()),
-            false => Err(failure!("the voters {voters:?} became {now:?}")),
+        if is_kept && now.len() >= voters.len() {
+            Ok(())
+        } else {
+            Err(failure!("the voters {voters:?} became {now:?}"))
         }
     };
     tokio::select! {
@@ -129,12 +130,13 @@ async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), Failure
         run.measure("repair_ms", run.now() - began);
     }
     let is_done = run.is_voter(spare) && has_event(run, "repair.completed", "was removed");
-    match is_done {
-        true => Ok(()),
-        false => Err(failure!(
+    if is_done {
+        Ok(())
+    } else {
+        Err(failure!(
             SafeRepair,
             "repair_unsafe: {spare} has not replaced {victim}"
-        )),
+        ))
     }
 }
 
@@ -158,11 +160,12 @@ fn check_untouched(
     before: &BTreeSet<String>,
     now: &BTreeSet<String>,
 ) -> Result<(), Failure> {
-    match before == now && !has_event(run, "repair.started", "") {
-        true => Ok(()),
-        false => Err(failure!(
+    if before == now && !has_event(run, "repair.started", "") {
+        Ok(())
+    } else {
+        Err(failure!(
             "a repair began that must not: the voters are {now:?}"
-        )),
+        ))
     }
 }
 

@@ -220,9 +220,10 @@ async fn save_evidence(run: &Run, running: &[String]) -> Result<(), Failure> {
 async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), Failure> {
     run.step("An older runbook: make the cluster read-only.");
     let ends_by_itself = run.draw(0..2) == 0;
-    let line = match ends_by_itself {
-        true => "cluster read-only on --for 4s",
-        false => "site set-readonly",
+    let line = if ends_by_itself {
+        "cluster read-only on --for 4s"
+    } else {
+        "site set-readonly"
     };
     run.succeed(line).await?;
     let began = run.now();

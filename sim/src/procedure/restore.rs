@@ -36,9 +36,10 @@ pub(super) async fn after_total_loss(run: &Run, load: &Load) -> Result<(), Failu
     run.pause(1_000..3_000).await;
 
     let follows_old_runbook = run.draw(0..2) == 0;
-    run.step(match follows_old_runbook {
-        true => "All managers lose power.",
-        false => "All managers are lost.",
+    run.step(if follows_old_runbook {
+        "All managers lose power."
+    } else {
+        "All managers are lost."
     });
     let old = run.end_cluster(load).await;
     if follows_old_runbook {
@@ -156,12 +157,13 @@ async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, Fai
         .await?;
     run.recorder.sometimes("a restore across a gap was refused");
     let (named, last) = (refused.number_after("--to-entry ")?, parts[at].first.0 - 1);
-    match named < last {
-        true => Err(failure!(
+    if named < last {
+        Err(failure!(
             RestoreComplete,
             "restore_incomplete: the refusal names entry {named}, but the archive has entry {last}"
-        )),
-        false => Ok(named),
+        ))
+    } else {
+        Ok(named)
     }
 }
 
@@ -351,15 +353,16 @@ pub(super) async fn without_logs(run: &Run, load: &Load) -> Result<(), Failure> 
 #[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
 async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), Failure> {
     let (names, copies) = (run.cluster.manager_names(), run.draw(0..2) == 0);
-    let (text, dirs): (_, &[&str]) = match copies {
-        true => (
+    let (text, dirs): (_, &[&str]) = if copies {
+        (
             "An older runbook: copy a snapshot to all managers, delete their logs, and start them.",
             &["wal", "store"],
-        ),
-        false => (
+        )
+    } else {
+        (
             "An older runbook: delete the logs of all managers, and start them.",
             &["wal"],
-        ),
+        )
     };
     run.step(text);
     let mut snapshots = names.iter().map(|name| files::read(name, "snapshots/"));

@@ -48,9 +48,10 @@ impl MemoryStorage {
         let Objects { by_name, rng } = &mut *self.objects();
         let mut bytes = by_name[name].to_vec();
         let at = rng.random_range(0..bytes.len());
-        match rng.random_bool(0.25) {
-            true => bytes.truncate(at),
-            false => bytes[at] ^= 1 << rng.random_range(0..8),
+        if rng.random_bool(0.25) {
+            bytes.truncate(at);
+        } else {
+            bytes[at] ^= 1 << rng.random_range(0..8);
         }
         by_name.insert(name.to_owned(), bytes.into());
     }

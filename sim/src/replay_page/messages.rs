@@ -124,10 +124,7 @@ fn describe_raft(message: &RaftMessage) -> (Class, String) {
     use Class::{Election, Heartbeat, Other, Replication};
     use MessageType as Type;
     let (index, commit) = (message.index, message.commit);
-    let answer = match message.reject {
-        true => "refused",
-        false => "granted",
-    };
+    let answer = if message.reject { "refused" } else { "granted" };
     let Ok(kind) = Type::try_from(message.kind) else {
         return (Other, format!("message of type {}", message.kind));
     };

@@ -115,9 +115,10 @@ impl ProcessesDriver for Driver {
         let (hangs, ms) = (rng.random_bool(0.2), rng.random_range(1..TIMEOUT_MS / 2));
         let killed = Arc::clone(&self.killed);
         Box::pin(async move {
-            match hangs {
-                true => killed.notified().await,
-                false => madsim::time::sleep(Duration::from_millis(ms)).await,
+            if hangs {
+                killed.notified().await;
+            } else {
+                madsim::time::sleep(Duration::from_millis(ms)).await;
             }
             ExitInfo {
                 code: (!hangs).then_some(0),

@@ -55,9 +55,10 @@ fn note_failure(pair: &Pair, error: &Error) {
     let (mut state, at_us) = (pair.pair_state(), micros(pair.recorder.now()));
     let code = json!(error.code).as_str().unwrap_or_default().to_owned();
     *state.errors.entry(code).or_default() += 1;
-    match error.outcome_unknown {
-        true => state.timeline.unknown_us.push(at_us),
-        false => state.timeline.refused_us.push(at_us),
+    if error.outcome_unknown {
+        state.timeline.unknown_us.push(at_us);
+    } else {
+        state.timeline.refused_us.push(at_us);
     }
 }
 

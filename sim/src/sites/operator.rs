@@ -40,12 +40,12 @@ impl Pair {
         )
         .variables([("HOME".to_owned(), "/home".to_owned())].into())
         .reader(Box::new(move |name| {
-            match name.ends_with("contexts.toml") {
-                true => Ok(contexts.clone()),
-                false if name == "token" => {
-                    witness::token().ok_or(std::io::ErrorKind::NotFound.into())
-                }
-                false => Err(std::io::ErrorKind::NotFound.into()),
+            if name.ends_with("contexts.toml") {
+                Ok(contexts.clone())
+            } else if name == "token" {
+                witness::token().ok_or(std::io::ErrorKind::NotFound.into())
+            } else {
+                Err(std::io::ErrorKind::NotFound.into())
             }
         }))
         .with_storage(Box::new(move |_, _, _| Ok(storage.clone())))
@@ -152,12 +152,13 @@ impl Pair {
             let site = self.wait_for("no leader", || self.site(to)).await?;
             facts.extend(topics::loss_facts(site.topics.takeover.as_ref()));
         }
-        match facts.iter().all(|fact| printed.contains(fact)) {
-            true => Ok(failover),
-            false => Err(failure!(
+        if facts.iter().all(|fact| printed.contains(fact)) {
+            Ok(failover)
+        } else {
+            Err(failure!(
                 SiteLoss,
                 "site_loss_hidden: {failover:?} is printed as {printed}"
-            )),
+            ))
         }
     }
 

@@ -393,9 +393,12 @@ impl Judge<'_> {
                     "site_loss_hidden: {one:?} is lost; printed: {printed:?}"
                 ));
             }
-            let is_exported = self.export.iter().any(|line| match one.is_commit {
-                true => line["group"] == one.text && line["offset"] == one.offset + 1,
-                false => line["value"] == one.text && line["offset"] == one.offset,
+            let is_exported = self.export.iter().any(|line| {
+                if one.is_commit {
+                    line["group"] == one.text && line["offset"] == one.offset + 1
+                } else {
+                    line["value"] == one.text && line["offset"] == one.offset
+                }
             });
             if !is_exported {
                 return Err(failure!(
@@ -417,9 +420,10 @@ impl Judge<'_> {
 
     fn is_kept(&self, one: &Acknowledged) -> bool {
         let records = self.records(ORDERS, one.partition);
-        match one.is_commit {
-            true => self.contents.commits.get(&one.text) == Some(&Some(one.offset + 1)),
-            false => records.and_then(|all| all.get(&one.offset)) == Some(&one.text),
+        if one.is_commit {
+            self.contents.commits.get(&one.text) == Some(&Some(one.offset + 1))
+        } else {
+            records.and_then(|all| all.get(&one.offset)) == Some(&one.text)
         }
     }
 
@@ -474,12 +478,13 @@ impl Judge<'_> {
             ));
         }
         let mut lines = self.export.iter();
-        match lines.any(|line| line["value"] == text && line["partition"] == partition) {
-            true => Ok(()),
-            false => Err(failure!(
+        if lines.any(|line| line["value"] == text && line["partition"] == partition) {
+            Ok(())
+        } else {
+            Err(failure!(
                 SiteExport,
                 "site_export_incomplete: transaction {text} is missing"
-            )),
+            ))
         }
     }
 }

@@ -57,28 +57,33 @@ impl StreamObserver {
         let mut files = segments(&copy.name, copy.group);
         files.shuffle(&mut rng);
         // Only what was synced can rot.
-        let damaged = files.iter().find_map(|(path, _)| match is_sector {
-            true => disk.make_page_unreadable(path, &mut draws),
-            false => disk
-                .flip_bit(path, &mut draws)
-                .map(|it| (it.path, it.offset)),
+        let damaged = files.iter().find_map(|(path, _)| {
+            if is_sector {
+                disk.make_page_unreadable(path, &mut draws)
+            } else {
+                disk.flip_bit(path, &mut draws)
+                    .map(|it| (it.path, it.offset))
+            }
         });
         let Some((path, at)) = damaged else {
             return;
         };
-        let (what, probe) = match is_sector {
-            true => ("a sector CANNOT BE READ", "a sector of a segment was lost"),
-            false => ("a bit FLIPS", "a bit of a segment flipped"),
+        let (what, probe) = if is_sector {
+            ("a sector CANNOT BE READ", "a sector of a segment was lost")
+        } else {
+            ("a bit FLIPS", "a bit of a segment flipped")
         };
         self.report(&copy, &format!("{what} in {path} at {at}"), probe);
         let mut rotten = disk.read_file(&path).unwrap_or_default();
         rotten.truncate(usize::try_from(at + 1).expect("segments are short"));
-        let is_damaged = || match is_sector {
-            true => fs::read(on_disk(&copy.name, &path))
-                .is_err_and(|error| error.kind() != ErrorKind::NotFound),
-            false => disk
-                .read_file(&path)
-                .is_some_and(|now| now.starts_with(&rotten)),
+        let is_damaged = || {
+            if is_sector {
+                fs::read(on_disk(&copy.name, &path))
+                    .is_err_and(|error| error.kind() != ErrorKind::NotFound)
+            } else {
+                disk.read_file(&path)
+                    .is_some_and(|now| now.starts_with(&rotten))
+            }
         };
         let is_whole = || !is_damaged() && copy.offsets().pop() >= last;
         self.wait_for_repair(&copy, is_whole).await;
@@ -94,9 +99,10 @@ impl StreamObserver {
         for (path, _) in &files[..count] {
             disk(&copy.name).damage(path, Damage::Remove);
         }
-        let probe = match count == files.len() {
-            true => "the active segment was deleted",
-            false => "old segments were deleted",
+        let probe = if count == files.len() {
+            "the active segment was deleted"
+        } else {
+            "old segments were deleted"
         };
         let what = format!("{count} of {} segments are DELETED", files.len());
         self.report(&copy, &what, probe);

@@ -68,9 +68,10 @@ impl StreamClients {
             let mut fetcher = Fetcher::new(client, self.recorder.clone(), None);
             self.spawn(&name, async move {
                 let place = TopicPartition::new(topic.name(), 0);
-                match is_slow {
-                    true => load::read_slowly(&mut fetcher, &place, rng, is_done).await,
-                    false => load::replay(&mut fetcher, &place, is_done).await,
+                if is_slow {
+                    load::read_slowly(&mut fetcher, &place, rng, is_done).await
+                } else {
+                    load::replay(&mut fetcher, &place, is_done).await
                 }
             });
         }

@@ -92,9 +92,10 @@ impl Client {
             caller: caller.clone(),
             net: Net::new(cluster.world.network.driver(HOST)),
             clock: Clock::new(cluster.world.clocks.start(HOST)),
-            workers: match caller.workers.is_empty() {
-                true => cluster.worker_names(),
-                false => caller.workers.clone(),
+            workers: if caller.workers.is_empty() {
+                cluster.worker_names()
+            } else {
+                caller.workers.clone()
             },
             port,
             method: TrafficBug::of(&cluster.plan).map_or(method, |bug| bug.method(method)),

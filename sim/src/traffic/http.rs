@@ -93,9 +93,10 @@ impl Connection {
     async fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
-        match line.ends_with('\n') {
-            true => Ok(line),
-            false => Err(ErrorKind::UnexpectedEof.into()),
+        if line.ends_with('\n') {
+            Ok(line)
+        } else {
+            Err(ErrorKind::UnexpectedEof.into())
         }
     }
 }

@@ -49,9 +49,10 @@ pub async fn evaluate_rule(cluster: Cluster, done: Arc<AtomicBool>) {
             .fold(0.0, f64::max);
         if is_on != (oldest_s > THRESHOLD_S) {
             is_on = !is_on;
-            let text = match is_on {
-                true => format!("ALERT: a task has waited for {oldest_s:.0} s"),
-                false => "the alert is cleared".to_owned(),
+            let text = if is_on {
+                format!("ALERT: a task has waited for {oldest_s:.0} s")
+            } else {
+                "the alert is cleared".to_owned()
             };
             cluster.recorder.log("alerts", Level::Story, text);
             if is_on {

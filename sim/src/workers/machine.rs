@@ -461,9 +461,10 @@ impl SimExecutor {
             )));
         }
         let behaviour = Behaviour::parse(&assignment.spec.command).map_err(never)?;
-        match behaviour.is_refused_on(&self.machine.0.host) {
-            true => Err(never("program not found".to_owned())),
-            false => Ok(behaviour),
+        if behaviour.is_refused_on(&self.machine.0.host) {
+            Err(never("program not found".to_owned()))
+        } else {
+            Ok(behaviour)
         }
     }
 }

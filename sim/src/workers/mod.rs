@@ -217,9 +217,10 @@ async fn wait_until(cluster: &Cluster, longest: Duration, holds: impl Fn() -> bo
 /// must result.
 pub async fn churn(cluster: Cluster, pause: Span, of_nodes: bool, done: Arc<AtomicBool>) -> Churn {
     let mut rng = cluster.world.rngs().stream("churn");
-    let churn = match of_nodes {
-        true => Churn::of_nodes(),
-        false => Churn::default(),
+    let churn = if of_nodes {
+        Churn::of_nodes()
+    } else {
+        Churn::default()
     };
     let mut churn = churn.sped_up(cluster.plan.scenario.speedup());
     while pause.high > 0.0 && !done.load(Ordering::Relaxed) {

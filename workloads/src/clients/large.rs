@@ -26,9 +26,10 @@ impl Driver {
     /// pages must show the state at that revision.
     pub(super) async fn pages(&mut self) {
         let (id, _, call_ns) = self.begin();
-        let prefix = match self.rng.random_bool(0.7) {
-            true => "k".to_owned(),
-            false => format!("batch-{}-", self.number),
+        let prefix = if self.rng.random_bool(0.7) {
+            "k".to_owned()
+        } else {
+            format!("batch-{}-", self.number)
         };
         let range = Range::Prefix(Bytes::from(prefix.clone()));
         let mut page = Page {

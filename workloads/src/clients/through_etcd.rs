@@ -242,9 +242,10 @@ fn watch_steps(answer: pb::WatchResponse) -> Vec<WatchStep> {
         WatchStep::Event(Event {
             revision: kv.mod_revision.unsigned_abs(),
             key: Key(String::from_utf8_lossy(&kv.key).into_owned()),
-            kind: match event.r#type == pb::EventType::Delete as i32 {
-                true => EventKind::Delete,
-                false => EventKind::Put(to_entry(&kv).value),
+            kind: if event.r#type == pb::EventType::Delete as i32 {
+                EventKind::Delete
+            } else {
+                EventKind::Put(to_entry(&kv).value)
             },
         })
     };

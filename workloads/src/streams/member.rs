@@ -122,9 +122,10 @@ impl Member {
     async fn join(&mut self, coordinator: &str) -> Option<()> {
         let joined = self.ask_to_join(coordinator).await?;
         (self.id, self.generation) = (joined.member_id.clone(), joined.generation_id);
-        let plan = match joined.leader == joined.member_id {
-            true => self.assign(&joined.members),
-            false => Vec::new(),
+        let plan = if joined.leader == joined.member_id {
+            self.assign(&joined.members)
+        } else {
+            Vec::new()
         };
         let request = SyncGroupRequest {
             group_id: self.group.clone(),

@@ -287,9 +287,10 @@ impl EventLoop {
     fn schedule_commit(&mut self) {
         let within = self.host.shared.knobs.commit_broadcast_delay;
         let control = self.control.group.replica.raft();
-        match control.has_unsent_commit() || self.groups.has_unsent_commits() {
-            true => self.commit_due.set_once(within),
-            false => self.commit_due.clear(),
+        if control.has_unsent_commit() || self.groups.has_unsent_commits() {
+            self.commit_due.set_once(within);
+        } else {
+            self.commit_due.clear();
         }
     }
 
@@ -317,9 +318,10 @@ impl EventLoop {
         if now >= self.next_periodic_run {
             self.next_periodic_run = now.plus(PERIODIC_INTERVAL);
             control.run_periodic_tasks(host, now);
-            let yield_reason = match control.is_stopping() {
-                true => Some("the node is stopping"),
-                false => host.groups_unhealthy_reason(now),
+            let yield_reason = if control.is_stopping() {
+                Some("the node is stopping")
+            } else {
+                host.groups_unhealthy_reason(now)
             };
             self.groups.check(host, yield_reason);
             let leaderless = control.group.replica.leaderless_since(SLOW, now);

@@ -142,9 +142,10 @@ impl EventLoop {
                 let received = (messages, read_only);
                 let (control, now) = (&self.control.group, host.now());
                 let is_leaderless = control.replica.leaderless_since(SLOW, now).is_some();
-                let pace = match is_leaderless || self.control.cannot_call_leader(now) {
-                    true => Pace::Slow,
-                    false => control.applier.pace(now),
+                let pace = if is_leaderless || self.control.cannot_call_leader(now) {
+                    Pace::Slow
+                } else {
+                    control.applier.pace(now)
                 };
                 return self.groups.on_messages(host, group, from, received, pace);
             }

@@ -286,9 +286,12 @@ async fn run_node(
 /// The addresses that this node advertises to others; an address of all interfaces is left empty.
 fn advertised_addresses(config: &Config) -> Addresses {
     let me = config.as_member();
-    let dialable = |address: String| match is_unspecified_address(&address) {
-        true => String::new(),
-        false => address,
+    let dialable = |address: String| {
+        if is_unspecified_address(&address) {
+            String::new()
+        } else {
+            address
+        }
     };
     Addresses {
         peer: dialable(me.peer),

@@ -299,13 +299,14 @@ impl CertificateKeeper {
         if self.handle.auth_mode() != required {
             return Ok(());
         }
-        let command = match cluster.access.settings.is_set {
-            false => Command::AuthModeSet { mode: required },
-            true if cluster.access.settings.requires_certificates => return Ok(()),
-            true if managers_without_certificate(cluster, status).is_empty() => {
-                Command::CertificatesRequire
-            }
-            true => return Ok(()),
+        let command = if !cluster.access.settings.is_set {
+            Command::AuthModeSet { mode: required }
+        } else if cluster.access.settings.requires_certificates {
+            return Ok(());
+        } else if managers_without_certificate(cluster, status).is_empty() {
+            Command::CertificatesRequire
+        } else {
+            return Ok(());
         };
         self.handle.command(&command, None).await.map(drop)
     }

@@ -58,9 +58,10 @@ impl Handle {
         let trust = self.trust().ok_or(Rejection::UnknownAuthority)?;
         // Made without the cluster, by the clock of a manager's host.
         let peer = admin_key::check(text, &trust, self.clock().wall_ms())?;
-        match self.is_revoked(&peer) {
-            true => Err(Rejection::Revoked.into()),
-            false => Ok(peer.identity.subject),
+        if self.is_revoked(&peer) {
+            Err(Rejection::Revoked.into())
+        } else {
+            Ok(peer.identity.subject)
         }
     }
 }

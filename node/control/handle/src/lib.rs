@@ -420,9 +420,10 @@ impl Handle {
         }
         let status = self.status.borrow();
         let created = status.created.as_ref();
-        match created.is_some_and(|created| created.requires_auth) {
-            true => AuthMode::Required,
-            false => AuthMode::Off,
+        if created.is_some_and(|created| created.requires_auth) {
+            AuthMode::Required
+        } else {
+            AuthMode::Off
         }
     }
 

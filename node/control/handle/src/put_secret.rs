@@ -121,9 +121,10 @@ impl Handle {
                     Err(error) => return Err(error),
                 }
             }
-            let cluster = match self.cluster().index > cluster.index {
-                true => states.borrow_and_update().clone(),
-                false => cluster,
+            let cluster = if self.cluster().index > cluster.index {
+                states.borrow_and_update().clone()
+            } else {
+                cluster
             };
             if majority_has_key(&cluster, &status)
                 && let Some(key) = vault.data_key(&pair, &cluster, status.id)

@@ -70,9 +70,10 @@ impl Handle {
         let (cluster, _) = self
             .read_cluster(Consistency::Linearizable, timeout)
             .await?;
-        Ok(match is_rotating(&cluster) {
-            true => managers_without_certificate(&cluster, &self.status()),
-            false => Vec::new(),
+        Ok(if is_rotating(&cluster) {
+            managers_without_certificate(&cluster, &self.status())
+        } else {
+            Vec::new()
         })
     }
 

@@ -88,9 +88,10 @@ impl Handle {
             Consistency::Local => true,
         };
         let hint = "read there, or accept older data with the consistency `bounded` or `local`";
-        match is_allowed {
-            true => Ok((done, fresh)),
-            false => Err(Error::new(Code::TooStale, reason).hint(hint)),
+        if is_allowed {
+            Ok((done, fresh))
+        } else {
+            Err(Error::new(Code::TooStale, reason).hint(hint))
         }
     }
 
@@ -103,9 +104,10 @@ impl Handle {
     pub fn not_primary(&self) -> Option<String> {
         let site = self.site()?;
         let needs_lease = site.state.role == SiteRole::Primary && site.needs_lease();
-        match needs_lease && self.leased_epoch() != Some(site.state.epoch) {
-            true => Some(NO_LEASE.to_owned()),
-            false => site.refusal(),
+        if needs_lease && self.leased_epoch() != Some(site.state.epoch) {
+            Some(NO_LEASE.to_owned())
+        } else {
+            site.refusal()
         }
     }
 

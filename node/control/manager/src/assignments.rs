@@ -61,11 +61,12 @@ pub fn newer_record(
     let (Some(known), Some(details)) = (found, details) else {
         // A worker's id is the index of the entry by which it joined. This manager may not have
         // applied that entry yet.
-        return match worker.0 > applied.0 {
-            true => Ok(None),
-            false => Err(registration_ended(format!(
+        return if worker.0 > applied.0 {
+            Ok(None)
+        } else {
+            Err(registration_ended(format!(
                 "the cluster has no worker {worker}"
-            ))),
+            )))
         };
     };
     if known.epoch > epoch {
@@ -94,9 +95,10 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
         );
         return Err(Error::new(Code::Internal, message));
     };
-    let mut spec = match is_name_only {
-        true => Arc::new(Spec::new(&spec.name, &[])),
-        false => Arc::clone(spec),
+    let mut spec = if is_name_only {
+        Arc::new(Spec::new(&spec.name, &[]))
+    } else {
+        Arc::clone(spec)
     };
     if spec.has_volumes_per_replica() {
         Arc::make_mut(&mut spec).volumes.clone_from(&task.volumes);
@@ -111,9 +113,10 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
         slot: task.slot,
         version: task.version,
         // A worker that lost its disk must not start a task that has already ended.
-        desired: match task.state.is_end() {
-            true => task.desired.max(Desired::Stop),
-            false => task.desired,
+        desired: if task.state.is_end() {
+            task.desired.max(Desired::Stop)
+        } else {
+            task.desired
         },
         spec: Arc::clone(&spec),
         secrets: BTreeMap::new(), // Added, sealed, when the assignments are sent.

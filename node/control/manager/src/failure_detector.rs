@@ -78,9 +78,10 @@ fn ln_upper_tail(deviations: f64) -> f64 {
     let t = 1.0 / (1.0 + 0.5 * z);
     let polynomial = TERMS.iter().fold(0.0, |sum, term| sum * t + term);
     let ln_tail = t.ln() - z * z + polynomial - 2.0_f64.ln();
-    match deviations < 0.0 {
-        true => (-ln_tail.exp()).ln_1p(),
-        false => ln_tail,
+    if deviations < 0.0 {
+        (-ln_tail.exp()).ln_1p()
+    } else {
+        ln_tail
     }
 }
 

@@ -231,21 +231,21 @@ impl LeaderState {
                 answer(Ok(Reply::LastContacts { workers }));
             }
             call if !self.caught_up => {
-                match self.early_calls.len() < self.context.knobs.worker_calls_max {
-                    true => self.early_calls.push(QueuedCall { call, answer }),
-                    false => answer(Err(overloaded())),
+                if self.early_calls.len() < self.context.knobs.worker_calls_max {
+                    self.early_calls.push(QueuedCall { call, answer });
+                } else {
+                    answer(Err(overloaded()));
                 }
             }
             Call::Register(registration) => {
                 let full = self.registrations >= self.context.knobs.worker_registrations_max;
-                match full && self.queued_registrations.len() >= self.context.knobs.worker_calls_max
-                {
-                    true => answer(Err(overloaded())),
-                    false if full => {
-                        let waits = (self.now(), *registration, answer);
-                        self.queued_registrations.push_back(waits);
-                    }
-                    false => self.register(*registration, answer),
+                if full && self.queued_registrations.len() >= self.context.knobs.worker_calls_max {
+                    answer(Err(overloaded()));
+                } else if full {
+                    let waits = (self.now(), *registration, answer);
+                    self.queued_registrations.push_back(waits);
+                } else {
+                    self.register(*registration, answer);
                 }
             }
             Call::Heartbeat(HeartbeatCall {
@@ -302,9 +302,10 @@ impl LeaderState {
             let Some((since, call, answer)) = self.queued_registrations.pop_front() else {
                 return;
             };
-            match now.since(since) < self.context.knobs.worker_call_timeout {
-                true => self.register(call, answer),
-                false => answer(Err(overloaded())),
+            if now.since(since) < self.context.knobs.worker_call_timeout {
+                self.register(call, answer);
+            } else {
+                answer(Err(overloaded()));
             }
         }
     }
@@ -343,9 +344,10 @@ impl LeaderState {
             );
             return (heartbeat.answer)(Ok(reply));
         }
-        match self.unconfirmed.len() + self.confirmed.len() < self.context.knobs.worker_calls_max {
-            true => self.unconfirmed.push(heartbeat),
-            false => (heartbeat.answer)(Err(overloaded())),
+        if self.unconfirmed.len() + self.confirmed.len() < self.context.knobs.worker_calls_max {
+            self.unconfirmed.push(heartbeat);
+        } else {
+            (heartbeat.answer)(Err(overloaded()));
         }
     }
 

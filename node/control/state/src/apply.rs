@@ -349,9 +349,10 @@ impl<'a> Batch<'a> {
 
     /// Refuses a change of data while an operator keeps the cluster read-only.
     pub(super) fn check_writable(&self, context: &CommandContext) -> Result<(), Abort> {
-        match context.time_ms < self.meta.read_only_until_ms {
-            true => Err(refuse(Refusal::ReadOnly, "the cluster is read-only")),
-            false => Ok(()),
+        if context.time_ms < self.meta.read_only_until_ms {
+            Err(refuse(Refusal::ReadOnly, "the cluster is read-only"))
+        } else {
+            Ok(())
         }
     }
 

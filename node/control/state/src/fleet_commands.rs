@@ -27,9 +27,10 @@ pub fn is_readable(command: &Command) -> bool {
 /// would make this replica's state diverge.
 fn read(json: &[u8], writer: u32) -> Result<ClusterCommand, String> {
     let command = ClusterCommand::from_json(json).map_err(|error| error.to_string())?;
-    match writer > WRITER && command.to_json() != json {
-        true => Err("it has fields that are unknown to this version".to_owned()),
-        false => Ok(command),
+    if writer > WRITER && command.to_json() != json {
+        Err("it has fields that are unknown to this version".to_owned())
+    } else {
+        Ok(command)
     }
 }
 

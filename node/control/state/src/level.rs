@@ -18,20 +18,22 @@ use kv::{Abort, refuse};
 
 /// The feature level from which on leaders may propose `command`.
 pub fn needed(command: &Command) -> u32 {
-    match command.next_level {
-        true => feature_level::MAX + 1,
-        false => 1,
+    if command.next_level {
+        feature_level::MAX + 1
+    } else {
+        1
     }
 }
 
 /// Why `command` must not be proposed at `level`; none if it may.
 pub fn check(command: &Command, level: u32) -> Result<(), String> {
     let needed = needed(command);
-    match needed <= level {
-        true => Ok(()),
-        false => Err(format!(
+    if needed <= level {
+        Ok(())
+    } else {
+        Err(format!(
             "this needs feature level {needed}, and the cluster has level {level}"
-        )),
+        ))
     }
 }
 
@@ -70,13 +72,14 @@ impl Batch<'_> {
     }
 
     fn check_readable(&self, index: u64, level: u32) -> Result<(), Error> {
-        match level <= self.level_max {
-            true => Ok(()),
-            false => Err(Error::FeatureLevel {
+        if level <= self.level_max {
+            Ok(())
+        } else {
+            Err(Error::FeatureLevel {
                 what: format!("entry {index}"),
                 level,
                 level_max: self.level_max,
-            }),
+            })
         }
     }
 

@@ -90,9 +90,10 @@ impl Batch<'_> {
             }
             _ => false,
         };
-        match is_refused {
-            true => Err(refuse(Refusal::NotPrimary, reason)),
-            false => Ok(()),
+        if is_refused {
+            Err(refuse(Refusal::NotPrimary, reason))
+        } else {
+            Ok(())
         }
     }
 
@@ -223,9 +224,10 @@ impl Batch<'_> {
             }
             SiteChange::EndPromotion { is_complete } => {
                 let promotion = self.change_cluster(|cluster| cluster.site.as_ref()?.promotion)?;
-                match *is_complete || promotion.is_some_and(|one| one.accept_loss) {
-                    true => self.check_installed(),
-                    false => Ok(()),
+                if *is_complete || promotion.is_some_and(|one| one.accept_loss) {
+                    self.check_installed()
+                } else {
+                    Ok(())
                 }
             }
             _ => Ok(()),

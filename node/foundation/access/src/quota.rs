@@ -55,11 +55,12 @@ impl Quota {
             user.parse::<UserName>()
                 .map_err(|error| error.to_string())?;
         }
-        match self.client.as_ref().map_or(0, String::len) > CLIENT_BYTES_MAX {
-            true => Err(format!(
+        if self.client.as_ref().map_or(0, String::len) > CLIENT_BYTES_MAX {
+            Err(format!(
                 "the client id of a quota can have at most {CLIENT_BYTES_MAX} bytes"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }

@@ -3,12 +3,13 @@
 /// Says that `data` has the format `found` although this version reads only `known`, which version
 /// wrote it, and what to do. The caller has changed nothing.
 pub fn refusal(data: &str, found: u32, known: u32) -> String {
-    let (writer, advice) = match found > known {
-        true => ("a newer version", "run that version or a newer one"),
-        false => (
+    let (writer, advice) = if found > known {
+        ("a newer version", "run that version or a newer one")
+    } else {
+        (
             "a development build before the first release",
             "it cannot be converted, so start with an empty data directory",
-        ),
+        )
     };
     format!(
         "{data} has format {found}, written by {writer}, but this version reads only format {known}: {advice}; nothing was changed"

@@ -123,9 +123,10 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
         let (chunk, at) = self.find(key).ok()?;
         let (_, value) = Arc::make_mut(&mut self.chunks[chunk]).remove(at);
         self.len -= 1;
-        match self.chunks[chunk].is_empty() {
-            true => drop(self.chunks.remove(chunk)),
-            false => self.merge_small(chunk),
+        if self.chunks[chunk].is_empty() {
+            drop(self.chunks.remove(chunk));
+        } else {
+            self.merge_small(chunk);
         }
         Some(value)
     }
@@ -275,9 +276,10 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
         }
         let mut low = pairs.to_vec();
         let mut high = low.split_off(CHUNK_LEN_MAX / 2);
-        match at <= low.len() {
-            true => low.insert(at, pair),
-            false => high.insert(at - low.len(), pair),
+        if at <= low.len() {
+            low.insert(at, pair);
+        } else {
+            high.insert(at - low.len(), pair);
         }
         *pairs = Arc::new(low);
         self.chunks.insert(chunk + 1, Arc::new(high));

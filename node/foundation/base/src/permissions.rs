@@ -39,14 +39,16 @@ pub fn restrict_to_owner(dir: &Path, is_own: impl Fn(&str) -> bool) -> io::Resul
     let mut is_shared = false;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        match is_own(&entry.file_name().to_string_lossy()) {
-            true => restrict_entry(&entry)?,
-            false => is_shared = true,
+        if is_own(&entry.file_name().to_string_lossy()) {
+            restrict_entry(&entry)?;
+        } else {
+            is_shared = true;
         }
     }
-    match is_shared {
-        true => Ok(()),
-        false => restrict_mode(dir, !GROUP_AND_OTHERS).map(drop),
+    if is_shared {
+        Ok(())
+    } else {
+        restrict_mode(dir, !GROUP_AND_OTHERS).map(drop)
     }
 }
 

@@ -24,9 +24,10 @@ impl StateHashes {
         }
         self.last = index;
         let zeros = index.0.trailing_zeros() as usize;
-        let (level, shift) = match zeros < LEVEL_MAX {
-            true => (zeros, zeros + 1),
-            false => (LEVEL_MAX, LEVEL_MAX),
+        let (level, shift) = if zeros < LEVEL_MAX {
+            (zeros, zeros + 1)
+        } else {
+            (LEVEL_MAX, LEVEL_MAX)
         };
         self.levels[level][usize::from((index.0 >> shift) & 1 == 1)] = (index, hash);
     }

@@ -134,9 +134,10 @@ impl TopicCopies {
 impl Site {
     /// As [`Site::synced_ms`], and for the followed topics, too.
     pub fn all_synced_ms(&self) -> Option<u64> {
-        match self.topics.patterns.is_empty() {
-            true => self.synced_ms,
-            false => self.synced_ms.min(self.topics.copies.synced_ms()),
+        if self.topics.patterns.is_empty() {
+            self.synced_ms
+        } else {
+            self.synced_ms.min(self.topics.copies.synced_ms())
         }
     }
 }

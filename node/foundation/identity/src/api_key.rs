@@ -160,9 +160,10 @@ impl ApiKey {
         let hash = hash(text);
         // Comparing hashes may take any time: a client cannot choose them.
         let mut secrets = self.secrets(now_ms);
-        match secrets.any(|secret| secret.hash == hash) {
-            true => self.check_state(now_ms),
-            false => Err(ApiKeyRefused::Wrong),
+        if secrets.any(|secret| secret.hash == hash) {
+            self.check_state(now_ms)
+        } else {
+            Err(ApiKeyRefused::Wrong)
         }
     }
 
@@ -174,9 +175,10 @@ impl ApiKey {
     /// As [`ApiKey::check`], for the secret that a verified certificate or token names.
     pub fn check_secret_id(&self, id: &SecretId, now_ms: u64) -> Result<(), ApiKeyRefused> {
         let mut secrets = self.secrets(now_ms);
-        match secrets.any(|secret| SecretId::new(&self.id, &secret.hash) == *id) {
-            true => self.check_state(now_ms),
-            false => Err(ApiKeyRefused::Wrong),
+        if secrets.any(|secret| SecretId::new(&self.id, &secret.hash) == *id) {
+            self.check_state(now_ms)
+        } else {
+            Err(ApiKeyRefused::Wrong)
         }
     }
 
@@ -208,9 +210,10 @@ impl ApiKey {
         if self.revoked_ms.is_some() {
             return Err(ApiKeyRefused::Revoked);
         }
-        match self.expires_ms.is_some_and(|end| now_ms >= end) {
-            true => Err(ApiKeyRefused::Expired),
-            false => Ok(()),
+        if self.expires_ms.is_some_and(|end| now_ms >= end) {
+            Err(ApiKeyRefused::Expired)
+        } else {
+            Ok(())
         }
     }
 

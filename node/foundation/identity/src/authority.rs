@@ -119,9 +119,10 @@ impl Authority {
         now_ms: u64,
         rng: &mut impl RngCore,
     ) -> Certificate {
-        let lifetime = match identity.subject.is_node() {
-            true => NODE_LIFETIME,
-            false => user_lifetime.min(USER_LIFETIME_MAX),
+        let lifetime = if identity.subject.is_node() {
+            NODE_LIFETIME
+        } else {
+            user_lifetime.min(USER_LIFETIME_MAX)
         };
         let from = Duration::from_millis(now_ms).saturating_sub(BACKDATED);
         let until = Duration::from_millis(now_ms).saturating_add(lifetime);
@@ -303,9 +304,10 @@ impl BuilderProfile for HolderProfile {
         let mut names = vec![GeneralName::UniformResourceIdentifier(uri)];
         names.extend(self.hosts.iter().cloned());
         // People's certificates cannot pass for a server.
-        let usages = match self.identity.subject.is_node() {
-            true => vec![SERVER_AUTH, CLIENT_AUTH],
-            false => vec![CLIENT_AUTH],
+        let usages = if self.identity.subject.is_node() {
+            vec![SERVER_AUTH, CLIENT_AUTH]
+        } else {
+            vec![CLIENT_AUTH]
         };
         let constraints = BasicConstraints {
             ca: false,

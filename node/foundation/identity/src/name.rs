@@ -112,9 +112,10 @@ impl FromStr for Subject {
             _ => return Err(invalid()),
         };
         // Exactly one text for each subject: `manager/+7` and `manager/07` are refused.
-        match subject.to_string() == text {
-            true => Ok(subject),
-            false => Err(invalid()),
+        if subject.to_string() == text {
+            Ok(subject)
+        } else {
+            Err(invalid())
         }
     }
 }
@@ -144,9 +145,10 @@ impl FromStr for Identity {
             cluster: ClusterId(cluster),
             subject: subject.parse()?,
         };
-        match identity.to_string() == text {
-            true => Ok(identity),
-            false => Err(invalid()),
+        if identity.to_string() == text {
+            Ok(identity)
+        } else {
+            Err(invalid())
         }
     }
 }

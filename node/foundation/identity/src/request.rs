@@ -88,12 +88,15 @@ pub fn check_issue(
     wanted: &Subject,
     now_ms: u64,
 ) -> Result<(), IssueRefused> {
-    let refuse_other = |holder: &Subject| match holder == wanted {
-        true => Ok(()),
-        false => Err(IssueRefused::NotYours {
-            holder: holder.clone(),
-            wanted: wanted.clone(),
-        }),
+    let refuse_other = |holder: &Subject| {
+        if holder == wanted {
+            Ok(())
+        } else {
+            Err(IssueRefused::NotYours {
+                holder: holder.clone(),
+                wanted: wanted.clone(),
+            })
+        }
     };
     match requester {
         Requester::Holder(peer) => {

@@ -142,11 +142,12 @@ const RIGHTS: [(Right, &str); 7] = [
 
 /// Checks whether `grants` permit what is needed. The refusal names the missing right.
 pub fn check(grants: &Grants, needed: &Needed<'_>) -> Result<(), MissingRight> {
-    match grants.known.iter().any(|grant| grant.permits(needed)) {
-        true => Ok(()),
-        false => Err(MissingRight {
+    if grants.known.iter().any(|grant| grant.permits(needed)) {
+        Ok(())
+    } else {
+        Err(MissingRight {
             missing: Grant::smallest_for(needed),
-        }),
+        })
     }
 }
 

@@ -86,9 +86,10 @@ pub fn check(text: &str, trust: Option<&TrustBundle>, now_ms: u64) -> Result<Cla
     if trust.ok_or(TokenRefused::UnknownAuthority)?.cluster != claims.cluster {
         return Err(TokenRefused::OtherCluster(claims.cluster));
     }
-    match now_ms < claims.end_ms() {
-        true => Ok(claims),
-        false => Err(TokenRefused::Expired),
+    if now_ms < claims.end_ms() {
+        Ok(claims)
+    } else {
+        Err(TokenRefused::Expired)
     }
 }
 

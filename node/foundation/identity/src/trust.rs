@@ -208,9 +208,10 @@ impl TrustBundle {
     }
 
     pub fn check_cluster(&self, peer: &Peer) -> Result<(), Rejection> {
-        match peer.identity.cluster == self.cluster {
-            true => Ok(()),
-            false => Err(Rejection::OtherCluster(peer.identity.cluster)),
+        if peer.identity.cluster == self.cluster {
+            Ok(())
+        } else {
+            Err(Rejection::OtherCluster(peer.identity.cluster))
         }
     }
 }

@@ -26,9 +26,10 @@ fn in_namespace(script: &str) -> bool {
 #[tokio::test]
 async fn a_child_with_a_lower_id_is_not_taken_for_the_started_process() {
     let Ok(mark) = std::env::var(INSIDE) else {
-        match in_namespace(&format!("echo 100 > {LAST_ID}")) {
-            true => assert!(in_namespace("\"$TEST\"; exit")),
-            false => eprintln!("skipped: this system does not let the test choose process ids"),
+        if in_namespace(&format!("echo 100 > {LAST_ID}")) {
+            assert!(in_namespace("\"$TEST\"; exit"));
+        } else {
+            eprintln!("skipped: this system does not let the test choose process ids");
         }
         return;
     };

@@ -315,9 +315,10 @@ fn series_of(line: &str) -> String {
         .and_then(|(_, rest)| rest.rsplit_once('}'));
     let labels = labels.map_or("", |(inside, _)| inside);
     // `le` itself, not the end of another label's name.
-    let bucket = match labels.starts_with("le=\"") {
-        true => Some(0),
-        false => labels.find(",le=\""),
+    let bucket = if labels.starts_with("le=\"") {
+        Some(0)
+    } else {
+        labels.find(",le=\"")
     };
     labels[..bucket.unwrap_or(labels.len())].to_owned()
 }

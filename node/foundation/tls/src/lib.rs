@@ -235,13 +235,14 @@ impl Tls {
     ) -> Result<Accepted, Error> {
         let stream = FirstBytes::read(stream).await.map_err(Error::Failed)?;
         if !stream.is_tls() {
-            return match policy.allow_plaintext {
-                true => Ok(Accepted {
+            return if policy.allow_plaintext {
+                Ok(Accepted {
                     stream: Box::new(stream),
                     encrypted: false,
                     peer: None,
-                }),
-                false => Err(Error::Plaintext),
+                })
+            } else {
+                Err(Error::Plaintext)
             };
         }
         let mut current = self.0.current.subscribe();
@@ -423,12 +424,13 @@ impl Expected {
             Expected::Worker(id) => *actual == Subject::Worker(id),
             Expected::AnyManager | Expected::Authority(_) => matches!(actual, Subject::Manager(_)),
         };
-        match is_expected {
-            true => Ok(peer),
-            false => Err(Rejection::Unexpected {
+        if is_expected {
+            Ok(peer)
+        } else {
+            Err(Rejection::Unexpected {
                 expected: self.to_string(),
                 actual: actual.clone(),
-            }),
+            })
         }
     }
 }

@@ -81,9 +81,10 @@ impl ClientCertVerifier for ClientVerifier {
             .callers
             .check(&self.trust, certificate, others, ms(now));
         let peer = checked.map_err(to_rustls)?;
-        match (self.is_revoked)(&peer) {
-            true => Err(to_rustls(Rejection::Revoked)),
-            false => Ok(ClientCertVerified::assertion()),
+        if (self.is_revoked)(&peer) {
+            Err(to_rustls(Rejection::Revoked))
+        } else {
+            Ok(ClientCertVerified::assertion())
         }
     }
 
@@ -122,9 +123,10 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let trust = self.trust.as_deref();
         let checked = self.expected.check(trust, certificate, others, ms(now));
-        match (self.is_revoked)(&checked.map_err(to_rustls)?) {
-            true => Err(to_rustls(Rejection::Revoked)),
-            false => Ok(ServerCertVerified::assertion()),
+        if (self.is_revoked)(&checked.map_err(to_rustls)?) {
+            Err(to_rustls(Rejection::Revoked))
+        } else {
+            Ok(ServerCertVerified::assertion())
         }
     }
 

@@ -101,9 +101,10 @@ impl CallParts {
     /// Replaces `{name}` or `{*name}` in the path.
     fn fill(&mut self, name: &str, value: &[u8]) {
         let (rest, segment) = (format!("{{*{name}}}"), format!("{{{name}}}"));
-        let (part, slashes) = match self.target.contains(&rest) {
-            true => (rest, true),
-            false => (segment, false),
+        let (part, slashes) = if self.target.contains(&rest) {
+            (rest, true)
+        } else {
+            (segment, false)
         };
         self.target = self
             .target

@@ -79,11 +79,10 @@ fn unless_expired(own: Credentials, context: &Context) -> Result<Credentials, Er
 fn unreachable_hint(endpoints: &[String]) -> &'static str {
     let dev = args::ENDPOINTS.split(',');
     let dev = dev.map(|url| url.trim_start_matches("http://"));
-    match endpoints.iter().map(String::as_str).eq(dev) {
-        true => {
-            "is the cluster running? Select one with --endpoints, or start one with `seaworthy dev`"
-        }
-        false => "check the addresses, or run `seaworthy cluster health`",
+    if endpoints.iter().map(String::as_str).eq(dev) {
+        "is the cluster running? Select one with --endpoints, or start one with `seaworthy dev`"
+    } else {
+        "check the addresses, or run `seaworthy cluster health`"
     }
 }
 

@@ -108,9 +108,12 @@ fn print_error(error: &Error, output: Output, context: &Context) -> Exit {
 
 /// Escapes what could change the terminal: a message may come from a stranger's worker.
 fn printable(text: &str) -> String {
-    let escape = |c: char| match c.is_control() && c != '\n' {
-        true => c.escape_debug().to_string(),
-        false => c.to_string(),
+    let escape = |c: char| {
+        if c.is_control() && c != '\n' {
+            c.escape_debug().to_string()
+        } else {
+            c.to_string()
+        }
     };
     text.chars().map(escape).collect()
 }

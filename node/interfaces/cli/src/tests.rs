@@ -112,13 +112,17 @@ async fn get_prints_the_value_or_all_fields() {
 
 #[tokio::test]
 async fn range_prints_a_table() {
-    let fake = TestTerminal::new(|asked| match asked.line.contains("count_only") {
-        true if asked.line.contains("after=") => ok(json!({"kvs": [], "more": false, "count": 2})),
-        true => ok(json!({"kvs": [{"key": "m/7"}], "more": true, "count": 7})),
-        false => ok(json!({"kvs": [
+    let fake = TestTerminal::new(|asked| {
+        if !asked.line.contains("count_only") {
+            ok(json!({"kvs": [
             {"key": "a", "value": "1", "version": 1, "mod_revision": 3, "lease": 0},
             {"key": "ab", "value_base64": "/w==", "version": 12, "mod_revision": 5, "lease": 8},
-        ], "more": true, "count": 9})),
+        ], "more": true, "count": 9}))
+        } else if asked.line.contains("after=") {
+            ok(json!({"kvs": [], "more": false, "count": 2}))
+        } else {
+            ok(json!({"kvs": [{"key": "m/7"}], "more": true, "count": 7}))
+        }
     })
     .await;
     let typed = fake.run("kv range a --limit 2").await;

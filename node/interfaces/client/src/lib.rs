@@ -408,9 +408,10 @@ impl Client {
         limit: Duration,
     ) -> Result<Result<RawResponse, Error>, Error> {
         let raw = self.send_once(endpoint, request, limit).await?;
-        Ok(match raw.status.is_success() {
-            true => Ok(raw),
-            false => Err(response_error(endpoint, &raw, request.is_write())),
+        Ok(if raw.status.is_success() {
+            Ok(raw)
+        } else {
+            Err(response_error(endpoint, &raw, request.is_write()))
         })
     }
 
@@ -446,9 +447,10 @@ impl Client {
                 None => self.endpoint().map_err(|error| tries.final_error(error))?,
             };
             let is_last = retry.needs_response && self.is_last_endpoint(&endpoint, &silent);
-            let limit = match is_last || deadline.is_none() {
-                true => time_left(),
-                false => self.attempt_timeout(request, time_left()),
+            let limit = if is_last || deadline.is_none() {
+                time_left()
+            } else {
+                self.attempt_timeout(request, time_left())
             };
             let error = match attempt(endpoint.clone(), limit).await {
                 Ok(Ok(done)) => return Ok(done),
@@ -623,9 +625,10 @@ impl Client {
         let endpoint = bare_address(endpoint);
         let limit = request.timeout.unwrap_or(self.0.options.timeout);
         let raw = self.send_to(&endpoint, request, limit).await?;
-        match raw.status.is_success() {
-            true => Ok(raw),
-            false => Err(response_error(&endpoint, &raw, request.is_write())),
+        if raw.status.is_success() {
+            Ok(raw)
+        } else {
+            Err(response_error(&endpoint, &raw, request.is_write()))
         }
     }
 

@@ -28,9 +28,10 @@ pub(crate) fn authenticate(
         return Err(USER_EMPTY);
     }
     let text = request.password;
-    let name = match text.starts_with(admin_key::PREFIX) {
-        true => Some(ADMIN),
-        false => api_key::id_of(&text),
+    let name = if text.starts_with(admin_key::PREFIX) {
+        Some(ADMIN)
+    } else {
+        api_key::id_of(&text)
     };
     if name != Some(&request.name) || node.handle.grants_of(&text).is_none() {
         return Err(AUTH_FAILED);

@@ -45,15 +45,14 @@ fn member_list(call: &Call) -> MembersResponse {
         id: one.member.id,
         name: one.member.name.clone(),
         peer_urls: vec![format!("http://{}", one.member.peer)],
-        client_urls: match one.member.id == status.id.0 {
-            true => vec![call.node.client_url.clone()],
-            false => {
-                let address = Some(&one.member.etcd).filter(|address| !address.is_empty());
-                address
-                    .map(|address| format!("http://{address}"))
-                    .into_iter()
-                    .collect()
-            }
+        client_urls: if one.member.id == status.id.0 {
+            vec![call.node.client_url.clone()]
+        } else {
+            let address = Some(&one.member.etcd).filter(|address| !address.is_empty());
+            address
+                .map(|address| format!("http://{address}"))
+                .into_iter()
+                .collect()
         },
         is_learner: one.role == Role::Learner,
     });

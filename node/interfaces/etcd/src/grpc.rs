@@ -55,12 +55,11 @@ impl Requests {
             if let Some(message) = self.take().await? {
                 return Ok(Some(message));
             }
-            let data = match self.received.is_empty() {
-                true => self.stream.data().await,
-                false => {
-                    let receiving = self.clock.timeout(TRANSFER_MAX, self.stream.data());
-                    receiving.await.map_err(|_| late())?
-                }
+            let data = if self.received.is_empty() {
+                self.stream.data().await
+            } else {
+                let receiving = self.clock.timeout(TRANSFER_MAX, self.stream.data());
+                receiving.await.map_err(|_| late())?
             };
             match data {
                 Some(Ok(data)) => {

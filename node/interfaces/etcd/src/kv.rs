@@ -23,9 +23,10 @@ use state::command::{Done, Nothing, Op};
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     let query = get(&request, &call.node.limits)?;
     call.check_keys(Access::Read, &query.key, &query.range_end)?;
-    let consistency = match request.serializable {
-        true => Consistency::Local,
-        false => Consistency::Linearizable,
+    let consistency = if request.serializable {
+        Consistency::Local
+    } else {
+        Consistency::Linearizable
     };
     let (mut done, mut fresh) = read(call, &query, consistency).await?;
     // For etcd's clients, revision 0 means "the latest". A Kubernetes API server does not start if
@@ -70,9 +71,10 @@ async fn read(
         // After this error, clients begin again at the latest revision. They know no other one for
         // a revision that is too old.
         let wanted = Revision(query.revision);
-        match error.message == (ReadError::TooFar { wanted }).to_string() {
-            true => COMPACTED,
-            false => error.into(),
+        if error.message == (ReadError::TooFar { wanted }).to_string() {
+            COMPACTED
+        } else {
+            error.into()
         }
     })
 }
@@ -215,9 +217,10 @@ pub(crate) fn check_span(key: &Bytes, range_end: &Bytes, limits: &Limits) -> Res
     if key.is_empty() {
         return Err(EMPTY_KEY);
     }
-    match key.len().max(range_end.len()) > limits.key_bytes_max {
-        true => Err(REQUEST_TOO_LARGE),
-        false => Ok(()),
+    if key.len().max(range_end.len()) > limits.key_bytes_max {
+        Err(REQUEST_TOO_LARGE)
+    } else {
+        Ok(())
     }
 }
 

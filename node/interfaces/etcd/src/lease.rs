@@ -118,10 +118,7 @@ pub(crate) async fn time_to_live(
             id: request.id,
             ttl: seconds(lease.remaining_ms),
             granted_ttl: seconds(lease.ttl_ms),
-            keys: match request.keys {
-                true => lease.keys,
-                false => Vec::new(),
-            },
+            keys: if request.keys { lease.keys } else { Vec::new() },
         },
     })
 }

@@ -125,9 +125,10 @@ async fn connection(
     };
     let opened = node.clock.timeout(timeout, opening).await;
     let stream = opened.map_err(|_| "no request in time")??;
-    match stream.is_http2() {
-        true => grpc_connection(node, client, tasks, Box::new(stream), timeout).await,
-        false => gateway::connection(node, client, tasks, Box::new(stream)).await,
+    if stream.is_http2() {
+        grpc_connection(node, client, tasks, Box::new(stream), timeout).await
+    } else {
+        gateway::connection(node, client, tasks, Box::new(stream)).await
     }
 }
 

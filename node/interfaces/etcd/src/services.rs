@@ -99,18 +99,17 @@ pub(crate) fn start(
     tasks.spawn(async move {
         let mut answer = answer;
         let streams = (&mut requests, &mut answer);
-        let result = match node.closing.is_cancelled() {
-            true => Err(STOPPED),
-            false => {
-                let serving = dispatch(
-                    Arc::clone(&node),
-                    &client,
-                    metadata,
-                    (grants, place),
-                    streams,
-                );
-                client.in_turns(serving).await
-            }
+        let result = if node.closing.is_cancelled() {
+            Err(STOPPED)
+        } else {
+            let serving = dispatch(
+                Arc::clone(&node),
+                &client,
+                metadata,
+                (grants, place),
+                streams,
+            );
+            client.in_turns(serving).await
         };
         let code = result.as_ref().err().map_or(0, |status| status.code as i16);
         let took = (!WAITING.contains(&name)).then(|| node.clock.now().since(began));

@@ -29,14 +29,13 @@ pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(),
     while sent < length + padding {
         call.check_again()?;
         call.check_admin()?;
-        let blob = match sent < manifest.snapshot_bytes {
-            true => {
-                call.node
-                    .handle
-                    .read_snapshot((manifest.index, manifest.term), sent)
-                    .await?
-            }
-            false => manifest.encode_padded(padding as usize),
+        let blob = if sent < manifest.snapshot_bytes {
+            call.node
+                .handle
+                .read_snapshot((manifest.index, manifest.term), sent)
+                .await?
+        } else {
+            manifest.encode_padded(padding as usize)
         };
         if blob.is_empty() {
             return Err(Status::new(

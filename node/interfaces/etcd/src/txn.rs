@@ -43,14 +43,13 @@ fn count_parts(mut bytes: &[u8], depth: usize) -> usize {
         let mut number = || prost::decode_length_delimiter(&mut bytes).ok();
         let part = match number().map(|tag| (tag >> 3, tag & 7, number())) {
             Some((_, 0, Some(_))) => Some(0),
-            Some((field, 2, Some(length))) => {
-                bytes
-                    .split_off(..length)
-                    .and_then(|inner| match nested.contains(&field) {
-                        true => Some(count_parts(inner, depth.checked_sub(1)?)),
-                        false => Some(0),
-                    })
-            }
+            Some((field, 2, Some(length))) => bytes.split_off(..length).and_then(|inner| {
+                if nested.contains(&field) {
+                    Some(count_parts(inner, depth.checked_sub(1)?))
+                } else {
+                    Some(0)
+                }
+            }),
             _ => None,
         };
         count = count

@@ -111,9 +111,10 @@ pub(crate) async fn watch(
         watches.call.node.handle.check_site_watch()?;
         let is_behind = watches.is_behind()?;
         watches.answer_progress_request(answer).await?;
-        match watches.call.requires_leader && watches.status.borrow().leader.0 == 0 {
-            true => leaderless.set_once(LEADERLESS_MAX),
-            false => leaderless.clear(),
+        if watches.call.requires_leader && watches.status.borrow().leader.0 == 0 {
+            leaderless.set_once(LEADERLESS_MAX);
+        } else {
+            leaderless.clear();
         }
         if watches.call.requires_leader {
             staleness_check.set_once(LEADERLESS_MAX);
@@ -510,9 +511,10 @@ impl Watches {
 /// The key and the range end of a watch. They are copies: a slice would keep the whole request.
 fn span(request: &WatchCreateRequest) -> (Bytes, Bytes) {
     // An empty key stands for the first one.
-    let key = match request.key.is_empty() {
-        true => Bytes::from_static(&[0]),
-        false => Bytes::copy_from_slice(&request.key),
+    let key = if request.key.is_empty() {
+        Bytes::from_static(&[0])
+    } else {
+        Bytes::copy_from_slice(&request.key)
     };
     (key, Bytes::copy_from_slice(&request.range_end))
 }
@@ -524,10 +526,11 @@ fn covering<'w>(watches: impl Iterator<Item = &'w Watch> + Clone) -> Option<Hist
         .clone()
         .map(|watch| (&watch.key).max(&watch.range_end))
         .max()?;
-    let range_end = match watches.clone().any(|watch| watch.range_end[..] == [0]) {
-        true => vec![0],
+    let range_end = if watches.clone().any(|watch| watch.range_end[..] == [0]) {
+        vec![0]
+    } else {
         // Includes `last`, which may be a single key.
-        false => [&last[..], &[0]].concat(),
+        [&last[..], &[0]].concat()
     };
     Some(HistoryQuery {
         with_previous: watches.clone().any(|watch| watch.with_previous),
@@ -543,14 +546,18 @@ fn covering<'w>(watches: impl Iterator<Item = &'w Watch> + Clone) -> Option<Hist
 fn events(watch: &Watch, batch: &Batch, positions: Vec<usize>) -> Vec<Event> {
     let events = positions.into_iter().map(|position| batch.event(position));
     let new = events.filter(|(event, _)| event.kv.mod_revision >= watch.next.0);
-    let wanted = new.filter(|(event, _)| match event.deleted {
-        true => !watch.without_deletes,
-        false => !watch.without_puts,
+    let wanted = new.filter(|(event, _)| {
+        if event.deleted {
+            !watch.without_deletes
+        } else {
+            !watch.without_puts
+        }
     });
     let events = wanted.map(|(event, before)| Event {
-        r#type: match event.deleted {
-            true => EventType::Delete as i32,
-            false => EventType::Put as i32,
+        r#type: if event.deleted {
+            EventType::Delete as i32
+        } else {
+            EventType::Put as i32
         },
         kv: Some(KeyValue::from(event.kv.clone())),
         prev_kv: before

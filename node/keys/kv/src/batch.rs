@@ -129,9 +129,10 @@ impl Usage {
     /// Counts the read of a record. Fails if the reads of the entry exceed their budget: all
     /// managers wait for them.
     pub(super) fn charge_read(&mut self, bytes: usize) -> Result<(), Abort> {
-        match self.read_budget.charge_record(bytes) {
-            true => Ok(()),
-            false => Err(super::txn::too_many_reads()),
+        if self.read_budget.charge_record(bytes) {
+            Ok(())
+        } else {
+            Err(super::txn::too_many_reads())
         }
     }
 

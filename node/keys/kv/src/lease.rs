@@ -49,9 +49,10 @@ impl Batch<'_, '_> {
     fn new_lease_id(&self, context: &CommandContext, wanted: u64) -> Result<u64, Abort> {
         let is_used = |id| Ok::<_, Error>(self.over.get(&keys::lease(id))?.is_some());
         if wanted != 0 {
-            return match is_used(wanted)? {
-                false => Ok(wanted),
-                true => Err(refuse(Refusal::Conflict, "there is a lease with this id")),
+            return if is_used(wanted)? {
+                Err(refuse(Refusal::Conflict, "there is a lease with this id"))
+            } else {
+                Ok(wanted)
             };
         }
         // A client may have chosen the index of this entry before.

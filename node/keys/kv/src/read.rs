@@ -424,9 +424,10 @@ pub(super) fn check_span(key: &[u8], range_end: &[u8]) -> Result<(), &'static st
         return Err("the key is empty");
     }
     // The stores have their own limits, and one of them panics on longer keys.
-    match key.len().max(range_end.len()) > KEY_BYTES_MAX {
-        true => Err("the key is too long"),
-        false => Ok(()),
+    if key.len().max(range_end.len()) > KEY_BYTES_MAX {
+        Err("the key is too long")
+    } else {
+        Ok(())
     }
 }
 
@@ -485,12 +486,13 @@ fn read_latest(view: &dyn View, span: &KeyRange, answer: &mut GetBuilder<'_>) ->
         if !answer.charge_record(raw.len()) {
             break;
         }
-        let kv = match answer.count_only {
-            true => KeyValue {
+        let kv = if answer.count_only {
+            KeyValue {
                 key: keys::user_key(&key),
                 ..KeyValue::default()
-            },
-            false => decode::<StoredKey>("current key", raw)?.kv,
+            }
+        } else {
+            decode::<StoredKey>("current key", raw)?.kv
         };
         if !answer.push(kv) {
             break;

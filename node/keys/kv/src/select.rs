@@ -38,9 +38,10 @@ impl Selection {
             Some(Target::Value) => a.value.cmp(&b.value),
             Some(target) => number(Some(a), target).cmp(&number(Some(b), target)),
         };
-        match self.is_descending {
-            false => kvs.sort_by(compare),
-            true => kvs.sort_by(|a, b| Ordering::reverse(compare(a, b))),
+        if self.is_descending {
+            kvs.sort_by(|a, b| Ordering::reverse(compare(a, b)));
+        } else {
+            kvs.sort_by(compare);
         }
     }
 }

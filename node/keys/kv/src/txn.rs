@@ -250,9 +250,10 @@ impl<'a> Batch<'_, 'a> {
 
 /// The steps that are executed.
 fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
-    match succeeded {
-        true => &txn.success,
-        false => &txn.failure,
+    if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
     }
 }
 

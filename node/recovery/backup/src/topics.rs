@@ -89,13 +89,14 @@ impl StoredPartition {
             Some(next) => header.base_offset == next,
             None => (header.base_offset..header.next_offset()).contains(&offset),
         };
-        match follows && header.next_offset() <= self.end_offset {
-            true => Ok(header),
-            false => Err(format!(
+        if follows && header.next_offset() <= self.end_offset {
+            Ok(header)
+        } else {
+            Err(format!(
                 "the batch at offset {offset} has the offsets {} to {}",
                 header.base_offset,
                 header.next_offset() - 1
-            )),
+            ))
         }
     }
 }

@@ -61,9 +61,10 @@ pub fn open_remote(
         retry_timeout: Duration::from_secs(10),
         ..RetryConfig::default()
     };
-    let location = match location.contains("://") {
-        true => Location::Bucket(crate::open_with(location, variables, Access::Write, retry)?),
-        false => Location::Dir(location.into()),
+    let location = if location.contains("://") {
+        Location::Bucket(crate::open_with(location, variables, Access::Write, retry)?)
+    } else {
+        Location::Dir(location.into())
     };
     let mut builder = Builder::new_multi_thread();
     let builder = builder.worker_threads(1).thread_name("remote-storage");

@@ -407,11 +407,12 @@ impl Comparison {
         let others = others.concat().join(", ");
         let names = self.hashes.keys().chain(self.damaged.keys());
         let copies: BTreeSet<&String> = names.chain(self.not_verified.keys()).collect();
-        let advice = match largest.len() * 2 > copies.len() {
-            true => format!(
+        let advice = if largest.len() * 2 > copies.len() {
+            format!(
                 "stop {others} (one at a time), keep the data directory as evidence, and start with an empty one; first check that no partition has its only replica there"
-            ),
-            false => "no majority agrees: remove nothing, and save each copy with `seaworthy backup create --node NAME`".to_owned(),
+            )
+        } else {
+            "no majority agrees: remove nothing, and save each copy with `seaworthy backup create --node NAME`".to_owned()
         };
         let largest = largest.join(", ");
         Some(format!("{others} DIFFERS from {largest}\n    {advice}"))

@@ -222,9 +222,10 @@ fn replicas_in(
     knobs: &Knobs,
 ) -> Result<Vec<(GroupId, SurvivingReplica)>, String> {
     if !dirs.groups_log.is_dir() {
-        return match groups_log::is_used(dirs) {
-            true => Err("the log of its partitions is missing: is groups/ mounted?".to_owned()),
-            false => Ok(Vec::new()),
+        return if groups_log::is_used(dirs) {
+            Err("the log of its partitions is missing: is groups/ mounted?".to_owned())
+        } else {
+            Ok(Vec::new())
         };
     }
     let opened = Wal::open(&dirs.groups_log, wal_options(knobs));

@@ -179,9 +179,10 @@ fn readable_log(dirs: &Dirs, knobs: &Knobs) -> (Option<MemberRef>, GroupLog) {
 fn newest_state(dirs: &Dirs, cluster: Option<ClusterId>, knobs: &Knobs) -> Result<State, String> {
     let stored = match Store::open(&dirs.store, knobs) {
         Ok(store) => State::of_store(store).and_then(|state| {
-            match cluster.is_none_or(|cluster| cluster == state.cluster) {
-                true => Ok(state),
-                false => Err("the store belongs to another cluster".to_owned()),
+            if cluster.is_none_or(|cluster| cluster == state.cluster) {
+                Ok(state)
+            } else {
+                Err("the store belongs to another cluster".to_owned())
             }
         }),
         Err(error @ store::Error::Unusable { .. }) => Err(error.to_string()),
@@ -189,9 +190,10 @@ fn newest_state(dirs: &Dirs, cluster: Option<ClusterId>, knobs: &Knobs) -> Resul
     };
     let cluster = stored.as_ref().map(|state| state.cluster).ok().or(cluster);
     let applied = stored.as_ref().map_or(Index(0), |state| state.applied.0);
-    let files = match dirs.snapshots.is_dir() {
-        true => snapshot::list(&dirs.snapshots).map_err(|error| error.to_string())?,
-        false => Vec::new(),
+    let files = if dirs.snapshots.is_dir() {
+        snapshot::list(&dirs.snapshots).map_err(|error| error.to_string())?
+    } else {
+        Vec::new()
     };
     for file in files {
         let is_wanted = |meta: &snapshot::Meta| {

@@ -245,22 +245,23 @@ impl Problems {
             let text = error.message.chars().filter(|one| !one.is_control());
             text.take(PROBLEM_LEN_MAX).collect::<String>()
         });
-        let known = context
-            .handle
-            .site()
-            .and_then(|site| match self.is_witness {
-                true => site.witness_problem.clone(),
-                false => site.problem.clone(),
-            });
+        let known = context.handle.site().and_then(|site| {
+            if self.is_witness {
+                site.witness_problem.clone()
+            } else {
+                site.problem.clone()
+            }
+        });
         if context.term.is_none() || problem == known {
             return;
         }
         if known.is_none() {
             tracing::warn!(problem, "this site has a problem: see `site status`");
         }
-        let change = match self.is_witness {
-            true => SiteChange::WitnessProblem(problem),
-            false => SiteChange::Problem(problem),
+        let change = if self.is_witness {
+            SiteChange::WitnessProblem(problem)
+        } else {
+            SiteChange::Problem(problem)
         };
         // After a failure, a later call reports it.
         context.commit(change).await.ok();

@@ -133,9 +133,10 @@ impl<'a> Follower<'a> {
             context.commit(SiteStep::Continue(Nothing {})).await?;
             self.is_uncertain = false;
         }
-        let own = match self.is_behind {
-            true => context.handle.site_feed(FeedQuery::Position).await?,
-            false => work_locally(context).await?,
+        let own = if self.is_behind {
+            context.handle.site_feed(FeedQuery::Position).await?
+        } else {
+            work_locally(context).await?
         };
         let phase = own.phase();
         if phase != Phase::Idle {

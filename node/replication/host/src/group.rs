@@ -197,9 +197,10 @@ impl<M: StateMachine> Group<M> {
                     error,
                     snapshot::Error::LowSpace { .. } | snapshot::Error::NoSpace { .. }
                 );
-                Input::SnapshotTaken(Err(match is_short {
-                    true => NotTaken::NoSpace,
-                    false => NotTaken::Failed,
+                Input::SnapshotTaken(Err(if is_short {
+                    NotTaken::NoSpace
+                } else {
+                    NotTaken::Failed
                 }))
             }
             GroupResult::SnapshotUnreadable(index) => Input::SnapshotUnreadable(index),

@@ -370,9 +370,10 @@ impl LogWriter {
             wal.release(group, index);
             let slow = wal.slow_groups(space_bytes);
             let must_read = !slow.is_empty() && !is_moving.swap(true, Ordering::Relaxed);
-            Ok::<_, String>(match must_read {
-                true => Begun::Reads(Box::new(slow), is_moving),
-                false => Begun::Trimmed(trim(&mut wal, slow.without_reading())?),
+            Ok::<_, String>(if must_read {
+                Begun::Reads(Box::new(slow), is_moving)
+            } else {
+                Begun::Trimmed(trim(&mut wal, slow.without_reading())?)
             })
         });
         let trimmed = async move {

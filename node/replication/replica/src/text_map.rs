@@ -118,14 +118,13 @@ impl TextMap {
         let at = command.iter().position(|byte| *byte == b'=')?;
         let (key, value) = (command.slice(..at), command.slice(at + 1..));
         let records = Arc::make_mut(&mut self.records);
-        let before = match value.is_empty() {
-            true => records.remove(&key),
-            false => {
-                self.hash = self
-                    .hash
-                    .wrapping_add(base::view::record_hash(&key, &value));
-                records.insert(key.clone(), value)
-            }
+        let before = if value.is_empty() {
+            records.remove(&key)
+        } else {
+            self.hash = self
+                .hash
+                .wrapping_add(base::view::record_hash(&key, &value));
+            records.insert(key.clone(), value)
         };
         if let Some(before) = &before {
             self.hash = self

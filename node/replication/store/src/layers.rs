@@ -209,9 +209,12 @@ impl Layers {
         self.check_space(table.bytes())?;
         let written = write_tables(&self.keyspace, |sink| {
             let mut records = table.scan(Bound::Unbounded, Bound::Unbounded, u64::MAX);
-            records.try_for_each(|(key, value)| match self.is_dropped() {
-                true => Err(Error::unusable("it was dropped")),
-                false => sink(&key, value.as_deref()),
+            records.try_for_each(|(key, value)| {
+                if self.is_dropped() {
+                    Err(Error::unusable("it was dropped"))
+                } else {
+                    sink(&key, value.as_deref())
+                }
             })
         });
         if self.is_dropped() {
@@ -237,9 +240,10 @@ impl Layers {
 
     /// Whether too many tables are not merged for another flush.
     fn must_merge(&self) -> bool {
-        let runs_max = match self.merger.is_reclaiming() {
-            true => RUNS_MAX_RECLAIMING,
-            false => RUNS_MAX,
+        let runs_max = if self.merger.is_reclaiming() {
+            RUNS_MAX_RECLAIMING
+        } else {
+            RUNS_MAX
         };
         self.keyspace.tree.l0_run_count() >= runs_max && !self.is_dropped()
     }
@@ -267,9 +271,10 @@ impl Layers {
     /// flush that cannot succeed anyway.
     fn check_space(&self, bytes: usize) -> Result<(), Error> {
         let failed = |error: std::io::Error| Error::io("write to", &error);
-        match disk_space(&self.path).map_err(failed)?.free < bytes as u64 {
-            true => Err(failed(std::io::ErrorKind::StorageFull.into())),
-            false => Ok(()),
+        if disk_space(&self.path).map_err(failed)?.free < bytes as u64 {
+            Err(failed(std::io::ErrorKind::StorageFull.into()))
+        } else {
+            Ok(())
         }
     }
 
@@ -367,9 +372,10 @@ impl Layers {
             self.remove_merged()?;
             return Ok(Reclaimed::Some);
         }
-        Ok(match self.merge(Extent::All)? {
-            true => Reclaimed::All,
-            false => Reclaimed::Nothing,
+        Ok(if self.merge(Extent::All)? {
+            Reclaimed::All
+        } else {
+            Reclaimed::Nothing
         })
     }
 
@@ -404,18 +410,20 @@ impl Layers {
     pub(super) fn set_verified(&self) -> std::io::Result<()> {
         let _not_removed = lock(&self.flushing);
         self.verified.store(true, Ordering::Relaxed);
-        match self.is_dropped() {
-            true => Ok(()),
-            false => marker::write(&self.path, 0),
+        if self.is_dropped() {
+            Ok(())
+        } else {
+            marker::write(&self.path, 0)
         }
     }
 
     /// Sets the number of starts that did not verify the store, unless this one did.
     pub(super) fn set_unverified_starts(&self, starts: u32) -> std::io::Result<()> {
         let _not_removed = lock(&self.flushing);
-        match self.is_dropped() || self.is_verified() {
-            true => Ok(()),
-            false => marker::write(&self.path, starts),
+        if self.is_dropped() || self.is_verified() {
+            Ok(())
+        } else {
+            marker::write(&self.path, starts)
         }
     }
 

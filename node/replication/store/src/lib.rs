@@ -134,9 +134,10 @@ impl Error {
 
     fn io(what: &'static str, error: &std::io::Error) -> Self {
         let why = error.to_string();
-        match is_shortage(error) || error.kind() == StorageFull {
-            true => Error::Shortage { what, why },
-            false => Error::Failed { what, why },
+        if is_shortage(error) || error.kind() == StorageFull {
+            Error::Shortage { what, why }
+        } else {
+            Error::Failed { what, why }
         }
     }
 

@@ -69,16 +69,18 @@ fn check_keyspace(dir: &Path) -> Result<(), Error> {
         return Err(damaged(CURRENT));
     };
     let name = format!("v{}", u64::from_le_bytes(*number));
-    match xxh3_128(&read(&name)?) == u128::from_le_bytes(*checksum) {
-        true => Ok(()),
-        false => Err(damaged(&name)),
+    if xxh3_128(&read(&name)?) == u128::from_le_bytes(*checksum) {
+        Ok(())
+    } else {
+        Err(damaged(&name))
     }
 }
 
 /// A store that cannot be read is unusable, except if memory or file descriptors ran out.
 fn unreadable(path: &Path, error: &io::Error) -> Error {
-    match is_shortage(error) {
-        true => Error::io("check", error),
-        false => Error::unusable(format!("{} cannot be read: {error}", path.display())),
+    if is_shortage(error) {
+        Error::io("check", error)
+    } else {
+        Error::unusable(format!("{} cannot be read: {error}", path.display()))
     }
 }

@@ -147,9 +147,10 @@ pub(super) fn empty_all(dir: &Path) -> io::Result<Vec<u64>> {
         remove(&path)?;
         for name in names(&path)? {
             let below = path.join(name);
-            match fs::symlink_metadata(&below)?.is_dir() {
-                true => fs::remove_dir_all(&below)?,
-                false => fs::remove_file(&below)?,
+            if fs::symlink_metadata(&below)?.is_dir() {
+                fs::remove_dir_all(&below)?;
+            } else {
+                fs::remove_file(&below)?;
             }
         }
     }

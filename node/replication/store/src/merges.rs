@@ -68,9 +68,10 @@ impl Limit {
         if self.reclaiming.load(Ordering::Relaxed) && !self.merging_all.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        match disk_space(&self.path)?.free < self.spare {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if disk_space(&self.path)?.free < self.spare {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
         }
     }
 }
@@ -292,9 +293,10 @@ impl Merger {
             // It may have been removed in the meantime.
             let bytes = fs::metadata(dir.join(&name)).map_or(0, |metadata| metadata.len());
             let id = name.parse().ok();
-            match id.is_some_and(|id| used.contains(&id)) {
-                true => space.state += bytes,
-                false => space.temporary += bytes,
+            if id.is_some_and(|id| used.contains(&id)) {
+                space.state += bytes;
+            } else {
+                space.temporary += bytes;
             }
             existing.extend(id);
         }

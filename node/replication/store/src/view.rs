@@ -17,9 +17,10 @@ impl View for Flushed<'_> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan<'_> {
-        match end <= start {
-            true => Box::new(std::iter::empty()),
-            false => Box::new(self.0.range(start..end).map(record)),
+        if end <= start {
+            Box::new(std::iter::empty())
+        } else {
+            Box::new(self.0.range(start..end).map(record))
         }
     }
 }
@@ -94,9 +95,10 @@ impl View for StoreView {
 /// Converts an error of fjall for the state machine.
 pub(super) fn unreadable(error: &fjall::Error) -> base::view::Error {
     let why = error.to_string();
-    match super::io_cause(error).is_some_and(is_shortage) {
-        true => base::view::Error::Shortage { why },
-        false => base::view::Error::Unreadable { why },
+    if super::io_cause(error).is_some_and(is_shortage) {
+        base::view::Error::Shortage { why }
+    } else {
+        base::view::Error::Unreadable { why }
     }
 }
 

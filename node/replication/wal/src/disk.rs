@@ -187,12 +187,11 @@ mod tests {
     fn unreadable_page_reads_as_bad_sectors() {
         let read = |piece: &mut [u8], offset: u64| {
             let end = offset + piece.len() as u64;
-            match offset <= 5_000 && 5_000 < end {
-                true => Err(Errno::IO.into()),
-                false => {
-                    piece.fill(0);
-                    Ok(())
-                }
+            if offset <= 5_000 && 5_000 < end {
+                Err(Errno::IO.into())
+            } else {
+                piece.fill(0);
+                Ok(())
             }
         };
         let mut bytes = vec![1; 3 * PAGE_BYTES];

@@ -330,11 +330,12 @@ impl Error {
 
     /// An error while preparing a segment of `bytes`.
     fn preparing(source: io::Error, bytes: u64) -> Error {
-        match is_shortage(&source) {
-            true => Error::Full { bytes, source },
-            false => Error::Poisoned {
+        if is_shortage(&source) {
+            Error::Full { bytes, source }
+        } else {
+            Error::Poisoned {
                 why: format!("preparing a segment: {source}"),
-            },
+            }
         }
     }
 }

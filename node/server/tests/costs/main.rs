@@ -163,9 +163,10 @@ impl Node {
         if cost > CHEAP_BYTES {
             self.settle().await;
         }
-        let bound = match self.requires_keys {
-            true => STRANGER_BOUND_BYTES,
-            false => BOUND_BYTES,
+        let bound = if self.requires_keys {
+            STRANGER_BOUND_BYTES
+        } else {
+            BOUND_BYTES
         };
         let (cost_mib, bound_mib) = (cost / MIB, bound / MIB);
         assert!(

@@ -102,9 +102,10 @@ pub(crate) fn servers(machine: &str) -> Vec<IpAddr> {
         .filter_map(server)
         .take(SERVERS_MAX)
         .collect();
-    match servers.is_empty() {
-        true => vec![Ipv4Addr::LOCALHOST.into()],
-        false => servers,
+    if servers.is_empty() {
+        vec![Ipv4Addr::LOCALHOST.into()]
+    } else {
+        servers
     }
 }
 

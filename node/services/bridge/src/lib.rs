@@ -63,11 +63,13 @@ pub async fn networking(
         return Ok(Networking::default());
     }
     let host = host::Host::new(env, &worker.data_dir);
-    let possible = match advertised_host(worker).starts_with('[') {
-        true => Err("give the worker an IPv4 address with --advertise".to_owned()),
+    let possible = if advertised_host(worker).starts_with('[') {
+        Err("give the worker an IPv4 address with --advertise".to_owned())
+    } else if host.has_bridge().await {
         // A passing error must not move the containers of a restarted worker out of their network.
-        false if host.has_bridge().await => Ok(()),
-        false => host.probe().await,
+        Ok(())
+    } else {
+        host.probe().await
     };
     let Err(why) = possible else {
         let bridge = network::Bridge::new(env, host, worker, config, proxy);

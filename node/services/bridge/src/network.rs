@@ -214,12 +214,10 @@ impl Bridge {
             };
             rules.containers.push(*address);
             for (target, port) in assignment.port_map() {
-                match assignment.ports.contains(&port) {
-                    true => rules.task_ports.push((port, *address, target)),
-                    false if host_ports.is_some() => {
-                        rules.host_ports.push((port, *address, target))
-                    }
-                    false => {}
+                if assignment.ports.contains(&port) {
+                    rules.task_ports.push((port, *address, target));
+                } else if host_ports.is_some() {
+                    rules.host_ports.push((port, *address, target));
                 }
             }
         }

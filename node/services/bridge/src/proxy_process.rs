@@ -251,9 +251,10 @@ impl Process {
                 }
             }
         };
-        match self.has_local_tasks() {
-            true => Some(accepting.await),
-            false => clock.timeout(self.alone_max, accepting).await.ok(),
+        if self.has_local_tasks() {
+            Some(accepting.await)
+        } else {
+            clock.timeout(self.alone_max, accepting).await.ok()
         }
     }
 

@@ -74,9 +74,10 @@ impl Resolver {
                 lookup.send_replace(Some((clock.now(), found)));
             });
         }
-        match lookups[&address].receiver_count() < WAITING_MAX {
-            true => Ok(lookups[&address].subscribe()),
-            false => Err(io::Error::other("too many clients wait for its host name")),
+        if lookups[&address].receiver_count() < WAITING_MAX {
+            Ok(lookups[&address].subscribe())
+        } else {
+            Err(io::Error::other("too many clients wait for its host name"))
         }
     }
 }

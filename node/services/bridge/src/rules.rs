@@ -34,13 +34,14 @@ impl Rules {
         };
         let ports = set(|own| format!("{:?}", veth(own)));
         let sources = set(|own| format!("{:?} . {} . {own}", veth(own), mac(own)));
-        let rules = match self.containers.is_empty() {
-            true => String::new(),
-            false => format!(
+        let rules = if self.containers.is_empty() {
+            String::new()
+        } else {
+            format!(
                 "iifname . ether saddr . ip saddr {{ {sources} }} accept
     iifname . ether saddr . arp saddr ip {{ {sources} }} accept
     iifname {{ {ports} }} drop"
-            ),
+            )
         };
         let table = self.subnet.table();
         format!(
@@ -64,12 +65,13 @@ table bridge {table} {{
             .iter()
             .map(Ipv4Net::to_string)
             .collect();
-        let from_peers = match peers.is_empty() {
-            true => String::new(),
-            false => format!(
+        let from_peers = if peers.is_empty() {
+            String::new()
+        } else {
+            format!(
                 "ip saddr {{ {} }} fib daddr type local jump task_ports",
                 peers.join(", ")
-            ),
+            )
         };
         let both = "meta l4proto { tcp, udp } th";
         let task_ports = dnat(both, &self.task_ports);

@@ -112,10 +112,11 @@ impl WarrenHealth {
 fn http_check(endpoint: &str) -> Option<HealthCheck> {
     let rest = endpoint.strip_prefix("http://")?;
     let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let port = match address.contains(':') {
-        true => local_port(address),
-        false => local_port(&format!("{address}:80")),
-    }?;
+    let port = (if address.contains(':') {
+        local_port(address)
+    } else {
+        local_port(&format!("{address}:80"))
+    })?;
     let path = format!("/{path}");
     Some(HealthCheck::Http { port, path })
 }

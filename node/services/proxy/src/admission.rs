@@ -148,9 +148,10 @@ impl Inner {
             burst => part(burst),
         };
         let never_waits = threshold.is_some() && class == Class::Low;
-        let longest = match never_waits || self.delayed >= part(rules.waiting_max) {
-            true => Duration::ZERO,
-            false => longest,
+        let longest = if never_waits || self.delayed >= part(rules.waiting_max) {
+            Duration::ZERO
+        } else {
+            longest
         };
         let delay = self.rate.reserve(rules.rate_max, burst, now, longest);
         let delay = delay.ok_or(threshold.map_or(Refused::Limit, |_| Refused::Shed))?;

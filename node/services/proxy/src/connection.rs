@@ -79,9 +79,10 @@ impl ConnectionGuard {
         };
         let (task, now) = (self.choice.task, self.clock.now());
         let mut pool = self.shared.pool();
-        let works_again = match self.is_judged.swap(true, Ordering::Relaxed) {
-            false => pool.judge(&self.choice, outcome, now),
-            true => pool.judge_again(task, outcome, now),
+        let works_again = if self.is_judged.swap(true, Ordering::Relaxed) {
+            pool.judge_again(task, outcome, now)
+        } else {
+            pool.judge(&self.choice, outcome, now)
         };
         let ejected = pool.observe(task, sample, now);
         drop(pool);

@@ -97,9 +97,10 @@ pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
     // Set with GOAWAY. That takes effect only when the client answers a PING, which it may not do.
     let mut refuses_from: Option<Instant> = None;
     loop {
-        match calls.is_empty() {
-            true => quiet.set_once(quiet_max),
-            false => quiet.clear(),
+        if calls.is_empty() {
+            quiet.set_once(quiet_max);
+        } else {
+            quiet.clear();
         }
         tokio::select! {
             biased; // Requests that were reset end before new ones begin.
@@ -112,9 +113,10 @@ pub(crate) async fn serve(client: Client, stream: Stream) -> Result<(), Error> {
                 let Some((request, mut respond)) = accepted.transpose()? else {
                     return Ok(());
                 };
-                match refuses_from.is_some_and(|from| from <= clock.now()) {
-                    true => respond.send_reset(Reason::REFUSED_STREAM),
-                    false => calls.push(relay.answer(request, respond)),
+                if refuses_from.is_some_and(|from| from <= clock.now()) {
+                    respond.send_reset(Reason::REFUSED_STREAM);
+                } else {
+                    calls.push(relay.answer(request, respond));
                 }
                 continue;
             }

@@ -235,9 +235,10 @@ impl Pool {
                 best = Some((order, *task, format!("{}:{port}", backend.host)));
             }
         }
-        let (_, task, address) = best.ok_or(match has_stopped && !has_tried {
-            true => Nobody::Broken,
-            false => Nobody::Wait,
+        let (_, task, address) = best.ok_or(if has_stopped && !has_tried {
+            Nobody::Broken
+        } else {
+            Nobody::Wait
         })?;
         self.turn += 1;
         let member = self.members.entry(task).or_default();

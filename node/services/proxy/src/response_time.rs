@@ -48,9 +48,10 @@ impl ResponseTime {
 
     /// The sample of a response that begins now.
     pub(crate) fn sample(&self, is_server_error: bool) -> Sample {
-        match is_server_error {
-            true => Sample::ServerError,
-            false => Sample::Served(self.asked_at().map(|at| self.clock.now().since(at))),
+        if is_server_error {
+            Sample::ServerError
+        } else {
+            Sample::Served(self.asked_at().map(|at| self.clock.now().since(at)))
         }
     }
 

@@ -115,9 +115,10 @@ fn pause(rules: &Rules, sent: u32, random: u32) -> Duration {
     for _ in 1..sent {
         pause = (pause.saturating_mul(rules.multiplier_percent) / 100).min(longest);
     }
-    match rules.jitter {
-        true => pause - (pause / 2).saturating_mul(random) / u32::MAX,
-        false => pause,
+    if rules.jitter {
+        pause - (pause / 2).saturating_mul(random) / u32::MAX
+    } else {
+        pause
     }
 }
 
@@ -209,12 +210,11 @@ mod tests {
         fn attempts_are_bounded(steps in prop::collection::vec(any::<bool>(), 0..500)) {
             let (mut budget, mut connections, mut attempts) = (Budget::default(), 0, 0);
             for is_new in steps {
-                match is_new {
-                    true => {
-                        budget.earn();
-                        connections += 1;
-                    }
-                    false => attempts += u32::from(budget.spend()),
+                if is_new {
+                    budget.earn();
+                    connections += 1;
+                } else {
+                    attempts += u32::from(budget.spend());
                 }
                 prop_assert!(attempts <= 20 + connections / 5);
             }

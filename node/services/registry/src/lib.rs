@@ -93,9 +93,10 @@ pub fn images(file: Option<&Path>) -> Result<Images, String> {
 
 /// Parses the text of a credentials file.
 fn credentials(text: &str) -> Result<Credentials, String> {
-    match text.is_empty() {
-        true => Ok(Credentials::default()),
-        false => Credentials::parse(text),
+    if text.is_empty() {
+        Ok(Credentials::default())
+    } else {
+        Credentials::parse(text)
     }
 }
 
@@ -152,9 +153,10 @@ impl Registries {
         let registry = reference.resolve_registry();
         let is_port = |rest: &str| rest.is_empty() || rest.starts_with(':');
         let is_near = |host: &str| registry.strip_prefix(host).is_some_and(is_port);
-        let client = match LOOPBACK.into_iter().any(is_near) {
-            true => clients.plain.clone(),
-            false => clients.secure.clone(),
+        let client = if LOOPBACK.into_iter().any(is_near) {
+            clients.plain.clone()
+        } else {
+            clients.secure.clone()
         };
         let auth = clients.credentials.of(registry);
         Ok(ImageClient {
@@ -219,9 +221,10 @@ fn refusal(what: &str, error: &OciDistributionError) -> Error {
         Oci::ImageManifestNotFoundError(_) | Oci::UrlParseError(_) => Error::Refused(why),
         Oci::RegistryError { envelope, .. } => {
             let temporary = |code: &OciErrorCode| matches!(code, OciErrorCode::Toomanyrequests);
-            match envelope.errors.iter().any(|one| temporary(&one.code)) {
-                true => Error::Unreachable(why),
-                false => Error::Refused(why),
+            if envelope.errors.iter().any(|one| temporary(&one.code)) {
+                Error::Unreachable(why)
+            } else {
+                Error::Refused(why)
             }
         }
         Oci::ServerError { code, .. }

@@ -103,9 +103,10 @@ const TOKEN: &str = "a-token-for-me";
 async fn token(headers: HeaderMap) -> (StatusCode, String) {
     let shown = headers.get("authorization");
     let wanted = format!("Basic {CREDENTIALS}");
-    match shown.is_some_and(|shown| shown == wanted.as_str()) {
-        true => (StatusCode::OK, json!({ "token": TOKEN }).to_string()),
-        false => (StatusCode::UNAUTHORIZED, String::new()),
+    if shown.is_some_and(|shown| shown == wanted.as_str()) {
+        (StatusCode::OK, json!({ "token": TOKEN }).to_string())
+    } else {
+        (StatusCode::UNAUTHORIZED, String::new())
     }
 }
 

@@ -476,9 +476,10 @@ impl Service {
             class: current.class,
             feature: current.feature.clone().filter(|_| has_port),
             slo: current.slo.filter(|_| has_port),
-            traffic: match keeps_limits {
-                true => earlier.traffic.with_limits_of(&current.traffic),
-                false => earlier.traffic,
+            traffic: if keeps_limits {
+                earlier.traffic.with_limits_of(&current.traffic)
+            } else {
+                earlier.traffic
             },
             ..earlier.clone()
         }

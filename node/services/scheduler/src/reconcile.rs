@@ -397,9 +397,10 @@ pub(super) fn backoff(service: &Service, slot: &Slot<'_>, version: u64) -> (u32,
     let ran_ms = last
         .up_since_ms()
         .map_or(0, |since| last.changed_ms.saturating_sub(since));
-    let failures = match ran_ms >= restart.window_ms.max(1) {
-        true => 1,
-        false => last.failures.saturating_add(1),
+    let failures = if ran_ms >= restart.window_ms.max(1) {
+        1
+    } else {
+        last.failures.saturating_add(1)
     };
     let doublings = (failures - 1).min(32);
     let delay_ms = restart.delay_ms.max(1).saturating_mul(1 << doublings);

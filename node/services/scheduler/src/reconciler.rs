@@ -178,8 +178,9 @@ fn affected_service(old: Option<&Task>, new: Option<&Task>) -> Option<ServiceId>
 /// Updates whether a task is pending.
 fn note_pending(pending: &mut BTreeSet<TaskId>, id: TaskId, task: Option<&Task>) {
     let waits = |task: &Task| task.state == State::Pending && task.desired == Desired::Run;
-    match task.is_some_and(waits) {
-        true => pending.insert(id),
-        false => pending.remove(&id),
+    if task.is_some_and(waits) {
+        pending.insert(id)
+    } else {
+        pending.remove(&id)
     };
 }

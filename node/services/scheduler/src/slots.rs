@@ -344,15 +344,17 @@ pub(super) fn preferred_task<'a>(
     let paused = service.rollout.phase == Phase::Paused;
     slot.live().max_by_key(|task| {
         let is_current = task.version == service.current.template_version;
-        let right = match paused {
-            true => !is_current && service.ramp().is_some(),
-            false => is_current,
+        let right = if paused {
+            !is_current && service.ramp().is_some()
+        } else {
+            is_current
         };
         let stays = !is_drained(view, task);
         let id = task.id.0;
-        match service.rebalancing {
-            true => (right, stays, true, id),
-            false => (right, stays, task.is_available(), u64::MAX - id),
+        if service.rebalancing {
+            (right, stays, true, id)
+        } else {
+            (right, stays, task.is_available(), u64::MAX - id)
         }
     })
 }

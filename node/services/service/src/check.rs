@@ -55,9 +55,10 @@ impl Spec {
         if self.labels.keys().any(String::is_empty) {
             faults.push("`labels` has an empty key: set it or remove the label".to_owned());
         }
-        match faults.is_empty() {
-            true => Ok(()),
-            false => Err(faults),
+        if faults.is_empty() {
+            Ok(())
+        } else {
+            Err(faults)
         }
     }
 

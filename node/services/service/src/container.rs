@@ -302,9 +302,10 @@ pub fn normal_path(path: &str) -> String {
         .split('/')
         .filter(|part| !matches!(*part, "" | "."))
         .collect();
-    match path.starts_with('/') {
-        true => format!("/{}", parts.join("/")),
-        false => path.to_owned(),
+    if path.starts_with('/') {
+        format!("/{}", parts.join("/"))
+    } else {
+        path.to_owned()
     }
 }
 

@@ -59,9 +59,12 @@ impl Spec {
             .next()
             .and_then(|slot| slot.parse().ok())
             .filter(is_wanted);
-        self.volumes.iter().any(|mount| match mount.per_replica {
-            true => slot.is_some_and(|slot| mount.of_slot(slot).volume == name),
-            false => mount.volume == name,
+        self.volumes.iter().any(|mount| {
+            if mount.per_replica {
+                slot.is_some_and(|slot| mount.of_slot(slot).volume == name)
+            } else {
+                mount.volume == name
+            }
         })
     }
 

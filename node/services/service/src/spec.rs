@@ -389,9 +389,10 @@ impl JsonSchema for SecretMount {
 
     fn json_schema(all: &mut SchemaGenerator) -> Schema {
         let is_request = all.contract().is_deserialize();
-        let required: &[&str] = match is_request {
-            true => &["secret"],
-            false => &["secret", "target", "mode"],
+        let required: &[&str] = if is_request {
+            &["secret"]
+        } else {
+            &["secret", "target", "mode"]
         };
         let name = json_schema!({ "type": "string", "pattern": SECRET_NAME_PATTERN });
         let table = json_schema!({
@@ -412,9 +413,10 @@ impl JsonSchema for SecretMount {
             "required": required,
             "additionalProperties": false,
         });
-        match is_request {
-            true => json_schema!({ "anyOf": [name, table] }),
-            false => table,
+        if is_request {
+            json_schema!({ "anyOf": [name, table] })
+        } else {
+            table
         }
     }
 }

@@ -527,9 +527,10 @@ impl Agent {
                 });
             }
             task_types::Effect::Start { attempt, until_ms } => {
-                let may_start = match task.must_stop() {
-                    true => Err("it was stopped before it could start"),
-                    false => Ok(until_ms),
+                let may_start = if task.must_stop() {
+                    Err("it was stopped before it could start")
+                } else {
+                    Ok(until_ms)
                 };
                 self.start(assignment, attempt, may_start);
             }

@@ -86,9 +86,10 @@ impl ClusterBroker {
     }
 
     fn find_for_backup(&self, place: &TopicPartition) -> Result<Led, ErrorCode> {
-        let led = match place.topic == OFFSETS && place.partition == 0 {
-            true => self.shared.offsets()?,
-            false => self.shared.find(place)?,
+        let led = if place.topic == OFFSETS && place.partition == 0 {
+            self.shared.offsets()?
+        } else {
+            self.shared.find(place)?
         };
         *lock(&led.local.backup_read) = Some(self.shared.clock.now());
         Ok(led)

@@ -231,9 +231,10 @@ impl ClusterBroker {
         let groups = &self.shared.groups;
         let confirmed = groups.wait_for_read(led.group, Consistency::Linearizable);
         confirmed.await.map_err(|_| otherwise)?;
-        match self.shared.leads(led.group) == Some(led.term) {
-            true => Ok(()),
-            false => Err(otherwise),
+        if self.shared.leads(led.group) == Some(led.term) {
+            Ok(())
+        } else {
+            Err(otherwise)
         }
     }
 }
@@ -269,9 +270,10 @@ impl Broker for ClusterBroker {
         Cluster {
             id: status.cluster_id.to_string(),
             // Every broker accepts what only Kafka's controller does.
-            controller: match has_leader {
-                true => leader,
-                false => broker_id(status.id),
+            controller: if has_leader {
+                leader
+            } else {
+                broker_id(status.id)
             },
             brokers,
         }

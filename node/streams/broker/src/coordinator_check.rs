@@ -112,9 +112,10 @@ impl CoordinatorCheck {
             Ok(applied) => {
                 // An entry after `view` may name another coordinator.
                 known.index = known.index.max(applied.min(view.index()));
-                match known.index >= index {
-                    true => Ok(()),
-                    false => Err(format!("{who} and is behind the leader")),
+                if known.index >= index {
+                    Ok(())
+                } else {
+                    Err(format!("{who} and is behind the leader"))
                 }
             }
             Err(error) => {

@@ -149,9 +149,10 @@ pub(crate) fn write(
 
 fn describe(batch: &Bytes) -> Option<CopiedBatch> {
     let header = Header::parse(batch).ok()?;
-    let is_commit = match header.is_control() {
-        true => Some(records::is_commit_marker(batch)?),
-        false => None,
+    let is_commit = if header.is_control() {
+        Some(records::is_commit_marker(batch)?)
+    } else {
+        None
     };
     Some(CopiedBatch {
         leader_epoch: header.leader_epoch,

@@ -344,9 +344,10 @@ impl Machine {
     }
 
     fn save_if_due(&mut self) -> Result<(), String> {
-        match self.unsaved_bytes < self.sizes.unsaved_bytes_max.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => self.try_save(),
+        if self.unsaved_bytes < self.sizes.unsaved_bytes_max.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            self.try_save()
         }
     }
 
@@ -562,9 +563,10 @@ impl Failure {
     pub(crate) fn io(doing: &'static str) -> impl FnOnce(std::io::Error) -> Failure {
         move |error| {
             let reason = format!("{doing}: {error}");
-            match is_shortage(&error) {
-                true => Failure::Full(reason),
-                false => Failure::Broken(reason),
+            if is_shortage(&error) {
+                Failure::Full(reason)
+            } else {
+                Failure::Broken(reason)
             }
         }
     }

@@ -152,9 +152,10 @@ fn fence_reports(
             Step::Report
         }
         Step::Promote(node) if reported_absent.get(&node).is_some_and(is_accepted) => {
-            match status.is_confirmed {
-                true => Step::Report,
-                false => Step::Wait,
+            if status.is_confirmed {
+                Step::Report
+            } else {
+                Step::Wait
             }
         }
         step => step,
@@ -188,9 +189,10 @@ fn next_step(
     let replicas = &partition.replicas;
     // Clients, and the removal of managers, go by the reported voters.
     if !is_same(voters, &partition.voters) || !absent(status, partition).is_empty() {
-        return match status.is_confirmed {
-            true => Step::Report,
-            false => Step::Wait,
+        return if status.is_confirmed {
+            Step::Report
+        } else {
+            Step::Wait
         };
     }
     let is_active = |node: &NodeId| *node == me || peers.get(node).is_some_and(|one| one.is_active);

@@ -254,13 +254,15 @@ impl Reconciler {
         }
         let reopens = self.closed.values().map(|(_, at)| at.since(now));
         let pause = reopens.fold(pause, |pause, due| pause.min(due.max(RETRY_PAUSE)));
-        let pause = match self.removals.is_running() {
-            true => pause.min(RETRY_PAUSE),
-            false => pause,
+        let pause = if self.removals.is_running() {
+            pause.min(RETRY_PAUSE)
+        } else {
+            pause
         };
-        Ok(match is_moving {
-            true => pause.min(STEP_PAUSE),
-            false => pause,
+        Ok(if is_moving {
+            pause.min(STEP_PAUSE)
+        } else {
+            pause
         })
     }
 
@@ -357,23 +359,25 @@ impl Reconciler {
         // The only founder cannot open a damaged replica, but has got other voters since.
         let (founders, voters) = (&partition.founders, &partition.voters);
         let can_rejoin = founders.len() == 1 && voters.len() > 1;
-        let founders = match founders.contains(&status.id) {
-            true if !can_rejoin || !self.closed.contains_key(&group) => founders.clone(),
-            // It was added later, or has lost its state, and gets that from the leader.
-            _ => Vec::new(),
-        };
+        let founders =
+            if founders.contains(&status.id) && !(can_rejoin && self.closed.contains_key(&group)) {
+                founders.clone()
+            } else {
+                // It was added later, or has lost its state, and gets that from the leader.
+                Vec::new()
+            };
         let (index, term) = (partition.voters_index, partition.term);
         let (groups, removed) = (&self.shared.groups, RemovedBefore { index, term });
         // During a move the group may have voters that are not reported yet.
         let is_only_member = voters[..] == [status.id] && !partition.is_moving();
         let has_returned = partition.deleted.contains(&status.id);
-        let opened = match has_returned {
-            _ if is_only_member => {
-                let removed = has_returned.then_some(removed);
-                (groups.open_only_member(group, machine, founders, removed)).await
-            }
-            true => groups.rejoin(group, machine, removed).await,
-            false => groups.open(group, machine, founders).await,
+        let opened = if is_only_member {
+            let removed = has_returned.then_some(removed);
+            (groups.open_only_member(group, machine, founders, removed)).await
+        } else if has_returned {
+            groups.rejoin(group, machine, removed).await
+        } else {
+            groups.open(group, machine, founders).await
         };
         match opened {
             Ok(()) => {

@@ -142,9 +142,12 @@ impl Restorer {
 
     /// The partitions that lack records, or may, if the cluster is finished now.
     pub fn losses(&self) -> Vec<PartitionLoss> {
-        self.losses_by(|group| match self.partition(group).topic == OFFSETS {
-            true => self.coordinator.as_ref().map(|(_, contents)| *contents),
-            false => self.done.get(&group).map(|one| one.contents),
+        self.losses_by(|group| {
+            if self.partition(group).topic == OFFSETS {
+                self.coordinator.as_ref().map(|(_, contents)| *contents)
+            } else {
+                self.done.get(&group).map(|one| one.contents)
+            }
         })
     }
 
@@ -348,9 +351,10 @@ fn take_records(
         None => StreamLog::open(dir, options, start..start)?,
     };
     log.advance_start(start)?;
-    match (log.start(), log.end()) == (start, state.end) {
-        true => Ok(log),
-        false => Err("records are missing".into()),
+    if (log.start(), log.end()) == (start, state.end) {
+        Ok(log)
+    } else {
+        Err("records are missing".into())
     }
 }
 

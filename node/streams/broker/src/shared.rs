@@ -87,9 +87,10 @@ impl Shared {
         let term = self.leads(group).ok_or(ErrorCode::NotLeaderOrFollower)?;
         // A new leader is not ready before its own first command.
         let is_ready = lock(&local.state).partition.leader_term == term.0;
-        match is_ready {
-            true => Ok(Led { group, term, local }),
-            false => Err(ErrorCode::NotLeaderOrFollower),
+        if is_ready {
+            Ok(Led { group, term, local })
+        } else {
+            Err(ErrorCode::NotLeaderOrFollower)
         }
     }
 
@@ -190,9 +191,10 @@ impl Shared {
             let (proposed, site) = proposed?;
             let outcome = outcome_of(proposed.await)?;
             // The lease may have ended meanwhile, and the other site may have taken over.
-            match site.is_some_and(|control| !control.is_primary()) {
-                true => Err(ErrorCode::RequestTimedOut),
-                false => Ok(outcome),
+            if site.is_some_and(|control| !control.is_primary()) {
+                Err(ErrorCode::RequestTimedOut)
+            } else {
+                Ok(outcome)
             }
         }
     }
@@ -228,9 +230,10 @@ impl Shared {
         let view = self.control.view();
         let Some(partition) = view.streams().partitions.get(&group) else {
             // This node may not know the newest topics yet.
-            return Err(match group.0 <= view.streams().counters.groups {
-                true => ErrorCode::UnknownTopicOrPartition,
-                false => ErrorCode::LeaderNotAvailable,
+            return Err(if group.0 <= view.streams().counters.groups {
+                ErrorCode::UnknownTopicOrPartition
+            } else {
+                ErrorCode::LeaderNotAvailable
             });
         };
         let command = op.into_fenced(fence);

@@ -158,9 +158,10 @@ pub(crate) fn read(
 }
 
 fn failure(error: snapshot::Error) -> Failure {
-    match error.is_shortage() {
-        true => Failure::Full(error.to_string()),
-        false => Failure::Broken(error.to_string()),
+    if error.is_shortage() {
+        Failure::Full(error.to_string())
+    } else {
+        Failure::Broken(error.to_string())
     }
 }
 
@@ -352,9 +353,12 @@ pub(crate) mod tests {
         for good_checks in 0..=2 {
             crate::files::create(&dir).unwrap();
             let checks = std::cell::Cell::new(0);
-            let reserve = || match checks.replace(checks.get() + 1) < good_checks {
-                true => 0,
-                false => u64::MAX / 2,
+            let reserve = || {
+                if checks.replace(checks.get() + 1) < good_checks {
+                    0
+                } else {
+                    u64::MAX / 2
+                }
             };
             match super::read(&file, &dir, options, reserve) {
                 Ok((_, _, log)) => assert_eq!((good_checks, log.end()), (2, 6)),

@@ -58,9 +58,10 @@ pub(crate) async fn run(
             .is_reserve_near
             .store(is_reserve_near, Ordering::Relaxed);
         if shared.is_full.swap(is_full, Ordering::Relaxed) != is_full {
-            match is_full {
-                true => tracing::warn!("the disk is nearly full: this broker refuses records"),
-                false => tracing::info!("this broker accepts records again"),
+            if is_full {
+                tracing::warn!("the disk is nearly full: this broker refuses records");
+            } else {
+                tracing::info!("this broker accepts records again");
             }
         }
         if let Some(quota) = quota {
@@ -98,9 +99,10 @@ fn check_quota(shared: &Shared, used: u64, quota: u64) {
 }
 
 fn is_quota_reached(was_reached: bool, used: u64, quota: u64) -> bool {
-    let percent = match was_reached {
-        true => QUOTA_LEFT_PERCENT,
-        false => QUOTA_REACHED_PERCENT,
+    let percent = if was_reached {
+        QUOTA_LEFT_PERCENT
+    } else {
+        QUOTA_REACHED_PERCENT
     };
     u128::from(used) * 100 >= u128::from(quota) * percent
 }

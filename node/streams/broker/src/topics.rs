@@ -144,12 +144,13 @@ impl ClusterBroker {
 
     /// Refuses to turn remote storage on if this manager has none.
     fn check_remote(&self, settings: &BTreeMap<String, String>) -> Result<(), Refusal> {
-        match is_remote(settings) && !self.reads.has_remote() {
-            true => Err(Refusal {
+        if is_remote(settings) && !self.reads.has_remote() {
+            Err(Refusal {
                 code: ErrorCode::InvalidConfig,
                 message: format!("this manager has no remote storage: {NOT_CONFIGURED}"),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

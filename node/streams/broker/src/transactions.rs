@@ -135,9 +135,10 @@ impl TransactionCoordinator for ClusterBroker {
                 return Err(ErrorCode::UnknownServerError);
             };
             // A producer relies on it that the transactions of earlier epochs are complete.
-            match self.wait_for_markers(&led, sender.id).await {
-                true => Ok(producer),
-                false => Err(ErrorCode::ConcurrentTransactions),
+            if self.wait_for_markers(&led, sender.id).await {
+                Ok(producer)
+            } else {
+                Err(ErrorCode::ConcurrentTransactions)
             }
         })
     }

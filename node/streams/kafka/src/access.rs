@@ -180,9 +180,10 @@ impl Caller {
             Grant::Role(role) | Grant::Scoped(role, Kind::Topic, _) => *role >= Role::Operate,
             _ => false,
         };
-        match !self.is_checked() || self.grants.iter().any(writes) {
-            true => Ok(()),
-            false => Err(ErrorCode::ClusterAuthorizationFailed),
+        if !self.is_checked() || self.grants.iter().any(writes) {
+            Ok(())
+        } else {
+            Err(ErrorCode::ClusterAuthorizationFailed)
         }
     }
 
@@ -197,9 +198,10 @@ impl Caller {
         // Most answers of the protocol have no text that could name the right.
         if self.log.is_due() {
             let (user, missing) = (&self.user, error.missing.to_string());
-            let outcome = match self.is_checked() {
-                true => "refused",
-                false => "allowed only because auth is not required",
+            let outcome = if self.is_checked() {
+                "refused"
+            } else {
+                "allowed only because auth is not required"
             };
             tracing::warn!(?user, ?missing, "Kafka request {outcome}");
         }

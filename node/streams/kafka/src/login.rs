@@ -168,15 +168,14 @@ impl Login<'_> {
         // PLAIN sends the key itself.
         let mut mechanisms = vec![SCRAM.to_owned()];
         mechanisms.extend(self.is_private.then(|| PLAIN.to_owned()));
-        let (error_code, result) = match mechanisms.contains(&mechanism) {
-            true => (0, Ok(mechanism)),
-            false => {
-                let why = format!("the SASL mechanism must be {SCRAM}, or {PLAIN} with TLS");
-                (
-                    ErrorCode::UnsupportedSaslMechanism.number(),
-                    Err(Failure::Closed(why)),
-                )
-            }
+        let (error_code, result) = if mechanisms.contains(&mechanism) {
+            (0, Ok(mechanism))
+        } else {
+            let why = format!("the SASL mechanism must be {SCRAM}, or {PLAIN} with TLS");
+            (
+                ErrorCode::UnsupportedSaslMechanism.number(),
+                Err(Failure::Closed(why)),
+            )
         };
         self.send(envelope.answer(&SaslHandshakeResponse {
             error_code,

@@ -378,9 +378,10 @@ impl Connection {
             return Ok(false);
         };
         let (context, session) = (&self.context, &self.session);
-        let caller = match READS.contains(&key) {
-            true => context.caller(session)?,
-            false => context.confirmed_caller(session).await?,
+        let caller = if READS.contains(&key) {
+            context.caller(session)?
+        } else {
+            context.confirmed_caller(session).await?
         };
         self.pending.push_back(Pending {
             is_unchecked: !caller.is_checked() && key != PRODUCE,
@@ -403,9 +404,10 @@ impl Connection {
         let Some(first) = self.pending.front() else {
             return Ok(());
         };
-        match self.context.caller(&self.session)?.is_checked() && first.is_unchecked {
-            true => Err("the cluster requires rights now".to_owned()),
-            false => Ok(()),
+        if self.context.caller(&self.session)?.is_checked() && first.is_unchecked {
+            Err("the cluster requires rights now".to_owned())
+        } else {
+            Ok(())
         }
     }
 

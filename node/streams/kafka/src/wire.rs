@@ -51,9 +51,10 @@ impl Reader {
     }
 
     fn take(&mut self, length: usize) -> Result<Bytes, Malformed> {
-        match length <= self.bytes.len() {
-            true => Ok(self.bytes.split_to(length)),
-            false => Err(ENDS),
+        if length <= self.bytes.len() {
+            Ok(self.bytes.split_to(length))
+        } else {
+            Err(ENDS)
         }
     }
 
@@ -74,9 +75,10 @@ impl Reader {
         if self.is_flexible {
             return Ok((self.varint()? as usize).checked_sub(1));
         }
-        let length = match is_short {
-            true => i32::from(i16::read(self)?),
-            false => i32::read(self)?,
+        let length = if is_short {
+            i32::from(i16::read(self)?)
+        } else {
+            i32::read(self)?
         };
         match length {
             -1 => Ok(None),

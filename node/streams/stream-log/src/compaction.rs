@@ -302,9 +302,10 @@ impl Filter {
         if header.has_append_time() {
             latest_time = header.max_timestamp;
         }
-        let (codec, body) = match header.is_compressed() {
-            true => (GZIP, gzip(&body)),
-            false => (0, body),
+        let (codec, body) = if header.is_compressed() {
+            (GZIP, gzip(&body))
+        } else {
+            (0, body)
         };
         Kept::Part(batch::with_records(batch, codec, &body, count, latest_time))
     }

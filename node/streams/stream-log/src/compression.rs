@@ -44,9 +44,10 @@ fn read(reader: impl Read, bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
     let mut out = Vec::new();
     let mut reader = reader.take(bytes_max as u64 + 1);
     reader.read_to_end(&mut out).map_err(failed)?;
-    match out.len() <= bytes_max {
-        true => Ok(out),
-        false => Err(RecordsError::TooLong),
+    if out.len() <= bytes_max {
+        Ok(out)
+    } else {
+        Err(RecordsError::TooLong)
     }
 }
 

@@ -97,9 +97,10 @@ pub enum Error {
 
 impl Error {
     fn io(doing: &'static str, source: io::Error) -> Error {
-        match is_shortage(&source) {
-            true => Error::Full(source),
-            false => Error::Io { doing, source },
+        if is_shortage(&source) {
+            Error::Full(source)
+        } else {
+            Error::Io { doing, source }
         }
     }
 
@@ -282,9 +283,10 @@ impl StreamLog {
             empty.extend_from_slice(&last);
             last = self.read_segment(next, bytes_max.saturating_sub(empty.len()))?;
         }
-        match empty.is_empty() {
-            true => Ok(last),
-            false => Ok([&empty[..], &last].concat().into()),
+        if empty.is_empty() {
+            Ok(last)
+        } else {
+            Ok([&empty[..], &last].concat().into())
         }
     }
 
@@ -319,9 +321,10 @@ impl StreamLog {
     /// Begins a new segment if the last one has records before `offset`. Compaction changes only
     /// closed segments.
     pub fn close_before(&mut self, offset: i64) -> Result<(), Error> {
-        match self.last().bytes > 0 && self.last().base < offset {
-            true => self.begin_segment(self.end()),
-            false => Ok(()),
+        if self.last().bytes > 0 && self.last().base < offset {
+            self.begin_segment(self.end())
+        } else {
+            Ok(())
         }
     }
 
@@ -498,8 +501,9 @@ fn remove_others(dir: &Dir, names: &[String], used: &[i64]) -> io::Result<()> {
     for name in &others {
         dir.remove(name)?;
     }
-    match others.is_empty() {
-        true => Ok(()),
-        false => dir.sync(),
+    if others.is_empty() {
+        Ok(())
+    } else {
+        dir.sync()
     }
 }

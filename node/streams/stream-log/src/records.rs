@@ -175,9 +175,10 @@ impl Records {
     }
 
     fn timestamp(&self, own: i64) -> i64 {
-        match self.header.has_append_time() {
-            true => self.header.max_timestamp,
-            false => own,
+        if self.header.has_append_time() {
+            self.header.max_timestamp
+        } else {
+            own
         }
     }
 
@@ -264,9 +265,10 @@ impl<'a> Opened<'a> {
             }
             (next, count, bytes) = (delta + 1, count + 1, bytes + record.bytes.len());
         }
-        match count == header.record_count && bytes == opened.body.len() {
-            true => Ok(opened),
-            false => Err(RecordsError::Invalid),
+        if count == header.record_count && bytes == opened.body.len() {
+            Ok(opened)
+        } else {
+            Err(RecordsError::Invalid)
         }
     }
 

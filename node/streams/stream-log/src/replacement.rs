@@ -50,9 +50,10 @@ impl Writer {
     pub(crate) fn append(&mut self, batch: &[u8]) -> Result<(), Error> {
         self.fill_gap()?;
         self.add(batch)?;
-        match self.buffer.len() < BUFFER_BYTES {
-            true => Ok(()),
-            false => self.flush(),
+        if self.buffer.len() < BUFFER_BYTES {
+            Ok(())
+        } else {
+            self.flush()
         }
     }
 
@@ -140,9 +141,10 @@ impl StreamLog {
     /// Fails if retention has removed the segment that begins at `offset`.
     pub(crate) fn check_kept(&self, offset: i64) -> Result<(), Error> {
         let (start, end) = (self.start, self.end());
-        match self.segments[0].base <= offset {
-            true => Ok(()),
-            false => Err(Error::OutOfRange { offset, start, end }),
+        if self.segments[0].base <= offset {
+            Ok(())
+        } else {
+            Err(Error::OutOfRange { offset, start, end })
         }
     }
 }

@@ -188,9 +188,10 @@ pub(crate) fn read_exact(
     let bytes = usize::try_from(bytes).map_err(|error| damaged(base, position, error))?;
     file.read_at(bytes, position).map_err(|source| {
         let lost = source.kind() == io::ErrorKind::UnexpectedEof || is_unreadable(&source);
-        match lost {
-            true => damaged(base, position, source),
-            false => Error::io("reading a segment", source),
+        if lost {
+            damaged(base, position, source)
+        } else {
+            Error::io("reading a segment", source)
         }
     })
 }
@@ -205,9 +206,10 @@ pub(crate) fn damaged(base: i64, position: u64, detail: impl ToString) -> Error 
 
 /// Compares the checksum of all bytes of the segment `base` with the one in its index.
 pub(crate) fn compare_checksums(base: i64, found: u32, expected: u32) -> Result<(), Error> {
-    match found == expected {
-        true => Ok(()),
-        false => Err(damaged(base, 0, "the checksum of the segment is wrong")),
+    if found == expected {
+        Ok(())
+    } else {
+        Err(damaged(base, 0, "the checksum of the segment is wrong"))
     }
 }
 

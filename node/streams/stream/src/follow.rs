@@ -156,9 +156,10 @@ impl Partition {
             return Ok(Vec::new());
         }
         let keeps_records = self.start.max(records.start) < self.end;
-        let compacted_min = match keeps_records {
-            true => self.compacted_min.min(records.compacted_end),
-            false => records.compacted_end,
+        let compacted_min = if keeps_records {
+            self.compacted_min.min(records.compacted_end)
+        } else {
+            records.compacted_end
         };
         // The copy may have a record whose tombstone or marker the primary has removed.
         if keeps_records && records.compaction.tombstones_end > self.end.max(compacted_min) {

@@ -259,9 +259,10 @@ impl Groups {
         }
         let groups = self.groups.iter();
         let held: usize = groups.map(|(name, one)| name.len() + one.bytes()).sum();
-        match held - before + added.iter().sum::<usize>() > self.options.bytes_max {
-            true => Err(ErrorCode::CoordinatorNotAvailable),
-            false => Ok(()),
+        if held - before + added.iter().sum::<usize>() > self.options.bytes_max {
+            Err(ErrorCode::CoordinatorNotAvailable)
+        } else {
+            Ok(())
         }
     }
 
@@ -321,9 +322,10 @@ impl Groups {
     pub fn check_commit(&mut self, sender: &Sender, now: u64) -> Result<(), ErrorCode> {
         let is_simple = sender.generation < 0 && sender.member_id.is_empty();
         let Some(group) = self.groups.get(&sender.group) else {
-            return match is_simple {
-                true => Ok(()),
-                false => Err(ErrorCode::IllegalGeneration),
+            return if is_simple {
+                Ok(())
+            } else {
+                Err(ErrorCode::IllegalGeneration)
             };
         };
         if is_simple && group.members.is_empty() {

@@ -115,9 +115,10 @@ impl Offsets {
     }
 
     pub(crate) fn check_room(&self, group: &str) -> Result<(), ErrorCode> {
-        match self.groups.len() < GROUPS_MAX || self.groups.contains_key(group) {
-            true => Ok(()),
-            false => Err(ErrorCode::InvalidCommitOffsetSize),
+        if self.groups.len() < GROUPS_MAX || self.groups.contains_key(group) {
+            Ok(())
+        } else {
+            Err(ErrorCode::InvalidCommitOffsetSize)
         }
     }
 
@@ -133,9 +134,10 @@ impl Offsets {
         });
         let growth: usize = growth.sum();
         let name = known.map_or(OVERHEAD_BYTES + group.len(), |_| 0);
-        match growth == 0 || self.bytes + name + growth <= BYTES_MAX {
-            true => Ok(()),
-            false => Err(ErrorCode::InvalidCommitOffsetSize),
+        if growth == 0 || self.bytes + name + growth <= BYTES_MAX {
+            Ok(())
+        } else {
+            Err(ErrorCode::InvalidCommitOffsetSize)
         }
     }
 

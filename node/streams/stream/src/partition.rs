@@ -212,10 +212,13 @@ impl Partition {
                 Ok(()) => Outcome::Done,
                 Err(code) => Outcome::Refused(code),
             },
-            Op::End(end) => match self.transactions.end(*end, self.end) {
-                true => self.take_offsets(1),
-                false => Outcome::Done,
-            },
+            Op::End(end) => {
+                if self.transactions.end(*end, self.end) {
+                    self.take_offsets(1)
+                } else {
+                    Outcome::Done
+                }
+            }
         };
         let after = (self.start, self.end, self.leader_epoch);
         debug_assert!(before.0 <= after.0 && before.1 <= after.1 && before.2 <= after.2);
@@ -388,9 +391,10 @@ impl Partition {
         // A restore may have lost batches that a running producer knows as written. Until its first
         // batch after that, a gap says as little as that of an unknown producer.
         let newest = producer.batches.last();
-        let gap = match newest.is_some_and(|one| one.base_offset < self.restored_end) {
-            true => ErrorCode::UnknownProducerId,
-            false => ErrorCode::OutOfOrderSequenceNumber,
+        let gap = if newest.is_some_and(|one| one.base_offset < self.restored_end) {
+            ErrorCode::UnknownProducerId
+        } else {
+            ErrorCode::OutOfOrderSequenceNumber
         };
         let epoch = i32::from(batch.producer_epoch);
         if epoch < producer.epoch {
@@ -417,9 +421,10 @@ impl Partition {
         }
         // Numbers continue at 0 after the greatest one, so compare their distance.
         let is_older = plus(last, -last_sequence) < i32::MAX / 2;
-        match is_older {
-            true => Err(Outcome::Duplicate { base_offset: None }),
-            false => refused(gap),
+        if is_older {
+            Err(Outcome::Duplicate { base_offset: None })
+        } else {
+            refused(gap)
         }
     }
 

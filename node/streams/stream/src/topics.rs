@@ -28,15 +28,16 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
         && name != "."
         && name != ".."
         && name.bytes().all(plain);
-    match valid {
-        true => Ok(()),
-        false => refuse(
+    if valid {
+        Ok(())
+    } else {
+        refuse(
             ErrorCode::InvalidTopic,
             format!(
                 "invalid topic name: use 1 to {NAME_BYTES_MAX} letters, digits, dots, underscores \
                  and hyphens"
             ),
-        ),
+        )
     }
 }
 

@@ -278,9 +278,10 @@ impl Transactions {
         let known = self.producers.get(id).zip(sender);
         let known = known.filter(|(known, sender)| known.current.id == sender.id);
         let (known, sender) = known.ok_or(ErrorCode::InvalidProducerIdMapping)?;
-        match known.current == sender && !known.has_timed_out {
-            true => Ok(known.clone()),
-            false => Err(ErrorCode::InvalidProducerEpoch),
+        if known.current == sender && !known.has_timed_out {
+            Ok(known.clone())
+        } else {
+            Err(ErrorCode::InvalidProducerEpoch)
         }
     }
 
@@ -359,9 +360,10 @@ impl Transactions {
         let mut producer = self.check(id, sender)?;
         let Some(open) = self.undecided(id) else {
             // A repeated request, or an abort before any commit.
-            return match producer.has_committed.unwrap_or(false) == commit {
-                true => Ok(Outcome::Done),
-                false => Err(ErrorCode::InvalidTxnState),
+            return if producer.has_committed.unwrap_or(false) == commit {
+                Ok(Outcome::Done)
+            } else {
+                Err(ErrorCode::InvalidTxnState)
             };
         };
         if open.number > number_max {

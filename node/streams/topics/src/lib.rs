@@ -225,9 +225,10 @@ impl Partition {
     /// The fewest replicas that can acknowledge a record. While replicas move, its group may have
     /// other voters than those that are known here.
     pub(crate) fn quorum(&self) -> usize {
-        match self.is_moving() {
-            true => 1,
-            false => self.voters.len() / 2 + 1,
+        if self.is_moving() {
+            1
+        } else {
+            self.voters.len() / 2 + 1
         }
     }
 
@@ -236,9 +237,12 @@ impl Partition {
     pub fn current_replicas(&self, is_live: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
         let sources = self.voters.iter();
         let mut sources = sources.filter(|node| !self.replicas.contains(node) && is_live(node));
-        let current = |node| match self.voters.contains(node) {
-            true => *node,
-            false => *sources.next().unwrap_or(node),
+        let current = |node| {
+            if self.voters.contains(node) {
+                *node
+            } else {
+                *sources.next().unwrap_or(node)
+            }
         };
         self.replicas.iter().map(current).collect()
     }
@@ -355,9 +359,10 @@ impl Streams {
         self.check_removed(name)?;
         let brokers = self.undrained();
         if replicas == 0 || replicas > REPLICAS_MAX || replicas as usize > brokers {
-            let which = match brokers < self.brokers.len() {
-                true => " that are not drained",
-                false => "",
+            let which = if brokers < self.brokers.len() {
+                " that are not drained"
+            } else {
+                ""
             };
             let message = format!(
                 "{replicas} replicas: this cluster has {brokers} brokers{which}, and a partition can have 1 to {REPLICAS_MAX} replicas"

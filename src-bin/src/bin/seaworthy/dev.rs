@@ -377,13 +377,12 @@ fn next_steps(members: &[MemberConfig], has_workers: bool) -> String {
     } else {
         format!("  export SEAWORTHY_ENDPOINTS={urls}\n")
     };
-    let services = match has_workers {
-        true => {
-            "\x20 seaworthy service create web --replicas 3 --wait -- sh -c 'while true; do date; sleep 1; done'\n\
-             \x20 seaworthy service ps web\n\
-             \x20 seaworthy service logs web --tail 2\n"
-        }
-        false => "",
+    let services = if has_workers {
+        "\x20 seaworthy service create web --replicas 3 --wait -- sh -c 'while true; do date; sleep 1; done'\n\
+         \x20 seaworthy service ps web\n\
+         \x20 seaworthy service logs web --tail 2\n"
+    } else {
+        ""
     };
     let first = &members[0].http;
     format!(

@@ -127,8 +127,9 @@ pub(crate) async fn check(
     let vault = node.vault().map_err(describe_error)?;
     let pair = vault.pair().await.map_err(describe_error)?;
     let key = vault.data_key(&pair, &node.cluster(), node.status().id);
-    match key.is_some_and(|key| key.bytes() == expected.bytes()) {
-        true => Ok(()),
-        false => Err("it cannot open its secrets".to_owned()),
+    if key.is_some_and(|key| key.bytes() == expected.bytes()) {
+        Ok(())
+    } else {
+        Err("it cannot open its secrets".to_owned())
     }
 }

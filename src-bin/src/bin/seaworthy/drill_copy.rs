@@ -94,9 +94,10 @@ impl NetDriver for Isolated {
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let (net, address) = (self.0.clone(), address.to_owned());
         Box::pin(async move {
-            match address == PEER_ADDRESS {
-                true => Ok(Box::new(NoPeers) as Box<dyn Listener>),
-                false => net.listen(&address).await,
+            if address == PEER_ADDRESS {
+                Ok(Box::new(NoPeers) as Box<dyn Listener>)
+            } else {
+                net.listen(&address).await
             }
         })
     }

@@ -116,9 +116,11 @@ fn run(args: Vec<String>) -> io::Result<u8> {
         }
     });
     // Remaining tasks belong to the command that has ended.
-    match has_private_copies {
-        true => runtime.shutdown_timeout(CLEANUP_TIMEOUT), // They remove its files.
-        false => runtime.shutdown_background(),
+    if has_private_copies {
+        // They remove its files.
+        runtime.shutdown_timeout(CLEANUP_TIMEOUT);
+    } else {
+        runtime.shutdown_background();
     }
     code
 }
@@ -166,9 +168,10 @@ const SINGLE_THREAD_CORES_MAX: usize = 2;
 fn runtime(args: &[String]) -> io::Result<Runtime> {
     let runs_nodes = has_command(args, &["server", "worker", "dev", "run-proxy"]);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut builder = match runs_nodes && cores > SINGLE_THREAD_CORES_MAX {
-        true => Builder::new_multi_thread(),
-        false => Builder::new_current_thread(),
+    let mut builder = if runs_nodes && cores > SINGLE_THREAD_CORES_MAX {
+        Builder::new_multi_thread()
+    } else {
+        Builder::new_current_thread()
     };
     builder.enable_all().build()
 }

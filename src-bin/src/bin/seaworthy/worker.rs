@@ -70,9 +70,10 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     };
     tracing::info!(stop_tasks, restarts, "stopping");
     let stopping = async {
-        match stop_tasks {
-            true => worker.stop_with_tasks(Duration::MAX).await,
-            false => worker.stop().await,
+        if stop_tasks {
+            worker.stop_with_tasks(Duration::MAX).await
+        } else {
+            worker.stop().await
         }
     };
     tokio::select! {
@@ -167,9 +168,10 @@ pub(crate) async fn start(
         None => {
             let executor = ProcessExecutor::new(&env, dir, &knobs).with_networking(networking);
             let executor = executor.with_secrets_dir(&means.secrets_dir);
-            match means.ends_with_program {
-                true => Arc::new(executor.killed_with_program()),
-                false => Arc::new(executor),
+            if means.ends_with_program {
+                Arc::new(executor.killed_with_program())
+            } else {
+                Arc::new(executor)
             }
         }
         Some(runtime) => {
@@ -184,9 +186,10 @@ pub(crate) async fn start(
                 .with_networking(networking)
                 .with_image_bytes_max(means.image_bytes_max);
             let executor = executor.with_secrets_dir(&means.secrets_dir);
-            match means.ends_with_program {
-                true => Arc::new(executor.killed_with_program()),
-                false => Arc::new(executor),
+            if means.ends_with_program {
+                Arc::new(executor.killed_with_program())
+            } else {
+                Arc::new(executor)
             }
         }
     };
@@ -211,9 +214,10 @@ fn proxy_supervisor(
     worker: &WorkerConfig,
     means: &ExecutorOptions,
 ) -> std::io::Result<bridge::Supervisor> {
-    let advertised = match worker.machine.address.is_empty() {
-        true => &worker.listen,
-        false => &worker.machine.address,
+    let advertised = if worker.machine.address.is_empty() {
+        &worker.listen
+    } else {
+        &worker.machine.address
     };
     let options = bridge::ProxyOptions {
         dir: worker.data_dir.clone(),

@@ -647,9 +647,10 @@ impl Control {
 fn requires_auth(shared: &Shared) -> bool {
     let access = Arc::clone(&shared.cluster.cluster().access.settings);
     let created = shared.status.borrow().created.clone();
-    match access.is_set {
-        true => access.mode == AuthMode::Required,
-        false => created.is_some_and(|created| created.requires_auth),
+    if access.is_set {
+        access.mode == AuthMode::Required
+    } else {
+        created.is_some_and(|created| created.requires_auth)
     }
 }
 

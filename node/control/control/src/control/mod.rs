@@ -368,10 +368,11 @@ impl Control {
         let machine = self.group.applier.machine();
         let is_idle = self.group.applier.is_idle();
         let close = move || {
-            let state = match is_idle {
-                true => Some(lock(&machine)),
+            let state = if is_idle {
+                Some(lock(&machine))
+            } else {
                 // A batch that is being applied may hold the lock for long.
-                false => machine.try_lock().ok(),
+                machine.try_lock().ok()
             };
             match state.as_ref().and_then(|state| state.store()) {
                 Some(store) if is_idle => store.close(),

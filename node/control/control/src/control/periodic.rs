@@ -33,10 +33,11 @@ impl Control {
     /// Why this node should not lead the control group; none if it may.
     pub(crate) fn yield_reason(&self, host: &Host, now: Instant) -> Option<&'static str> {
         let has_stalled = self.group.applier.pace(now) == Pace::Stalled;
-        match self.is_stopping() {
+        if self.is_stopping() {
             // The transfer that began with the shutdown may have failed.
-            true => Some("the node is stopping"),
-            false => (host.unhealthy_reason(now)).or(has_stalled.then_some(STALLED)),
+            Some("the node is stopping")
+        } else {
+            (host.unhealthy_reason(now)).or(has_stalled.then_some(STALLED))
         }
     }
 

@@ -204,10 +204,11 @@ async fn bootstrap_or_join(
 /// How long this node waits for calls before it bootstraps a cluster. The founding members of a
 /// cluster that grew may all have lost their disks. The other members call them all the time.
 fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
-    match others.is_empty() {
-        true => shared.host.knobs.connect_timeout + shared.host.knobs.reconnect_max,
+    if others.is_empty() {
+        shared.host.knobs.connect_timeout + shared.host.knobs.reconnect_max
+    } else {
         // A call to any of them is enough, and each answers probes only after this time.
-        false => shared.host.knobs.reconnect_max,
+        shared.host.knobs.reconnect_max
     }
 }
 
@@ -565,9 +566,10 @@ fn startup_probe_answer(
         http: one.http,
         ..Member::default()
     };
-    let founders = match shared.host.config.cluster.join {
-        true => Vec::new(),
-        false => founding_members(shared),
+    let founders = if shared.host.config.cluster.join {
+        Vec::new()
+    } else {
+        founding_members(shared)
     };
     ProbeAnswer {
         name: shared.host.config.name.clone(),

@@ -131,9 +131,10 @@ impl TestDir {
 
     fn remove(&self, part: &str) {
         let path = self.dir.path().join(part);
-        match path.is_dir() {
-            true => fs::remove_dir_all(path).unwrap(),
-            false => fs::remove_file(path).unwrap(),
+        if path.is_dir() {
+            fs::remove_dir_all(path).unwrap();
+        } else {
+            fs::remove_file(path).unwrap();
         }
     }
 }

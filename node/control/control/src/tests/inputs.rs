@@ -154,9 +154,10 @@ impl ClockDriver for SlowClock {
     fn sleep_until(&self, deadline: Instant) -> Sleep {
         let (clock, mut sleep) = (self.clone(), self.real.sleep(deadline.since(self.peek())));
         Box::pin(std::future::poll_fn(move |context| {
-            match clock.peek() >= deadline {
-                true => Poll::Ready(()),
-                false => sleep.as_mut().poll(context),
+            if clock.peek() >= deadline {
+                Poll::Ready(())
+            } else {
+                sleep.as_mut().poll(context)
             }
         }))
     }

@@ -180,9 +180,10 @@ fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir(to)?;
     for file in std::fs::read_dir(from)? {
         let file = file?;
-        match file.file_type()?.is_dir() {
-            true => copy_dir(&file.path(), &to.join(file.file_name()))?,
-            false => drop(std::fs::copy(file.path(), to.join(file.file_name()))?),
+        if file.file_type()?.is_dir() {
+            copy_dir(&file.path(), &to.join(file.file_name()))?;
+        } else {
+            drop(std::fs::copy(file.path(), to.join(file.file_name()))?);
         }
     }
     Ok(())

@@ -77,9 +77,12 @@ async fn count(node: &Handle) -> Result<u64, Error> {
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
-    let below = |path: PathBuf| match path.is_dir() {
-        true => files(&path),
-        false => vec![path],
+    let below = |path: PathBuf| {
+        if path.is_dir() {
+            files(&path)
+        } else {
+            vec![path]
+        }
     };
     paths.flat_map(below).collect()
 }
@@ -118,9 +121,10 @@ async fn a_damaged_store_ends_the_node_and_is_rebuilt() {
         tables.retain(|path| path.to_string_lossy().contains("/tables/"));
         assert!(!tables.is_empty());
         tables.iter().for_each(|path| damage(path));
-        match by_read {
-            true => drop(count(&node.handle).await.unwrap_err()),
-            false => drop(node.handle.snapshot().await.unwrap_err()),
+        if by_read {
+            drop(count(&node.handle).await.unwrap_err());
+        } else {
+            drop(node.handle.snapshot().await.unwrap_err());
         }
         let end = node.ended().await;
         assert!(

@@ -17,9 +17,10 @@ struct Stuck {
 
 impl IoThreadsDriver for Stuck {
     fn open(&self, name: &'static str) -> Arc<dyn IoThreadDriver> {
-        match name == self.name {
-            true => Arc::new(Busy::default()),
-            false => Arc::new(Free(self.io_threads.open(name))),
+        if name == self.name {
+            Arc::new(Busy::default())
+        } else {
+            Arc::new(Free(self.io_threads.open(name)))
         }
     }
 }

@@ -152,9 +152,12 @@ impl Subject<'_> {
     fn health_problem(&self) -> Option<String> {
         let is_new = |at_ms: u64| at_ms > self.since_ms;
         let has_ended = |task: &Task| matches!(task.state, State::Failed | State::Rejected);
-        let has_failed = |task: &Task| match has_ended(task) {
-            true => task.lost_ms.is_none() && is_new(task.changed_ms),
-            false => task.is_live() && (task.restarting || task.restarted_ms.is_some_and(is_new)),
+        let has_failed = |task: &Task| {
+            if has_ended(task) {
+                task.lost_ms.is_none() && is_new(task.changed_ms)
+            } else {
+                task.is_live() && (task.restarting || task.restarted_ms.is_some_and(is_new))
+            }
         };
         let tasks = self.tasks.values().copied();
         let failed = tasks.clone().filter(|task| has_failed(task)).count() as u64;

@@ -203,9 +203,10 @@ impl Situation {
 
     /// Both are voters, and the quorum is larger than it was. Nothing holds this step back.
     fn demote(&self, failed: &Member, spare: &Member) -> Step {
-        let leaving = match failed.contact.responds() {
-            true => [spare, failed],
-            false => [failed, spare],
+        let leaving = if failed.contact.responds() {
+            [spare, failed]
+        } else {
+            [failed, spare]
         };
         let may_leave = |one: &&Member| {
             let rest = self.voters().filter(|other| other.id != one.id);

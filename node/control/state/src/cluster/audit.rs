@@ -75,9 +75,10 @@ impl AuditLog {
 
     /// The part for entries of this kind, with its limit.
     pub(crate) fn part_mut(&mut self, kind: &str) -> (&mut Events, usize) {
-        match kind.starts_with(ACCESS_PREFIX) {
-            true => (&mut self.access, ACCESS_MAX),
-            false => (&mut self.changes, CHANGES_MAX),
+        if kind.starts_with(ACCESS_PREFIX) {
+            (&mut self.access, ACCESS_MAX)
+        } else {
+            (&mut self.changes, CHANGES_MAX)
         }
     }
 

@@ -19,9 +19,10 @@ pub(super) fn check(site: &Site, change: &SiteChange, at: EntryContext) -> Resul
     let has_contact = site.problem.is_none() || silence_ms < REMOVAL_SILENCE_MS;
     let message = match change {
         SiteChange::Pair(new) if new.pair == site.state.pair && !keeps_place(site, new) => {
-            match site.is_follower {
-                true => format!("site {name} is a follower, so it cannot be a site of this pair"),
-                false => format!("site {name} is paired with {peer}: run `site remove` first"),
+            if site.is_follower {
+                format!("site {name} is a follower, so it cannot be a site of this pair")
+            } else {
+                format!("site {name} is paired with {peer}: run `site remove` first")
             }
         }
         _ if !site.is_follower => return Ok(()),

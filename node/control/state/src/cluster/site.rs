@@ -196,10 +196,12 @@ impl ClusterState {
             name: pairing.name.clone(),
             state: SiteState {
                 pair: pairing.pair,
-                role: match pairing.is_primary {
-                    true => SiteRole::Primary,
-                    false if pairing.is_follower => SiteRole::Follower,
-                    false => SiteRole::Standby,
+                role: if pairing.is_primary {
+                    SiteRole::Primary
+                } else if pairing.is_follower {
+                    SiteRole::Follower
+                } else {
+                    SiteRole::Standby
                 },
                 epoch: 1,
                 // Higher than the versions of an earlier pair.
@@ -440,9 +442,10 @@ fn rejoin(site: &mut Site, epoch: u64) -> Result<(), Refused> {
         );
         return refuse(Refusal::Conflict, message);
     };
-    let role = match site.is_follower {
-        true => SiteRole::Follower,
-        false => SiteRole::Standby,
+    let role = if site.is_follower {
+        SiteRole::Follower
+    } else {
+        SiteRole::Standby
     };
     (state.role, state.epoch) = (role, failover.epoch);
     Ok(())

@@ -198,11 +198,14 @@ fn a_lease_with_very_many_keys_ends_over_several_entries() {
         })));
         let count = 2 * CHANGES_MAX + 5;
         fill(&mut m, count, id);
-        let end = || match revoked {
-            true => Op::LeaseRevoke(LeaseRevoke { id }),
-            false => Op::LeaseExpire(LeaseExpire {
-                leases: vec![ExpiredLease { id, renewals: 0 }],
-            }),
+        let end = || {
+            if revoked {
+                Op::LeaseRevoke(LeaseRevoke { id })
+            } else {
+                Op::LeaseExpire(LeaseExpire {
+                    leases: vec![ExpiredLease { id, renewals: 0 }],
+                })
+            }
         };
         m.op(end());
         assert_eq!(keys(&m), (count - CHANGES_MAX) as u64);

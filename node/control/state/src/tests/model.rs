@@ -188,23 +188,25 @@ impl Model {
             || expect
                 .mod_revision
                 .is_some_and(|is| is != number(|kv| kv.mod_revision));
-        match fails {
-            false => Ok(()),
-            true => Err(Done::Refused(Refused {
+        if fails {
+            Err(Done::Refused(Refused {
                 reason: Refusal::Precondition.into(),
                 message: String::new(),
                 current: kv.map(|kv| KeyValue {
                     value: Bytes::new(),
                     ..kv
                 }),
-            })),
+            }))
+        } else {
+            Ok(())
         }
     }
 
     fn lease(&self, id: u64) -> Result<(), Done> {
-        match id == 0 || self.leases.contains_key(&id) {
-            true => Ok(()),
-            false => Err(refused(Refusal::LeaseNotFound)),
+        if id == 0 || self.leases.contains_key(&id) {
+            Ok(())
+        } else {
+            Err(refused(Refusal::LeaseNotFound))
         }
     }
 

@@ -40,11 +40,12 @@ impl Access {
         };
         keyring.managers.insert(node, holder);
         self.mark_dirty(Key::Keyring);
-        let message = match is_first {
-            true => format!("manager {node} created the data key for secrets"),
-            false => format!(
+        let message = if is_first {
+            format!("manager {node} created the data key for secrets")
+        } else {
+            format!(
                 "manager {node} created a new data key for secrets because no manager has the old one: existing secret values are lost"
-            ),
+            )
         };
         self.emit("keys.created", message, at);
         Ok(CommandResult::Nothing)

@@ -255,8 +255,9 @@ impl Access {
 /// Grants for people.
 fn in_words(grants: &Grants) -> String {
     let names: Vec<String> = grants.iter().map(ToString::to_string).collect();
-    match names.is_empty() {
-        true => "no rights".to_owned(),
-        false => names.join(", "),
+    if names.is_empty() {
+        "no rights".to_owned()
+    } else {
+        names.join(", ")
     }
 }

@@ -81,9 +81,10 @@ impl Groups {
     pub(super) fn find() -> Result<Groups, String> {
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let mount = Path::new(MOUNT);
-        match mount.join("cgroup.controllers").exists() {
-            true => find_v2(mount, &own),
-            false => find_v1(mount, &own),
+        if mount.join("cgroup.controllers").exists() {
+            find_v2(mount, &own)
+        } else {
+            find_v1(mount, &own)
         }
     }
 
@@ -508,9 +509,10 @@ fn cgroup_in(mount: &Path, lines: &str) -> Option<Cgroup> {
             first => mount.join(first.unwrap_or_default()),
         };
         let dir = below(&hierarchy, path.trim_end_matches('/'));
-        match controllers.is_empty() {
-            true => dirs.insert(0, dir),
-            false => dirs.push(dir),
+        if controllers.is_empty() {
+            dirs.insert(0, dir);
+        } else {
+            dirs.push(dir);
         }
     }
     (!dirs.is_empty()).then_some(Cgroup(dirs))

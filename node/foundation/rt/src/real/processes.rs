@@ -587,9 +587,10 @@ fn find_program(name: &str, command: &Command) -> io::Result<()> {
         .get("PATH")
         .map_or("", String::as_str)
         .split(':');
-    let candidates: Vec<_> = match name.contains('/') {
-        true => vec![here.join(name)],
-        false => dirs.map(|dir| here.join(dir).join(name)).collect(),
+    let candidates: Vec<_> = if name.contains('/') {
+        vec![here.join(name)]
+    } else {
+        dirs.map(|dir| here.join(dir).join(name)).collect()
     };
     let files: Vec<_> = candidates.iter().filter(|path| path.is_file()).collect();
     let may_run =

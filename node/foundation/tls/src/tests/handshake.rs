@@ -237,9 +237,10 @@ async fn open_connection_ends_with_the_authority_of_the_peer() {
         let old = cluster.issue("manager/2", NOW_MS);
         cluster.rotate();
         let one = node(&cluster.issue("manager/1", NOW_MS));
-        let other = match has_new_certificate {
-            true => cluster.issue("manager/2", NOW_MS),
-            false => old.with_trust(cluster.record.trust(cluster.id)).unwrap(),
+        let other = if has_new_certificate {
+            cluster.issue("manager/2", NOW_MS)
+        } else {
+            old.with_trust(cluster.record.trust(cluster.id)).unwrap()
         };
         let other = node(&other);
         let (accepted, _caller) =
@@ -424,12 +425,13 @@ fn rubbish_is_refused() {
         let (one, mut outsider) = duplex(1 << 16);
         outsider.write_all(garbage).await.unwrap();
         outsider.shutdown().await.unwrap();
-        match accepts {
-            true => manager.accept(Box::new(one), ANYONE).await.is_err(),
-            false => manager
+        if accepts {
+            manager.accept(Box::new(one), ANYONE).await.is_err()
+        } else {
+            manager
                 .connect(Box::new(one), Expected::AnyManager)
                 .await
-                .is_err(),
+                .is_err()
         }
     };
     let bytes = prop::collection::vec(any::<u8>(), 0..200);

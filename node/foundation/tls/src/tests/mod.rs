@@ -90,9 +90,10 @@ impl ClockDriver for TestClock {
     }
 
     fn sleep_until(&self, _: Instant) -> Sleep {
-        match self.has_timeouts {
-            true => Box::pin(std::future::ready(())),
-            false => Box::pin(std::future::pending()),
+        if self.has_timeouts {
+            Box::pin(std::future::ready(()))
+        } else {
+            Box::pin(std::future::pending())
         }
     }
 }

@@ -87,11 +87,12 @@ pub(crate) async fn forwarded(call: &ApiRequest) -> Result<Option<Zeroizing<Stri
 fn lifetime(ttl_ms: Option<u64>, (default, max): (Duration, Duration)) -> Result<Duration, Error> {
     let lifetime = ttl_ms.map_or(default, Duration::from_millis);
     let hours = max.as_secs() / 3_600;
-    match (LIFETIME_MIN..=max).contains(&lifetime) {
-        true => Ok(lifetime),
-        false => Err(invalid(format!(
+    if (LIFETIME_MIN..=max).contains(&lifetime) {
+        Ok(lifetime)
+    } else {
+        Err(invalid(format!(
             "the time to live must be between 1s and {hours}h"
-        ))),
+        )))
     }
 }
 

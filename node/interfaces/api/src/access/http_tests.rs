@@ -112,9 +112,10 @@ async fn check_every_operation_in(
         if status == 403 {
             refused += 1;
             let needs_the_key = may && proof != Proof::ApiKey && of_every_key.contains(&route.id);
-            let reason = match needs_the_key {
-                true => "would outlast it",
-                false => "the right `",
+            let reason = if needs_the_key {
+                "would outlast it"
+            } else {
+                "the right `"
             };
             assert!(text.contains(reason), "{method} {target}: {text}");
             assert!(before == state(), "{method} {target} changed something");

@@ -108,9 +108,10 @@ async fn wait_for_current_rights(call: &ApiRequest) -> Result<(), Error> {
     api.handle.wait_until_loaded(timeout).await?;
     // Some operations that write nothing to the log change a node, such as its restart.
     let changes = call.route.class.is_write() || call.route.method != Method::GET;
-    match changes {
-        true => api.handle.confirm_rights(timeout).await,
-        false => Ok(()),
+    if changes {
+        api.handle.confirm_rights(timeout).await
+    } else {
+        Ok(())
     }
 }
 
@@ -368,10 +369,13 @@ fn check_extra_right(
             let name = call.required(&SECRET);
             caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))
         }
-        ExtraRight::ForcedRemoval => match call.flag(&FORCE) {
-            true => caller.check(&Needed::Right(Right::ForcedRemoval, b"")),
-            false => Ok(()),
-        },
+        ExtraRight::ForcedRemoval => {
+            if call.flag(&FORCE) {
+                caller.check(&Needed::Right(Right::ForcedRemoval, b""))
+            } else {
+                Ok(())
+            }
+        }
         // The answer has offsets of the topic.
         ExtraRight::TopicOfBody => match call.json::<ResetRequest>()?.topic {
             Some(topic) => {
@@ -403,9 +407,10 @@ fn check_all_rights(caller: &Caller<'_>) -> Result<(), Error> {
 
 /// The body of a request for a join token, which may be empty.
 fn request_of_token(call: &ApiRequest) -> Result<TokenRequest, Error> {
-    match call.body.is_empty() {
-        true => Ok(TokenRequest::default()),
-        false => call.json(),
+    if call.body.is_empty() {
+        Ok(TokenRequest::default())
+    } else {
+        call.json()
     }
 }
 

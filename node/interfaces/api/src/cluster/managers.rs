@@ -30,9 +30,10 @@ pub(crate) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
     let (api, status) = (&call.api, call.api.handle.status());
     let asked = status.members.iter().map(async |one| {
         let id = NodeId(one.member.id);
-        let health = match id == status.id {
-            true => Ok(own_health(api)),
-            false => ask(api, &one.member.http).await,
+        let health = if id == status.id {
+            Ok(own_health(api))
+        } else {
+            ask(api, &one.member.http).await
         };
         let name = one.member.name.clone();
         let (health, unreachable) = match health {

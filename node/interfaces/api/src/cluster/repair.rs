@@ -70,9 +70,10 @@ pub(crate) async fn verify(
     // The hashes cover everything that was acknowledged before the request.
     let reading = handle.read_cluster(Consistency::Linearizable, None);
     let (cluster, _) = reading.await?;
-    let damage = match body.scan {
-        true => handle.scan_store().await?,
-        false => None,
+    let damage = if body.scan {
+        handle.scan_store().await?
+    } else {
+        None
     };
     let hashes = handle.state_hashes().await?.into_iter();
     let partitions = cluster

@@ -268,9 +268,10 @@ async fn propose(
 ) -> Result<(WriteHeader, Done), Error> {
     // A session belongs to its user. All other commands are applied alike for everybody.
     let is_about_session = matches!(op, Op::SessionOpen(_) | Op::SessionClose(_));
-    let user = match session != 0 || is_about_session {
-        true => caller::user(call),
-        false => String::new(),
+    let user = if session != 0 || is_about_session {
+        caller::user(call)
+    } else {
+        String::new()
     };
     let command = Command {
         time_ms: 0, // The leader stamps the entry.

@@ -263,9 +263,10 @@ pub(crate) fn end_error(status: &Status) -> Error {
 }
 
 fn change(event: &KeyEvent) -> WatchChange {
-    let record = match event.deleted {
-        true => key_of(&event.kv),
-        false => record(&event.kv),
+    let record = if event.deleted {
+        key_of(&event.kv)
+    } else {
+        record(&event.kv)
     };
     WatchChange {
         record,

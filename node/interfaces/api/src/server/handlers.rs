@@ -81,9 +81,10 @@ where
     T: serde::de::DeserializeOwned + Default,
 {
     fn read(call: &ApiRequest) -> Result<T, Error> {
-        match call.body.is_empty() {
-            true => Ok(T::default()),
-            false => call.json(),
+        if call.body.is_empty() {
+            Ok(T::default())
+        } else {
+            call.json()
         }
     }
 }

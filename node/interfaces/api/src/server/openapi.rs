@@ -100,9 +100,10 @@ fn differing(inputs: &Map<String, Value>, outputs: &Map<String, Value>) -> BTree
 }
 
 fn input_name(name: &str, renamed: &BTreeSet<String>) -> String {
-    match renamed.contains(name) {
-        true => format!("{name}Input"),
-        false => name.to_owned(),
+    if renamed.contains(name) {
+        format!("{name}Input")
+    } else {
+        name.to_owned()
     }
 }
 

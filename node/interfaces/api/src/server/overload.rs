@@ -43,9 +43,10 @@ pub(crate) async fn admit(call: &ApiRequest) -> Result<Option<Admitted>, Error> 
         return Ok(None);
     };
     // Nothing is reserved for critical requests, so normal ones may use the whole limits.
-    let (class, label) = match is_low(route) {
-        true => (Class::Low, "low"),
-        false => (Class::Critical, "normal"),
+    let (class, label) = if is_low(route) {
+        (Class::Low, "low")
+    } else {
+        (Class::Critical, "normal")
     };
     let longest = Duration::from_millis(api.options.limits.requests_wait_ms);
     let Ok(admitted) = admission.enter(&api.clock, class, longest).await else {

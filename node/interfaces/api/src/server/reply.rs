@@ -63,9 +63,10 @@ where
 {
     fn into_response(self) -> Result<Response, Error> {
         let statuses = O::Response::KIND.statuses;
-        let status = match self.created {
-            true => StatusCode::CREATED.as_u16(),
-            false => statuses[0],
+        let status = if self.created {
+            StatusCode::CREATED.as_u16()
+        } else {
+            statuses[0]
         };
         debug_assert!(statuses.contains(&status), "{status} is not in the list");
         let status = StatusCode::from_u16(status).expect("the list has valid statuses");

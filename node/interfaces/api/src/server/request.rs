@@ -300,9 +300,10 @@ impl ApiRequest {
     /// Parses the body, which must be a JSON object. The error may quote the body.
     pub(crate) fn parse_object<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         // serde would read the items of an array as the fields of an object.
-        match self.body.trim_ascii_start().starts_with(b"[") {
-            true => Err(serde::de::Error::custom("expected an object, not an array")),
-            false => serde_json::from_slice(&self.body),
+        if self.body.trim_ascii_start().starts_with(b"[") {
+            Err(serde::de::Error::custom("expected an object, not an array"))
+        } else {
+            serde_json::from_slice(&self.body)
         }
     }
 
@@ -360,9 +361,10 @@ fn check_query(route: &'static Route, query: &BTreeMap<String, Bytes>) -> Result
         return Ok(());
     };
     let names: Vec<&str> = in_query(route).map(|param| param.name).collect();
-    let hint = match names.is_empty() {
-        true => "this route has no query parameters".to_owned(),
-        false => format!("parameters of this route: {}", names.join(", ")),
+    let hint = if names.is_empty() {
+        "this route has no query parameters".to_owned()
+    } else {
+        format!("parameters of this route: {}", names.join(", "))
     };
     Err(invalid(format!("unknown query parameter `{unknown}`")).hint(hint))
 }

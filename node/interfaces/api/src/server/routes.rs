@@ -78,10 +78,11 @@ impl HttpService {
     /// Refuses requests of web pages.
     fn admit(&self, request: &http::Request<Incoming>) -> Result<(), Error> {
         let guard = &self.api.options.guard;
-        match web_page::is_request_for_file(request) {
+        if web_page::is_request_for_file(request) {
             // Pages of other sites may link to the web page. Its files are public.
-            true => guard.check_host(request.uri(), request.headers()).map(drop),
-            false => guard.check(request.uri(), request.headers()),
+            guard.check_host(request.uri(), request.headers()).map(drop)
+        } else {
+            guard.check(request.uri(), request.headers())
         }
     }
 
@@ -310,9 +311,10 @@ pub(crate) fn matches(template: &str, path: &str) -> bool {
         if part.starts_with("{*") {
             return !segment.is_empty() || segments.next().is_some();
         }
-        let fits = match part.starts_with('{') {
-            true => !segment.is_empty(),
-            false => part == segment,
+        let fits = if part.starts_with('{') {
+            !segment.is_empty()
+        } else {
+            part == segment
         };
         if !fits {
             return false;
@@ -337,9 +339,12 @@ fn distance(template: &str, path: &str) -> usize {
     let common: usize = parts
         .iter()
         .zip(&segments)
-        .map(|(part, segment)| match part.starts_with('{') {
-            true => 1,
-            false => 2 * osa_distance(part, segment),
+        .map(|(part, segment)| {
+            if part.starts_with('{') {
+                1
+            } else {
+                2 * osa_distance(part, segment)
+            }
         })
         .sum();
     common + 6 * parts.len().abs_diff(segments.len())

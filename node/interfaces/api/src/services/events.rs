@@ -66,9 +66,10 @@ impl Filter {
 
     /// Where the events are, each with the number that it keeps.
     fn sources<'a>(&self, cluster: &'a ClusterState) -> Vec<(&'a Events, usize)> {
-        match self.is_audit {
-            true => cluster.audit.parts().to_vec(),
-            false => vec![(&cluster.events, EVENTS_MAX)],
+        if self.is_audit {
+            cluster.audit.parts().to_vec()
+        } else {
+            vec![(&cluster.events, EVENTS_MAX)]
         }
     }
 

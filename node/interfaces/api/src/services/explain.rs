@@ -88,9 +88,10 @@ fn select_tasks<'a>(
     for fine_only in [true, false] {
         let mut kept = Vec::with_capacity(stories.len());
         for story in stories.into_iter().rev() {
-            match surplus > 0 && (!fine_only || is_fine(story.task)) {
-                true => surplus -= 1,
-                false => kept.push(story),
+            if surplus > 0 && (!fine_only || is_fine(story.task)) {
+                surplus -= 1;
+            } else {
+                kept.push(story);
             }
         }
         kept.reverse();

@@ -47,9 +47,10 @@ enum Clusters {
 
 impl Clusters {
     fn for_task_list(backup: &BackupSettings, worker: WorkerId) -> Clusters {
-        match backup.awaits_adoption(worker) {
-            true => Clusters::Former(backup.former.clone()),
-            false => Clusters::Own,
+        if backup.awaits_adoption(worker) {
+            Clusters::Former(backup.former.clone())
+        } else {
+            Clusters::Own
         }
     }
 

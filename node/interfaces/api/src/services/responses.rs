@@ -125,10 +125,12 @@ fn count_desired(snapshot: &ClusterView, service: &Service) -> u64 {
 fn by_state(tasks: &[&Task]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for task in tasks.iter().filter(|task| !task.state.is_end()) {
-        let word = match task.is_lost() {
-            true => "lost".to_owned(),
-            false if task.restarting => "restarting".to_owned(),
-            false => task.state.to_string(),
+        let word = if task.is_lost() {
+            "lost".to_owned()
+        } else if task.restarting {
+            "restarting".to_owned()
+        } else {
+            task.state.to_string()
         };
         *counts.entry(word).or_default() += 1;
     }

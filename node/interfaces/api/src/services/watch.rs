@@ -151,12 +151,15 @@ impl Filter for ServiceFilter {
             self.has_prefix(&service.current.spec.name)
                 && (is_touched || touched.workers && needs_workers)
         });
-        let existing = services.map(|service| match self.matches(service) {
-            true => Change::Put(service_info(&now.fleet, service)),
-            false => Change::Delete(ServiceRemoved {
-                id: service.id,
-                name: service.current.spec.name.clone(),
-            }),
+        let existing = services.map(|service| {
+            if self.matches(service) {
+                Change::Put(service_info(&now.fleet, service))
+            } else {
+                Change::Delete(ServiceRemoved {
+                    id: service.id,
+                    name: service.current.spec.name.clone(),
+                })
+            }
         });
         deleted.chain(existing).collect()
     }

@@ -56,14 +56,13 @@ pub(crate) async fn keys(
     let (source, mut feed) = read_feed(handle, FeedQuery::Keys { from, bytes_max }).await?;
     if body.counts_backlog {
         let after = (!feed.batch.from.is_copying).then_some(feed.batch.revision);
-        feed.backlog_bytes = match after == Some(feed.revision) {
-            true => Some(0),
-            false => {
-                handle
-                    .site_feed(FeedQuery::Backlog { after })
-                    .await?
-                    .backlog_bytes
-            }
+        feed.backlog_bytes = if after == Some(feed.revision) {
+            Some(0)
+        } else {
+            handle
+                .site_feed(FeedQuery::Backlog { after })
+                .await?
+                .backlog_bytes
         };
     }
     feed_reply(source, &feed)

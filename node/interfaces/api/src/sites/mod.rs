@@ -156,12 +156,13 @@ fn check_pair(body: &PairRequest) -> Result<(), String> {
     };
     // The standby waits for one lease, and the primary may then have another.
     let least_ms = 2 * lease_ms + LAG_NORMAL_MS;
-    match witness.loss_max_ms.is_none_or(|ms| ms >= least_ms) {
-        true => Ok(()),
-        false => Err(format!(
+    if witness.loss_max_ms.is_none_or(|ms| ms >= least_ms) {
+        Ok(())
+    } else {
+        Err(format!(
             "with this lease, an automatic failover may lose the writes of {:.1} s: allow at least that, or shorten the lease",
             least_ms as f64 / 1e3
-        )),
+        ))
     }
 }
 

@@ -159,12 +159,13 @@ fn other_manager(call: &ApiRequest, id: Option<NodeId>) -> Result<Option<Leader>
 /// Only the site's own role stops its writes, never a request.
 fn check_fence(source: &SiteSource, fence: Option<u64>) -> Result<(), Error> {
     let yielding = source.state.filter(|one| one.role == SiteRole::Yielding);
-    match fence.is_none() || fence == yielding.map(|state| state.version) {
-        true => Ok(()),
-        false => Err(Error::new(
+    if fence.is_none() || fence == yielding.map(|state| state.version) {
+        Ok(())
+    } else {
+        Err(Error::new(
             Code::Conflict,
             "this site has not stopped writes for this failover",
-        )),
+        ))
     }
 }
 

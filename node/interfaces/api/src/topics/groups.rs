@@ -37,9 +37,10 @@ fn forward_to(call: &ApiRequest, broker: &dyn Broker) -> Option<Leader> {
 fn check_coordinator(call: &ApiRequest, broker: &dyn Broker, group: &str) -> Result<(), Error> {
     let id = broker.coordinator(group).map_err(|code| {
         // The first topic of a cluster creates the storage of groups.
-        match broker.topics(None).is_empty() {
-            true => unknown(broker, group),
-            false => group_error(group, code),
+        if broker.topics(None).is_empty() {
+            unknown(broker, group)
+        } else {
+            group_error(group, code)
         }
     })?;
     match manager(call, id) {
@@ -220,9 +221,10 @@ fn selected(
     };
     let topic = find_topic(broker, name)?;
     let all = 0..topic.partitions.len() as u32;
-    let wanted = match body.partitions.is_empty() {
-        true => all.clone().collect(),
-        false => body.partitions.clone(),
+    let wanted = if body.partitions.is_empty() {
+        all.clone().collect()
+    } else {
+        body.partitions.clone()
     };
     if let Some(wrong) = wanted.iter().find(|one| !all.contains(one)) {
         let message = format!("topic {name} has no partition {wrong}");
@@ -271,8 +273,9 @@ pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Err
 /// The error of a change that may be in a log.
 fn changing_error(group: &str, code: ErrorCode) -> Error {
     let error = group_error(group, code);
-    match error.retryable {
-        true => error.with_unknown_outcome(),
-        false => error,
+    if error.retryable {
+        error.with_unknown_outcome()
+    } else {
+        error
     }
 }

@@ -325,10 +325,12 @@ impl Broker for FakeBroker {
 
     fn delete_group<'a>(&'a self, group: &'a str) -> Pending<'a, ()> {
         let mut state = self.state();
-        let deleted = match state.groups.contains_key(group) {
-            true => Err(ErrorCode::NonEmptyGroup),
-            false if state.offsets.remove_group(group) => Ok(()),
-            false => Err(ErrorCode::GroupIdNotFound),
+        let deleted = if state.groups.contains_key(group) {
+            Err(ErrorCode::NonEmptyGroup)
+        } else if state.offsets.remove_group(group) {
+            Ok(())
+        } else {
+            Err(ErrorCode::GroupIdNotFound)
         };
         Box::pin(ready(deleted))
     }

@@ -164,9 +164,10 @@ fn check_registration(state: &ClusterState, call: &ApiRequest) -> Result<(), Err
     let former = former.filter(|cluster| asks || state.backup.adopts_from(*cluster));
     let mut clusters = former.chain([own]);
     let is_own = |peer: &Peer| clusters.any(|cluster| holds(peer, cluster, changed));
-    match call.connected.peer.as_ref().is_some_and(is_own) {
-        true => Ok(()),
-        false => check_token(state, call, body.token.as_deref()),
+    if call.connected.peer.as_ref().is_some_and(is_own) {
+        Ok(())
+    } else {
+        check_token(state, call, body.token.as_deref())
     }
 }
 

@@ -56,9 +56,10 @@ impl ManagerConnection {
         let connection = pool.connection(manager, dialer.timeout, open).await?;
         let sending = pool.exchange(manager, connection, request, dialer.timeout + more, false);
         let raw = sending.await?;
-        match raw.status.is_success() {
-            true => Ok(raw.body),
-            false => Err(response_error(manager, &raw, false)),
+        if raw.status.is_success() {
+            Ok(raw.body)
+        } else {
+            Err(response_error(manager, &raw, false))
         }
     }
 }

@@ -209,15 +209,14 @@ impl Worker {
                 () = clock.sleep_until(due) => true,
                 () = self.wait_for_reports() => false,
             };
-            let sent = match is_beat {
-                true => {
-                    number += 1;
-                    let sent = self.heartbeat(calls, registered, number).await;
-                    let pace = sent.as_ref().map_or(HEARTBEAT_INTERVAL, |pace| *pace);
-                    due = next_heartbeat(due, pace, clock.now());
-                    sent.map(drop)
-                }
-                false => self.report(calls, registered).await,
+            let sent = if is_beat {
+                number += 1;
+                let sent = self.heartbeat(calls, registered, number).await;
+                let pace = sent.as_ref().map_or(HEARTBEAT_INTERVAL, |pace| *pace);
+                due = next_heartbeat(due, pace, clock.now());
+                sent.map(drop)
+            } else {
+                self.report(calls, registered).await
             };
             if let Err(failure) = sent {
                 return failure;

@@ -53,9 +53,10 @@ pub(crate) fn select(global: &Global, context: &Context) -> Result<Cluster, Erro
     };
     let certificate = variable("SEAWORTHY_CERTIFICATE").map(absolute);
     let given = Cluster {
-        endpoints: match global.endpoints.is_empty() {
-            true => split(variable("SEAWORTHY_ENDPOINTS").unwrap_or_default()),
-            false => global.endpoints.clone(),
+        endpoints: if global.endpoints.is_empty() {
+            split(variable("SEAWORTHY_ENDPOINTS").unwrap_or_default())
+        } else {
+            global.endpoints.clone()
         },
         api_key,
         certificate,

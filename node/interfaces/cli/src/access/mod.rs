@@ -47,9 +47,10 @@ pub(crate) async fn run(
             all,
             ttl,
         } => {
-            let grants = match all {
-                true => Grants::all().iter().map(ToString::to_string).collect(),
-                false => grants,
+            let grants = if all {
+                Grants::all().iter().map(ToString::to_string).collect()
+            } else {
+                grants
             };
             let request = ApiKeyRequest {
                 user,
@@ -300,9 +301,10 @@ pub(crate) async fn read_only(
     let json = remote
         .send(Call::<SetReadOnly>::new().body(&request))
         .await?;
-    let text = match read_only {
-        true => "the cluster is read-only; to end it: seaworthy cluster read-only off\n",
-        false => "the cluster accepts writes again\n",
+    let text = if read_only {
+        "the cluster is read-only; to end it: seaworthy cluster read-only off\n"
+    } else {
+        "the cluster accepts writes again\n"
     };
     Ok(CommandOutput {
         json,
@@ -314,27 +316,26 @@ pub(crate) async fn read_only(
 pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<CommandOutput, Error> {
     let call = Call::<RotateKeys>::new().body(&KeysRequest { finish });
     let json = remote.send(call).await?;
-    let text = match finish {
-        true => "certificates of the previous authority are refused\n".to_owned(),
-        false => {
-            let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
-            let site = remote
-                .call(Call::<api_types::operations::ShowSite>::new())
-                .await;
-            let is_paired = site.is_ok_and(|(answer, _)| answer.site.is_some());
-            match answer.authority {
-                None => "key replaced\n".to_owned(),
-                Some(authority) if is_paired => format!(
-                    "keys replaced, but the old authority and its join tokens stay valid for the other site\n\
-                     1. save this in the context: export SEAWORTHY_AUTHORITY={authority}\n\
-                     2. run `seaworthy site pair` again\n\
-                     3. run `seaworthy cluster rotate-keys --finish`\n"
-                ),
-                Some(authority) => format!(
-                    "keys replaced; existing join tokens end when all nodes have new certificates\n\
-                     Use the new authority from now on:\n  export SEAWORTHY_AUTHORITY={authority}\n"
-                ),
-            }
+    let text = if finish {
+        "certificates of the previous authority are refused\n".to_owned()
+    } else {
+        let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
+        let site = remote
+            .call(Call::<api_types::operations::ShowSite>::new())
+            .await;
+        let is_paired = site.is_ok_and(|(answer, _)| answer.site.is_some());
+        match answer.authority {
+            None => "key replaced\n".to_owned(),
+            Some(authority) if is_paired => format!(
+                "keys replaced, but the old authority and its join tokens stay valid for the other site\n\
+                 1. save this in the context: export SEAWORTHY_AUTHORITY={authority}\n\
+                 2. run `seaworthy site pair` again\n\
+                 3. run `seaworthy cluster rotate-keys --finish`\n"
+            ),
+            Some(authority) => format!(
+                "keys replaced; existing join tokens end when all nodes have new certificates\n\
+                 Use the new authority from now on:\n  export SEAWORTHY_AUTHORITY={authority}\n"
+            ),
         }
     };
     Ok(CommandOutput { json, text })

@@ -77,9 +77,10 @@ pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
     let mut gaps = Vec::new();
     for gap in &log.gaps {
         let (first, last) = (gap.first, gap.last);
-        let advice = match gap.is_in_backup {
-            true => "a newer backup has their changes",
-            false => "put the missing objects back, or create a new backup",
+        let advice = if gap.is_in_backup {
+            "a newer backup has their changes"
+        } else {
+            "put the missing objects back, or create a new backup"
         };
         text += &format!("the archived log lacks the entries {first} to {last}: {advice}\n");
         gaps.push(json!({ "first": first, "last": last, "in_newer_backup": gap.is_in_backup }));
@@ -93,9 +94,10 @@ pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
     json["log"] = json!({
         "last_entry": log.last, "last_ms": log.last_ms, "gaps": gaps, "damaged": damaged_parts,
     });
-    let exit = match damaged.is_empty() && log.is_intact() {
-        true => Exit::Ok,
-        false => Exit::CheckFailed,
+    let exit = if damaged.is_empty() && log.is_intact() {
+        Exit::Ok
+    } else {
+        Exit::CheckFailed
     };
     (exit, CommandOutput { json, text })
 }
@@ -173,9 +175,10 @@ fn to_json(manifest: &Manifest, bytes: u64) -> Value {
 
 /// Whether the backup contains the key of the secrets.
 fn keys_of(manifest: &Manifest) -> String {
-    let text = match manifest.sealed.is_empty() {
-        true => "no key",
-        false => "sealed",
+    let text = if manifest.sealed.is_empty() {
+        "no key"
+    } else {
+        "sealed"
     };
     text.to_owned()
 }
@@ -233,10 +236,12 @@ pub(crate) fn adoption(adoption: &Adoption, yes: bool) -> CommandOutput {
             row.outcome.word().to_owned(),
         ]
     });
-    let mut text = match rows.is_empty() {
-        true if silent.len() == *workers => "no worker responds\n".to_owned(),
-        true => "the workers that respond have no tasks\n".to_owned(),
-        false => table::table(&["worker", "service", "task", "then"], listed),
+    let mut text = if !rows.is_empty() {
+        table::table(&["worker", "service", "task", "then"], listed)
+    } else if silent.len() == *workers {
+        "no worker responds\n".to_owned()
+    } else {
+        "the workers that respond have no tasks\n".to_owned()
     };
     for (worker, why) in silent {
         text += &format!(

@@ -26,9 +26,10 @@ use std::time::Duration;
 /// Parses the value of `--profile`.
 pub(crate) fn profile_duration(text: &str) -> Result<Duration, String> {
     let duration = args::duration(text)?;
-    match (1..=PROFILE_MS_MAX).contains(&to_millis(duration)) {
-        true => Ok(duration),
-        false => Err(format!("use 1ms to {}s", PROFILE_MS_MAX / 1_000)),
+    if (1..=PROFILE_MS_MAX).contains(&to_millis(duration)) {
+        Ok(duration)
+    } else {
+        Err(format!("use 1ms to {}s", PROFILE_MS_MAX / 1_000))
     }
 }
 

@@ -96,9 +96,10 @@ async fn check_all(remote: &Remote) -> Findings {
     let listed = patient.members().await;
     // Without a valid key, the managers still tell whether they are healthy.
     let refusal = match &listed {
-        Err(error) if error.code == Code::Forbidden => Some(match remote.has_api_key {
-            true => format!("your API key was refused ({})", error.message),
-            false => "to see more, set SEAWORTHY_API_KEY".to_owned(),
+        Err(error) if error.code == Code::Forbidden => Some(if remote.has_api_key {
+            format!("your API key was refused ({})", error.message)
+        } else {
+            "to see more, set SEAWORTHY_API_KEY".to_owned()
         }),
         _ => None,
     };

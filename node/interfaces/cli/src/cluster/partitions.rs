@@ -208,9 +208,10 @@ impl Network {
         let is_unasked = |one: &&MemberLink| !self.answers.contains_key(&one.id);
         for one in self.members.iter().filter(is_unasked) {
             let (name, http) = (&one.name, &one.http);
-            problems.push(match unknown.iter().any(|other| other.id == one.id) {
-                true => format!("nobody reaches {name}: it is down, or on another side"),
-                false => format!("{name} cannot be asked at {http}, but other managers reach it"),
+            problems.push(if unknown.iter().any(|other| other.id == one.id) {
+                format!("nobody reaches {name}: it is down, or on another side")
+            } else {
+                format!("{name} cannot be asked at {http}, but other managers reach it")
             });
         }
         let has_majority = sides.iter().any(|side| side.has_majority);
@@ -255,13 +256,15 @@ impl Network {
         if !silent.is_empty() {
             text += &format!("workers on no known side: {}\n", listed(&silent));
         }
-        text += &match problems.is_empty() {
-            true => "all managers reach each other\n".to_owned(),
-            false => problems.join("\n") + "\n",
+        text += &if problems.is_empty() {
+            "all managers reach each other\n".to_owned()
+        } else {
+            problems.join("\n") + "\n"
         };
-        let exit = match problems.is_empty() {
-            true => Exit::Ok,
-            false => Exit::CheckFailed,
+        let exit = if problems.is_empty() {
+            Exit::Ok
+        } else {
+            Exit::CheckFailed
         };
         let managers = self.members.iter().map(|one| {
             let own = self.answers.get(&one.id);
@@ -284,13 +287,14 @@ fn leader_problems(sides: &[Side]) -> Vec<String> {
     leaders.sort_by_key(|(_, term)| *term);
     let describe = |pair: &[&(String, u64)]| {
         let ((name, term), (other, newer)) = (pair[0], pair[1]);
-        match term == newer {
-            true => format!(
+        if term == newer {
+            format!(
                 "{name} and {other} both lead in term {term}, which is a bug or a copied data directory: stop one, and run `seaworthy cluster verify`"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{name} still leads the old term {term}: it can commit nothing, and steps down by itself"
-            ),
+            )
         }
     };
     leaders.windows(2).map(describe).collect()

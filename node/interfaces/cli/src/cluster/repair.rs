@@ -28,9 +28,10 @@ pub(crate) async fn run(verb: Option<Repair>, remote: &Remote) -> Result<Command
         Some(settings) => {
             let (_, members) = remote.members().await?;
             let spares = settings.spares.iter().map(|id| spare(*id, &members));
-            let spares = match settings.spares.is_empty() {
-                true => "none left: run `seaworthy cluster repair on` with a new one".to_owned(),
-                false => spares.collect::<Vec<_>>().join(", "),
+            let spares = if settings.spares.is_empty() {
+                "none left: run `seaworthy cluster repair on` with a new one".to_owned()
+            } else {
+                spares.collect::<Vec<_>>().join(", ")
             };
             rows.extend([
                 ("automatic repair", "on".to_owned()),

@@ -98,15 +98,16 @@ async fn restart_nodes(
 async fn check(managers: &[String], remote: &Remote) -> Result<(CommandOutput, Exit), Error> {
     let why = restart::managers::check(managers, remote).await?;
     let json = json!({ "spare": why.is_empty(), "reasons": why });
-    let (text, exit) = match why.is_empty() {
-        true => (
+    let (text, exit) = if why.is_empty() {
+        (
             "the cluster keeps its majority without this manager\n".to_owned(),
             Exit::Ok,
-        ),
-        false => (
+        )
+    } else {
+        (
             format!("do not stop this manager now: {}\n", why.join("; ")),
             Exit::CheckFailed,
-        ),
+        )
     };
     Ok((CommandOutput { json, text }, exit))
 }

@@ -42,9 +42,10 @@ fn report(state: &Comparison, partitions: &[Comparison]) -> (CommandOutput, Exit
         rows.push(("partitions", counts.join(", ")));
         rows.push(("offsets read", offsets.to_string()));
     }
-    let (end, exit) = match problems.is_empty() {
-        true => ("all copies are equal".to_owned(), Exit::Ok),
-        false => (problems.join("\n"), Exit::CheckFailed),
+    let (end, exit) = if problems.is_empty() {
+        ("all copies are equal".to_owned(), Exit::Ok)
+    } else {
+        (problems.join("\n"), Exit::CheckFailed)
     };
     let json = json!({ "state": state, "partitions": partitions, "problems": problems });
     let text = format!("{}{end}\n", table::pairs(&rows));

@@ -50,9 +50,10 @@ pub(crate) fn of_file(file: Option<String>, context: &Context) -> Result<BaseCon
     };
     let loaded = load(&sources(&settings, context)?).map_err(|found| invalid_config(&found))?;
     let found = loaded.config.validate();
-    match found.iter().any(|one| one.level == Level::Error) {
-        true => Err(invalid_config(&found)),
-        false => Ok(loaded.config),
+    if found.iter().any(|one| one.level == Level::Error) {
+        Err(invalid_config(&found))
+    } else {
+        Ok(loaded.config)
     }
 }
 
@@ -192,9 +193,10 @@ fn keys(output: Output, context: &Context) -> Result<Exit, Error> {
             Kind::Word(words) => words.join("|"),
             Kind::Members => "members".to_owned(),
         };
-        let what = match key.required {
-            true => format!("{} (required)", key.what),
-            false => key.what.to_owned(),
+        let what = if key.required {
+            format!("{} (required)", key.what)
+        } else {
+            key.what.to_owned()
         };
         vec![key.path.to_owned(), kind, variable(key.path), what]
     });

@@ -235,9 +235,10 @@ fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, 
 /// machine reaches.
 fn publish_host(listen: &str) -> String {
     let (host, _) = listen.rsplit_once(':').unwrap_or((listen, ""));
-    match host.starts_with("127.") || host == "localhost" || host == "[::1]" {
-        true => host.to_owned(),
-        false => "0.0.0.0".to_owned(),
+    if host.starts_with("127.") || host == "localhost" || host == "[::1]" {
+        host.to_owned()
+    } else {
+        "0.0.0.0".to_owned()
     }
 }
 

@@ -94,9 +94,10 @@ fn previous_records(json: &Value) -> String {
         Some(Value::Array(records)) => records.clone(),
         Some(record) => vec![record.clone()],
     };
-    match prev.is_empty() {
-        true => String::new(),
-        false => format!("previous:\n{}", records(&prev)),
+    if prev.is_empty() {
+        String::new()
+    } else {
+        format!("previous:\n{}", records(&prev))
     }
 }
 

@@ -67,9 +67,10 @@ pub async fn run(
 
 /// The result as text.
 fn result_text(json: &Value, held: bool) -> String {
-    let branch = match held {
-        true => "all comparisons succeeded: `then` was applied",
-        false => "a comparison failed: `else` was applied",
+    let branch = if held {
+        "all comparisons succeeded: `then` was applied"
+    } else {
+        "a comparison failed: `else` was applied"
     };
     let mut text = format!("{branch}; revision {}\n", table::field(json, "revision"));
     let results = json.get("results").and_then(Value::as_array);

@@ -119,15 +119,17 @@ fn details(one: &SecretInfo) -> String {
 }
 
 fn state(one: &SecretInfo) -> &'static str {
-    match one.readable {
-        true => "ok",
-        false => "unreadable: set it again with `secret update`",
+    if one.readable {
+        "ok"
+    } else {
+        "unreadable: set it again with `secret update`"
     }
 }
 
 fn or_dash(text: String) -> String {
-    match text.is_empty() {
-        true => "-".to_owned(),
-        false => text,
+    if text.is_empty() {
+        "-".to_owned()
+    } else {
+        text
     }
 }

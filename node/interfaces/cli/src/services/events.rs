@@ -68,21 +68,21 @@ pub async fn run(
         output,
         context,
         // Events that were not listed are older than this index or do not match the filter.
-        after: after.unwrap_or(0).max(match answer.more {
-            true => 0,
-            false => answer.fresh.applied_index.0,
+        after: after.unwrap_or(0).max(if answer.more {
+            0
+        } else {
+            answer.fresh.applied_index.0
         }),
         last_printed: None,
     };
     loop {
         let after = Some(following.after);
-        let opened = match options.audit {
-            true => remote.follow(filtered::<FollowAudit>(options, after)).await,
-            false => {
-                remote
-                    .follow(filtered::<FollowEvents>(options, after))
-                    .await
-            }
+        let opened = if options.audit {
+            remote.follow(filtered::<FollowAudit>(options, after)).await
+        } else {
+            remote
+                .follow(filtered::<FollowEvents>(options, after))
+                .await
         };
         match opened {
             Ok(stream) => following.print_stream(stream, remote).await?,

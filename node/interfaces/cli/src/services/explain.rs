@@ -52,9 +52,10 @@ pub(crate) async fn explain(options: &Explain, remote: &Remote) -> Result<Comman
 const EVENTS_SHOWN_MAX: usize = 6;
 
 fn event_lines(events: &[EventInfo], all: bool) -> String {
-    let skip = match all {
-        true => 0,
-        false => events.len().saturating_sub(EVENTS_SHOWN_MAX),
+    let skip = if all {
+        0
+    } else {
+        events.len().saturating_sub(EVENTS_SHOWN_MAX)
     };
     let lines = events[skip..].iter().map(|event| {
         let time = table::time(event.time_ms);
@@ -147,9 +148,10 @@ fn plan_text(plan: &PlanAnswer) -> String {
         );
     }
     let seconds = plan.duration_ms_min as f64 / 1000.0;
-    text += &match plan.complete {
-        true => format!("; takes at least {seconds:.0}s\n"),
-        false => format!("; incomplete after {seconds:.0}s, where the plan ends\n"),
+    text += &if plan.complete {
+        format!("; takes at least {seconds:.0}s\n")
+    } else {
+        format!("; incomplete after {seconds:.0}s, where the plan ends\n")
     };
     let signed = |count: u64, sign: &str| match count {
         0 => "-".to_owned(),

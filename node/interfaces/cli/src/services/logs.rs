@@ -194,9 +194,10 @@ impl LogReader<'_> {
                 }
                 // A task without output or with an unreachable node must not stop the others.
                 let passes = error.retryable || error.code == Code::NotFound;
-                return match self.options.follow && passes {
-                    true => Ok(0),
-                    false => Err(error.into()),
+                return if self.options.follow && passes {
+                    Ok(0)
+                } else {
+                    Err(error.into())
                 };
             }
             Err(error) => return Err(error),
@@ -250,9 +251,10 @@ impl LogReader<'_> {
                 continue;
             }
             let node = task.node.as_deref().unwrap_or("-");
-            let head = match many {
-                true => format!("{}.{} {node} | ", task.service, task.slot),
-                false => String::new(),
+            let head = if many {
+                format!("{}.{} {node} | ", task.service, task.slot)
+            } else {
+                String::new()
             };
             self.world
                 .out_bytes(&[head.as_bytes(), line, b"\n"].concat())?;

@@ -204,9 +204,10 @@ async fn apply(
     for spec in specs {
         let call = of::<PutService>(&spec.name).body(&spec);
         let (service, json) = remote.call(call).await?;
-        let verb = match service.is_new() {
-            true => "created",
-            false => "applied",
+        let verb = if service.is_new() {
+            "created"
+        } else {
+            "applied"
         };
         text += &format!("{} {verb} (version {})\n", spec.name, service.version);
         written.push((spec.name, json));
@@ -237,12 +238,13 @@ fn select_service(specs: &mut Vec<Spec>, name: &str) -> Result<(), Error> {
     }
     let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
     specs.retain(|spec| spec.name == name);
-    match specs.is_empty() {
-        true => Err(Error::usage(
+    if specs.is_empty() {
+        Err(Error::usage(
             format!("the file has no service named {name}"),
             format!("its services are {}", names.join(", ")),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -707,9 +709,10 @@ pub(crate) fn visible_tasks(tasks: Vec<TaskInfo>, all: bool) -> Vec<TaskInfo> {
 pub(crate) fn task_table(tasks: &[TaskInfo], context: &Context) -> String {
     let now_ms = context.env.clock.wall_ms();
     let rows = tasks.iter().map(|task| {
-        let state = match task.restarting {
-            true => "restarting".to_owned(),
-            false => task.state.to_string(),
+        let state = if task.restarting {
+            "restarting".to_owned()
+        } else {
+            task.state.to_string()
         };
         let state = match (task.lost_ms, task.node_last_seen_ms_ago) {
             (Some(_), _) => format!("{state} (lost)"),
@@ -737,8 +740,9 @@ pub(crate) fn task_table(tasks: &[TaskInfo], context: &Context) -> String {
 /// The last exit and message of a task.
 fn exit_text(task: &TaskInfo) -> String {
     let reason = exit_reason(task.exit, &task.message);
-    match reason.is_empty() {
-        true => "-".to_owned(),
-        false => table::cell(Some(reason.into_bytes())),
+    if reason.is_empty() {
+        "-".to_owned()
+    } else {
+        table::cell(Some(reason.into_bytes()))
     }
 }

@@ -100,9 +100,10 @@ impl PinFlags {
                         return Err(Error::local(message, hint));
                     }
                     Err(why) => {
-                        let outcome = match keep_digest(spec, &tag, remote).await? {
-                            true => "keeps its digest",
-                            false => "is not pinned, so its tasks may get different images",
+                        let outcome = if keep_digest(spec, &tag, remote).await? {
+                            "keeps its digest"
+                        } else {
+                            "is not pinned, so its tasks may get different images"
                         };
                         context.err(&format!(
                             "warning: cannot resolve {tag} to a digest: {why}\n         \

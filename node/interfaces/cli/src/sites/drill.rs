@@ -175,9 +175,10 @@ fn list(month: &str, records: &[&Record]) -> (CommandOutput, bool) {
         ]
     });
     let heading = ["time", "site", "RTO", "RPO", "result", "failed checks"];
-    let text = match records.is_empty() {
-        true => format!("there was no drill in {month}\n"),
-        false => table::table(&heading, rows),
+    let text = if records.is_empty() {
+        format!("there was no drill in {month}\n")
+    } else {
+        table::table(&heading, rows)
     };
     let json = json!({ "month": month, "drills": records });
     let passed = records.last().is_some_and(|last| last.passed);

@@ -186,9 +186,10 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         ("site", site.name.clone()),
         ("role", state.role.to_string()),
         ("epoch", state.epoch.to_string()),
-        match site.is_follower {
-            true => ("mode", "third site: it cannot take over".to_owned()),
-            false => ("mode", mode(site.lease_ms, site.witness.as_ref())),
+        if site.is_follower {
+            ("mode", "third site: it cannot take over".to_owned())
+        } else {
+            ("mode", mode(site.lease_ms, site.witness.as_ref()))
         },
         (
             "peer",

@@ -59,12 +59,13 @@ pub(crate) fn risk(site: &SiteInfo) -> String {
 fn describe_loss(copies: &TopicCopies) -> Vec<String> {
     let topics = copies.topics.iter().map(|(name, copy)| {
         let offsets: Vec<String> = copy.offsets.iter().map(i64::to_string).collect();
-        let from = match offsets.is_empty() {
-            true => "records".to_owned(),
-            false => format!(
+        let from = if offsets.is_empty() {
+            "records".to_owned()
+        } else {
+            format!(
                 "records from the offsets {} on, in the order of the partitions",
                 offsets.join(",")
-            ),
+            )
         };
         let since = match copy.synced_ms {
             Some(ms) => format!("and commits of groups, since {}", table::time(ms)),

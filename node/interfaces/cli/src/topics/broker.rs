@@ -80,9 +80,10 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let heads = [
         "id", "name", "zone", "state", "replicas", "leaders", "address",
     ];
-    let text = match answer.brokers.is_empty() {
-        true => "no brokers: no manager has `listen.kafka` set\n".to_owned(),
-        false => format!("{}\n{}\n", table::table(&heads, rows), balance(&answer)),
+    let text = if answer.brokers.is_empty() {
+        "no brokers: no manager has `listen.kafka` set\n".to_owned()
+    } else {
+        format!("{}\n{}\n", table::table(&heads, rows), balance(&answer))
     };
     Ok(CommandOutput { json, text })
 }
@@ -128,9 +129,10 @@ async fn rebalance(
         dry_run: options.dry_run,
     };
     let start = Call::<StartRebalance>::new().body(&request);
-    let (mut answer, mut json) = match options.status {
-        true => show().await?,
-        false => remote.call(start).await?,
+    let (mut answer, mut json) = if options.status {
+        show().await?
+    } else {
+        remote.call(start).await?
     };
     let mut text = describe(&answer, options.status);
     let next = "seaworthy broker rebalance --status";

@@ -169,9 +169,10 @@ impl Reader<'_> {
             First::Time(time_ms) => call.with(&AT_TIME, time_ms),
             First::Last(_) => unreachable!("it was replaced by an offset"),
         };
-        let call = match wait.is_zero() {
-            true => call,
-            false => call.with(&RECORDS_WAIT_MS, to_millis(wait)),
+        let call = if wait.is_zero() {
+            call
+        } else {
+            call.with(&RECORDS_WAIT_MS, to_millis(wait))
         };
         let (answer, _) = self.remote.call(call).await?;
         self.next = First::at(answer.next_offset);
@@ -334,9 +335,10 @@ impl Format {
             let time = table::time(u64::try_from(record.time_ms).unwrap_or(0));
             let key = table::cell(key.map(|key| key.to_vec()));
             let value = table::cell(value.map(|value| value.to_vec()));
-            let headers = match record.headers.is_empty() {
-                true => String::new(),
-                false => format!("  [{}]", headers(record)?),
+            let headers = if record.headers.is_empty() {
+                String::new()
+            } else {
+                format!("  [{}]", headers(record)?)
             };
             let offset = record.offset;
             let line =

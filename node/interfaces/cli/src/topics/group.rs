@@ -51,9 +51,10 @@ pub async fn run(
 
 fn listing(groups: &[GroupInfo]) -> String {
     let rows = groups.iter().map(|one| {
-        let topics = match one.topics.is_empty() {
-            true => "-".to_owned(),
-            false => one.topics.join(", "),
+        let topics = if one.topics.is_empty() {
+            "-".to_owned()
+        } else {
+            one.topics.join(", ")
         };
         let members = one.members.to_string();
         vec![one.name.clone(), one.state.clone(), members, topics]

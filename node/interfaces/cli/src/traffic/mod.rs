@@ -44,9 +44,10 @@ impl Row {
             Some(format!("{words} {}", self.workers.get(state)?.join(", ")))
         });
         let states: Vec<String> = states.collect();
-        match states.is_empty() {
-            true => "ok".to_owned(),
-            false => states.join("; "),
+        if states.is_empty() {
+            "ok".to_owned()
+        } else {
+            states.join("; ")
         }
     }
 }
@@ -68,9 +69,10 @@ pub(crate) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput
 /// The calls between all services.
 pub(crate) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.call(Call::<ShowTraffic>::new()).await?;
-    let mut text = match answer.calls.is_empty() {
-        true => "no calls yet to a published port, a route or the name of a service\n".to_owned(),
-        false => calls_table(&answer.calls),
+    let mut text = if answer.calls.is_empty() {
+        "no calls yet to a published port, a route or the name of a service\n".to_owned()
+    } else {
+        calls_table(&answer.calls)
     };
     text += &slo_output::budgets(&answer.budgets);
     for (at, root) in answer.roots.iter().enumerate() {

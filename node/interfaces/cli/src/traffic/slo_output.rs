@@ -58,9 +58,10 @@ fn percentiles(of: Option<Percentiles>) -> [String; 3] {
 
 /// What is left of a budget, or how often it was spent.
 fn left(percent: f64) -> String {
-    match percent < 0.0 {
-        true => format!("none (spent {:.1}x)", 1.0 - percent / 100.0),
-        false => format!("{percent:.1} %"),
+    if percent < 0.0 {
+        format!("none (spent {:.1}x)", 1.0 - percent / 100.0)
+    } else {
+        format!("{percent:.1} %")
     }
 }
 

@@ -53,9 +53,12 @@ pub async fn run(
 fn listing(volumes: &[VolumeInfo]) -> String {
     let rows = volumes.iter().map(|one| {
         let tasks: Vec<String> = one.tasks.iter().map(ToString::to_string).collect();
-        let or_dash = |text: String| match text.is_empty() {
-            true => "-".to_owned(),
-            false => text,
+        let or_dash = |text: String| {
+            if text.is_empty() {
+                "-".to_owned()
+            } else {
+                text
+            }
         };
         let mut node = one.node.clone().unwrap_or_default();
         if one.node_removed {

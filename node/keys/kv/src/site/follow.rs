@@ -64,9 +64,10 @@ impl Batch<'_, '_> {
 
     pub fn check_installed(&self) -> Result<(), Abort> {
         let message = "this site is installing a full copy: try again in a moment";
-        match self.meta.phase().is_installing() {
-            true => Err(refuse(Refusal::Conflict, message)),
-            false => Ok(()),
+        if self.meta.phase().is_installing() {
+            Err(refuse(Refusal::Conflict, message))
+        } else {
+            Ok(())
         }
     }
 

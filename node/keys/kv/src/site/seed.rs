@@ -27,9 +27,10 @@ pub fn is_seeding(seed_until_ms: u64, now_ms: u64) -> bool {
 impl Batch<'_, '_> {
     pub fn check_no_seed(&self, time_ms: u64) -> Result<(), Abort> {
         let until_ms = self.meta.site.as_ref().map_or(0, |site| site.seed_until_ms);
-        match is_seeding(until_ms, time_ms) {
-            true => Err(refuse(Refusal::Conflict, "`site seed` is in progress")),
-            false => Ok(()),
+        if is_seeding(until_ms, time_ms) {
+            Err(refuse(Refusal::Conflict, "`site seed` is in progress"))
+        } else {
+            Ok(())
         }
     }
 

@@ -250,9 +250,10 @@ impl<'a> Archiver<'a> {
         loop {
             let next = self.waiting.1;
             let is_full = self.waiting.0.len() >= PART_BYTES;
-            let (read, applied) = match is_full {
-                true => (Vec::new(), next),
-                false => self.read(next).await?,
+            let (read, applied) = if is_full {
+                (Vec::new(), next)
+            } else {
+                self.read(next).await?
             };
             let last = backup::log::decode_entries(&read).map_err(local)?;
             let last = last.last().map(|entry| Index(entry.index));

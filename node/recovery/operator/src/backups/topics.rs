@@ -237,9 +237,10 @@ impl Source<'_> {
             };
             let is_overtaken = read.start_offset >= checkpoint.partition.end;
             if is_overtaken || !checkpoint.fits(bounds(&read)) {
-                let why = match is_overtaken {
-                    true => "retention removes its records faster than they are copied",
-                    false => "compaction changes it while it is copied",
+                let why = if is_overtaken {
+                    "retention removes its records faster than they are copied"
+                } else {
+                    "compaction changes it while it is copied"
                 };
                 self.pause(&mut retries, why).await?;
                 let Some(newer) = self.checkpoint().await? else {

@@ -73,9 +73,10 @@ pub async fn restart(
         }
         Ok::<(), Error>(())
     };
-    let ended = match RestartLock::is_possible(remote).await {
-        true => RestartLock::take(remote).await?.hold(restart_all).await,
-        false => restart_all.await,
+    let ended = if RestartLock::is_possible(remote).await {
+        RestartLock::take(remote).await?.hold(restart_all).await
+    } else {
+        restart_all.await
     };
     if let Some(name) = drained
         && activate(&name, remote).await.is_err()
@@ -126,9 +127,10 @@ impl Plan {
         if names.is_empty() {
             plan.managers = (!options.only_workers).then(Vec::new);
             for worker in workers() {
-                match is_ready(worker) {
-                    true => plan.workers.push(worker.name.clone()),
-                    false => plan.skipped.push(worker.name.clone()),
+                if is_ready(worker) {
+                    plan.workers.push(worker.name.clone());
+                } else {
+                    plan.skipped.push(worker.name.clone());
                 }
             }
         }

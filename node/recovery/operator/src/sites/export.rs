@@ -203,9 +203,10 @@ impl Export<'_> {
     fn add(&mut self, line: &Value) -> Result<(), Error> {
         self.lines += &format!("{line}\n");
         let hint = "save this site with `seaworthy backup create`, then rejoin with --discard";
-        match self.lines.len() <= EXPORT_BYTES_MAX {
-            true => Ok(()),
-            false => Err(Error::local("the export is larger than 1 GiB", hint)),
+        if self.lines.len() <= EXPORT_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(Error::local("the export is larger than 1 GiB", hint))
         }
     }
 }

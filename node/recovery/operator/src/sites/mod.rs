@@ -99,9 +99,10 @@ impl Member {
     /// Pairs this site, with a new API key of `peer` instead of the earlier ones.
     async fn pair(&self, peer: &Member, mut request: PairRequest) -> Result<(), Error> {
         let mut id = None;
-        let user = match request.is_follower {
-            true => format!("{FOLLOWER_USER_PREFIX}{}", request.name),
-            false => PEER_USER.to_owned(),
+        let user = if request.is_follower {
+            format!("{FOLLOWER_USER_PREFIX}{}", request.name)
+        } else {
+            PEER_USER.to_owned()
         };
         if peer.remote.has_api_key {
             let wanted = ApiKeyRequest {
@@ -366,12 +367,13 @@ fn existing_pair<'a>(primary: &'a Member, standby: &Member) -> Result<Option<&'a
             hint,
         ));
     }
-    match role.is_active() {
-        true => Ok(Some(site)),
-        false => Err(Error::local(
+    if role.is_active() {
+        Ok(Some(site))
+    } else {
+        Err(Error::local(
             format!("site {name} is {role}, not the primary"),
             "change the roles with `seaworthy site failover`",
-        )),
+        ))
     }
 }
 

@@ -128,9 +128,10 @@ impl Follower<'_> {
         let cluster = context.handle.cluster();
         let topics = followed(context, &cluster, &list);
         // First the offsets: their fence ends the transactions, whose markers the records need.
-        let read = match topics.is_empty() {
-            true => Ok(()),
-            false => self.offsets.read(context, &mut self.peer, fence).await,
+        let read = if topics.is_empty() {
+            Ok(())
+        } else {
+            self.offsets.read(context, &mut self.peer, fence).await
         };
         let fence = fence.filter(|_| read.is_ok());
         let copied = self.copy_records(&topics, fence).await;

@@ -219,9 +219,10 @@ async fn copy_from(
         .await;
     let read = answer.and_then(|answer| {
         peer.check_primary(&answer.source)?;
-        match answer.partitions.len() == led.len() {
-            true => Ok(answer.partitions),
-            false => Err(conflict("the primary has left out a partition".to_owned())),
+        if answer.partitions.len() == led.len() {
+            Ok(answer.partitions)
+        } else {
+            Err(conflict("the primary has left out a partition".to_owned()))
         }
     });
     let read = match read {

@@ -17,13 +17,14 @@ pub fn check(dirs: &Dirs, level_max: u32) -> Result<(), String> {
 
 /// Refuses a state with a feature level that this version does not read.
 pub fn check_state(level: u32, level_max: u32) -> Result<(), view::Error> {
-    match (feature_level::MIN..=level_max).contains(&level) {
-        true => Ok(()),
-        false => Err(view::Error::FeatureLevel {
+    if (feature_level::MIN..=level_max).contains(&level) {
+        Ok(())
+    } else {
+        Err(view::Error::FeatureLevel {
             what: "the state".to_owned(),
             level,
             level_max,
-        }),
+        })
     }
 }
 
@@ -39,9 +40,12 @@ pub fn record(store: &Path, level: u32) -> Result<(), store::Error> {
         })
     });
     let what = "record the feature level of";
-    recorded.map_err(|IdentityError { why, is_shortage }| match is_shortage {
-        true => store::Error::Shortage { what, why },
-        false => store::Error::Failed { what, why },
+    recorded.map_err(|IdentityError { why, is_shortage }| {
+        if is_shortage {
+            store::Error::Shortage { what, why }
+        } else {
+            store::Error::Failed { what, why }
+        }
     })
 }
 

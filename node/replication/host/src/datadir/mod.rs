@@ -291,9 +291,10 @@ pub fn abandon_member_data(
     identity_file::update(dirs, |before| {
         Some(IdentityFile::after(before, name, incarnation, state))
     })?;
-    let moved = match loss.has_log {
-        true => quarantine::begin(dirs, incarnation),
-        false => quarantine::finish(dirs, incarnation),
+    let moved = if loss.has_log {
+        quarantine::begin(dirs, incarnation)
+    } else {
+        quarantine::finish(dirs, incarnation)
     };
     moved.map_err(|error| format!("moving damaged data aside: {error}"))?;
     Ok(reason)

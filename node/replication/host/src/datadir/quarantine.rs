@@ -42,10 +42,11 @@ pub fn move_former_groups(dirs: &Dirs, incarnation: Incarnation) -> Result<(), S
     let aside = aside_in(&dirs.root, incarnation);
     let move_groups = || {
         create_aside(dirs, &dirs.root, &aside)?;
-        match aside.join("groups").try_exists()? {
+        if aside.join("groups").try_exists()? {
             // A volume that was not mounted when its directory was moved.
-            true => move_contents(dirs, &dirs.groups, incarnation),
-            false => move_part(dirs, &dirs.groups, incarnation),
+            move_contents(dirs, &dirs.groups, incarnation)
+        } else {
+            move_part(dirs, &dirs.groups, incarnation)
         }
     };
     move_groups().map_err(|error| format!("moving {} aside: {error}", dirs.groups.display()))?;

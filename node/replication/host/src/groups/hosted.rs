@@ -521,9 +521,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     fn fail(&mut self, host: &mut Host, reason: String) {
         let group = self.group.id;
         let voters = self.group.replica.raft().configuration().voters;
-        let advice = match voters[..] == [self.group.replica.id().0] {
-            true => "there is no other replica: restart the node to try again",
-            false => "it gets the state from another one",
+        let advice = if voters[..] == [self.group.replica.id().0] {
+            "there is no other replica: restart the node to try again"
+        } else {
+            "it gets the state from another one"
         };
         tracing::error!(%group, %reason, "this node's replica of the group has failed; {advice}");
         self.group.applier.stop();
@@ -548,9 +549,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         self.failure = None;
         let now = host.now();
         let (count, last) = self.losses;
-        let count = match now.since(last) >= RECOVERY_PAUSE_MAX * 2 {
-            true => 0,
-            false => count,
+        let count = if now.since(last) >= RECOVERY_PAUSE_MAX * 2 {
+            0
+        } else {
+            count
         };
         self.losses = (count + 1, now);
         // Their answers would come from a state that is gone.
@@ -672,9 +674,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
 
     fn backlog(&self) -> Backlog {
         let backlog = self.group.backlog();
-        match self.group.applier.is_installing() {
-            true => backlog.while_installing(),
-            false => backlog,
+        if self.group.applier.is_installing() {
+            backlog.while_installing()
+        } else {
+            backlog
         }
     }
 

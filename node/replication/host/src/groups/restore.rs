@@ -100,9 +100,10 @@ pub(crate) fn restore<M: StateMachine>(
     {
         let reason = format!("the log has lost entry {index}, which the saved state contains");
         // Without any record of the group, the files may be those of a former member.
-        return Err(match has_log {
-            true => NotRestored::LogLost(reason),
-            false => NotRestored::Failed(reason),
+        return Err(if has_log {
+            NotRestored::LogLost(reason)
+        } else {
+            NotRestored::Failed(reason)
         });
     }
     let usable = saved.filter(|((index, _), _)| continues(&log, *index));
@@ -185,9 +186,10 @@ fn install_newest<M: StateMachine>(
         let path = dir.join(snapshot::file_name(meta.index.0, meta.term.0));
         // An installation finds later damage, too. Then it fails, and the next attempt verifies.
         let was_verified = lock(verified).remove(&path);
-        let checked = match was_verified {
-            true => Ok(()),
-            false => snapshot::verify(&path).map(drop),
+        let checked = if was_verified {
+            Ok(())
+        } else {
+            snapshot::verify(&path).map(drop)
         };
         match checked {
             Ok(()) => {

@@ -495,13 +495,15 @@ impl GroupSet {
             }
             group.end_turn(host);
             self.backlogs.set(id, group.backlog());
-            match group.is_quiet() {
-                true => self.awake.remove(&id),
-                false => self.awake.insert(id),
+            if group.is_quiet() {
+                self.awake.remove(&id)
+            } else {
+                self.awake.insert(id)
             };
-            match group.has_unsent_commit() {
-                true => self.unsent_commits.insert(id),
-                false => self.unsent_commits.remove(&id),
+            if group.has_unsent_commit() {
+                self.unsent_commits.insert(id)
+            } else {
+                self.unsent_commits.remove(&id)
             };
         }
         handed

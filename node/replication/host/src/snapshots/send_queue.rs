@@ -201,9 +201,10 @@ impl SendQueue {
         let order = |one: &Ticket| (self.served.get(&one.demand.follower), one.number);
         let waiting = self.waiting(now).filter(|(_, one)| has_place(one));
         let (group, first) = waiting.min_by_key(|(_, one)| order(one))?;
-        let bytes_max = match followers.is_empty() {
-            true => available,
-            false => available / SPACE_SHARE,
+        let bytes_max = if followers.is_empty() {
+            available
+        } else {
+            available / SPACE_SHARE
         };
         (self.claimed_bytes() + first.demand.bytes <= bytes_max).then_some(*group)
     }

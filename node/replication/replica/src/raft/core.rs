@@ -169,9 +169,10 @@ impl Core {
     /// Advances the profile's clock by one tick.
     pub fn tick(&mut self) {
         self.reset_election_timeout(); // Time never advances with a timeout of raft-rs.
-        self.sync_ticks = match self.unsynced.is_empty() {
-            true => 0,
-            false => self.sync_ticks + 1,
+        self.sync_ticks = if self.unsynced.is_empty() {
+            0
+        } else {
+            self.sync_ticks + 1
         };
         if self.raw.raft.state != StateRole::Follower || self.may_campaign() {
             self.raw.raft.set_priority(self.candidate_priority());
@@ -338,10 +339,11 @@ impl Core {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().to_conf_state().voters;
         let knows = |id: &&u64| {
-            let durable = match **id == self.raw.raft.id {
-                true => self.durable.1,
+            let durable = if **id == self.raw.raft.id {
+                self.durable.1
+            } else {
                 // A response leaves after the hard state of the same `Ready` is durable.
-                false => prs.get(**id).map_or(0, |one| one.committed_index),
+                prs.get(**id).map_or(0, |one| one.committed_index)
             };
             durable >= self.last_change
         };

@@ -343,9 +343,10 @@ impl<M: StateMachine> Replica<M> {
             let can_lead = voters.contains(&id.0) && !self.is_read_only(id);
             id != self.id && can_lead && has_state && one.has_caught_up(last)
         };
-        match self.leads() {
-            true => self.progress(now).into_iter().any(has_copy),
-            false => voters != [self.id.0],
+        if self.leads() {
+            self.progress(now).into_iter().any(has_copy)
+        } else {
+            voters != [self.id.0]
         }
     }
 

@@ -309,9 +309,10 @@ mod tests {
             let (mut all, context) = propose(4, true);
             apply(&mut all, 4, &context);
             let mut effects = Vec::new();
-            match loses_leadership {
-                true => all.fail_unconfirmed(&mut effects),
-                false => all.expire(&[], at(5), &mut effects),
+            if loses_leadership {
+                all.fail_unconfirmed(&mut effects);
+            } else {
+                all.expire(&[], at(5), &mut effects);
             }
             assert_eq!(answers(effects), [Answer::Failed(Failure::Unconfirmed)]);
             assert_eq!(all.len(), 0);

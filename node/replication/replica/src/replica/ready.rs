@@ -267,9 +267,10 @@ impl<M: StateMachine> Replica<M> {
         if let Some(view) = applied.view {
             self.write_snapshot(view, now);
         }
-        match M::SAVES_STATE {
-            true => self.trim_saved(now),
-            false => self.take_snapshot_if_due(now),
+        if M::SAVES_STATE {
+            self.trim_saved(now);
+        } else {
+            self.take_snapshot_if_due(now);
         }
     }
 

@@ -216,9 +216,10 @@ impl<const SAVES: bool> Group<SAVES> {
             }
             Effect::WriteSnapshot { view, .. } => {
                 self.snapshots += usize::from(id == 1);
-                Input::SnapshotTaken(match self.is_disk_full {
-                    true => Err(NotTaken::NoSpace),
-                    false => Ok(meta(view)),
+                Input::SnapshotTaken(if self.is_disk_full {
+                    Err(NotTaken::NoSpace)
+                } else {
+                    Ok(meta(view))
                 })
             }
             Effect::FetchSnapshot { message, .. } => return self.fetches.push(message),

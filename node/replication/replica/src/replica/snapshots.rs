@@ -250,9 +250,10 @@ impl<M: StateMachine> Replica<M> {
             group: self.group,
             first,
         });
-        match newest >= first {
-            true => self.trim_log(newest, now),
-            false => self.take_snapshot(),
+        if newest >= first {
+            self.trim_log(newest, now);
+        } else {
+            self.take_snapshot();
         }
     }
 
@@ -430,9 +431,10 @@ impl<M: StateMachine> Replica<M> {
         let Some(term) = term.filter(|_| self.core.has_state()) else {
             return self.snapshots.check_held_at = None;
         };
-        match self.snapshots.taking || self.compactable(saved, now) < self.below_margin(saved) {
-            true => self.snapshots.check_held_at = Some(now.plus(HELD_CHECK_INTERVAL)),
-            false => self.trim_to_saved((saved, Term(term)), now),
+        if self.snapshots.taking || self.compactable(saved, now) < self.below_margin(saved) {
+            self.snapshots.check_held_at = Some(now.plus(HELD_CHECK_INTERVAL));
+        } else {
+            self.trim_to_saved((saved, Term(term)), now);
         }
     }
 
@@ -551,9 +553,10 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_snapshot_offered(&mut self, from: NodeId, message: Message) {
         let index = Index(message.get_snapshot().get_metadata().index);
         // A member that has lost its state also needs what it knows to be committed.
-        let is_known = match self.core.has_state() {
-            true => index <= self.core.commit(),
-            false => index < self.core.commit(),
+        let is_known = if self.core.has_state() {
+            index <= self.core.commit()
+        } else {
+            index < self.core.commit()
         };
         if is_known || self.snapshots.fetched.contains(&index) {
             return self.core.step(message);
@@ -611,9 +614,10 @@ impl<M: StateMachine> Replica<M> {
         self.snapshots.marked = self.snapshots.marked.max(index);
         self.proposals
             .fail_through(index, Failure::Covered, &mut self.effects);
-        match self.snapshots.fetched.contains(&index) {
-            true => self.snapshots.installs.push(number, index),
-            false => self.fail(format!("the snapshot at entry {index} was not fetched")),
+        if self.snapshots.fetched.contains(&index) {
+            self.snapshots.installs.push(number, index);
+        } else {
+            self.fail(format!("the snapshot at entry {index} was not fetched"));
         }
     }
 

@@ -84,9 +84,10 @@ pub fn mark_unrelated(path: &Path) -> Result<PathBuf, Error> {
 pub fn check_free_space(dir: &Path, bytes: u64, spare: u64) -> Result<(), Error> {
     let space = crate::disk_space(dir).map_err(Error::io("read the free space of", dir))?;
     let free = space.free;
-    match free >= bytes.saturating_add(spare) {
-        true => Ok(()),
-        false => Err(Error::LowSpace { bytes, free, spare }),
+    if free >= bytes.saturating_add(spare) {
+        Ok(())
+    } else {
+        Err(Error::LowSpace { bytes, free, spare })
     }
 }
 

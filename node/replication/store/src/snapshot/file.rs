@@ -369,9 +369,10 @@ pub fn load(path: &Path, store: &Store) -> Result<Meta, Error> {
             Meta::new(header, meta.trailer(), meta.bytes) == meta
                 && applied.state_hash == meta.state_hash
         });
-    match fits {
-        true => Ok(meta),
-        false => Err(Error::invalid(path, "its header does not match its state")),
+    if fits {
+        Ok(meta)
+    } else {
+        Err(Error::invalid(path, "its header does not match its state"))
     }
 }
 

@@ -208,12 +208,13 @@ impl Receiver {
             bytes: meta.bytes,
             checksum: meta.checksum,
         };
-        match described == self.offer {
-            true => Ok(meta),
-            false => Err(Error::invalid(
+        if described == self.offer {
+            Ok(meta)
+        } else {
+            Err(Error::invalid(
                 &self.path,
                 "it differs from the snapshot that was offered",
-            )),
+            ))
         }
     }
 }

@@ -100,9 +100,10 @@ fn ulimit(path: &str, node: &Node, report: &mut Report) -> Option<Ulimit> {
 pub(super) fn build_advice(service: &str, node: &Node, report: &Report) -> String {
     let text = |name: &str| field(node, name).and_then(Node::text);
     let context = node.text().or(text("context")).unwrap_or(".");
-    let context = match context.contains("://") {
-        true => context.to_owned(),
-        false => super::local::resolve(context, report),
+    let context = if context.contains("://") {
+        context.to_owned()
+    } else {
+        super::local::resolve(context, report)
     };
     let image = format!("REGISTRY/{service}:1");
     let mut options = String::new();

@@ -20,9 +20,10 @@ pub(super) fn resolve(path: &str, report: &Report) -> String {
         return format!("{home}/{rest}");
     }
     let dir = report.file.rsplit_once('/').map_or(".", |(dir, _)| dir);
-    match path.starts_with('/') {
-        true => path.to_owned(),
-        false => format!("{dir}/{}", path.strip_prefix("./").unwrap_or(path)),
+    if path.starts_with('/') {
+        path.to_owned()
+    } else {
+        format!("{dir}/{}", path.strip_prefix("./").unwrap_or(path))
     }
 }
 
@@ -54,11 +55,12 @@ pub(super) fn contents(path: &str, report: &Report) -> Result<Vec<u8>, String> {
 }
 
 fn check_size(name: &str, bytes: u64) -> Result<(), String> {
-    match (1..=FILE_BYTES_MAX as u64).contains(&bytes) {
-        true => Ok(()),
-        false => Err(format!(
+    if (1..=FILE_BYTES_MAX as u64).contains(&bytes) {
+        Ok(())
+    } else {
+        Err(format!(
             "{name} has {bytes} bytes, but an upload must have 1 to {FILE_BYTES_MAX}"
-        )),
+        ))
     }
 }
 

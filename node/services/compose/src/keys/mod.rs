@@ -100,13 +100,14 @@ pub(crate) fn read(
         let fault = format!("{name}: the file has no services");
         report.errors.push(fault);
     }
-    match report.errors.is_empty() {
-        true => Ok(ParsedFile {
+    if report.errors.is_empty() {
+        Ok(ParsedFile {
             specs,
             notes: report.notes,
             stack: report.stack,
-        }),
-        false => Err(report.errors),
+        })
+    } else {
+        Err(report.errors)
     }
 }
 
@@ -131,15 +132,16 @@ fn named_stack(root: &Node, report: &Report) -> Result<Stack, String> {
         _ => return Err("the stack has no name: set `name` in the file, or use --name".to_owned()),
     };
     service::check::name("the stack's name", &name).map_err(|why| why + "; use --name")?;
-    match name.len() <= STACK_NAME_LEN_MAX {
-        true => Ok(Stack {
+    if name.len() <= STACK_NAME_LEN_MAX {
+        Ok(Stack {
             name,
             origin,
             ..Stack::default()
-        }),
-        false => Err(format!(
+        })
+    } else {
+        Err(format!(
             "the stack's name {name} has more than {STACK_NAME_LEN_MAX} characters: use --name"
-        )),
+        ))
     }
 }
 
@@ -216,9 +218,10 @@ impl Report<'_> {
 
     /// Reports a Compose setting that is not supported here.
     fn unsupported(&mut self, line: usize, path: &str, why: &str) {
-        match self.project.ignore_unsupported {
-            true => self.note(line, path, &format!("ignored: {why}")),
-            false => self.error(line, path, &format!("not supported: {why}")),
+        if self.project.ignore_unsupported {
+            self.note(line, path, &format!("ignored: {why}"));
+        } else {
+            self.error(line, path, &format!("not supported: {why}"));
         }
     }
 

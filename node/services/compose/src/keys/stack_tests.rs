@@ -30,12 +30,13 @@ impl Files for Memory<'_> {
             .iter()
             .filter_map(|(name, _)| name.strip_prefix(&dir)?.split('/').next());
         let entries = Vec::from_iter(below.map(str::to_owned).collect::<BTreeSet<_>>());
-        Ok(match entries.is_empty() && dir != "./" {
-            true => Entry::Missing,
-            false => Entry::Dir {
+        Ok(if entries.is_empty() && dir != "./" {
+            Entry::Missing
+        } else {
+            Entry::Dir {
                 path: "/a/My_Shop".to_owned(),
                 entries,
-            },
+            }
         })
     }
 }

@@ -89,9 +89,10 @@ fn entries(path: &str, node: &Node, report: &mut Report) -> Vec<(String, Option<
         }
     } else {
         for (key, node) in report.map(path, node) {
-            let value = match node.is_null() {
-                true => None,
-                false => Some(report.text(&format!("{path}.{}", key.name), node)),
+            let value = if node.is_null() {
+                None
+            } else {
+                Some(report.text(&format!("{path}.{}", key.name), node))
             };
             given.push((key.name.clone(), value, node.line));
         }

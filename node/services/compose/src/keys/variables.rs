@@ -233,9 +233,10 @@ impl Expander<'_, '_> {
 /// Splits after the name of a variable, which may be empty.
 fn split_name(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    match text.starts_with(|c: char| c.is_ascii_digit()) {
-        true => ("", text),
-        false => text.split_at(end.unwrap_or(text.len())),
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        ("", text)
+    } else {
+        text.split_at(end.unwrap_or(text.len()))
     }
 }
 

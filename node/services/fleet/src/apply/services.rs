@@ -22,13 +22,12 @@ impl Fleet {
         self.check_ports(spec)?;
         if let Some(service) = self.service(&spec.name) {
             let name = &spec.name;
-            let message = match service.removing {
-                true => format!(
+            let message = if service.removing {
+                format!(
                     "service {name} is being removed: the name is free again when its tasks have ended"
-                ),
-                false => {
-                    format!("service {name} already exists: update it, or choose another name")
-                }
+                )
+            } else {
+                format!("service {name} already exists: update it, or choose another name")
             };
             return refuse(Refusal::Conflict, message);
         }

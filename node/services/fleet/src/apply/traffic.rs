@@ -83,9 +83,10 @@ impl Fleet {
             RampKind::Rollout => format!("rollout of service {name}"),
             RampKind::Resume => format!("gradual resume of service {name}"),
         };
-        let (kind, word) = match has_passed {
-            true => ("service.ramp.passed", "passed"),
-            false => ("service.ramp.aborted", "aborted"),
+        let (kind, word) = if has_passed {
+            ("service.ramp.passed", "passed")
+        } else {
+            ("service.ramp.aborted", "aborted")
         };
         let message = format!("{subject} {word} at {percent} % of the calls: {reason}");
         self.emit(kind, id, message, at);
@@ -170,16 +171,18 @@ impl Fleet {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         let mut switches = self.switches.as_ref().clone();
-        let (noun, off) = match is_category {
-            true => ("feature category", &mut switches.categories_off),
-            false => ("feature", &mut switches.features_off),
+        let (noun, off) = if is_category {
+            ("feature category", &mut switches.categories_off)
+        } else {
+            ("feature", &mut switches.features_off)
         };
         if let Err(message) = service::check::name(&format!("the {noun}"), name) {
             return refuse(Refusal::Invalid, message);
         }
-        let (word, has_changed) = match is_enabled {
-            true => ("enabled", off.remove(name)),
-            false => ("disabled", off.insert(name.to_owned())),
+        let (word, has_changed) = if is_enabled {
+            ("enabled", off.remove(name))
+        } else {
+            ("disabled", off.insert(name.to_owned()))
         };
         if switches.features_off.len() + switches.categories_off.len() > SWITCHES_MAX {
             let message =

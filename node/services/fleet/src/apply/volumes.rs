@@ -100,9 +100,10 @@ impl Fleet {
         self.view.volumes.remove(name);
         self.mark_dirty(Key::Volume(name.to_owned()));
         let about = place.map_or_else(EventSubject::default, EventSubject::from);
-        let warning = match orphan {
-            true => "; a task may still write to them if that machine is alive",
-            false => "",
+        let warning = if orphan {
+            "; a task may still write to them if that machine is alive"
+        } else {
+            ""
         };
         let message = format!("volume {name} removed{files}{warning}");
         self.emit("volume.removed", about, message, at);

@@ -213,11 +213,12 @@ impl Bundle<'_> {
             ([], _) => [entrypoint, args].concat(),
             _ => [command, args].concat(),
         };
-        match argv.is_empty() {
-            true => Err(permanent_error(
+        if argv.is_empty() {
+            Err(permanent_error(
                 "the image has no command: set one in the service",
-            )),
-            false => Ok(argv),
+            ))
+        } else {
+            Ok(argv)
         }
     }
 
@@ -266,16 +267,15 @@ impl Bundle<'_> {
             "mode=0620",
         ];
         // A new sysfs cannot be mounted for a network of another user namespace.
-        let sys = match self.runtime.is_root() {
-            true => {
-                pts.push("gid=5");
-                mount("sysfs", "/sys", &["nosuid", "noexec", "nodev", "ro"])
-            }
-            false => bind(
+        let sys = if self.runtime.is_root() {
+            pts.push("gid=5");
+            mount("sysfs", "/sys", &["nosuid", "noexec", "nodev", "ro"])
+        } else {
+            bind(
                 Path::new("/sys"),
                 "/sys",
                 &["rbind", "nosuid", "noexec", "nodev", "ro"],
-            ),
+            )
         };
         let mut mounts = vec![
             mount("proc", "/proc", &[]),

@@ -32,11 +32,12 @@ pub(super) fn read(file: &Path, what: &str) -> Result<Vec<u8>, ExecutorError> {
     let mut bytes = Vec::new();
     let read = open.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| disk_error("read", file, &error))?;
-    match bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-        true => Err(permanent_error(format!(
+    if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
+        Err(permanent_error(format!(
             "{what} is longer than {DOCUMENT_BYTES_MAX} bytes"
-        ))),
-        false => Ok(bytes),
+        )))
+    } else {
+        Ok(bytes)
     }
 }
 

@@ -31,11 +31,14 @@ pub(super) enum Source {
 impl Source {
     /// Parses the image of a specification.
     pub(super) fn parse(image: &str) -> Result<Source, ExecutorError> {
-        let absolute = |path: &str| match path.starts_with('/') {
-            true => Ok(PathBuf::from(path)),
-            false => Err(permanent_error(format!(
-                "image {image} has the relative path {path:?}: use an absolute path on the worker's machine"
-            ))),
+        let absolute = |path: &str| {
+            if path.starts_with('/') {
+                Ok(PathBuf::from(path))
+            } else {
+                Err(permanent_error(format!(
+                    "image {image} has the relative path {path:?}: use an absolute path on the worker's machine"
+                )))
+            }
         };
         if let Some(path) = image.strip_prefix("rootfs:") {
             return Ok(Source::RootFs(absolute(path)?));
@@ -49,11 +52,12 @@ impl Source {
             });
         }
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte);
-        match !image.is_empty() && image.bytes().all(plain) {
-            true => Ok(Source::Registry(image.to_owned())),
-            false => Err(permanent_error(format!(
+        if !image.is_empty() && image.bytes().all(plain) {
+            Ok(Source::Registry(image.to_owned()))
+        } else {
+            Err(permanent_error(format!(
                 "{image:?} is not an image reference: use host/name:tag, oci:/path/to/layout:tag or rootfs:/path/to/archive.tar.gz"
-            ))),
+            )))
         }
     }
 }
@@ -99,11 +103,12 @@ impl Digest {
     pub(super) fn parse(text: &str) -> Result<Digest, ExecutorError> {
         let hex = text.strip_prefix("sha256:").unwrap_or_default();
         let is_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-        match hex.len() == 64 && hex.bytes().all(is_hex) {
-            true => Ok(Digest(hex.to_owned())),
-            false => Err(permanent_error(format!(
+        if hex.len() == 64 && hex.bytes().all(is_hex) {
+            Ok(Digest(hex.to_owned()))
+        } else {
+            Err(permanent_error(format!(
                 "unsupported digest {text:?}: only sha256 with 64 lower-case hex digits is supported"
-            ))),
+            )))
         }
     }
 
@@ -122,11 +127,12 @@ impl Digest {
 
     /// Returns an error unless `found`, the digest of `what`, is equal.
     pub(super) fn expect(&self, found: &Digest, what: &str) -> Result<(), ExecutorError> {
-        match self == found {
-            true => Ok(()),
-            false => Err(super::temporary_error(format!(
+        if self == found {
+            Ok(())
+        } else {
+            Err(super::temporary_error(format!(
                 "{what} is damaged or forged: its digest is {found}, expected {self}"
-            ))),
+            )))
         }
     }
 }

@@ -218,9 +218,10 @@ impl<'a> Layer<'a> {
             let Some(parent) = self.tree.dir(parent, Missing::Skip)? else {
                 return Ok(());
             };
-            return match name == OPAQUE {
-                true => self.hide_all(&parent),
-                false => self.hide(&parent, OsStr::new(hidden)),
+            return if name == OPAQUE {
+                self.hide_all(&parent)
+            } else {
+                self.hide(&parent, OsStr::new(hidden))
             };
         }
         let parent = self.tree.dir(parent, Missing::Create)?;
@@ -299,10 +300,12 @@ impl<'a> Layer<'a> {
     fn hide(&self, dir: &Dir, name: &OsStr) -> io::Result<()> {
         let path = dir.path.join(name);
         let here = |added: &PathBuf| added.starts_with(&path);
-        match self.added.range(path.clone()..).next().is_some_and(here) {
-            true if dir.is_dir(name)? => self.hide_all(&self.tree.dir_without_links(&path)?),
-            true => Ok(()),
-            false => dir.remove(name),
+        if !self.added.range(path.clone()..).next().is_some_and(here) {
+            dir.remove(name)
+        } else if dir.is_dir(name)? {
+            self.hide_all(&self.tree.dir_without_links(&path)?)
+        } else {
+            Ok(())
         }
     }
 
@@ -338,10 +341,12 @@ fn pour(from: &mut impl Read, file: &mut File) -> io::Result<()> {
         piece.clear();
         from.take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
         length += piece.len() as u64;
-        match piece.iter().all(|byte| *byte == 0) {
-            true if piece.is_empty() => return file.set_len(length),
-            true => drop(file.seek(SeekFrom::Start(length))?),
-            false => file.write_all(&piece)?,
+        if !piece.iter().all(|byte| *byte == 0) {
+            file.write_all(&piece)?;
+        } else if piece.is_empty() {
+            return file.set_len(length);
+        } else {
+            drop(file.seek(SeekFrom::Start(length))?);
         }
     }
 }
@@ -394,9 +399,10 @@ impl Copying<'_> {
             .spend(if kind.is_file() { metadata.len() } else { 0 })?;
         if kind.is_symlink() {
             symlink(fs::read_link(from)?, to)?;
-            return match self.is_root {
-                true => lchown(to, Some(metadata.uid()), Some(metadata.gid())),
-                false => Ok(()),
+            return if self.is_root {
+                lchown(to, Some(metadata.uid()), Some(metadata.gid()))
+            } else {
+                Ok(())
             };
         }
         if kind.is_file() {

@@ -310,23 +310,22 @@ impl ContainerExecutor {
             overlay::remove_if_orphaned(&there);
             Ok(there.exists())
         });
-        match is_there.await? {
-            true => Ok(()),
-            false => {
-                let mut options = store::BundleOptions::of(&self.dir, assignment)?;
-                let gone = self.preparing.begin(assignment.task);
-                options.is_overlay = self.has_overlays().await;
-                let provided = self
-                    .store
-                    .create_bundle(image, bundle, options, &gone)
-                    .await;
-                self.preparing.end(assignment.task);
-                if gone.is_cancelled() {
-                    // The copy may have finished after the task's other data was removed.
-                    self.process.remove_data(assignment.task).await;
-                }
-                provided
+        if is_there.await? {
+            Ok(())
+        } else {
+            let mut options = store::BundleOptions::of(&self.dir, assignment)?;
+            let gone = self.preparing.begin(assignment.task);
+            options.is_overlay = self.has_overlays().await;
+            let provided = self
+                .store
+                .create_bundle(image, bundle, options, &gone)
+                .await;
+            self.preparing.end(assignment.task);
+            if gone.is_cancelled() {
+                // The copy may have finished after the task's other data was removed.
+                self.process.remove_data(assignment.task).await;
             }
+            provided
         }
     }
 

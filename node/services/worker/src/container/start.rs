@@ -45,12 +45,13 @@ impl ContainerExecutor {
             kill_with: self.process.kill_with(assignment),
             cleanup: self.runtime_command(&["kill", &id, "KILL"]),
             exit_file: Some(self.process.exit_file(key.task)),
-            limits: match self.runtime.is_root() {
-                true => processes::Limits::default(),
-                false => processes::Limits {
+            limits: if self.runtime.is_root() {
+                processes::Limits::default()
+            } else {
+                processes::Limits {
                     cpu_milli: limits.cpu_milli,
                     memory_bytes: limits.memory_bytes,
-                },
+                }
             },
             ..self.plain(self.runtime_command(&run))
         }
@@ -167,11 +168,10 @@ impl ContainerExecutor {
 
 /// A hint for an error message of the runtime, in lower case. Empty if the message explains itself.
 pub(super) fn advice(output: &str) -> &'static str {
-    match output.contains("cgroups in hybrid mode") {
-        true => {
-            " (this machine uses cgroups v1 and v2 together, which crun does not support: boot it with only one of them, \
-             or use runc: uninstall crun, or name runc with `worker start --runtime`)"
-        }
-        false => "",
+    if output.contains("cgroups in hybrid mode") {
+        " (this machine uses cgroups v1 and v2 together, which crun does not support: boot it with only one of them, \
+         or use runc: uninstall crun, or name runc with `worker start --runtime`)"
+    } else {
+        ""
     }
 }

@@ -521,15 +521,13 @@ fn fill_bundle(
     let is_dir = metadata
         .map_err(|error| absent(image, from, &error))?
         .is_dir();
-    let laid = match is_dir {
-        true if options.is_overlay => {
-            root = from.to_owned();
-            overlay::create(tmp, from)
-        }
-        true => layers::copy(from, &root, is_root, &mut budget),
-        false => {
-            fs::create_dir(&root).and_then(|()| layers::unpack(from, &root, is_root, &mut budget))
-        }
+    let laid = if !is_dir {
+        fs::create_dir(&root).and_then(|()| layers::unpack(from, &root, is_root, &mut budget))
+    } else if options.is_overlay {
+        root = from.to_owned();
+        overlay::create(tmp, from)
+    } else {
+        layers::copy(from, &root, is_root, &mut budget)
     };
     laid.map_err(|error| unpacking(image, tmp, &error))?;
     for (target, volume) in &options.volumes {

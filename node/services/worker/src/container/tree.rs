@@ -280,9 +280,10 @@ impl Dir {
         let file = File::from(fs::openat(&self.fd, name, flags, Mode::empty())?);
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut io::Read::take(file, most + 1), &mut bytes)?;
-        match bytes.len() as u64 > most {
-            true => Err(invalid("the file is too long")),
-            false => Ok(bytes),
+        if bytes.len() as u64 > most {
+            Err(invalid("the file is too long"))
+        } else {
+            Ok(bytes)
         }
     }
 }

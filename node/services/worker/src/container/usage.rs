@@ -84,9 +84,10 @@ pub(super) fn tidy(dir: &Path, tasks: &Path, now_ms: u64, keeping: &Mutex<()>) -
                 fs::rename(&path, &gone)?;
                 gone
             };
-            match gone.is_dir() {
-                true => remove_dir(&gone),
-                false => fs::remove_file(&gone)?,
+            if gone.is_dir() {
+                remove_dir(&gone);
+            } else {
+                fs::remove_file(&gone)?;
             }
         }
     }

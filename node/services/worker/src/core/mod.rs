@@ -109,11 +109,11 @@ impl Worker {
         } in found
         {
             let known = worker.saved.tasks.get(&task);
-            match known.is_some_and(|known| known.owns(attempt, &handle))
-                && !taken.contains_key(&task)
+            if known.is_some_and(|known| known.owns(attempt, &handle)) && !taken.contains_key(&task)
             {
-                true => drop(taken.insert(task, handle)),
-                false => drop(worker.orphans.insert((task, attempt), now_ms)),
+                taken.insert(task, handle);
+            } else {
+                worker.orphans.insert((task, attempt), now_ms);
             }
         }
         // A permit starts the next attempt of a waiting task. That one is not from before the
@@ -123,9 +123,10 @@ impl Worker {
             .map(|(id, task)| {
                 let exit = exits.get(id).copied().unwrap_or(Exit::UNKNOWN);
                 let found = taken.remove(id).ok_or(exit);
-                match task.is_waiting() {
-                    true => (*id, task_types::Input::Tick),
-                    false => (*id, task_types::Input::Resumed { found }),
+                if task.is_waiting() {
+                    (*id, task_types::Input::Tick)
+                } else {
+                    (*id, task_types::Input::Resumed { found })
                 }
             })
             .collect();

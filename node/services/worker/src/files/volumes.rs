@@ -100,9 +100,10 @@ pub(crate) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
             let metadata = fs::metadata(path).map_err(|error| io_error("access", path, &error))?;
             Ok(metadata.dev())
         };
-        let marker = match device(&path)? == device(dir)? {
-            true => "",
-            false => MOUNTED,
+        let marker = if device(&path)? == device(dir)? {
+            ""
+        } else {
+            MOUNTED
         };
         if known.as_deref() == Some(MOUNTED) && marker.is_empty() {
             return Err(temporary_error(format!(

@@ -234,9 +234,10 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
     let (mut problems, full) = (status.problems(), full_disk(server).await);
     problems.extend(full.clone());
-    let word = match problems.is_empty() {
-        true => "healthy",
-        false => "degraded",
+    let word = if problems.is_empty() {
+        "healthy"
+    } else {
+        "degraded"
     };
     Ok(json_answer(&json!({
         "status": word,
@@ -307,9 +308,12 @@ async fn logs(server: &Server, id: &str, query: &str) -> Result<HttpResponse, Er
         bytes,
         from_offset,
         next_offset,
-    } = read.map_err(|refusal| match refusal.is_permanent {
-        true => Error::new(Code::NotFound, refusal.message),
-        false => Error::new(Code::Overloaded, refusal.message),
+    } = read.map_err(|refusal| {
+        if refusal.is_permanent {
+            Error::new(Code::NotFound, refusal.message)
+        } else {
+            Error::new(Code::Overloaded, refusal.message)
+        }
     })?;
     let mut answer = response(StatusCode::OK, "text/plain; charset=utf-8", bytes);
     let headers = answer.headers_mut();

@@ -45,9 +45,10 @@ impl ManagerClient {
                     continue;
                 }
             };
-            match has_changed || !self.is_too_soon(asked) {
-                true => polls.attempts.reset(),
-                false => self.pause(polls).await,
+            if has_changed || !self.is_too_soon(asked) {
+                polls.attempts.reset();
+            } else {
+                self.pause(polls).await;
             }
         }
     }

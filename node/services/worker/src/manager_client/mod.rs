@@ -249,11 +249,10 @@ impl ManagerClient {
                 // Log each reason once until the next registration, because every retry fails with
                 // the same one.
                 let (worker, manager) = (&self.machine.name, self.manager(&calls));
-                match is_busy {
-                    true => tracing::info!(worker, manager, reason, "managers are busy, retrying"),
-                    false => {
-                        tracing::warn!(worker, manager, reason, "not registered with the cluster")
-                    }
+                if is_busy {
+                    tracing::info!(worker, manager, reason, "managers are busy, retrying");
+                } else {
+                    tracing::warn!(worker, manager, reason, "not registered with the cluster");
                 }
             }
             if self

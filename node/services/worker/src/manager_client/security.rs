@@ -211,11 +211,10 @@ impl Security {
         if state.authority.is_none() || !(is_due || is_rotated) || now < state.next_renewal {
             return None;
         }
-        Some(match now_ms < state.valid_from_ms {
-            true => {
-                "a manager has issued a certificate that is not valid yet: set the clocks of this worker and of the managers"
-            }
-            false => "the worker registers again for a certificate",
+        Some(if now_ms < state.valid_from_ms {
+            "a manager has issued a certificate that is not valid yet: set the clocks of this worker and of the managers"
+        } else {
+            "the worker registers again for a certificate"
         })
     }
 

@@ -123,9 +123,10 @@ impl ProcessExecutor {
 
     /// What terminates a task's process.
     pub(crate) fn kill_with(&self, assignment: &Assignment) -> KillWith {
-        match assignment.spec.lease {
-            true => KillWith::Lease,
-            false => self.kill_with,
+        if assignment.spec.lease {
+            KillWith::Lease
+        } else {
+            self.kill_with
         }
     }
 

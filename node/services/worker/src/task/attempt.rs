@@ -44,9 +44,10 @@ impl Task {
             "the previous attempt has not ended"
         );
         if self.lease_stop_ms(timing) <= now_ms {
-            return self.set_message(match self.assignment.spec.lease {
-                true => "waiting for a lease from the managers",
-                false => "waiting for the end of an earlier process",
+            return self.set_message(if self.assignment.spec.lease {
+                "waiting for a lease from the managers"
+            } else {
+                "waiting for the end of an earlier process"
             });
         }
         let may_repeat = self.assignment.spec.restart.condition != RestartCondition::Never;

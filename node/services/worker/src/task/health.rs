@@ -86,13 +86,15 @@ impl Probe {
         }
         self.overdue_ms = None;
         self.is_healthy |= healthy;
-        self.failures = match healthy {
-            true => 0,
-            false => self.failures.saturating_add(1),
+        self.failures = if healthy {
+            0
+        } else {
+            self.failures.saturating_add(1)
         };
-        let pause_ms = match self.is_healthy {
-            true => health.interval_ms,
-            false => health.interval_ms.min(probe_ms),
+        let pause_ms = if self.is_healthy {
+            health.interval_ms
+        } else {
+            health.interval_ms.min(probe_ms)
         };
         self.next_ms = now_ms.saturating_add(pause_ms.max(INTERVAL_MS_MIN));
     }
@@ -102,9 +104,10 @@ impl Probe {
         let retries = health.retries.max(1);
         let timeout_ms = health.interval_ms.saturating_mul(u64::from(retries));
         let timeout_ms = timeout_ms.saturating_add(health.start_period_ms);
-        match self.is_healthy {
-            true => self.failures >= retries,
-            false => self.failures > 0 && now_ms.saturating_sub(self.since_ms) >= timeout_ms,
+        if self.is_healthy {
+            self.failures >= retries
+        } else {
+            self.failures > 0 && now_ms.saturating_sub(self.since_ms) >= timeout_ms
         }
     }
 

@@ -189,9 +189,10 @@ impl Task {
             attempts: self.attempts,
             exit: self.exit,
             message: self.message.clone(),
-            ports: match listens {
-                true => self.assignment.ports.clone(),
-                false => Vec::new(),
+            ports: if listens {
+                self.assignment.ports.clone()
+            } else {
+                Vec::new()
             },
             container: self.assignment.container.clone().filter(|_| listens),
         }

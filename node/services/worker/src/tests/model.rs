@@ -339,9 +339,10 @@ impl Model {
             }
             Pending::Launch(task, attempt, until_ms) => {
                 let late = until_ms != NO_LEASE_NEEDED && self.now_ms - self.behind_ms >= until_ms;
-                let result = match late || (b % 7 == 1) {
-                    true => Err(refusal(b % 14 == 1)),
-                    false => Ok(self.spawn(task, attempt)),
+                let result = if late || (b % 7 == 1) {
+                    Err(refusal(b % 14 == 1))
+                } else {
+                    Ok(self.spawn(task, attempt))
                 };
                 (task, task_types::Input::Started { attempt, result })
             }

@@ -74,9 +74,10 @@ async fn a_worker_resumes_its_network_reports_its_problem_and_closes_it_when_it_
         let problems = status.problems().join("\n");
         assert!(problems.contains("the bridge is down"), "{problems}");
         assert_eq!(*network.0.lock().unwrap(), ["resume"]);
-        match with_tasks {
-            true => worker.stop_with_tasks(Duration::ZERO).await,
-            false => worker.stop().await,
+        if with_tasks {
+            worker.stop_with_tasks(Duration::ZERO).await;
+        } else {
+            worker.stop().await;
         }
         assert_eq!(*network.0.lock().unwrap(), ["resume", "close"]);
     }

@@ -169,9 +169,12 @@ async fn delivered(
 
 fn holds_clear_text(dir: &Path) -> bool {
     let files = std::fs::read_dir(dir).unwrap().map(|one| one.unwrap());
-    files.into_iter().any(|file| match file.path().is_dir() {
-        true => holds_clear_text(&file.path()),
-        false => contains(&std::fs::read(file.path()).unwrap()),
+    files.into_iter().any(|file| {
+        if file.path().is_dir() {
+            holds_clear_text(&file.path())
+        } else {
+            contains(&std::fs::read(file.path()).unwrap())
+        }
     })
 }
 

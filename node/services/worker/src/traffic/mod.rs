@@ -50,9 +50,10 @@ pub(crate) struct Local {
 impl Local {
     pub(crate) fn of<'a>(tasks: impl Iterator<Item = &'a Task>, is_removed: bool) -> Self {
         let mut local = Local {
-            worker: match is_removed {
-                true => WorkerState::Removed,
-                false => WorkerState::Running,
+            worker: if is_removed {
+                WorkerState::Removed
+            } else {
+                WorkerState::Running
             },
             ..Local::default()
         };

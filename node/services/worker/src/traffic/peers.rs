@@ -155,9 +155,10 @@ impl Asker {
         let body = body.await.map_err(|error| error.to_string())?.to_bytes();
         let answer: Serving = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         let (cluster, _) = self.catalog.borrow().identity();
-        match (answer.cluster, answer.worker) == (cluster, worker) {
-            true => Ok(answer),
-            false => Err(format!("another worker has the address {address}")),
+        if (answer.cluster, answer.worker) == (cluster, worker) {
+            Ok(answer)
+        } else {
+            Err(format!("another worker has the address {address}"))
         }
     }
 

@@ -36,13 +36,13 @@ pub(super) fn rank(
     let best = intact.clone().map(|(_, position)| *position).max();
     let intact: Vec<NodeId> = intact.map(|(one, _)| one.member).collect();
     let complete = best.filter(|_| is_majority(&intact));
-    let ranked =
-        ranked
-            .into_iter()
-            .map(|(one, at)| match complete.is_some_and(|best| at >= best) {
-                true => (one, Contents::Complete),
-                false => (one, Contents::Incomplete),
-            });
+    let ranked = ranked.into_iter().map(|(one, at)| {
+        if complete.is_some_and(|best| at >= best) {
+            (one, Contents::Complete)
+        } else {
+            (one, Contents::Incomplete)
+        }
+    });
     ranked.collect()
 }
 

@@ -138,9 +138,10 @@ async fn create_topic(
         .broker
         .create_topic(user, &topic.name, shape, settings, check_only);
     let info = creating.await?;
-    let settings = match check_only {
-        true => Vec::new(),
-        false => all_settings(context, &topic.name)?,
+    let settings = if check_only {
+        Vec::new()
+    } else {
+        all_settings(context, &topic.name)?
     };
     let replicas = info.partitions.first().map_or(0, |one| one.replicas.len());
     Ok((info.partitions.len(), replicas, settings))
@@ -284,9 +285,10 @@ pub(crate) async fn describe_configs(
 }
 
 fn source(setting: &Setting) -> i8 {
-    match setting.is_default {
-        true => FROM_DEFAULTS,
-        false => FROM_TOPIC,
+    if setting.is_default {
+        FROM_DEFAULTS
+    } else {
+        FROM_TOPIC
     }
 }
 
@@ -302,10 +304,7 @@ fn described(setting: Setting, with_synonyms: bool, with_text: bool) -> Describe
         value: Some(setting.value),
         config_source: source,
         synonyms: Vec::from_iter(with_synonyms.then_some(synonym)),
-        config_type: match setting.is_number {
-            true => NUMBER,
-            false => TEXT,
-        },
+        config_type: if setting.is_number { NUMBER } else { TEXT },
         documentation: with_text.then(|| setting.about.to_owned()),
         ..DescribedConfig::default()
     }

@@ -263,9 +263,10 @@ fn check_commit(partitions: i32, commit: &CommitPartition) -> Result<(), ErrorCo
     if metadata.is_some_and(|text| text.len() > METADATA_BYTES_MAX) {
         return Err(ErrorCode::OffsetMetadataTooLarge);
     }
-    match (0..partitions).contains(&commit.partition_index) {
-        true => Ok(()),
-        false => Err(ErrorCode::UnknownTopicOrPartition),
+    if (0..partitions).contains(&commit.partition_index) {
+        Ok(())
+    } else {
+        Err(ErrorCode::UnknownTopicOrPartition)
     }
 }
 
@@ -279,9 +280,10 @@ pub(crate) async fn committed(
     let find = |group: &str| {
         header.caller.may_read(Group, group).and(confirmed)?;
         // In this order: a transaction may commit in between.
-        let unstable = match request.require_stable {
-            true => context.transactions.unstable(group)?,
-            false => BTreeSet::new(),
+        let unstable = if request.require_stable {
+            context.transactions.unstable(group)?
+        } else {
+            BTreeSet::new()
         };
         let committed = context.broker.committed(group)?;
         Ok(GroupOffsets {
@@ -328,9 +330,10 @@ struct GroupOffsets {
 
 impl GroupOffsets {
     fn get(&self, place: &TopicPartition) -> Result<Option<&Committed>, ErrorCode> {
-        match self.unstable.contains(place) {
-            true => Err(ErrorCode::UnstableOffsetCommit),
-            false => Ok(self.committed.get(place)),
+        if self.unstable.contains(place) {
+            Err(ErrorCode::UnstableOffsetCommit)
+        } else {
+            Ok(self.committed.get(place))
         }
     }
 }

@@ -211,23 +211,26 @@ async fn read_one(
         let remote = context.broker.remote(place);
         remote.is_some_and(|remote| wanted.fetch_offset < remote.local_start)
     };
-    let records = match is_known && context.clock.now() >= remote_until && is_remote() {
-        false => reading.await?,
-        true => tokio::select! {
+    let records = if is_known && context.clock.now() >= remote_until && is_remote() {
+        tokio::select! {
             biased; // The read finds its records in the cache, or begins to load them.
             records = reading => records?,
-            () = std::future::ready(()) => match is_first {
+            () = std::future::ready(()) => if is_first {
                 // Without records and without an error, the client would wait for newer ones.
-                true => return Err(ErrorCode::ReplicaNotAvailable),
-                false => Fetched::default(),
+                return Err(ErrorCode::ReplicaNotAvailable);
+            } else {
+                Fetched::default()
             },
-        },
+        }
+    } else {
+        reading.await?
     };
     // Records may have been committed meanwhile. No client may see them behind the end.
     let position = context.broker.position(place)?;
-    match is_first || records.batches.len() <= bytes_max {
-        true => Ok((position, records)),
-        false => Ok((position, Fetched::default())),
+    if is_first || records.batches.len() <= bytes_max {
+        Ok((position, records))
+    } else {
+        Ok((position, Fetched::default()))
     }
 }
 

@@ -306,9 +306,10 @@ impl Accounts for OneKey {
     }
 
     fn confirm(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(ready(match self.is_cut_off.load(Ordering::Relaxed) {
-            true => Err("no leader".to_owned()),
-            false => Ok(()),
+        Box::pin(ready(if self.is_cut_off.load(Ordering::Relaxed) {
+            Err("no leader".to_owned())
+        } else {
+            Ok(())
         }))
     }
 }

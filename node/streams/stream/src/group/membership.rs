@@ -279,12 +279,11 @@ impl Group {
             return Ok(());
         }
         self.check_instance(&id, instance)?;
-        match self.members.contains_key(&id) {
-            true => {
-                self.remove(&[id], now, answers);
-                Ok(())
-            }
-            false => Err(ErrorCode::UnknownMemberId),
+        if self.members.contains_key(&id) {
+            self.remove(&[id], now, answers);
+            Ok(())
+        } else {
+            Err(ErrorCode::UnknownMemberId)
         }
     }
 
@@ -436,13 +435,13 @@ impl Group {
             let chosen = protocols.find(|(name, _)| *name == self.protocol);
             chosen.map(|(_, data)| data.clone()).unwrap_or_default()
         };
-        let members = match self.leader == id {
-            true => self
-                .members
+        let members = if self.leader == id {
+            self.members
                 .iter()
                 .map(|(id, one)| (id.clone(), one.instance_id.clone(), metadata(one)))
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         };
         Joined {
             generation: self.generation,

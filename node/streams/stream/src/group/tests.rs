@@ -197,13 +197,14 @@ fn every_request_gets_one_answer() {
     let mut now = 0;
     for ticket in 0..20_000 {
         now += below(1_500);
-        let who = match ids.is_empty() || below(5) == 0 {
-            true => (
+        let who = if ids.is_empty() || below(5) == 0 {
+            (
                 String::new(),
                 (below(3) == 0).then(|| below(4).to_string()),
                 0,
-            ),
-            false => ids[below(ids.len() as u64) as usize].clone(),
+            )
+        } else {
+            ids[below(ids.len() as u64) as usize].clone()
         };
         let from = sender(&who.0, who.1.as_deref(), who.2);
         let mut answers = match below(6) {

@@ -51,9 +51,10 @@ impl Streams {
         {
             broker.is_leaving = is_leaving;
             self.mark_dirty(Key::Broker(node));
-            let message = match is_leaving {
-                true => format!("the partitions of manager {node} move to others"),
-                false => format!("manager {node} gets partitions again"),
+            let message = if is_leaving {
+                format!("the partitions of manager {node} move to others")
+            } else {
+                format!("manager {node} gets partitions again")
             };
             self.emit("broker.updated", message, at);
             if is_leaving {
@@ -76,11 +77,10 @@ impl Streams {
         let before = std::mem::replace(&mut broker.details, details.clone());
         self.mark_dirty(Key::Broker(node));
         if before.is_at_quota != details.is_at_quota {
-            let message = match details.is_at_quota {
-                true => {
-                    format!("manager {node} is at its size quota: its partitions refuse records")
-                }
-                false => format!("manager {node} is below its size quota again"),
+            let message = if details.is_at_quota {
+                format!("manager {node} is at its size quota: its partitions refuse records")
+            } else {
+                format!("manager {node} is below its size quota again")
             };
             self.emit("broker.updated", message, at);
         }

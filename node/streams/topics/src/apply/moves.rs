@@ -32,9 +32,10 @@ impl Streams {
             broker.is_drained = is_drained;
         }
         self.mark_dirty(Key::Broker(node));
-        let message = match is_drained {
-            true => format!("broker {node} is drained: its replicas move to others"),
-            false => format!("broker {node} is active: it gets replicas again"),
+        let message = if is_drained {
+            format!("broker {node} is drained: its replicas move to others")
+        } else {
+            format!("broker {node} is active: it gets replicas again")
         };
         self.emit("broker.updated", message, at);
         if !is_drained {

@@ -39,9 +39,10 @@ impl Streams {
         // slowly than it goes. Another margin would be above a later restore of an older backup.
         // But a failover between sites skips epochs, and a clock can be wrong.
         let now = seconds.saturating_add(EPOCH_MARGIN);
-        let epoch = match restores > 0 && !is_site && known < now {
-            true => now,
-            false => known.max(by_clock).saturating_add(EPOCH_MARGIN),
+        let epoch = if restores > 0 && !is_site && known < now {
+            now
+        } else {
+            known.max(by_clock).saturating_add(EPOCH_MARGIN)
         };
         let counters = &mut self.counters;
         counters.epochs = epoch;

@@ -149,9 +149,10 @@ fn check_join_without_log(has_volumes: bool, step: usize, fault: Fault) -> bool 
     let is_reached = dir.dirs.faults.end();
     assert_eq!(dir.start_without_data().0, incarnation, "{case}");
     dir.become_member(incarnation, 4, true);
-    let aside = dir.dirs.root.join(match has_volumes {
-        true => format!("groups/damaged-{incarnation}"),
-        false => format!("damaged-{incarnation}/groups"),
+    let aside = dir.dirs.root.join(if has_volumes {
+        format!("groups/damaged-{incarnation}")
+    } else {
+        format!("damaged-{incarnation}/groups")
     });
     assert_eq!(entry_names(&aside).unwrap(), ["5", "log"], "{case}");
     is_reached

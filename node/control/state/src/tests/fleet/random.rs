@@ -308,9 +308,10 @@ impl Pair {
             }
             Step::Set(at, drain) => Command::WorkerSet {
                 name: worker(at),
-                availability: Some(match drain {
-                    true => Availability::Drain,
-                    false => Availability::Active,
+                availability: Some(if *drain {
+                    Availability::Drain
+                } else {
+                    Availability::Active
                 }),
                 labels: [("a".to_owned(), drain.then(|| "b".to_owned()))].into(),
             },

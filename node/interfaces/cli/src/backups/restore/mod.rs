@@ -279,9 +279,10 @@ fn listed(names: &[String]) -> String {
         0 => {}
         more => shown.push(format!("and {more} more")),
     }
-    match shown.is_empty() {
-        true => "none".to_owned(),
-        false => shown.join(", "),
+    if shown.is_empty() {
+        "none".to_owned()
+    } else {
+        shown.join(", ")
     }
 }
 

@@ -55,11 +55,12 @@ pub fn remote_storage(partitions: &[RestoredPartition], created: &Created) -> St
     let remote = partitions.iter().filter(|one| one.has_remote_segments);
     let topics = names(&remote.cloned().collect::<Vec<_>>()).join(", ");
     let (old, new) = (&created.from.cluster, created.cluster);
-    match topics.is_empty() {
-        true => String::new(),
-        false => format!(
+    if topics.is_empty() {
+        String::new()
+    } else {
+        format!(
             "WARNING: these topics have records in remote storage: {topics}.\n  Copy the directory {old}/ there to {new}/. Until then, consumers cannot read them.\n"
-        ),
+        )
     }
 }
 

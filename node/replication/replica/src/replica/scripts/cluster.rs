@@ -266,9 +266,10 @@ impl Cluster {
 
     /// Adds a node. With `conf` it is a founding member.
     fn add(&mut self, id: u64, conf: ConfState) {
-        let base = match conf.voters.is_empty() {
-            true => (Index(0), Term(0)),
-            false => FOUNDED,
+        let base = if conf.voters.is_empty() {
+            (Index(0), Term(0))
+        } else {
+            FOUNDED
         };
         let hard_state = HardState {
             term: base.1.0,

@@ -173,9 +173,10 @@ pub(super) fn summary(id: u64, replica: &Replica<TextMap>) -> String {
     let raft = replica.raft();
     let (role, term, commit) = (raft.role(), raft.term(), raft.commit());
     let (base, last) = (raft.log().base().0, raft.log().last().0);
-    let log = match last == base {
-        true => format!("empty log after {base}"),
-        false => format!("log {} to {last}", base.0 + 1),
+    let log = if last == base {
+        format!("empty log after {base}")
+    } else {
+        format!("log {} to {last}", base.0 + 1)
     };
     let applied = replica.applied().0;
     let quiet = if replica.is_quiet() { ", quiet" } else { "" };

@@ -70,9 +70,10 @@ fn run_example(runtime: &ContainerRuntime, path: &str) -> Result<(), String> {
         let why = String::from_utf8_lossy(&done.stderr).trim().to_owned();
         done.status.success().then_some(()).ok_or(why)
     };
-    match runtime.is_root() {
-        true => run(&["spec"])?,
-        false => run(&["spec", "--rootless"])?,
+    if runtime.is_root() {
+        run(&["spec"])?;
+    } else {
+        run(&["spec", "--rootless"])?;
     }
     let file = bundle.path().join("config.json");
     let mut config: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();

@@ -71,9 +71,10 @@ impl ImagesDriver for TestRegistry {
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>> {
         let shelved = self.0.lock().unwrap();
         let found = shelved.manifests.get(image).cloned();
-        let answer = match shelved.is_away {
-            true => Err(Error::Unreachable("away".to_owned())),
-            false => found.ok_or_else(|| Error::Refused(format!("there is no {image}"))),
+        let answer = if shelved.is_away {
+            Err(Error::Unreachable("away".to_owned()))
+        } else {
+            found.ok_or_else(|| Error::Refused(format!("there is no {image}")))
         };
         Box::pin(async { answer })
     }
