@@ -79,7 +79,7 @@ fn groups() -> Outcome {
         ensure(begin.elapsed() < TIMEOUT, "the partitions are not shared")?;
     }
     let listed = admin.inner().fetch_group_list(Some(&group), TIMEOUT)?;
-    let sizes = listed.groups().iter().map(|one| one.members().len());
+    let sizes = listed.groups().iter().map(|group| group.members().len());
     ensure(sizes.eq([2]), "the group is not listed")?;
     drop(members);
     for value in ["old", "new"] {
@@ -98,8 +98,8 @@ fn topics() -> Outcome {
     let admin = create(&topic, 2)?;
     let partitions = || -> Outcome<Option<usize>> {
         let known = admin.inner().fetch_metadata(None, TIMEOUT)?;
-        let found = known.topics().iter().find(|one| one.name() == topic);
-        Ok(found.map(|one| one.partitions().len()))
+        let found = known.topics().iter().find(|metadata| metadata.name() == topic);
+        Ok(found.map(|metadata| metadata.partitions().len()))
     };
     let more = NewPartitions::new(&topic, 5);
     all_done(block_on(admin.create_partitions([&more], &options))?)?;
@@ -110,7 +110,7 @@ fn topics() -> Outcome {
     let settings = block_on(admin.describe_configs([&resource], &options))?.remove(0)?;
     let value = settings
         .get("retention.bytes")
-        .and_then(|one| one.value.as_deref());
+        .and_then(|setting| setting.value.as_deref());
     ensure(value == Some("9000"), "the setting has not changed")?;
     all_done(block_on(admin.delete_topics(&[&topic], &options))?)?;
     ensure(partitions()?.is_none(), "the topic is still there")

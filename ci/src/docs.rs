@@ -158,8 +158,12 @@ pub fn missing_evidence(path: &str, text: &str, tree: &Tree) -> Vec<Finding> {
     for (line, content) in numbered(text) {
         let names = content.split('`').skip(1).step_by(2);
         let plain = |name: &&str| {
-            let letter = |one: char| one.is_ascii_lowercase() || one.is_ascii_digit();
-            name.contains(['_', '-']) && name.chars().all(|one| letter(one) || "_-".contains(one))
+            let letter =
+                |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
+            name.contains(['_', '-'])
+                && name
+                    .chars()
+                    .all(|character| letter(character) || "_-".contains(character))
         };
         for name in names.filter(plain).filter(|name| !is_there(name)) {
             found.push(Finding::new(

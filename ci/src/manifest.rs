@@ -45,7 +45,7 @@ pub fn unused_by_members(tree: &Tree) -> Vec<Finding> {
     for &folder in &folders {
         let inner: Vec<_> = folders
             .iter()
-            .filter(|one| one.len() > folder.len())
+            .filter(|other| other.len() > folder.len())
             .collect();
         let files = tree.iter().filter(|(path, _)| {
             let is_own = path.starts_with(folder) && path.ends_with(".rs");
@@ -103,7 +103,7 @@ fn names_crate(code: &str, name: &str) -> bool {
 
 fn has_phrase(code: &str, first: &str, second: &str) -> bool {
     let mut words = code
-        .split(|one| !is_part_of_word(one))
+        .split(|character| !is_part_of_word(character))
         .filter(|word| !word.is_empty());
     let mut last = words.next();
     words.any(|word| last.replace(word) == Some(first) && word == second)
@@ -122,7 +122,9 @@ fn starts_path(code: &str, name: &str) -> bool {
 fn has_absolute_path(code: &str, name: &str) -> bool {
     let path = format!("::{name}::");
     let mut places = code.match_indices(&path);
-    places.any(|(at, _)| !code[..at].ends_with(|one| is_part_of_word(one) || one == '>'))
+    places.any(|(at, _)| {
+        !code[..at].ends_with(|character| is_part_of_word(character) || character == '>')
+    })
 }
 
 /// Finds dependencies of members with their own version.

@@ -45,7 +45,7 @@ const BANNED: &[(&str, &str)] = &[
 pub fn banned(path: &str, code: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     for (line, content) in numbered(code) {
-        let names = content.split(|one: char| !is_part_of_word(one));
+        let names = content.split(|character: char| !is_part_of_word(character));
         for name in names.filter(|name| !name.is_empty()) {
             if let Ok(index) = BANNED.binary_search_by_key(&name, |entry| entry.0) {
                 let what = format!("rename `{name}`, for example to {}", BANNED[index].1);

@@ -21,7 +21,7 @@ pub fn long_lines(path: &str, text: &str) -> Vec<Finding> {
             in_code = false;
             continue;
         }
-        let words = content.trim_start_matches(|one: char| " /!#-*".contains(one));
+        let words = content.trim_start_matches(|character: char| " /!#-*".contains(character));
         if words.starts_with("```") {
             in_code = !in_code;
             continue;
@@ -38,7 +38,9 @@ pub fn long_lines(path: &str, text: &str) -> Vec<Finding> {
 
 /// Start of a line of prose: empty in Markdown, `None` for files without prose.
 fn comment_marker(path: &str) -> Option<&'static str> {
-    let extension = Path::new(path).extension().and_then(|one| one.to_str());
+    let extension = Path::new(path)
+        .extension()
+        .and_then(|extension| extension.to_str());
     match extension {
         Some("md") => Some(""),
         Some("rs") => Some("//"),

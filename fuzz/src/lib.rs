@@ -52,7 +52,7 @@ fn parts(input: &[u8]) -> Vec<&[u8]> {
     let (mut parts, mut rest) = (Vec::new(), input);
     while let Some(at) = rest
         .windows(SEPARATOR.len())
-        .position(|one| one == SEPARATOR)
+        .position(|window| window == SEPARATOR)
     {
         parts.push(&rest[..at]);
         rest = &rest[at + SEPARATOR.len()..];

@@ -54,7 +54,8 @@ pub fn witness(input: &[u8]) -> bool {
                 .is_some_and(|json| json.starts_with(b"{\"Ok\"")),
         )
     };
-    let [without, with] = [false, true].map(|one| RUNTIME.block_on(call(one)).unwrap_or(false));
+    let [without, with] =
+        [false, true].map(|has_key| RUNTIME.block_on(call(has_key)).unwrap_or(false));
     assert!(!without, "a caller without the token is refused");
     with
 }

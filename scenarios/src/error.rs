@@ -70,7 +70,7 @@ impl Error {
 
 /// Builds serde's message for an unknown `word`, for types with their own reader.
 pub(crate) fn unknown_variant(word: &str, known: &[&str]) -> String {
-    let known: Vec<String> = known.iter().map(|one| format!("`{one}`")).collect();
+    let known: Vec<String> = known.iter().map(|name| format!("`{name}`")).collect();
     format!("unknown variant `{word}`{EXPECTED}{}", known.join(", "))
 }
 
@@ -88,7 +88,7 @@ fn wrong_name(message: &str) -> Option<(&'static str, &str, Vec<String>)> {
 /// "unknown key `x`: did you mean `y`? Valid keys: ...".
 fn unknown(what: &str, word: &str, known: &[&str]) -> String {
     let meant = match nearest(word, known) {
-        Some(one) => format!("did you mean `{one}`? "),
+        Some(name) => format!("did you mean `{name}`? "),
         None => String::new(),
     };
     format!(
@@ -101,15 +101,16 @@ fn unknown(what: &str, word: &str, known: &[&str]) -> String {
 fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let distances = known
         .iter()
-        .map(|one| (strsim::osa_distance(one, word), *one));
-    let (distance, one) = distances.min()?;
-    (distance <= (word.chars().count() / 3).max(1)).then_some(one)
+        .map(|name| (strsim::osa_distance(name, word), *name));
+    let (distance, name) = distances.min()?;
+    (distance <= (word.chars().count() / 3).max(1)).then_some(name)
 }
 
 /// Finds `word` as a whole word within `span`, outside of comments.
 fn find(text: &str, span: Range<usize>, word: &str) -> Option<usize> {
     let part = text.get(span.clone())?;
-    let is_part = |one: char| one.is_alphanumeric() || one == '_' || one == '-';
+    let is_part =
+        |character: char| character.is_alphanumeric() || character == '_' || character == '-';
     let stands_alone = |at: &usize| {
         let before = part[..*at].chars().next_back().is_some_and(is_part);
         let after = part[at + word.len()..].chars().next().is_some_and(is_part);

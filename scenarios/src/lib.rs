@@ -384,7 +384,7 @@ impl Scenario {
         let profiles = &scenario.cluster.profiles;
         if let Some(word) = profiles
             .iter()
-            .find(|one| !PROFILES.contains(&one.as_str()))
+            .find(|profile| !PROFILES.contains(&profile.as_str()))
         {
             return Err(Error::unknown_name(text, "profile", word, &PROFILES));
         }

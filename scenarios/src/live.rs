@@ -72,8 +72,8 @@ fn is_zero(number: &u32) -> bool {
 impl LiveRecord {
     /// Adds a run. It replaces an older run with the same seed.
     pub fn add(&mut self, run: LiveRun) {
-        self.runs.retain(|one| one.seed != run.seed);
+        self.runs.retain(|other| other.seed != run.seed);
         self.runs.push(run);
-        self.runs.sort_by_key(|one| one.seed);
+        self.runs.sort_by_key(|run| run.seed);
     }
 }

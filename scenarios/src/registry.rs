@@ -167,7 +167,7 @@ pub fn all() -> Vec<Scenario> {
 /// Returns the scenarios that have a handbook page.
 pub fn with_handbook_page() -> Vec<Scenario> {
     let mut all = all();
-    all.retain(|one| one.handbook);
+    all.retain(|scenario| scenario.handbook);
     all
 }
 
@@ -213,7 +213,7 @@ mod tests {
 
     /// The first two words of a command.
     fn verb(line: &str) -> String {
-        let words = line.split(|one: char| one.is_whitespace() || one == '`');
+        let words = line.split(|character: char| character.is_whitespace() || character == '`');
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).take(2).collect();
         words.join(" ")
     }
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn a_scenario_runs_each_command_that_a_page_advises() {
         let mut run = BTreeSet::new();
-        for step in super::all().into_iter().flat_map(|one| one.step) {
+        for step in super::all().into_iter().flat_map(|scenario| scenario.step) {
             match step.action {
                 Action::Command { line, .. } => drop(run.insert(verb(&line))),
                 Action::Remedy(remedy) => run.extend(remedy.lines.iter().map(|line| verb(line))),
@@ -236,8 +236,10 @@ mod tests {
             untried.extend(advised.filter(|verb| {
                 let reads = verb
                     .split(' ')
-                    .any(|word| READS.split(' ').any(|one| one == word));
-                !(reads || run.contains(verb) || BUILT_IN.iter().any(|one| verb.starts_with(one)))
+                    .any(|word| READS.split(' ').any(|read| read == word));
+                !(reads
+                    || run.contains(verb)
+                    || BUILT_IN.iter().any(|prefix| verb.starts_with(prefix)))
             }));
         }
         assert_eq!(untried, [""; 0], "add a step `remedy` for each");

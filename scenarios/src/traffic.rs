@@ -75,13 +75,18 @@ impl Scenario {
     }
 
     pub fn caller(&self, name: &str) -> Option<&Caller> {
-        self.workload.callers.iter().find(|one| one.name == name)
+        self.workload
+            .callers
+            .iter()
+            .find(|caller| caller.name == name)
     }
 
     /// The first mistake in the callers, or in the steps that need them.
     pub(crate) fn traffic_problem(&self) -> Option<String> {
         let callers = &self.workload.callers;
-        let of_callers = callers.iter().find_map(|one| self.caller_problem(one));
+        let of_callers = callers
+            .iter()
+            .find_map(|caller| self.caller_problem(caller));
         of_callers.or_else(|| {
             self.step.iter().find_map(|step| match &step.action {
                 Action::Load { caller, .. } if self.caller(caller).is_none() => {
@@ -113,7 +118,7 @@ impl Scenario {
                 .and_then(|it| it.parse::<u32>().ok());
             number.is_some_and(|it| (1.0..=self.cluster.workers.low).contains(&f64::from(it)))
         };
-        let why = if namesakes.filter(|one| one.name == caller.name).count() > 1 {
+        let why = if namesakes.filter(|other| other.name == caller.name).count() > 1 {
             "needs a name of its own".to_owned()
         } else if !service.is_some_and(|table| table.contains_key(key)) {
             format!("needs a service '{}' with `{key}`", caller.service)

@@ -74,8 +74,8 @@ pub fn compare_fleets(cluster: &Cluster) {
     let fleet_of = |name: &String| Some((name.clone(), cluster.handle(name)?.cluster()));
     let states: Vec<_> = names.iter().filter_map(fleet_of).collect();
     for pair in states.windows(2) {
-        let [one, other] = [&pair[0], &pair[1]].map(|(name, state)| (name.as_str(), &**state));
-        if let Some(difference) = crate::oracle::fleet::compare(one, other) {
+        let [first, other] = [&pair[0], &pair[1]].map(|(name, state)| (name.as_str(), &**state));
+        if let Some(difference) = crate::oracle::fleet::compare(first, other) {
             cluster.recorder.fail(difference);
         }
     }
@@ -89,15 +89,18 @@ fn agree(statuses: &[(String, Status)], nodes: usize) -> bool {
     statuses.len() == nodes
         && first.leader.0 != 0
         && first.members.len() == nodes
-        && first.members.iter().all(|one| one.role != Role::Learner)
-        && statuses.iter().all(|(_, one)| {
-            one.condition == Condition::Running
-                && one.leader == first.leader
-                && one.term == first.term
-                && one.applied_index == first.applied_index
-                && one.applied_index == one.commit_index
-                && one.last_index == first.last_index
-                && one.members.len() == nodes
+        && first
+            .members
+            .iter()
+            .all(|member| member.role != Role::Learner)
+        && statuses.iter().all(|(_, status)| {
+            status.condition == Condition::Running
+                && status.leader == first.leader
+                && status.term == first.term
+                && status.applied_index == first.applied_index
+                && status.applied_index == status.commit_index
+                && status.last_index == first.last_index
+                && status.members.len() == nodes
         })
 }
 
@@ -107,16 +110,16 @@ pub fn describe_disagreement(cluster: &Cluster) -> String {
     for name in cluster.manager_names() {
         match cluster.handle(&name).map(|handle| handle.status()) {
             None => parts.push(format!("{name} is not running")),
-            Some(one) => parts.push(format!(
+            Some(status) => parts.push(format!(
                 "{name}: {:?}, {} in term {}, leader {}, applied {} of {}, log to {}, {} members",
-                one.condition,
-                one.role,
-                one.term,
-                one.leader,
-                one.applied_index,
-                one.commit_index,
-                one.last_index,
-                one.members.len()
+                status.condition,
+                status.role,
+                status.term,
+                status.leader,
+                status.applied_index,
+                status.commit_index,
+                status.last_index,
+                status.members.len()
             )),
         }
     }
@@ -148,8 +151,8 @@ fn replay(log: &[Event]) -> BTreeMap<Key, Entry> {
                 let before = entries.get(&event.key).copied();
                 let entry = Entry {
                     value,
-                    version: before.map_or(1, |one| one.version + 1),
-                    create_revision: before.map_or(event.revision, |one| one.create_revision),
+                    version: before.map_or(1, |entry| entry.version + 1),
+                    create_revision: before.map_or(event.revision, |entry| entry.create_revision),
                     mod_revision: event.revision,
                 };
                 entries.insert(event.key.clone(), entry);
@@ -223,11 +226,11 @@ pub fn check_tasks(
     judged
         .failures
         .into_iter()
-        .for_each(|one| recorder.fail(one));
+        .for_each(|failure| recorder.fail(failure));
     judged
         .probes
         .into_iter()
-        .for_each(|one| recorder.sometimes(one));
+        .for_each(|probe| recorder.sometimes(probe));
 }
 
 /// Takes the measures that the scenario expects, and compares them with the bounds.
@@ -312,11 +315,11 @@ fn slowest(
     (begin, end): (Duration, Duration),
     start: Duration,
 ) -> Option<f64> {
-    let at = |one: &CommandRun| start + Duration::from_millis(one.at_ms);
+    let at = |command: &CommandRun| start + Duration::from_millis(command.at_ms);
     let within = commands
         .iter()
-        .filter(|one| at(one) >= begin && at(one) < end);
-    within.map(|one| one.took_ms).reduce(f64::max)
+        .filter(|command| at(command) >= begin && at(command) < end);
+    within.map(|command| command.took_ms).reduce(f64::max)
 }
 
 /// Takes one measure of nodes and clients; none if this run has nothing to measure.

@@ -194,7 +194,10 @@ pub(crate) fn scenarios_named(names: &[String]) -> Result<Vec<Scenario>> {
         .iter()
         .map(|name| {
             scenarios::find(name).with_context(|| {
-                let known: Vec<String> = scenarios::all().into_iter().map(|one| one.name).collect();
+                let known: Vec<String> = scenarios::all()
+                    .into_iter()
+                    .map(|scenario| scenario.name)
+                    .collect();
                 format!(
                     "unknown scenario '{name}'; known scenarios: {}",
                     known.join(", ")

@@ -465,13 +465,18 @@ impl Cluster {
         let handle = self.leader().and_then(|name| self.handle(&name));
         handle.is_some_and(|handle| {
             let (state, status) = (handle.cluster(), handle.status());
-            let is_in = |name: &String| status.members.iter().any(|one| one.member.name == *name);
+            let is_in = |name: &String| {
+                status
+                    .members
+                    .iter()
+                    .any(|member| member.member.name == *name)
+            };
             let mut admitted = state
                 .access
                 .tokens
                 .values()
                 .flat_map(|token| &token.admitted);
-            admitted.any(|one| !is_in(&one.name))
+            admitted.any(|admitted| !is_in(&admitted.name))
         })
     }
 

@@ -60,7 +60,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
                 .scenario
                 .sites
                 .as_ref()
-                .and_then(|one| one.copy_bytes_per_s),
+                .and_then(|sites| sites.copy_bytes_per_s),
         },
         log: Log::default(),
     }
@@ -68,6 +68,6 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
 
 /// The id of a founding member: its place in the order of names, from 1.
 pub(crate) fn founding_id(names: &[String], name: &str) -> Option<NodeId> {
-    let place = names.iter().position(|one| one == name)?;
+    let place = names.iter().position(|other| other == name)?;
     Some(NodeId(place as u64 + 1))
 }

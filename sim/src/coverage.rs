@@ -157,7 +157,7 @@ impl Function {
 
     /// The lines that were not reached, as ranges that contain no reached line.
     fn missing(&self) -> String {
-        let runs = self.lines.chunk_by(|one, next| one.1 == next.1);
+        let runs = self.lines.chunk_by(|line, next| line.1 == next.1);
         let missing = runs.filter(|run| !run[0].1);
         let texts: Vec<String> = missing
             .map(|run| match (run[0].0, run[run.len() - 1].0) {
@@ -210,12 +210,14 @@ impl Summary {
         text += &row("all", total);
         for (name, functions) in &self.0 {
             let (reached, missing): (Vec<_>, Vec<_>) =
-                functions.iter().partition(|one| one.is_reached());
+                functions.iter().partition(|function| function.is_reached());
             text += &format!("\n{name}: functions that no run reached\n");
             for function in missing {
                 text += &format!("  {} ({} lines)\n", function.title, function.lines.len());
             }
-            let partly = reached.iter().map(|one| (&one.title, one.missing()));
+            let partly = reached
+                .iter()
+                .map(|function| (&function.title, function.missing()));
             for (title, lines) in partly.filter(|(_, lines)| with_lines && !lines.is_empty()) {
                 text += &format!("  {title}, in part: {lines}\n");
             }
@@ -226,8 +228,8 @@ impl Summary {
 
 /// Numbers of lines, reached lines, functions and reached functions.
 fn counts(functions: &[Function]) -> [usize; 4] {
-    let lines = || functions.iter().flat_map(|one| &one.lines);
-    let reached = functions.iter().filter(|one| one.is_reached());
+    let lines = || functions.iter().flat_map(|function| &function.lines);
+    let reached = functions.iter().filter(|function| function.is_reached());
     [
         lines().count(),
         lines().filter(|(_, reached)| *reached).count(),

@@ -61,8 +61,8 @@ pub fn parse(text: &str) -> Result<Scenario, Error> {
         unknown("knob", word, Knobs::NAMES)?;
     }
     let measures = crate::checks::all_measures();
-    for one in &scenario.expect {
-        unknown("measure", &one.measure, &measures)?;
+    for expectation in &scenario.expect {
+        unknown("measure", &expectation.measure, &measures)?;
     }
     Ok(scenario)
 }

@@ -195,8 +195,8 @@ impl GroupOwner {
     fn create(&self, cluster: &Cluster) -> Option<GroupId> {
         let leader = cluster.leader().and_then(|name| cluster.handle(&name))?;
         let members = leader.status().members;
-        let voters = members.iter().filter(|one| one.role != Role::Learner);
-        let founders: Vec<NodeId> = voters.map(|one| NodeId(one.member.id)).collect();
+        let voters = members.iter().filter(|member| member.role != Role::Learner);
+        let founders: Vec<NodeId> = voters.map(|voter| NodeId(voter.member.id)).collect();
         if founders.is_empty() {
             return None;
         }
@@ -338,7 +338,7 @@ impl GroupOwner {
         let start = self.recorder.now();
         while self.recorder.now() - start <= LEADER_MAX {
             let statuses = self.statuses(cluster, group).await;
-            if statuses.values().any(|one| one.role == Role::Leader) {
+            if statuses.values().any(|status| status.role == Role::Leader) {
                 return true;
             }
             time::sleep(OWNER_PAUSE).await;

@@ -70,10 +70,11 @@ impl Clients {
         let mut ended: Vec<(Duration, Requests, bool)> = Vec::new();
         self.keys.read(|history| {
             let newest = history.operations.iter().rev();
-            let newest = newest.map(|one| (Duration::from_nanos(one.call_ns), one));
-            for (began, one) in newest.take_while(|(began, _)| *began >= from) {
-                if matches!(one.input, Input::Put { .. }) {
-                    let has_failed = matches!(one.output, Output::Unknown | Output::Refused);
+            let newest =
+                newest.map(|operation| (Duration::from_nanos(operation.call_ns), operation));
+            for (began, operation) in newest.take_while(|(began, _)| *began >= from) {
+                if matches!(operation.input, Input::Put { .. }) {
+                    let has_failed = matches!(operation.output, Output::Unknown | Output::Refused);
                     ended.push((began, Requests::Keys, has_failed));
                 }
             }
@@ -82,19 +83,21 @@ impl Clients {
             let history = streams.edit();
             let exists = |name: &str, at: Duration| {
                 let mut topics = history.topics.iter();
-                topics.any(|one| one.name == name && one.removed.is_none() && one.created.end <= at)
+                topics.any(|topic| {
+                    topic.name == name && topic.removed.is_none() && topic.created.end <= at
+                })
             };
-            let sent = history.sent.values().filter(|one| one.began >= from);
-            for one in sent.filter(|one| exists(&one.place.topic, one.began)) {
-                let kind = Requests::Records(one.place.clone());
-                ended.push((one.began, kind, one.acknowledged.is_none()));
+            let sent = history.sent.values().filter(|record| record.began >= from);
+            for record in sent.filter(|record| exists(&record.place.topic, record.began)) {
+                let kind = Requests::Records(record.place.clone());
+                ended.push((record.began, kind, record.acknowledged.is_none()));
             }
         }
         for call in cluster.calls.since(from) {
             // The calls of a caller have its name.
             let mut callers = cluster.plan.scenario.workload.callers.iter();
-            let caller = callers.find(|one| one.name == call.service);
-            let service = caller.map_or(call.service, |one| one.service.clone());
+            let caller = callers.find(|caller| caller.name == call.service);
+            let service = caller.map_or(call.service, |caller| caller.service.clone());
             ended.push((
                 call.began,
                 Requests::Calls(service),
@@ -130,7 +133,9 @@ pub(crate) async fn watch(cluster: Cluster, clients: Clients) {
         for (kind, began) in failures {
             let conditions = health.as_ref().map(|health| &health.conditions);
             // If no manager answers, nobody thinks that the cluster is healthy.
-            if conditions.is_none_or(|all| all.iter().any(|one| kind.is_explained_by(one))) {
+            if conditions
+                .is_none_or(|all| all.iter().any(|condition| kind.is_explained_by(condition)))
+            {
                 recorder.sometimes("health named why requests failed");
                 explained_at.insert(kind, recorder.now());
                 continue;
@@ -157,14 +162,14 @@ pub(crate) async fn expect_healthy(cluster: &Cluster) {
     loop {
         let (is_late, health) = (cluster.recorder.now() >= end, ask(cluster).await);
         let conditions = health.iter().flat_map(|health| &health.conditions);
-        let failures = conditions.filter(|one| one.severity == Severity::Failure);
+        let failures = conditions.filter(|condition| condition.severity == Severity::Failure);
         let wrong: Vec<&str> = failures
-            .filter(|one| !is_lasting(cluster, one))
-            .map(|one| one.message.as_str())
+            .filter(|condition| !is_lasting(cluster, condition))
+            .map(|condition| condition.message.as_str())
             .collect();
         if health
             .as_ref()
-            .is_some_and(|one| one.status == HealthStatus::Healthy || wrong.is_empty())
+            .is_some_and(|health| health.status == HealthStatus::Healthy || wrong.is_empty())
         {
             return;
         }
@@ -195,7 +200,7 @@ fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
             let is_member = |id: &&_| {
                 members
                     .iter()
-                    .any(|one| base::types::NodeId(one.member.id) == **id)
+                    .any(|member| base::types::NodeId(member.member.id) == **id)
             };
             let left = partition.voters.iter().filter(is_member).count();
             partition.topic == condition.object && 2 * left <= partition.voters.len()

@@ -130,7 +130,7 @@ pub(crate) async fn run_until_success(
     let end = cluster.recorder.now() + JOIN_TIMEOUT;
     loop {
         let (code, output) = operator::run(cluster, line).await;
-        if code == 0 || answers.iter().any(|one| output.contains(one)) {
+        if code == 0 || answers.iter().any(|answer| output.contains(answer)) {
             return Some(output);
         }
         if output.contains("is the leader") {
@@ -155,8 +155,8 @@ async fn wait_for_vote(cluster: &Cluster, name: &str) {
         let leader = cluster.leader().and_then(|name| cluster.handle(&name));
         let votes = leader.is_some_and(|leader| {
             let members = leader.status().members;
-            let mut voters = members.iter().filter(|one| one.role != Role::Learner);
-            voters.any(|one| one.member.name == name)
+            let mut voters = members.iter().filter(|member| member.role != Role::Learner);
+            voters.any(|voter| voter.member.name == name)
         });
         if votes {
             cluster.recorder.sometimes("a manager joined with a token");
@@ -199,12 +199,12 @@ pub fn check_members(cluster: &Cluster) {
     let strangers = cluster.joined.lock().rejected.clone();
     for (place, status) in cluster.statuses() {
         let mut members = status.members.iter();
-        let is_in = members.find(|one| strangers.contains(&one.member.name));
-        if let Some(one) = is_in {
+        let is_in = members.find(|member| strangers.contains(&member.member.name));
+        if let Some(member) = is_in {
             cluster.recorder.fail(failure!(
                 Admission,
                 "token_not_good: {} is a member according to {place}",
-                one.member.name
+                member.member.name
             ));
         }
     }
@@ -216,21 +216,21 @@ pub fn is_healthy(cluster: &Cluster) -> bool {
     let members = cluster.member_names();
     let mut statuses = cluster.statuses();
     statuses.retain(|(name, _)| members.contains(name));
-    let committed = statuses.iter().map(|(_, one)| one.commit_index).max();
+    let committed = statuses.iter().map(|(_, status)| status.commit_index).max();
     members.len() >= 3
         && statuses.len() == members.len()
-        && statuses.iter().all(|(_, one)| {
+        && statuses.iter().all(|(_, status)| {
             let is_in = |name: &String| {
-                let mut known = one
+                let mut known = status
                     .members
                     .iter()
                     .filter(|member| member.role != Role::Learner);
                 known.any(|member| member.member.name == *name)
             };
-            one.condition == Condition::Running
-                && one.members.len() == members.len()
+            status.condition == Condition::Running
+                && status.members.len() == members.len()
                 && members.iter().all(is_in)
-                && Some(one.applied_index.0 + LAG_MAX) >= committed.map(|index| index.0)
+                && Some(status.applied_index.0 + LAG_MAX) >= committed.map(|index| index.0)
         })
 }
 
@@ -238,7 +238,7 @@ pub fn is_healthy(cluster: &Cluster) -> bool {
 /// only about to join.
 fn is_listed(cluster: &Cluster, name: &str) -> bool {
     let mut statuses = cluster.statuses().into_iter();
-    statuses.any(|(_, one)| one.members.iter().any(|known| known.member.name == name))
+    statuses.any(|(_, status)| status.members.iter().any(|known| known.member.name == name))
 }
 
 /// An operator removes the member `name`, whose machine keeps running with its data. The first

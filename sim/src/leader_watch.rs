@@ -68,7 +68,7 @@ fn is_halt_justified(cluster: &Cluster, reason: &str) -> bool {
         )
     };
     let mut steps = cluster.plan.steps.iter();
-    reason.contains("Input/output error") || steps.any(|one| damages(&one.step.action))
+    reason.contains("Input/output error") || steps.any(|planned| damages(&planned.step.action))
 }
 
 /// Whether `halt` is the end of a process that could open no file when it started. It has served
@@ -107,8 +107,10 @@ impl WatchState {
                     id: *id,
                     start_count: cluster.start_count(name),
                     is_healthy: !cluster.is_faulty(name, now),
-                    leads: status.as_ref().is_some_and(|one| one.role == Role::Leader),
-                    leader: status.map_or(NodeId(0), |one| one.leader),
+                    leads: status
+                        .as_ref()
+                        .is_some_and(|status| status.role == Role::Leader),
+                    leader: status.map_or(NodeId(0), |status| status.leader),
                 }
             })
             .collect();

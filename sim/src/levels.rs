@@ -167,7 +167,10 @@ fn check_members(cluster: &Cluster, status: &Status) {
     let recorder = &cluster.recorder;
     recorder.log("operator", Level::Story, "raised the feature level");
     recorder.sometimes("the feature level was raised");
-    let members = status.members.iter().map(|one| one.member.name.clone());
+    let members = status
+        .members
+        .iter()
+        .map(|member| member.member.name.clone());
     let old = cluster.levels.oldest(&members.collect::<Vec<_>>());
     if let Some(old) = old.filter(|_| !cluster.levels.lock().went_back) {
         recorder.fail(failure!(

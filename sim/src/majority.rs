@@ -182,7 +182,7 @@ async fn start_service(cluster: &Cluster, core: &[String]) -> bool {
         let mut tasks = state.fleet.view.tasks.of_service(service.id);
         let mut workers = state.fleet.view.workers.values();
         let is_drained =
-            workers.all(|one| one.availability != service::status::Availability::Active);
+            workers.all(|worker| worker.availability != service::status::Availability::Active);
         is_drained || tasks.any(|task| task.is_available())
     })
     .await;

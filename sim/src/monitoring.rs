@@ -119,7 +119,7 @@ fn values(samples: &[Sample]) -> String {
         let follows = |(place, sample): (u32, &Sample)| {
             sample.value == first.value && sample.interval == first.interval + place
         };
-        let equal = (0..).zip(rest).take_while(|one| follows(*one)).count();
+        let equal = (0..).zip(rest).take_while(|pair| follows(*pair)).count();
         parts.push(match first.value {
             Some(value) => format!("{value}+0x{}", equal - 1),
             None => "stale".to_owned(),

@@ -88,7 +88,7 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     args.extend(line.split_whitespace().map(str::to_owned));
     let end = args
         .iter()
-        .position(|one| one == "--")
+        .position(|arg| arg == "--")
         .unwrap_or(args.len());
     args.splice(end..end, ["--endpoints".to_owned(), endpoints.join(",")]);
     let code = cli::run(args, &world).await;

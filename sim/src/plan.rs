@@ -155,7 +155,8 @@ impl Plan {
     /// Checks what a run relies on.
     fn check(&self) -> Result<(), String> {
         let sound = |step: &PlannedStep| {
-            step.shares.len() >= SHARES && step.shares.iter().all(|one| (0.0..1.0).contains(one))
+            step.shares.len() >= SHARES
+                && step.shares.iter().all(|share| (0.0..1.0).contains(share))
         };
         let rules = [
             (

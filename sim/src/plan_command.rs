@@ -134,7 +134,7 @@ pub(crate) fn failures_of_bug(plan: &Plan) -> Vec<Failure> {
     {
         planted.is_active = false;
         let kinds: Vec<String> = failures(&without).iter().map(kind_of).collect();
-        found.retain(|one| !kinds.contains(&kind_of(one)));
+        found.retain(|failure| !kinds.contains(&kind_of(failure)));
     }
     found
 }
@@ -144,7 +144,9 @@ pub(crate) fn failures_of_bug(plan: &Plan) -> Vec<Failure> {
 pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
     let whole = draw_plan(&args.plan)?;
     let first = failures(&whole);
-    let checkers = whole.planted_bug.map_or(&[][..], |one| one.bug.checkers);
+    let checkers = whole
+        .planted_bug
+        .map_or(&[][..], |planted| planted.bug.checkers);
     let is_of_bug = |failure: &&Failure| failure.checker.is_some_and(|by| checkers.contains(&by));
     let Some(failure) = first.iter().find(is_of_bug).or(first.first()) else {
         bail!("this run passes: there is nothing to shrink");

@@ -68,7 +68,7 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<bool> {
 /// Runs `job`, and prints its events or writes its page. Returns whether the run passed.
 pub(crate) fn run_and_show(job: Job, args: &ReplayArgs) -> Result<bool> {
     let mut report = None;
-    run_all([job], 1, |one| report = Some(one));
+    run_all([job], 1, |replayed| report = Some(replayed));
     let report = report.context("the run has no report")?;
     match &args.html {
         Some(path) => {

@@ -53,7 +53,10 @@ static RECORDER: Mutex<Option<Recorder>> = Mutex::new(None);
 
 /// Copies what was recorded before a panic into the report.
 pub fn conclude_after_panic(report: &mut Report) {
-    let watched = RECORDER.lock().ok().and_then(|mut one| one.take());
+    let watched = RECORDER
+        .lock()
+        .ok()
+        .and_then(|mut recorder| recorder.take());
     if let Some(recorder) = watched {
         copy_recording(report, &recorder);
     }
@@ -475,7 +478,9 @@ async fn check_final_state(
     };
     // Read last: it only grows.
     let statuses = cluster.statuses().into_iter();
-    let compacted = statuses.map(|(_, one)| one.compacted_revision.0).max();
+    let compacted = statuses
+        .map(|(_, status)| status.compacted_revision.0)
+        .max();
     let compacted = compacted.unwrap_or_default();
     let evidence = CheckInput {
         client_history,

@@ -100,7 +100,11 @@ fn run_version(scenario: &Scenario, seeds: u64, at_once: usize, kind: &str) -> V
     let mut tried = VersionResult::default();
     let jobs = (1..=seeds).map(|seed| Job::new(scenario, seed, None));
     run_all(jobs, at_once, |report| {
-        if report.failures.iter().any(|one| kind_of(one) == kind) {
+        if report
+            .failures
+            .iter()
+            .any(|failure| kind_of(failure) == kind)
+        {
             tried.failed.push(report.seed);
         }
         for probe in report.probes.into_keys() {
@@ -173,7 +177,7 @@ pub fn scenario_of(
         step: plan
             .steps
             .iter()
-            .map(|one| step_of(one, spread_s))
+            .map(|planned| step_of(planned, spread_s))
             .collect(),
         random: None,
         sweep: scenarios::Sweep::default(),
@@ -267,12 +271,12 @@ pub fn write(scenario: &Scenario, failure: &str, seeds: &[u64]) -> Result<String
             writeln!(out, "{key} = {value}")?;
         }
     }
-    for one in expect
+    for expectation in expect
         .iter()
         .chain(expect.is_empty().then_some(&default_expectation()))
     {
         out.push_str("\n[[expect]]\n");
-        for (key, value) in &toml::Table::try_from(one)? {
+        for (key, value) in &toml::Table::try_from(expectation)? {
             writeln!(out, "{key} = {value}")?;
         }
     }

@@ -241,14 +241,17 @@ fn assemble(steps: &[Step]) -> Vec<sock_filter> {
 /// The name of a forbidden call, and the index of its path argument.
 fn name_of(number: c_long) -> (&'static str, Option<usize>) {
     let mut forbidden = FORBIDDEN_CALLS.iter();
-    if let Some((_, name, path)) = forbidden.find(|one| one.0 == number) {
+    if let Some((_, name, path)) = forbidden.find(|call| call.0 == number) {
         return (name, *path);
     }
-    if let Some((_, name, flags)) = OPEN_CALLS.iter().find(|one| one.0 == number) {
+    if let Some((_, name, flags)) = OPEN_CALLS.iter().find(|call| call.0 == number) {
         return (name, Some(flags - 1));
     }
-    let writing = WRITE_CALLS.iter().find(|one| one.0 == number);
-    (writing.map_or("of another architecture", |one| one.1), None)
+    let writing = WRITE_CALLS.iter().find(|call| call.0 == number);
+    (
+        writing.map_or("of another architecture", |call| call.1),
+        None,
+    )
 }
 
 /// Handler of SIGSYS: reports the call and ends the process. Makes only raw system calls, since any

@@ -24,7 +24,7 @@ pub fn kind_of(failure: &Failure) -> String {
         return checker.name().to_owned();
     }
     let line = failure.first_line();
-    let words = line.chars().filter(|one| !one.is_ascii_digit());
+    let words = line.chars().filter(|character| !character.is_ascii_digit());
     words.take(60).collect()
 }
 
@@ -49,7 +49,10 @@ pub fn shrink(
             }
             left -= 1;
             candidate.seed = candidate.seed.wrapping_add(passes_without_gain);
-            if failures(&candidate).iter().any(|one| kind_of(one) == kind) {
+            if failures(&candidate)
+                .iter()
+                .any(|failure| kind_of(failure) == kind)
+            {
                 best = candidate;
                 (smaller, passes_without_gain) = (true, 0);
             } else {
@@ -87,7 +90,7 @@ fn fewer_steps(plan: &Plan, offer: Offer<'_>) {
     let mut length = count;
     while length > 0 {
         for end in (length..=count).rev().step_by(length) {
-            offer(&|one| drop(one.steps.drain(end - length..end)));
+            offer(&|candidate| drop(candidate.steps.drain(end - length..end)));
         }
         length /= 2;
     }
@@ -96,49 +99,49 @@ fn fewer_steps(plan: &Plan, offer: Offer<'_>) {
 fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
     // Fewer than three managers do not survive the faults that the plan was drawn with.
     for nodes in (3..plan.nodes).step_by(2) {
-        offer(&|one| one.nodes = nodes);
+        offer(&|candidate| candidate.nodes = nodes);
     }
     for workers in smaller_counts(plan.workers) {
-        offer(&|one| one.workers = workers);
+        offer(&|candidate| candidate.workers = workers);
     }
     for place in (0..plan.scenario.service.len()).rev() {
-        offer(&|one| drop(one.scenario.service.remove(place)));
+        offer(&|candidate| drop(candidate.scenario.service.remove(place)));
     }
     let switches: [fn(&mut Plan) -> &mut bool; 6] = [
-        |one| &mut one.auth,
-        |one| &mut one.groups,
-        |one| &mut one.streams,
-        |one| &mut one.etcd,
-        |one| &mut one.two_versions,
-        |one| &mut one.storage_threads,
+        |plan| &mut plan.auth,
+        |plan| &mut plan.groups,
+        |plan| &mut plan.streams,
+        |plan| &mut plan.etcd,
+        |plan| &mut plan.two_versions,
+        |plan| &mut plan.storage_threads,
     ];
     for switch in switches {
         if *switch(&mut plan.clone()) {
-            offer(&|one| *switch(one) = false);
+            offer(&|candidate| *switch(candidate) = false);
         }
     }
 }
 
 fn fewer_clients(plan: &Plan, offer: Offer<'_>) {
     for keys in smaller_counts(plan.client_config.keys) {
-        offer(&|one| one.client_config.keys = keys);
+        offer(&|candidate| candidate.client_config.keys = keys);
     }
     let mix = &plan.client_config.mix;
     for kind in mix.keys().rev().filter(|_| mix.len() > 1) {
-        offer(&|one| one.client_config.mix.retain(|other, _| other != kind));
+        offer(&|candidate| candidate.client_config.mix.retain(|other, _| other != kind));
     }
     for clients in smaller_counts(plan.clients) {
-        offer(&|one| one.clients = clients);
+        offer(&|candidate| candidate.clients = clients);
     }
     if plan.watchers > 0 {
-        offer(&|one| one.watchers = 0);
+        offer(&|candidate| candidate.watchers = 0);
     }
 }
 
 /// One, half of `count`, and one less.
 fn smaller_counts(count: u32) -> Vec<u32> {
     let mut counts = vec![1, count / 2, count.saturating_sub(1)];
-    counts.retain(|one| (1..count).contains(one));
+    counts.retain(|smaller| (1..count).contains(smaller));
     counts.dedup();
     counts
 }
@@ -147,30 +150,30 @@ fn smaller_counts(count: u32) -> Vec<u32> {
 fn shorter_times(plan: &Plan, offer: Offer<'_>) {
     let shortest = shortest_duration(plan);
     if plan.duration > shortest {
-        offer(&|one| one.duration = shortest);
+        offer(&|candidate| candidate.duration = shortest);
     }
     if plan.duration > shortest + TAIL {
-        offer(&|one| one.duration = shortest + (one.duration - shortest) / 2);
+        offer(&|candidate| candidate.duration = shortest + (candidate.duration - shortest) / 2);
     }
     let mut previous = Duration::ZERO;
     for (place, step) in plan.steps.iter().enumerate() {
         let pause = step.at - std::mem::replace(&mut previous, step.at);
         if pause > SHORT {
-            offer(&|one| {
-                for later in &mut one.steps[place..] {
+            offer(&|candidate| {
+                for later in &mut candidate.steps[place..] {
                     later.at -= pause / 2;
                 }
-                one.duration = one.duration.saturating_sub(pause / 2);
-                one.client_config.busy = busy_times(&one.steps);
-                one.scenario.expect.clear();
+                candidate.duration = candidate.duration.saturating_sub(pause / 2);
+                candidate.client_config.busy = busy_times(&candidate.steps);
+                candidate.scenario.expect.clear();
             });
         }
         let mut action = step.step.action.clone();
         if let Some(span) = length_of(&mut action).filter(|span| span.high > SHORT.as_secs_f64()) {
             (span.low, span.high) = (half(span.low), half(span.high));
-            offer(&|one| {
-                one.steps[place].step.action = action.clone();
-                one.scenario.expect.clear();
+            offer(&|candidate| {
+                candidate.steps[place].step.action = action.clone();
+                candidate.scenario.expect.clear();
             });
         }
     }
@@ -221,5 +224,5 @@ pub(crate) fn remove_stale_expectations(plan: &mut Plan) {
             .any(|step| step.step.label.as_deref() == Some(label))
     };
     let expect = &mut plan.scenario.expect;
-    expect.retain(|one| one.after.as_deref().is_none_or(there));
+    expect.retain(|expectation| expectation.after.as_deref().is_none_or(there));
 }

@@ -361,7 +361,7 @@ impl StreamClients {
         let acknowledged = history
             .sent
             .values()
-            .filter(|one| one.acknowledged.is_some());
+            .filter(|record| record.acknowledged.is_some());
         let text = format!(
             "streams: {} of {} records acknowledged, {} read, {} offsets committed",
             acknowledged.count(),
@@ -380,15 +380,26 @@ impl StreamClients {
         for probe in history.probes.keys() {
             recorder.sometimes(probe);
         }
-        if partitions.iter().any(|one| one.start > 0) {
+        if partitions.iter().any(|partition| partition.start > 0) {
             recorder.sometimes("retention removed records");
         }
-        for partition in partitions.iter().filter(|one| one.place.is_compacted()) {
-            let offsets: BTreeSet<i64> = partition.records.iter().map(|one| one.offset).collect();
+        for partition in partitions
+            .iter()
+            .filter(|partition| partition.place.is_compacted())
+        {
+            let offsets: BTreeSet<i64> = partition
+                .records
+                .iter()
+                .map(|record| record.offset)
+                .collect();
             if (0..partition.end).any(|offset| !offsets.contains(&offset)) {
                 recorder.sometimes("compaction removed records");
             }
-            let keys: BTreeSet<String> = partition.records.iter().map(|one| one.id.key()).collect();
+            let keys: BTreeSet<String> = partition
+                .records
+                .iter()
+                .map(|record| record.id.key())
+                .collect();
             let mut sent = history.sent.iter();
             if sent.any(|(id, sent)| {
                 sent.place == partition.place && sent.offset.is_some() && !keys.contains(&id.key())
@@ -442,7 +453,7 @@ impl StreamClients {
 
     fn is_tiered(&self, group: GroupId) -> bool {
         let tiered = self.group_of(&TopicPartition::new(TIERED, 0));
-        tiered.is_some_and(|(one, _)| one == group)
+        tiered.is_some_and(|(tiered, _)| tiered == group)
     }
 
     /// Waits until the segment files of all replicas have the same records from `start` on. Returns
@@ -489,7 +500,7 @@ fn describe_difference(names: &[&String], copies: &[BTreeMap<i64, Vec<u8>>]) -> 
     let differs = |offset: &&i64| {
         copies
             .iter()
-            .any(|one| one.get(offset) != copies[0].get(offset))
+            .any(|copy| copy.get(offset) != copies[0].get(offset))
     };
     let first = offsets.iter().find(differs).copied().unwrap_or_default();
     let each = names.iter().zip(copies).map(|(name, copy)| {

@@ -59,11 +59,11 @@ impl Symptoms {
 
     /// The last look at the first fault that showed a problem; or, without one, the longest look.
     pub fn clearest(&self) -> Option<Symptom> {
-        let rank = |one: &&Symptom| {
-            let began = one
+        let rank = |symptom: &&Symptom| {
+            let began = symptom
                 .shows_a_problem()
-                .then_some(std::cmp::Reverse(one.began));
-            (began, one.exit != 0, one.after)
+                .then_some(std::cmp::Reverse(symptom.began));
+            (began, symptom.exit != 0, symptom.after)
         };
         self.lock().iter().max_by_key(rank).cloned()
     }
@@ -119,7 +119,7 @@ impl Symptoms {
                 after,
                 exit,
                 output,
-                alerts: conditions.map(|one| one.alert).collect(),
+                alerts: conditions.map(|condition| condition.alert).collect(),
                 error,
             };
             // The command may have seen the cluster after the repair.

@@ -213,7 +213,10 @@ fn old_cluster_keeps_working_beside_the_restored_one() {
     let mut config = fs::read_to_string(new[0].home.join("node.toml")).unwrap();
     for at in [1, 2] {
         let theirs = old[0].cluster().unwrap().members;
-        let theirs = theirs.iter().find(|one| one.name == old[at].name).unwrap();
+        let theirs = theirs
+            .iter()
+            .find(|member| member.name == old[at].name)
+            .unwrap();
         let name = &new[at].name;
         let from = config.find(&format!("name = \"{name}\"")).unwrap();
         let line = format!(
@@ -238,7 +241,7 @@ fn old_cluster_keeps_working_beside_the_restored_one() {
     assert_eq!(value_of(&old, "a"), "old");
     assert_eq!(value_of(&new[..1], "a"), "new");
     let members = new[0].cluster().unwrap().members;
-    let joined = members.iter().filter(|one| one.incarnation.0 != 0);
+    let joined = members.iter().filter(|member| member.incarnation.0 != 0);
     assert_eq!(joined.count(), 1, "members of the old cluster do not join");
     let log = fs::read_to_string(new[0].home.join("log")).unwrap();
     assert!(log.contains("the caller belongs to cluster"), "{log}");
@@ -258,7 +261,10 @@ fn lost_majority_is_recovered_from_the_best_log() {
         json(&servers, &["kv", "put", "a", value]);
     }
     servers.iter_mut().for_each(Server::kill);
-    let dirs: Vec<_> = servers.iter().map(|one| one.home.join("data")).collect();
+    let dirs: Vec<_> = servers
+        .iter()
+        .map(|server| server.home.join("data"))
+        .collect();
     let kept = (lagging + 1) % 3;
     let moved = home.path().join("new-data");
     let config = fs::read_to_string(servers[kept].home.join("node.toml")).unwrap();
@@ -268,10 +274,10 @@ fn lost_majority_is_recovered_from_the_best_log() {
     let recover = ["cluster", "recover", "--config", text(&file)];
 
     // A single directory is no majority.
-    let one = [&recover[..], &[text(&dirs[lagging])]].concat();
-    let compared = json(&[], &one);
+    let from_lagging = [&recover[..], &[text(&dirs[lagging])]].concat();
+    let compared = json(&[], &from_lagging);
     assert_eq!(compared["majority"], false, "{compared}");
-    let (code, message) = refused(&[], &[&one[..], &["--yes"]].concat());
+    let (code, message) = refused(&[], &[&from_lagging[..], &["--yes"]].concat());
     assert!(
         code == 7 && message.contains("--accept-loss"),
         "{code} {message}"
@@ -280,7 +286,10 @@ fn lost_majority_is_recovered_from_the_best_log() {
     let committed = &compared["directories"][0]["committed"];
     let warning = format!("writes after entry {committed} may be lost");
     assert!(message.contains(&warning), "{message}");
-    json(&[], &[&one[..], &["--yes", "--accept-loss"]].concat());
+    json(
+        &[],
+        &[&from_lagging[..], &["--yes", "--accept-loss"]].concat(),
+    );
     let report = fs::read(moved.join("recovery.json")).unwrap();
     let report: Value = serde_json::from_slice(&report).unwrap();
     assert_eq!(&report["possible_loss"]["after_index"], committed);
@@ -332,7 +341,10 @@ fn managers_whose_logs_are_all_damaged_are_recovered() {
         json(&servers, &["kv", "put", "a", value]);
     }
     servers.iter_mut().for_each(Server::kill);
-    let dirs: Vec<_> = servers.iter().map(|one| one.home.join("data")).collect();
+    let dirs: Vec<_> = servers
+        .iter()
+        .map(|server| server.home.join("data"))
+        .collect();
     for (server, dir) in servers.iter_mut().zip(&dirs) {
         fs::write(dir.join("wal/anchor"), "damaged").unwrap();
         server.start();
@@ -407,7 +419,7 @@ fn archived_log_restores_any_moment_after_a_backup() {
     let suffix = format!("-{:020}.", second["last_entry"].as_u64().unwrap());
     let mut objects = fs::read_dir(&storage)
         .unwrap()
-        .map(|one| one.unwrap().path());
+        .map(|object| object.unwrap().path());
     let middle = objects.find(|path| text(path).contains(&suffix)).unwrap();
     let aside = home.path().join("aside");
     fs::rename(&middle, &aside).unwrap();
@@ -425,7 +437,7 @@ fn archived_log_restores_any_moment_after_a_backup() {
     assert_eq!(json(&[], &verify)["log"]["last_entry"], last["last_entry"]);
     let restored = json(&[], &[&restore[..], &["--to-entry", &entry]].concat());
     assert_eq!(restored["restored_from"]["index"], second["last_entry"]);
-    let [newest, kept] = [&last, &second].map(|one| one["last_entry"].as_u64().unwrap());
+    let [newest, kept] = [&last, &second].map(|backup| backup["last_entry"].as_u64().unwrap());
     assert_eq!(restored["discarded_entries"], newest - kept, "{restored}");
     let [discarded, age] = ["discarded_ms", "loss_ms"].map(|name| restored[name].as_u64().unwrap());
     assert!(

@@ -63,7 +63,9 @@ fn brokers(home: &Path) -> Vec<Server> {
 /// The response of the manager that leads what `path` names.
 fn ask_leader(servers: &[Server], method: &str, path: &str, body: &str) -> Value {
     until(WAIT_TIMEOUT, path, || {
-        let mut answers = servers.iter().map(|one| ask(one.http, method, path, body));
+        let mut answers = servers
+            .iter()
+            .map(|server| ask(server.http, method, path, body));
         answers.find_map(Result::ok)
     })
 }
@@ -71,7 +73,10 @@ fn ask_leader(servers: &[Server], method: &str, path: &str, body: &str) -> Value
 /// Writes ten records. Returns them.
 fn produce(servers: &[Server], (topic, partition): (&str, usize), round: usize) -> Records {
     let values = (0..10).map(|at| format!("{topic} {partition} {round} {at:0>999}"));
-    let records: Vec<Value> = values.clone().map(|one| json!({ "value": one })).collect();
+    let records: Vec<Value> = values
+        .clone()
+        .map(|value| json!({ "value": value }))
+        .collect();
     let body = json!({ "partition": partition, "records": records }).to_string();
     let path = format!("/v1/topics/{topic}/records");
     let first = ask_leader(servers, "POST", &path, &body)["offset"].as_i64();
@@ -83,9 +88,9 @@ fn consume(servers: &[Server], (topic, partition): (&str, usize)) -> Records {
     loop {
         let path = format!("/v1/topics/{topic}/partitions/{partition}/records?offset={next}");
         let read = ask_leader(servers, "GET", &path, "");
-        for one in read["records"].as_array().unwrap() {
-            let value = one["value"].as_str().unwrap().to_owned();
-            records.insert(one["offset"].as_i64().unwrap(), value);
+        for record in read["records"].as_array().unwrap() {
+            let value = record["value"].as_str().unwrap().to_owned();
+            records.insert(record["offset"].as_i64().unwrap(), value);
         }
         if read["next_offset"] == read["end_offset"] {
             return records;
@@ -98,7 +103,9 @@ fn consume(servers: &[Server], (topic, partition): (&str, usize)) -> Records {
 fn of_partitions(servers: &[Server], field: &str) -> Vec<Value> {
     let topic = ask_leader(servers, "GET", "/v1/topics/orders", "");
     let partitions = topic["partitions"].as_array().unwrap().iter();
-    partitions.map(|one| one[field].clone()).collect()
+    partitions
+        .map(|partition| partition[field].clone())
+        .collect()
 }
 
 fn wait_for_replicas(servers: &[Server]) {
@@ -113,7 +120,9 @@ fn wait_for_replicas(servers: &[Server]) {
 fn offsets(servers: &[Server], group: &str) -> Vec<i64> {
     let group = ask_leader(servers, "GET", &format!("/v1/groups/{group}"), "");
     let offsets = group["offsets"].as_array().unwrap().iter();
-    offsets.map(|one| one["offset"].as_i64().unwrap()).collect()
+    offsets
+        .map(|offset| offset["offset"].as_i64().unwrap())
+        .collect()
 }
 
 fn wipe(server: &mut Server) {
@@ -126,7 +135,7 @@ fn wipe(server: &mut Server) {
 fn check_damage(servers: &mut [Server], storage: &Path, restore: &str) {
     let files = fs::read_dir(storage)
         .unwrap()
-        .map(|one| one.unwrap().path());
+        .map(|entry| entry.unwrap().path());
     let files = files.filter(|file| file.extension().unwrap() == "partition");
     let file = files.max_by_key(|file| file.metadata().unwrap().len());
     let file = file.unwrap();
@@ -254,8 +263,11 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     write(&servers, 0, &["orders", "single"]);
     // These records are in segments, the next ones only in logs.
     until(WAIT_TIMEOUT, "the partitions are saved", || {
-        let state = |one: &Server| one.home.join("data/groups/2/partition/state");
-        servers.iter().all(|one| state(one).exists()).then_some(())
+        let state = |server: &Server| server.home.join("data/groups/2/partition/state");
+        servers
+            .iter()
+            .all(|server| state(server).exists())
+            .then_some(())
     });
     // Then every acknowledged write is on both other managers.
     servers[0].kill();
@@ -284,10 +296,10 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     let report: Value = serde_json::from_slice(&report).unwrap();
     assert_eq!(report["partition_losses"][0]["topic"], "single");
     let partitions = created["created"]["partitions"].as_array().unwrap().iter();
-    for one in partitions.filter(|one| one["topic"] == "orders") {
+    for partition in partitions.filter(|partition| partition["topic"] == "orders") {
         assert!(
-            one["contents"] == "complete" && one["end_offset"] == 20,
-            "{one}"
+            partition["contents"] == "complete" && partition["end_offset"] == 20,
+            "{partition}"
         );
     }
     wipe(&mut servers[1]);
@@ -302,16 +314,17 @@ fn partitions_are_recovered_from_the_replicas_that_are_left() {
     assert_eq!(run(&servers, &all).0, 7, "it counts for no majority");
     let created = json(&servers, &format!("{all} --accept-loss"));
     let partitions = created["created"]["partitions"].as_array().unwrap().iter();
-    let has_records = |one: &&Value| one["topic"] == "single" && one["end_offset"] == 10;
+    let has_records =
+        |partition: &&Value| partition["topic"] == "single" && partition["end_offset"] == 10;
     assert_eq!(partitions.filter(has_records).count(), 3, "{created}");
     wipe(&mut servers[1]);
     fs::rename(aside, anchor).unwrap();
 
     // All directories, but the only replica of a partition is damaged.
     let groups = fs::read_dir(Path::new(&old[2]).join("groups")).unwrap();
-    let mut groups = groups.map(|one| one.unwrap());
+    let mut groups = groups.map(|entry| entry.unwrap());
     let is_shared = |name| Path::new(&old[1]).join("groups").join(name).exists();
-    let single = groups.find(|one| !is_shared(one.file_name())).unwrap();
+    let single = groups.find(|group| !is_shared(group.file_name())).unwrap();
     fs::write(single.path().join("partition/state"), "damaged").unwrap();
     let (code, printed) = run(&servers, &all);
     let is_listed = printed.contains("not usable") && printed.contains("topic single: ");

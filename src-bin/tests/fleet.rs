@@ -85,7 +85,7 @@ impl Fleet {
         let made: Value = ask(managers[0].http, "POST", "/v1/tokens", "").unwrap();
         let join: Vec<String> = managers
             .iter()
-            .map(|one| format!("http://{}", one.http))
+            .map(|manager| format!("http://{}", manager.http))
             .collect();
         let ports = free_ports(3);
         let worker = |at: usize| {
@@ -115,8 +115,11 @@ impl Fleet {
 
     /// The first response of any running manager.
     fn ask(&self, method: &str, path: &str, body: &str) -> Option<Value> {
-        let mut answers = self.managers.iter().filter(|one| one.child.is_some());
-        answers.find_map(|one| ask(one.http, method, path, body).ok())
+        let mut answers = self
+            .managers
+            .iter()
+            .filter(|manager| manager.child.is_some());
+        answers.find_map(|manager| ask(manager.http, method, path, body).ok())
     }
 
     fn within(&self, bound: Duration, what: &str, is: impl Fn() -> bool) -> Duration {
@@ -136,10 +139,10 @@ impl Fleet {
     fn nodes(&self) -> BTreeMap<String, String> {
         let answer = self.ask("GET", "/v1/nodes", "").unwrap_or_default();
         let nodes = answer["nodes"].as_array().cloned().unwrap_or_default();
-        let text = |one: &Value, key: &str| one[key].as_str().unwrap_or_default().to_owned();
+        let text = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
         nodes
             .iter()
-            .map(|one| (text(one, "name"), text(one, "status")))
+            .map(|node| (text(node, "name"), text(node, "status")))
             .collect()
     }
 
@@ -165,12 +168,12 @@ impl Fleet {
             .ask("GET", "/v1/services/web/tasks", "")
             .unwrap_or_default();
         let tasks = answer["tasks"].as_array().cloned().unwrap_or_default();
-        let text = |one: &Value, key: &str| one[key].as_str().unwrap_or_default().to_owned();
+        let text = |task: &Value, key: &str| task[key].as_str().unwrap_or_default().to_owned();
         let ends = ["complete", "failed", "rejected", "stopped"];
-        let tasks = tasks.iter().map(|one| {
+        let tasks = tasks.iter().map(|task| {
             (
-                one["id"].as_u64().unwrap(),
-                (text(one, "state"), text(one, "node")),
+                task["id"].as_u64().unwrap(),
+                (text(task, "state"), text(task, "node")),
             )
         });
         tasks

@@ -342,7 +342,9 @@ fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
     until(WAIT_TIMEOUT, "the ends of all partitions", || {
         let topic = by_context.run("topic describe orders").ok()?;
         let mut partitions = topic["partitions"].as_array()?.iter();
-        partitions.all(|one| one["end_offset"] == 0).then_some(())
+        partitions
+            .all(|partition| partition["end_offset"] == 0)
+            .then_some(())
     });
     let refused = by_context.run("events --audit").unwrap_err();
     assert!(refused.contains("the right `admin`"), "{refused}");
@@ -373,7 +375,7 @@ fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
         let has = |(kind, user)| {
             entries
                 .iter()
-                .any(|one| one["kind"] == kind && one["user"] == user)
+                .any(|entry| entry["kind"] == kind && entry["user"] == user)
         };
         expected.into_iter().all(has).then_some(())
     });

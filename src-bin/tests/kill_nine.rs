@@ -44,7 +44,7 @@ fn no_acknowledged_write_is_lost_to_sigkill() {
     let mut servers = three_with_profile(dir.path(), "lan");
     servers.iter_mut().for_each(Server::start);
     whole(&servers);
-    let nodes: Vec<SocketAddr> = servers.iter().map(|one| one.http).collect();
+    let nodes: Vec<SocketAddr> = servers.iter().map(|server| server.http).collect();
     let (record, done) = (Mutex::new(Record::default()), AtomicBool::new(false));
     thread::scope(|scope| {
         for writer in 0..WRITERS {

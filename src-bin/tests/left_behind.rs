@@ -36,7 +36,7 @@ fn descendants(root: u32) -> BTreeMap<u32, String> {
     let mut found = BTreeMap::new();
     let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
-        for (pid, _, begun) in all.iter().filter(|one| one.1 == parent) {
+        for (pid, _, begun) in all.iter().filter(|process| process.1 == parent) {
             if found.insert(*pid, begun.clone()).is_none() {
                 parents.push(*pid);
             }

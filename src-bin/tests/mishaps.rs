@@ -242,8 +242,8 @@ fn node_with_a_lost_disk_rejoins_despite_an_old_snapshot() {
     until(WAIT_TIMEOUT, "three voters, one of them new", || {
         let (_, info) = ask(&all, &["cluster", "info"]);
         let members = info["members"].as_array()?.clone();
-        let is_voter = |one: &Value| one["role"] == "leader" || one["role"] == "follower";
-        let is_new = |one: &Value| one["id"] == 4 && one["name"] == format!("n{lost}");
+        let is_voter = |member: &Value| member["role"] == "leader" || member["role"] == "follower";
+        let is_new = |member: &Value| member["id"] == 4 && member["name"] == format!("n{lost}");
         let settled = members.len() == 3 && members.iter().all(is_voter);
         (settled && members.iter().any(is_new)).then_some(())
     });
@@ -306,14 +306,15 @@ fn manager_joins_with_a_token_and_a_dead_one_is_removed() {
         until(WAIT_TIMEOUT, &format!("{many} voters"), || {
             let (_, info) = ask(&all, &["cluster", "info"]);
             let members = info["members"].as_array()?.clone();
-            let is_voter = |one: &Value| one["role"] == "leader" || one["role"] == "follower";
+            let is_voter =
+                |member: &Value| member["role"] == "leader" || member["role"] == "follower";
             (members.len() == many && members.iter().all(is_voter)).then_some(info)
         })
     };
     voters(4);
     let tokens = done(&all, &["cluster", "token", "ls"]);
     let mut tokens = tokens["tokens"].as_array().unwrap().iter();
-    let own = tokens.find(|one| one["id"] == made["id"]).unwrap();
+    let own = tokens.find(|token| token["id"] == made["id"]).unwrap();
     assert_eq!((&own["role"], &own["used"]), (&"manager".into(), &1.into()));
     done(&all, &["cluster", "token", "rm", &made["id"].to_string()]);
     // A demoted leader hands over, and its token does not make it a voter again.
@@ -386,7 +387,10 @@ fn managers_without_logs_create_no_new_cluster_and_recover_with_a_majority() {
                         "a new cluster is not created",
                         "put back the data directories of a majority",
                     ];
-                    words.iter().all(|one| answer.contains(one)).then_some(())
+                    words
+                        .iter()
+                        .all(|phrase| answer.contains(phrase))
+                        .then_some(())
                 },
             );
         }
@@ -401,7 +405,7 @@ fn managers_without_logs_create_no_new_cluster_and_recover_with_a_majority() {
     until(WAIT_TIMEOUT, "n0 is a voter under a new id", || {
         let (_, info) = ask(&all, &["cluster", "info"]);
         let members = info["members"].as_array()?.clone();
-        let new = members.iter().find(|one| one["id"] == 4)?;
+        let new = members.iter().find(|member| member["id"] == 4)?;
         (members.len() == 3 && new["name"] == "n0" && new["role"] != "learner").then_some(())
     });
     // It learned from the others how the cluster was created.
@@ -472,7 +476,7 @@ fn second_node_with_a_members_name_does_not_replace_it() {
     until(WAIT_TIMEOUT, "the member is back", || {
         let (_, info) = ask(&all, &["cluster", "info"]);
         let mut members = info["members"].as_array()?.iter();
-        let own = members.find(|one| one["id"] == away + 1)?;
+        let own = members.find(|member| member["id"] == away + 1)?;
         (own["name"] == name.as_str() && own["role"] != "learner").then_some(())
     });
     done(&all, &["kv", "put", "a", "2"]);

@@ -62,7 +62,7 @@ fn many_connections_leave_descriptors_for_the_log() {
     let mut servers = three(dir.path());
     servers.iter_mut().for_each(start);
     whole(&servers);
-    let all: Vec<SocketAddr> = servers.iter().map(|one| one.http).collect();
+    let all: Vec<SocketAddr> = servers.iter().map(|server| server.http).collect();
     let mut writer = BufReader::new(TcpStream::connect(all[0]).unwrap());
     let timeout = Some(Duration::from_secs(20));
     writer.get_ref().set_read_timeout(timeout).unwrap();

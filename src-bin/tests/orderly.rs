@@ -84,8 +84,8 @@ impl Drop for Rights {
 /// Removes a cgroup and its children, except those in use.
 fn remove_groups(dir: &Path) {
     let listed = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let dirs = listed.filter(|one| one.file_type().is_ok_and(|kind| kind.is_dir()));
-    dirs.for_each(|one| remove_groups(&one.path()));
+    let dirs = listed.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    dirs.for_each(|entry| remove_groups(&entry.path()));
     drop(std::fs::remove_dir(dir));
 }
 
@@ -418,7 +418,7 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
     );
     let ended: Vec<_> = first
         .iter()
-        .filter(|one| !is_alive(one.split('.').next().unwrap()))
+        .filter(|process| !is_alive(process.split('.').next().unwrap()))
         .collect();
     assert!(
         ended.is_empty(),
@@ -428,8 +428,8 @@ fn worker_without_free_descriptors_keeps_its_tasks() {
     worker.end("KILL");
     worker.start_again();
     let again = until(WAIT_TIMEOUT, "the same tasks", || worker.tasks(TASKS));
-    for one in &again {
-        kill(one.split('.').next().unwrap(), "KILL");
+    for process in &again {
+        kill(process.split('.').next().unwrap(), "KILL");
     }
     assert_eq!(first, again);
 }

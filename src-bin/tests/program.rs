@@ -116,7 +116,7 @@ fn every_command_in_the_handbook_exists() {
         // Commands are in backticks. Only noun and verb are checked.
         for words in prose
             .split('`')
-            .filter_map(|one| one.strip_prefix("seaworthy "))
+            .filter_map(|quoted| quoted.strip_prefix("seaworthy "))
         {
             let plain = |word: &&str| word.bytes().all(|byte| byte.is_ascii_lowercase());
             let words: Vec<&str> = words.split_whitespace().take_while(plain).take(2).collect();

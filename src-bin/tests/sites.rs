@@ -149,13 +149,13 @@ impl Site {
     fn is_primary(&self) -> bool {
         self.servers
             .iter()
-            .any(|one| ask::<Value>(one.http, "GET", "/health/primary", "").is_ok())
+            .any(|server| ask::<Value>(server.http, "GET", "/health/primary", "").is_ok())
     }
 
     fn signal(&self, name: &str) {
         self.servers
             .iter()
-            .flat_map(|one| &one.child)
+            .flat_map(|server| &server.child)
             .for_each(|child| signal(child.id(), name));
     }
 
@@ -178,7 +178,10 @@ impl Drop for Site {
 
 fn set_context(operator: &Operator, name: &str, servers: &[Server]) {
     let admin = operator.eventually(&format!("key admin --data-dir {name}/n0/data --ttl 30m"));
-    let endpoints: Vec<String> = servers.iter().map(|one| one.http.to_string()).collect();
+    let endpoints: Vec<String> = servers
+        .iter()
+        .map(|server| server.http.to_string())
+        .collect();
     let (key, authority) = (text(&admin["key"]), text(&admin["authority"]));
     let variables = [
         ("SEAWORTHY_API_KEY", &*key),
@@ -377,7 +380,7 @@ fn drills_that_fail_are_in_the_report() {
     });
     let report = operator.run("site drill report").unwrap();
     let months = report["months"].as_array().unwrap().iter();
-    let failed: u64 = months.map(|one| one["failed"].as_u64().unwrap()).sum();
+    let failed: u64 = months.map(|month| month["failed"].as_u64().unwrap()).sum();
     assert!(failed >= 2, "{report}");
 }
 
@@ -542,9 +545,9 @@ fn seeded_standby_keeps_services_ready_and_feeds_a_follower() {
     until(WAIT_TIMEOUT, "all services but one are ready", || {
         let status = operator.run("site status --context west").ok()?;
         let mut services = status["services"].as_array()?.iter();
-        let is_as_expected = |one: &Value| match one["problem"].as_str() {
-            Some(problem) => one["name"] == "bad" && problem.contains("missing"),
-            None => one["name"] != "bad",
+        let is_as_expected = |service: &Value| match service["problem"].as_str() {
+            Some(problem) => service["name"] == "bad" && problem.contains("missing"),
+            None => service["name"] != "bad",
         };
         (services.len() == 3 && services.all(is_as_expected)).then_some(())
     });
@@ -625,7 +628,7 @@ fn standby_takes_over_topics_with_their_offsets_and_groups() {
         ask::<Value>(west.http, "GET", "/health/primary", "").ok()
     });
     let kept = wait_until_equal(&west, &east);
-    let is_last = |one: &Value| one["offset"] == last["offset"] && one["value"] == "last";
+    let is_last = |record: &Value| record["offset"] == last["offset"] && record["value"] == "last";
     assert!(kept.iter().any(is_last), "{kept:?}");
     let group = operator.eventually("group inspect billing --context west");
     assert_eq!(group["offsets"][0]["offset"], 1);

@@ -70,7 +70,9 @@ struct Worker {
 impl Worker {
     fn start(dir: &Path, number: u8, servers: &[Server], token: &str, port: u16) -> Self {
         let (http, host) = (free_ports(1)[0], format!("127.0.0.{number}"));
-        let join = servers.iter().map(|one| format!("http://{}", one.http));
+        let join = servers
+            .iter()
+            .map(|server| format!("http://{}", server.http));
         let join: Vec<String> = join.collect();
         let (name, home) = (format!("w{number}"), dir.join(format!("w{number}")));
         std::fs::create_dir(&home).unwrap();
@@ -583,9 +585,9 @@ fn is_last_request(stream: &mut TcpStream) -> bool {
 /// The processes that have `wanted` in this file of `/proc`.
 fn processes(file: &str, wanted: &str) -> Vec<u32> {
     let all = std::fs::read_dir("/proc").unwrap().flatten();
-    let found = all.filter_map(|one| {
-        let pid: u32 = one.file_name().to_str()?.parse().ok()?;
-        let text = std::fs::read(one.path().join(file)).ok()?;
+    let found = all.filter_map(|entry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let text = std::fs::read(entry.path().join(file)).ok()?;
         String::from_utf8_lossy(&text)
             .contains(wanted)
             .then_some(pid)

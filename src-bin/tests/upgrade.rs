@@ -52,7 +52,10 @@ impl Worker {
         let http = free_ports(1)[0];
         let token: Value = ask(servers[0].http, "POST", "/v1/tokens", "{}").unwrap();
         let (token, data) = (token["token"].as_str().unwrap(), home.join("worker"));
-        let join: Vec<String> = servers.iter().map(|one| one.http.to_string()).collect();
+        let join: Vec<String> = servers
+            .iter()
+            .map(|server| server.http.to_string())
+            .collect();
         let line = format!(
             "worker start --join {} --token {token} --name w1 --data-dir {} --listen {http} --cpu 2 --memory 1GiB",
             join.join(","),
@@ -112,7 +115,10 @@ fn run(program: &Path, home: &Path, line: &str) -> Child {
 
 /// Runs a command of an operator.
 fn operate(program: &Path, servers: &[Server], line: &str) -> Output {
-    let endpoints: Vec<String> = servers.iter().map(|one| one.http.to_string()).collect();
+    let endpoints: Vec<String> = servers
+        .iter()
+        .map(|server| server.http.to_string())
+        .collect();
     let mut command = Command::new(program);
     command.args(line.split_whitespace()).env_clear();
     command.args(["--endpoints", &endpoints.join(",")]);
@@ -151,7 +157,10 @@ fn leader_last(servers: &[Server]) -> Vec<usize> {
 fn level_max(server: &Server) -> u32 {
     until(WAIT_TIMEOUT, "the manager knows its own program", || {
         let cluster = server.cluster()?;
-        let own = cluster.members.iter().find(|one| one.id == cluster.id)?;
+        let own = cluster
+            .members
+            .iter()
+            .find(|member| member.id == cluster.id)?;
         Some(own.release.as_ref()?.level_max)
     })
 }
@@ -203,9 +212,11 @@ fn upgrade(servers: &mut [Server], worker: &mut Worker, old: &Path, new: &Path) 
         raised.status.success().then_some(())
     });
     until(WAIT_TIMEOUT, "all managers have the new level", || {
-        let levels = servers.iter().map(|one| Some(one.cluster()?.feature_level));
+        let levels = servers
+            .iter()
+            .map(|server| Some(server.cluster()?.feature_level));
         let mut levels = levels.collect::<Option<Vec<u32>>>()?.into_iter();
-        levels.all(|one| one == level).then_some(())
+        levels.all(|reported| reported == level).then_some(())
     });
     let restarted = operate(new, servers, "cluster restart");
     let text = String::from_utf8_lossy(&restarted.stderr);
@@ -241,7 +252,7 @@ fn upgrades_and_downgrades_lose_no_write_and_restart_no_task() {
     let _: Value = ask(servers[0].http, "POST", "/v1/services", &spec.to_string()).unwrap();
     let processes = worker.processes();
 
-    let nodes: Vec<SocketAddr> = servers.iter().map(|one| one.http).collect();
+    let nodes: Vec<SocketAddr> = servers.iter().map(|server| server.http).collect();
     let (record, done) = (Mutex::new(Record::default()), AtomicBool::new(false));
     let level = thread::scope(|scope| {
         for writer in 0..WRITERS {

@@ -35,7 +35,7 @@ impl Worker {
         let http = free_ports(1)[0];
         let join: Vec<String> = servers
             .iter()
-            .map(|one| format!("http://{}", one.http))
+            .map(|server| format!("http://{}", server.http))
             .collect();
         let (join, data) = (join.join(","), home.join("worker").display().to_string());
         let line = format!(
@@ -339,9 +339,14 @@ fn task_reads_its_secret_and_no_disk_contains_it() {
         worker.tasks()?.is_empty().then_some(())
     });
     let shm = std::fs::read_dir("/dev/shm").unwrap().flatten();
-    let mut ours = shm.filter(|one| one.file_name().to_string_lossy().starts_with("seaworthy-"));
+    let mut ours = shm.filter(|entry| {
+        entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with("seaworthy-")
+    });
     let holds_value =
-        |one: std::fs::DirEntry| holds(&one.path(), VALUE) || holds(&one.path(), NEXT);
+        |entry: std::fs::DirEntry| holds(&entry.path(), VALUE) || holds(&entry.path(), NEXT);
     assert!(!ours.any(holds_value), "files are removed with their tasks");
     assert!(!holds(dir.path(), NEXT) && !holds(dir.path(), VALUE));
 }

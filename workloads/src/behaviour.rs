@@ -125,7 +125,7 @@ impl Behaviour {
 
 /// Parses a duration such as `250ms`, `3s`, `2m`, `1h`.
 fn span(text: &str) -> Result<Duration, String> {
-    let place = text.find(|one: char| one.is_ascii_alphabetic());
+    let place = text.find(|character: char| character.is_ascii_alphabetic());
     let (number, unit) = text.split_at(place.unwrap_or(text.len()));
     let unit_ms = match unit {
         "ms" => 1,

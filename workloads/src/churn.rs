@@ -386,7 +386,7 @@ mod tests {
             let (churn, cluster) = after(seed, 40, |_| false);
             let mut differences = churn.differences(&cluster, &[]);
             // Only a leader's pass deletes a removed service, and there is no leader here.
-            differences.retain(|one| !one.ends_with("was removed but still exists"));
+            differences.retain(|difference| !difference.ends_with("was removed but still exists"));
             assert!(differences.is_empty(), "seed {seed}: {differences:?}");
         }
     }

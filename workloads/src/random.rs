@@ -213,7 +213,7 @@ fn faults(families: &[Family], steps_max: u32, duration_s: f64, rng: &mut ChaCha
 
 fn fault(family: Family, rng: &mut ChaCha8Rng) -> Action {
     let for_s = fault_duration(rng);
-    let one = one_of(&[Target::Leader, Target::Follower, Target::Any], rng);
+    let single = one_of(&[Target::Leader, Target::Follower, Target::Any], rng);
     let some = one_of(
         &[
             Target::Leader,
@@ -250,33 +250,33 @@ fn fault(family: Family, rng: &mut ChaCha8Rng) -> Action {
         Family::Pauses => Action::Pause { who: some, for_s },
         Family::Transfers | Family::Growth | Family::Removal => Action::Transfer,
         Family::Disks => match rng.random_range(0..5) {
-            0 => Action::DiskStall { who: one, for_s },
+            0 => Action::DiskStall { who: single, for_s },
             1 => Action::DiskSlow {
                 who: some,
                 factor: Span::one(rng.random_range(3..40).into()),
                 for_s,
             },
             2 => Action::DiskSyncError {
-                who: one,
+                who: single,
                 down_s: for_s,
             },
             3 => Action::DiskFull {
-                who: one,
+                who: single,
                 left_kb: Span::one(64.0),
                 for_s,
             },
-            _ => Action::StoreDamage { who: one },
+            _ => Action::StoreDamage { who: single },
         },
         Family::LostDisks => {
             if rng.random_bool(0.5) {
                 Action::Wipe {
-                    who: one,
+                    who: single,
                     down_s: for_s,
                     keeps_config: false,
                 }
             } else {
                 Action::BitRot {
-                    who: one,
+                    who: single,
                     down_s: for_s,
                 }
             }

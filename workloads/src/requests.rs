@@ -42,15 +42,21 @@ pub fn compute(
     service: Option<&str>,
     (begin, end): (Duration, Duration),
 ) -> Option<f64> {
-    let is_mine = |one: &&Request| {
-        service.is_none_or(|name| one.service == name) && (begin..end).contains(&one.arrived)
+    let is_mine = |request: &&Request| {
+        service.is_none_or(|name| request.service == name)
+            && (begin..end).contains(&request.arrived)
     };
     let mine: Vec<&Request> = requests.iter().filter(is_mine).collect();
     let count = match measure {
         "requests" => mine.len(),
-        "requests_per_second" => most_at_once(&mine, |one| one.arrived + Duration::from_secs(1)),
-        "requests_at_once" => most_at_once(&mine, |one| one.ended.unwrap_or(Duration::MAX)),
-        "requests_after_stop" => mine.iter().filter(|one| is_after_stop(one, runs)).count(),
+        "requests_per_second" => {
+            most_at_once(&mine, |request| request.arrived + Duration::from_secs(1))
+        }
+        "requests_at_once" => most_at_once(&mine, |request| request.ended.unwrap_or(Duration::MAX)),
+        "requests_after_stop" => mine
+            .iter()
+            .filter(|request| is_after_stop(request, runs))
+            .count(),
         "requests_newest_percent" => {
             let known = runs
                 .iter()
@@ -58,7 +64,7 @@ pub fn compute(
             let newest = known.map(|run| run.version).max();
             let count = mine
                 .iter()
-                .filter(|one| Some(one.version) == newest)
+                .filter(|request| Some(request.version) == newest)
                 .count();
             return Some(count as f64 * 100.0 / mine.len().max(1) as f64);
         }
@@ -91,7 +97,7 @@ fn is_after_stop(request: &Request, runs: &[TaskProcess]) -> bool {
 /// Describes the first POST that reached tasks twice, although it was sent once.
 pub fn repeated_post(requests: &[Request]) -> Option<Failure> {
     let mut seen = BTreeMap::new();
-    let mut posts = requests.iter().filter(|one| one.is_post);
+    let mut posts = requests.iter().filter(|request| request.is_post);
     posts.find_map(|again| {
         let first = seen.insert(again.id, again)?;
         Some(failure!(AtMostOnce, "request_repeated: the proxy of {} sent POST {} to task {} at {:.3?}, and to task {} at {:.3?}",
@@ -134,7 +140,9 @@ mod tests {
     fn only_a_post_must_not_arrive_twice() {
         let mut requests = [request(1, "w1", 0, 1), request(1, "w1", 2, 3)];
         assert_eq!(repeated_post(&requests), None);
-        requests.iter_mut().for_each(|one| one.is_post = true);
+        requests
+            .iter_mut()
+            .for_each(|request| request.is_post = true);
         assert!(repeated_post(&requests).is_some());
     }
 }

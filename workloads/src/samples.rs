@@ -166,7 +166,8 @@ impl Observations {
                 self.events.push(ObservedEvent::Ended {
                     at,
                     task: *id,
-                    service: service.map_or_else(String::new, |one| one.current.spec.name.clone()),
+                    service: service
+                        .map_or_else(String::new, |service| service.current.spec.name.clone()),
                     state: task.state,
                 });
             }
@@ -241,8 +242,8 @@ pub(crate) fn wanted(cluster: &ClusterState, service: &Service) -> usize {
         Mode::Replicated => service.current.spec.replicas as usize,
         Mode::Global => {
             let workers = cluster.fleet.view.workers.values();
-            let takes = workers.filter(|one| {
-                one.status == Status::Ready && one.availability == Availability::Active
+            let takes = workers.filter(|worker| {
+                worker.status == Status::Ready && worker.availability == Availability::Active
             });
             takes.count()
         }

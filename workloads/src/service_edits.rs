@@ -230,7 +230,7 @@ async fn next(stream: &mut Stream, clock: &Clock) -> Option<Option<Event>> {
 
 impl Mirror {
     fn of(services: Vec<ServiceInfo>, index: Index) -> Self {
-        let services = services.into_iter().map(|one| (one.id, one));
+        let services = services.into_iter().map(|service| (service.id, service));
         Mirror {
             services: services.collect(),
             removed: BTreeSet::new(),
@@ -268,10 +268,10 @@ impl Mirror {
 
     /// The first difference to a list.
     fn difference(&self, list: &[ServiceInfo]) -> Option<String> {
-        let differs = |one: &&ServiceInfo| self.services.get(&one.id) != Some(one);
-        if let Some(one) = list.iter().find(differs) {
-            let known = self.services.get(&one.id).map(|known| known.version);
-            let (name, version) = (&one.name, one.version);
+        let differs = |service: &&ServiceInfo| self.services.get(&service.id) != Some(service);
+        if let Some(service) = list.iter().find(differs) {
+            let known = self.services.get(&service.id).map(|known| known.version);
+            let (name, version) = (&service.name, service.version);
             return Some(format!("{name} has version {version}, mirrored: {known:?}"));
         }
         let (listed, mirrored) = (list.len(), self.services.len());

@@ -106,14 +106,14 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
         .measures
         .insert("slowest_write_ms".to_owned(), slowest_ms);
     let mut read = history.operations.iter();
-    if read.any(|one| matches!(one.input, Input::Range { .. })) {
+    if read.any(|operation| matches!(operation.input, Input::Range { .. })) {
         judged.probes.push("a range was read page by page");
     }
     let events = evidence
         .client_history
         .watches
         .iter()
-        .flat_map(|one| &one.steps);
+        .flat_map(|watch| &watch.steps);
     let seen = events
         .filter(|step| matches!(step, WatchStep::Event(_)))
         .count();
@@ -132,9 +132,9 @@ pub fn check_history(evidence: &CheckInput<'_>) -> CheckResults {
 
 /// The probes for answers that clients get only in some runs.
 fn rare_answers(history: &ClientHistory) -> Vec<&'static str> {
-    let mut steps = history.watches.iter().flat_map(|one| &one.steps);
+    let mut steps = history.watches.iter().flat_map(|watch| &watch.steps);
     let mut codes = history.errors.keys();
-    let has_previous = |one: &Operation| match &one.output {
+    let has_previous = |operation: &Operation| match &operation.output {
         Output::TxnOk { results, .. } => {
             matches!(
                 results[..],

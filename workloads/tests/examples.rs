@@ -250,9 +250,9 @@ fn invalid_history_and_step_limit_are_undecided() {
 #[test]
 fn revisions_are_unique_and_follow_time_across_keys() {
     let run = |first, second| {
-        let one = op(1, 1, 2, put("a", 1), ok(first, 1, first));
+        let first_put = op(1, 1, 2, put("a", 1), ok(first, 1, first));
         check::revisions(&history([
-            one,
+            first_put,
             op(2, 3, 4, put("b", 2), ok(second, 1, second)),
         ]))
     };

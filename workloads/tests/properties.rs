@@ -234,7 +234,7 @@ proptest! {
         let Some(spoilt) = spoil(&run, &mut Dice(seed)) else { return Ok(()) };
         let verdict = linearizable(&spoilt);
         prop_assert!(!verdict.is_linearizable(), "{spoilt:#?}");
-        let is_shown = check::counterexample(&spoilt).is_some_and(|one| !one.wrong.is_empty());
+        let is_shown = check::counterexample(&spoilt).is_some_and(|example| !example.wrong.is_empty());
         prop_assert!(is_shown || !matches!(verdict, Verdict::Violation(_)));
         prop_assert!(matches!(verdict, Verdict::Violation(_)) || shape.unknown > 5, "{verdict:?}");
     }
@@ -385,10 +385,10 @@ impl Brute {
 }
 
 /// Compares answers without the revision, which is meaningless if nothing was written.
-fn same_read(one: &Output, other: &Output) -> bool {
-    match (one, other) {
-        (Output::DeleteOk { existed: one, .. }, Output::DeleteOk { existed: other, .. }) => {
-            one == other
+fn same_read(output: &Output, other: &Output) -> bool {
+    match (output, other) {
+        (Output::DeleteOk { existed, .. }, Output::DeleteOk { existed: other, .. }) => {
+            existed == other
         }
         (
             Output::TxnOk {
@@ -400,7 +400,7 @@ fn same_read(one: &Output, other: &Output) -> bool {
                 ..
             },
         ) => succeeded == other && results == others,
-        _ => one == other,
+        _ => output == other,
     }
 }
 

@@ -94,8 +94,8 @@ pub async fn start_with_remote(
     let wrong = config
         .validate()
         .into_iter()
-        .filter(|one| one.level == Level::Error);
-    let wrong: Vec<String> = wrong.map(|one| one.to_string()).collect();
+        .filter(|finding| finding.level == Level::Error);
+    let wrong: Vec<String> = wrong.map(|finding| finding.to_string()).collect();
     if !wrong.is_empty() {
         return Err(StartError::Config(wrong.join("; ")));
     }
@@ -128,17 +128,19 @@ pub async fn start_with_remote(
         None => None,
     };
     let (mut named_listeners, mut named_addresses) = (Vec::new(), BTreeMap::new());
-    for one in config.listen.named_kafka_listeners() {
-        let listener = listen("Kafka listener (listen.kafka_listeners)", &one.address).await?;
-        let address = one.advertised.unwrap_or_else(|| listener.local_address());
-        named_addresses.insert(one.name.clone(), address);
-        named_listeners.push((one.name, listener));
+    for named in config.listen.named_kafka_listeners() {
+        let listener = listen("Kafka listener (listen.kafka_listeners)", &named.address).await?;
+        let address = named.advertised.unwrap_or_else(|| listener.local_address());
+        named_addresses.insert(named.name.clone(), address);
+        named_listeners.push((named.name, listener));
     }
     let etcd_listener = match &config.listen.etcd {
         Some(address) => Some(listen("etcd listener (listen.etcd)", address).await?),
         None => None,
     };
-    let etcd_address = etcd_listener.as_ref().map(|one| one.local_address());
+    let etcd_address = etcd_listener
+        .as_ref()
+        .map(|listener| listener.local_address());
     let etcd_options = etcd::Options {
         address: {
             let advertised = config.listen.advertise_etcd.clone();
@@ -150,7 +152,9 @@ pub async fn start_with_remote(
         guard: config.guard(),
         watch_progress: knobs.watch_progress,
     };
-    let kafka_address = kafka_listener.as_ref().map(|one| one.local_address());
+    let kafka_address = kafka_listener
+        .as_ref()
+        .map(|listener| listener.local_address());
     let (name, site_settings) = (config.name.clone(), config.site.clone());
     let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
@@ -226,7 +230,9 @@ pub async fn start_with_remote(
             env.clock.clone(),
         ));
     }
-    let streams = broker.clone().map(|one| one as Arc<dyn kafka::Broker>);
+    let streams = broker
+        .clone()
+        .map(|broker| broker as Arc<dyn kafka::Broker>);
     api::serve(
         &env,
         &tasks,

@@ -77,13 +77,17 @@ async fn record(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpi
 /// A connection with a request and its answer. Returns what each side sent.
 async fn converse() -> (Vec<u8>, Vec<u8>) {
     let [server, client] = managers();
-    let ((one, left), (other, right)) = (duplex(1 << 16), duplex(1 << 16));
+    let ((left_stream, left), (other, right)) = (duplex(1 << 16), duplex(1 << 16));
     let policy = AcceptPolicy {
         callers: Callers::Managers,
         allow_plaintext: false,
     };
     let serve = async {
-        let mut stream = server.accept(Box::new(one), policy).await.unwrap().stream;
+        let mut stream = server
+            .accept(Box::new(left_stream), policy)
+            .await
+            .unwrap()
+            .stream;
         let request = stream.read_u64().await.unwrap();
         stream.write_u64(request + 1).await.unwrap();
         stream.shutdown().await.unwrap();

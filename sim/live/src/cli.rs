@@ -106,7 +106,10 @@ fn plan(args: &Live) -> Result<Plan> {
     }
     let name = args.scenario.as_deref().unwrap_or_default();
     let Some(scenario) = scenarios::find(name) else {
-        let known: Vec<String> = scenarios::all().into_iter().map(|one| one.name).collect();
+        let known: Vec<String> = scenarios::all()
+            .into_iter()
+            .map(|scenario| scenario.name)
+            .collect();
         bail!("unknown scenario '{name}'; there are: {}", known.join(", "));
     };
     anyhow::ensure!(

@@ -153,8 +153,12 @@ impl Cluster {
         (env, tasks): (&Env, &TaskGroup),
         (clock, run_log): (RunClock, RunLog),
     ) -> Result<Self> {
-        let names: Vec<String> = (1..=plan.nodes).map(|one| format!("n{one}")).collect();
-        let workers: Vec<String> = (1..=plan.workers).map(|one| format!("w{one}")).collect();
+        let names: Vec<String> = (1..=plan.nodes)
+            .map(|number| format!("n{number}"))
+            .collect();
+        let workers: Vec<String> = (1..=plan.workers)
+            .map(|number| format!("w{number}"))
+            .collect();
         let mut addresses = std::iter::repeat_with(|| test_ports::address().to_string());
         let mut of_each = || -> Vec<String> { addresses.by_ref().take(names.len()).collect() };
         let (http, peer, mut advertised) = (of_each(), of_each(), of_each());
@@ -313,9 +317,11 @@ impl Cluster {
     /// Returns the manager that reports itself as leader, the one with the highest term.
     pub(crate) async fn leader(&self) -> Option<String> {
         let statuses = self.statuses().await;
-        let leading = statuses.into_iter().filter(|(_, one)| one.leader == one.id);
+        let leading = statuses
+            .into_iter()
+            .filter(|(_, status)| status.leader == status.id);
         leading
-            .max_by_key(|(_, one)| one.term)
+            .max_by_key(|(_, status)| status.term)
             .map(|(name, _)| name)
     }
 
@@ -495,13 +501,13 @@ impl Cluster {
         let statuses = self.statuses().await;
         let say = |name: &String| match statuses.iter().find(|(place, _)| place == name) {
             None => format!("{name} does not answer"),
-            Some((_, one)) => format!(
+            Some((_, status)) => format!(
                 "{name}: term {}, leader {}, applied {} of {}, {} members",
-                one.term,
-                one.leader,
-                one.applied_index,
-                one.commit_index,
-                one.members.len()
+                status.term,
+                status.leader,
+                status.applied_index,
+                status.commit_index,
+                status.members.len()
             ),
         };
         self.names().iter().map(say).collect::<Vec<_>>().join("; ")
@@ -516,13 +522,13 @@ impl Cluster {
         };
         statuses.len() == nodes
             && first.leader.0 != 0
-            && statuses.iter().all(|(_, one)| {
-                one.leader == first.leader
-                    && one.term == first.term
-                    && one.applied_index == first.applied_index
-                    && one.applied_index == one.commit_index
-                    && one.members.len() == nodes
-                    && one
+            && statuses.iter().all(|(_, status)| {
+                status.leader == first.leader
+                    && status.term == first.term
+                    && status.applied_index == first.applied_index
+                    && status.applied_index == status.commit_index
+                    && status.members.len() == nodes
+                    && status
                         .members
                         .iter()
                         .all(|member| member.role != Role::Learner)

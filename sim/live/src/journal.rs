@@ -73,7 +73,7 @@ fn role(name: &str) -> Option<Role> {
 
 /// Parses the number in a word such as `t3` or `3`.
 fn number(word: &str) -> Option<u64> {
-    let digits = word.trim_start_matches(|one: char| one.is_ascii_alphabetic());
+    let digits = word.trim_start_matches(|character: char| character.is_ascii_alphabetic());
     digits.parse().ok()
 }
 

@@ -104,7 +104,7 @@ impl Faults {
             let names = self.cluster.workers();
             names
                 .iter()
-                .for_each(|one| workers.recorder.restore_power(one));
+                .for_each(|worker| workers.recorder.restore_power(worker));
             workers
                 .proxies
                 .iter()
@@ -218,7 +218,7 @@ impl Faults {
 
     /// Ends one process. If a worker's machine loses power, its tasks end too.
     async fn crash_one(&self, name: &str, how: Crash) {
-        let is_worker = self.cluster.workers().iter().any(|one| one == name);
+        let is_worker = self.cluster.workers().iter().any(|worker| worker == name);
         self.cluster.run_log.probe(match (how, is_worker) {
             (Crash::PowerLoss, true) => "a worker lost power",
             (Crash::Kill, true) => "a worker was killed",
@@ -331,7 +331,7 @@ impl Faults {
         let endpoints: Vec<String> = self.cluster.endpoints();
         let urls: Vec<String> = endpoints
             .iter()
-            .map(|one| format!("http://{one}"))
+            .map(|endpoint| format!("http://{endpoint}"))
             .collect();
         command.args(line.split_whitespace());
         command.arg("--endpoints").arg(urls.join(","));

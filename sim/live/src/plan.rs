@@ -103,7 +103,8 @@ impl Plan {
         let mut plan: Plan = serde_json::from_str(text).context("invalid plan")?;
         plan.steps.sort_by_key(|step| step.at);
         let sound = |step: &PlannedStep| {
-            step.shares.len() >= SHARES && step.shares.iter().all(|one| (0.0..1.0).contains(one))
+            step.shares.len() >= SHARES
+                && step.shares.iter().all(|share| (0.0..1.0).contains(share))
         };
         ensure!(
             (1..=NODES_MAX).contains(&plan.nodes),
@@ -199,10 +200,13 @@ impl Plan {
 
     /// Returns the commands of all services in this run.
     fn commands(&self) -> Vec<Vec<String>> {
-        let orders = self.steps.iter().filter_map(|one| match &one.step.action {
-            Action::FleetCommand { command } => command.get("spec")?.as_table(),
-            _ => None,
-        });
+        let orders = self
+            .steps
+            .iter()
+            .filter_map(|planned| match &planned.step.action {
+                Action::FleetCommand { command } => command.get("spec")?.as_table(),
+                _ => None,
+            });
         let command = |spec: &toml::Table| {
             let argv = spec.get("command")?.as_array()?.iter();
             Some(
@@ -217,7 +221,7 @@ impl Plan {
     /// Whether this run cuts workers off from managers.
     pub(crate) fn needs_proxies(&self) -> bool {
         let mut steps = self.steps.iter();
-        steps.any(|one| matches!(one.step.action, Action::CutOff { .. }))
+        steps.any(|planned| matches!(planned.step.action, Action::CutOff { .. }))
     }
 
     /// Time limit of the run. A run that takes longer hangs.
@@ -322,7 +326,7 @@ fn skip_reason(planned: &PlannedStep) -> Option<&'static str> {
 
 /// Returns the kinds of crash that are possible for `who`.
 pub(crate) fn supported_crashes(who: &Target, how: &[Crash]) -> Vec<Crash> {
-    let possible = |one: &&Crash| **one != Crash::PowerLoss || is_workers(who);
+    let possible = |crash: &&Crash| **crash != Crash::PowerLoss || is_workers(who);
     how.iter().filter(possible).copied().collect()
 }
 

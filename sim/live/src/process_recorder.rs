@@ -221,10 +221,10 @@ impl Processes {
             return None;
         }
         for lock in &begins.shared {
-            let one = describe(&begins);
+            let process = describe(&begins);
             let host = &begins.host;
             run_log.fail(format!(
-                "held_twice: {one} on {host} started while another process still held {lock}"
+                "held_twice: {process} on {host} started while another process still held {lock}"
             ));
         }
         self.end_previous_holders(&begins, now);
@@ -261,8 +261,8 @@ impl Processes {
         for run in runs {
             let same_task = run.task == TaskId(begins.task) && got(format!("task {}", begins.task));
             let mut volumes = run.volumes.iter();
-            let same_volume =
-                volumes.any(|one| begins.volumes.contains(one) && got(format!("volume {one}")));
+            let same_volume = volumes
+                .any(|volume| begins.volumes.contains(volume) && got(format!("volume {volume}")));
             if same_task || same_volume {
                 run.ended = Some(now);
             }
@@ -345,7 +345,7 @@ mod tests {
     #[tokio::test]
     async fn process_ends_with_its_connection_and_its_last_message_is_the_reason() {
         let recorder = recorder().await;
-        let one = send_messages(
+        let connection = send_messages(
             &recorder,
             &[
                 TaskMessage::Started(begins(1, "w1")),
@@ -358,7 +358,7 @@ mod tests {
         })
         .await;
         assert_eq!(recorder.runs()[0].ended, None);
-        drop(one);
+        drop(connection);
         until(&recorder, |runs| runs[0].reason == KILLED).await;
         let why = "done".to_owned();
         send_messages(

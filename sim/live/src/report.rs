@@ -120,7 +120,7 @@ pub(crate) fn opening(plan: &Plan, build: &str) -> String {
 fn workers(count: u32) -> String {
     match count {
         0 => String::new(),
-        one => format!(", {one} workers"),
+        count => format!(", {count} workers"),
     }
 }
 

@@ -348,10 +348,13 @@ async fn check_history(
         .failures
         .into_iter()
         .for_each(|failure| run_log.fail(failure.text));
-    judged.probes.into_iter().for_each(|one| run_log.probe(one));
+    judged
+        .probes
+        .into_iter()
+        .for_each(|probe| run_log.probe(probe));
     for (name, endpoint) in cluster.names().into_iter().zip(cluster.endpoints()) {
-        let one = reader(context, &name, vec![endpoint]);
-        let its = read_all_keys(&one, Consistency::Local).await?;
+        let client = reader(context, &name, vec![endpoint]);
+        let its = read_all_keys(&client, Consistency::Local).await?;
         // A lease may have expired between the two reads. Then the comparison proves nothing.
         if its.revision == finals.revision && its.entries != finals.entries {
             run_log.fail(format!(
@@ -447,7 +450,7 @@ fn check_expectations(
             .is_none_or(|profile| profile == plan.profile_name())
     };
     let expectations = plan.scenario.expect.iter();
-    for expectation in expectations.filter(|one| of_this_profile(&one.profile)) {
+    for expectation in expectations.filter(|expectation| of_this_profile(&expectation.profile)) {
         let name = &expectation.measure;
         let span = match &expectation.after {
             None => None,
@@ -462,7 +465,7 @@ fn check_expectations(
             let known = MEASURES
                 .iter()
                 .chain(&workloads::service_measures::MEASURES);
-            let why = if known.copied().any(|one| one == name) {
+            let why = if known.copied().any(|measure| measure == name) {
                 "nothing to measure in this run"
             } else {
                 "only the simulator can measure it"

@@ -142,7 +142,7 @@ fn check(flaky: f64) -> HealthCheck {
 
 /// Why real workers cannot run a command of a scenario; `None` if they can.
 pub(crate) fn unsupported_reason(command: &[String]) -> Option<&'static str> {
-    let word = |word: &str| command.iter().any(|one| one == word);
+    let word = |word: &str| command.iter().any(|argument| argument == word);
     if word("refuse-on") {
         return Some("all workers are on one machine and have the same programs");
     }
@@ -244,7 +244,7 @@ fn identify(
         .with_context(|| format!("{MARK}={} is not a valid mark", env[MARK]))?;
     let volumes: Vec<String> = var(VOLUMES_VAR)?
         .split(',')
-        .filter(|one| !one.is_empty())
+        .filter(|volume| !volume.is_empty())
         .map(str::to_owned)
         .collect();
     let mut begins = TaskIdentity {
@@ -260,7 +260,10 @@ fn identify(
     };
     let mut locks = Vec::new();
     let own = format!("task {task}");
-    let names = begins.volumes.iter().map(|one| format!("volume {one}"));
+    let names = begins
+        .volumes
+        .iter()
+        .map(|volume| format!("volume {volume}"));
     for name in names.chain([own]) {
         let file = File::create(Path::new(var(LOCKS_VAR)?).join(&name))?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {

@@ -107,7 +107,9 @@ impl Workers {
         let ready = || {
             let state = self.observer.newest();
             let workers = &state.fleet.view.workers;
-            let ready = workers.values().filter(|one| one.status == Status::Ready);
+            let ready = workers
+                .values()
+                .filter(|worker| worker.status == Status::Ready);
             ready.count() == plan.workers as usize
         };
         if !self.wait_until(ready).await {
@@ -326,7 +328,10 @@ impl Workers {
             .failures
             .into_iter()
             .for_each(|failure| run_log.fail(failure.text));
-        judged.probes.into_iter().for_each(|one| run_log.probe(one));
+        judged
+            .probes
+            .into_iter()
+            .for_each(|probe| run_log.probe(probe));
         judged.measures
     }
 

@@ -82,7 +82,9 @@ fn plan_with_workers(scenario: &str, label: &str, changes: &Value) -> Value {
     assert_eq!(code, 0, "{text}");
     let mut plan: Value = serde_json::from_str(&text).expect("a plan is JSON");
     let steps = plan["steps"].as_array().expect("a plan has steps");
-    let step = steps.iter().find(|one| one["step"]["label"] == label);
+    let step = steps
+        .iter()
+        .find(|planned| planned["step"]["label"] == label);
     let mut step = step.expect("there is such a step").clone();
     step["at"] = json!({ "secs": 1, "nanos": 0 });
     for (key, value) in changes.as_object().expect("changes have names") {

@@ -37,7 +37,8 @@ pub(super) fn wall_ms(cluster: &Cluster, name: &str) -> u64 {
 /// The credentials of `name`, if they have expired by its own clock.
 pub(super) fn expired(cluster: &Cluster, name: &str) -> Option<Credentials> {
     let credentials = on_disk(cluster, name);
-    credentials.filter(|one| one.certificate().valid_until_ms() < wall_ms(cluster, name))
+    credentials
+        .filter(|credentials| credentials.certificate().valid_until_ms() < wall_ms(cluster, name))
 }
 
 /// Advances all wall clocks: day by day over `span`, or at once if that is zero.

@@ -194,7 +194,7 @@ async fn wait_for_all(cluster: &Cluster, holds: impl Fn(&ClusterState) -> bool) 
     let has = |name: &String| {
         cluster
             .handle(name)
-            .is_some_and(|one| holds(&one.cluster()))
+            .is_some_and(|handle| holds(&handle.cluster()))
     };
     while !cluster.manager_names().iter().all(has) {
         if cluster.recorder.now() >= end {
@@ -222,7 +222,7 @@ pub(crate) async fn finish(cluster: &Cluster, report: &mut Report) {
     certificates::check(cluster).await;
     stranger::check(cluster).await;
     let state = cluster.access.lock();
-    let counts = [state.stranger, state.thief].map(|one| [one.accepted, one.refused]);
+    let counts = [state.stranger, state.thief].map(|counts| [counts.accepted, counts.refused]);
     for (name, count) in MEASURES.iter().zip(counts.as_flattened()) {
         report.measures.insert((*name).to_owned(), (*count).into());
     }

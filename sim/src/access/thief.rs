@@ -99,7 +99,7 @@ impl<'a> Thief<'a> {
         let other = cluster
             .worker_names()
             .into_iter()
-            .find(|one| one != victim)?;
+            .find(|worker| worker != victim)?;
         let owner = match AccessBug::of(cluster) {
             Some(AccessBug::WorkerIsManager) => cluster.member_names().into_iter().next()?,
             Some(AccessBug::WorkerIsAnyWorker) => other.clone(),
@@ -233,7 +233,7 @@ impl<'a> Thief<'a> {
 
     /// Greets the manager `name` as another member would.
     async fn be_a_manager(&self, name: &str, status: handle::Status) -> Option<()> {
-        let mut members = status.members.iter().map(|one| &one.member);
+        let mut members = status.members.iter().map(|member| &member.member);
         let member = members.find(|member| member.id != status.id.0)?;
         let hello = Hello {
             cluster_id: status.cluster_id.0,

@@ -93,8 +93,8 @@ pub(crate) async fn withhold_tokens(cluster: &Cluster, span: Duration) {
     let mut first_seen = BTreeMap::new();
     while recorder.now() < end {
         let statuses = cluster.statuses().into_iter();
-        for one in statuses.flat_map(|(_, status)| status.members) {
-            let (name, incarnation) = (one.member.name, one.member.incarnation);
+        for member in statuses.flat_map(|(_, status)| status.members) {
+            let (name, incarnation) = (member.member.name, member.member.incarnation);
             if *first_seen.entry(name.clone()).or_insert(incarnation) != incarnation {
                 return recorder.fail(failure!(Admission, "token_not_good: {name} became a member with a new data directory, without a token"
                 ));

@@ -99,12 +99,12 @@ fn index(models: &[Page]) -> String {
         include_str!("symptoms.txt")
     );
     for model in models {
-        let one = &model.scenario;
+        let scenario = &model.scenario;
         // Writing to a string cannot fail.
         writeln!(
             out,
             "| [{}]({}.md) | {} |",
-            one.title, one.name, one.summary
+            scenario.title, scenario.name, scenario.summary
         )
         .ok();
     }
@@ -143,12 +143,12 @@ fn evidence_index(models: &[Page]) -> String {
 /// Pages by requirement id, in natural order.
 fn pages_by_requirement(models: &[Page]) -> Vec<(String, Vec<String>)> {
     let mut covered: BTreeMap<(String, u64), (String, Vec<String>)> = BTreeMap::new();
-    for one in models.iter().map(|model| &model.scenario) {
-        for id in &one.covers {
+    for scenario in models.iter().map(|model| &model.scenario) {
+        for id in &scenario.covers {
             let (_, pages) = covered
                 .entry(sort_key(id))
                 .or_insert_with(|| (id.clone(), Vec::new()));
-            pages.push(format!("[{}]({}.md)", one.title, one.name));
+            pages.push(format!("[{}]({}.md)", scenario.title, scenario.name));
         }
     }
     covered.into_values().collect()
@@ -156,7 +156,7 @@ fn pages_by_requirement(models: &[Page]) -> Vec<(String, Vec<String>)> {
 
 /// Splits `W-S15` into `W-S` and 15, so that `W-S8` sorts before it.
 fn sort_key(id: &str) -> (String, u64) {
-    let letters = id.trim_end_matches(|one: char| one.is_ascii_digit());
+    let letters = id.trim_end_matches(|character: char| character.is_ascii_digit());
     let number = id[letters.len()..].parse().unwrap_or_default();
     (letters.to_owned(), number)
 }

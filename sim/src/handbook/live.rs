@@ -36,9 +36,13 @@ pub fn parse(text: &str, scenario: &Scenario) -> Result<LiveRecord> {
         scenario.name
     );
     for (run, measure) in measures(&record) {
-        let known = scenario.expect.iter().find(|one| {
-            (&one.id, &one.text, one.max, one.min)
-                == (&measure.id, &measure.text, measure.max, measure.min)
+        let known = scenario.expect.iter().find(|expectation| {
+            (
+                &expectation.id,
+                &expectation.text,
+                expectation.max,
+                expectation.min,
+            ) == (&measure.id, &measure.text, measure.max, measure.min)
         });
         ensure!(
             known.is_some(),
@@ -102,7 +106,7 @@ pub fn section(record: Option<&LiveRecord>) -> String {
 fn workers(count: u32) -> String {
     match count {
         0 => String::new(),
-        one => format!(", {one} workers"),
+        count => format!(", {count} workers"),
     }
 }
 

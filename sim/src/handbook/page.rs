@@ -229,8 +229,8 @@ fn reported_problem(run: &Report) -> Option<String> {
         "cluster partitions",
         "backup verify",
     ];
-    let mut failed = run.commands.iter().filter(|one| one.exit != 0);
-    let look = failed.find(|one| LOOKS.iter().any(|look| one.line.starts_with(look)))?;
+    let mut failed = run.commands.iter().filter(|command| command.exit != 0);
+    let look = failed.find(|command| LOOKS.iter().any(|look| command.line.starts_with(look)))?;
     let shown = problems(&look.line, &look.output, look.exit);
     Some(format!("{RECORDED}during the outage{shown}"))
 }
@@ -379,12 +379,12 @@ fn measured(model: &Page) -> String {
 }
 
 /// The bounds of an expectation, which every run must meet.
-fn bound(one: &Expectation) -> String {
-    let unit = one.unit.as_str();
+fn bound(expectation: &Expectation) -> String {
+    let unit = expectation.unit.as_str();
     let each = [
-        (one.max, "at most"),
-        (one.min, "at least"),
-        (one.median_max, "median at most"),
+        (expectation.max, "at most"),
+        (expectation.min, "at least"),
+        (expectation.median_max, "median at most"),
     ];
     let text = each.iter().filter_map(|(bound, text)| {
         bound.map(|bound| format!("{text} {}", format_amount(bound, unit)))

@@ -159,9 +159,12 @@ pub fn percentile(values: &[f64], share: f64) -> f64 {
 /// which the most labelled steps happened.
 fn most_eventful_seed(scenario: &Scenario, runs: &[Report]) -> Option<u64> {
     let rank = |run: &&Report| {
-        let symptom = run.symptom.as_ref().filter(|one| one.shows_a_problem());
+        let symptom = run
+            .symptom
+            .as_ref()
+            .filter(|symptom| symptom.shows_a_problem());
         let mut steps = scenario.step.iter();
-        let fault = symptom.and_then(|one| steps.position(|step| step.text == one.fault));
+        let fault = symptom.and_then(|symptom| steps.position(|step| step.text == symptom.fault));
         let labels = std::cmp::Reverse(run.labels.len());
         (run.timeline.is_none(), fault.unwrap_or(usize::MAX), labels)
     };

@@ -36,9 +36,9 @@ pub(super) struct Built {
 impl Built {
     /// The number that identifies the function of `mutant`: that of its first mutant in the copy.
     pub(super) fn function(&self, mutant: &Mutant) -> u32 {
-        let span = |one: &Mutant| one.function.as_ref().map(|function| function.span);
+        let span = |other: &Mutant| other.function.as_ref().map(|function| function.span);
         let mut all = self.mutants.iter();
-        all.find(|(_, one)| one.file == mutant.file && span(one) == span(mutant))
+        all.find(|(_, other)| other.file == mutant.file && span(other) == span(mutant))
             .map_or(0, |(number, _)| *number)
     }
 

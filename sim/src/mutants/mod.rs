@@ -136,8 +136,10 @@ fn test(args: &MutantsArgs, root: &Path, dir: &Path) -> Result<String> {
 /// The first `share` of `mutants` in each part.
 fn first_of_each_part(mutants: &BTreeMap<u32, Mutant>, share: usize) -> BTreeMap<u32, &Mutant> {
     let of_part = |part: &'static str| {
-        let own = mutants.iter().filter(move |(_, one)| one.part == part);
-        own.take(share).map(|(number, one)| (*number, one))
+        let own = mutants
+            .iter()
+            .filter(move |(_, mutant)| mutant.part == part);
+        own.take(share).map(|(number, mutant)| (*number, mutant))
     };
     PARTS.iter().flat_map(|(part, _)| of_part(part)).collect()
 }
@@ -193,8 +195,8 @@ pub fn draw(all: Vec<Mutant>, count: usize, seed: u64) -> Vec<Mutant> {
         }
     }
     for part in &mut parts {
-        part.sort_by_cached_key(|one| {
-            xxhash_rust::xxh3::xxh3_64_with_seed(one.name.as_bytes(), seed)
+        part.sort_by_cached_key(|mutant| {
+            xxhash_rust::xxh3::xxh3_64_with_seed(mutant.name.as_bytes(), seed)
         });
     }
     let mut drawn = Vec::new();

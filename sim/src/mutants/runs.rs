@@ -51,7 +51,7 @@ impl Simulator {
             let reports = self.run(number, &args)?;
             let mut unrelated = 0;
             let mut failure = None;
-            for report in reports.iter().filter(|one| !one.failures.is_empty()) {
+            for report in reports.iter().filter(|report| !report.failures.is_empty()) {
                 let (scenario, seed) = (&report.scenario, report.seed);
                 let same = [format!("--scenario={scenario}"), format!("--seed={seed}")];
                 let fails = |number| anyhow::Ok(!self.run(number, &same)?[0].failures.is_empty());

@@ -55,7 +55,7 @@ pub(super) fn test_all(
     let outcome = |mutant: &Mutant| outcomes.get(&mutant.name).unwrap_or_default();
     let survivors = |is_due: &dyn Fn(&Outcome) -> bool| -> Vec<(u32, &Mutant)> {
         let all = wanted.iter().map(|(number, mutant)| (*number, *mutant));
-        all.filter(|(_, one)| !outcome(one).is_found() && is_due(&outcome(one)))
+        all.filter(|(_, mutant)| !outcome(mutant).is_found() && is_due(&outcome(mutant)))
             .collect()
     };
     let record = |number: u32, mutant: &Mutant, outcome: Outcome| {
@@ -71,7 +71,9 @@ pub(super) fn test_all(
         let tests = unit_tests(built, threads)?;
         for_each(due, threads, |(number, mutant)| {
             let function = built.function(mutant);
-            let reaching = tests.iter().filter(|one| one.functions.contains(&function));
+            let reaching = tests
+                .iter()
+                .filter(|test| test.functions.contains(&function));
             let outcome = Outcome {
                 sources: built.sources,
                 tests: reaching.clone().count(),
@@ -94,7 +96,8 @@ pub(super) fn test_all(
                 let scenarios: Vec<String> = scenarios.iter().cloned().collect();
                 let sweep = simulator.sweep(number, &scenarios, runs)?;
                 let reports = || sweep.reports.iter();
-                let reaches = |report: &&Report| functions(report).any(|one| one == function);
+                let reaches =
+                    |report: &&Report| functions(report).any(|reached| reached == function);
                 let differs = |report: &&Report| {
                     let before = baseline.traces.get(&key(report));
                     before.is_some_and(|hash| *hash != report.hash)

@@ -98,7 +98,7 @@ impl Faults {
             let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
             let signs = [(&remedy.ends, !is_cured), (&remedy.begins, is_cured)].into_iter();
             let signs = signs.filter_map(|(text, is)| Some(words.contains(text.as_ref()?) == is));
-            if signs.reduce(|one, other| one && other) == Some(true) {
+            if signs.reduce(|all, other| all && other) == Some(true) {
                 return Ok(());
             }
             if self.cluster.recorder.now() >= end {

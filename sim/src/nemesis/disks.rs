@@ -266,8 +266,12 @@ impl Faults {
         statuses.retain(|(other, _)| members.contains(other));
         let mine = statuses.iter().find(|(other, _)| other == name);
         let all_run = statuses.len() == members.len();
-        let has = |last| statuses.iter().all(|(_, one)| one.applied_index >= last);
-        all_run && mine.is_some_and(|(_, one)| has(one.last_index))
+        let has = |last| {
+            statuses
+                .iter()
+                .all(|(_, status)| status.applied_index >= last)
+        };
+        all_run && mine.is_some_and(|(_, status)| has(status.last_index))
     }
 
     /// Replaces disks by empty ones.

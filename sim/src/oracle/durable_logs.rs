@@ -166,42 +166,46 @@ impl DiskLog {
             .filter_map(|bytes| Some((sector(bytes)?, xxh3_64(bytes))))
             .collect();
         let newest = self.segments.entry(page.file).or_default();
-        let here = sectors.iter().map(|(one, _)| one.segment).max();
+        let here = sectors.iter().map(|(sector, _)| sector.segment).max();
         *newest = here.unwrap_or_default().max(*newest);
         let newest = *newest;
         let mut is_new = false;
         // Sectors of older segments are left from an earlier use of the file.
-        for (one, hash) in sectors.iter().filter(|(one, _)| one.segment == newest) {
-            is_new |= self.add_sector(page.file, one, *hash);
+        for (sector, hash) in sectors
+            .iter()
+            .filter(|(sector, _)| sector.segment == newest)
+        {
+            is_new |= self.add_sector(page.file, sector, *hash);
         }
         is_new
     }
 
     /// Processes a sector; true if the log is a new one.
-    fn add_sector(&mut self, file: u64, one: &Sector<'_>, hash: u64) -> bool {
+    fn add_sector(&mut self, file: u64, sector: &Sector<'_>, hash: u64) -> bool {
         let mut is_new = false;
-        if one.batch <= self.last_batch {
-            let known = self.hashes.get(&one.batch);
-            if known.is_none_or(|known| known.get(one.index as usize) == Some(&hash)) {
+        if sector.batch <= self.last_batch {
+            let known = self.hashes.get(&sector.batch);
+            if known.is_none_or(|known| known.get(sector.index as usize) == Some(&hash)) {
                 return false;
             }
             // The log was rewritten from here on, with other contents.
-            self.last_batch = one.batch - 1;
-            self.hashes.split_off(&one.batch);
+            self.last_batch = sector.batch - 1;
+            self.hashes.split_off(&sector.batch);
             self.waiting_batches.clear();
             self.partial_payload.clear();
-            is_new = one.batch == 1;
+            is_new = sector.batch == 1;
         }
-        let part = self.waiting_batches.entry(one.batch).or_default();
-        if (part.count, part.place) != (one.count, (file, one.segment)) {
+        let part = self.waiting_batches.entry(sector.batch).or_default();
+        if (part.count, part.place) != (sector.count, (file, sector.segment)) {
             *part = PartialBatch {
-                count: one.count,
-                continues: one.continues,
-                place: (file, one.segment),
+                count: sector.count,
+                continues: sector.continues,
+                place: (file, sector.segment),
                 sectors: BTreeMap::new(),
             };
         }
-        part.sectors.insert(one.index, (one.payload.to_vec(), hash));
+        part.sectors
+            .insert(sector.index, (sector.payload.to_vec(), hash));
         is_new
     }
 
@@ -224,7 +228,7 @@ impl DiskLog {
                 let records = records.expect("the log's own reader can read what was written");
                 records
                     .into_iter()
-                    .for_each(|one| self.apply_record(name, one));
+                    .for_each(|record| self.apply_record(name, record));
             }
         }
     }
@@ -264,8 +268,8 @@ impl DiskLog {
         let sectors = pages
             .iter()
             .flat_map(|page| page.bytes.chunks_exact(SECTOR).filter_map(sector));
-        for one in sectors.filter(|one| one.batch > self.last_batch) {
-            payloads.insert((one.batch, one.index), one.payload.to_vec());
+        for sector in sectors.filter(|sector| sector.batch > self.last_batch) {
+            payloads.insert((sector.batch, sector.index), sector.payload.to_vec());
         }
         let whole: Vec<u8> = payloads.into_values().flatten().collect();
         let is_vote = |record: &Record| match record {

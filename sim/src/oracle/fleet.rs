@@ -129,16 +129,16 @@ impl FleetObserver {
 /// Describes how the states of two managers differ, if they are of the same entry. Values that are
 /// not committed yet do not count.
 pub fn compare(
-    (name, one): (&str, &ClusterState),
+    (name, state): (&str, &ClusterState),
     (other_name, other): (&str, &ClusterState),
 ) -> Option<String> {
-    if one.index != other.index {
+    if state.index != other.index {
         return None;
     }
     macro_rules! first_different {
         ($($($field:ident).+),*) => {
             None$(.or_else(|| {
-                (one.$($field).+ != other.$($field).+).then_some(stringify!($($field).+))
+                (state.$($field).+ != other.$($field).+).then_some(stringify!($($field).+))
             }))*
         };
     }
@@ -163,18 +163,18 @@ pub fn compare(
         events
     )?;
     let what = match field {
-        "fleet.view" => view_difference(one, other),
+        "fleet.view" => view_difference(state, other),
         field => field.to_owned(),
     };
-    let index = one.index;
+    let index = state.index;
     Some(format!(
         "fleets_differ: {name} and {other_name} differ at entry {index}: {what}"
     ))
 }
 
 /// Describes the first difference in what the scheduler sees.
-fn view_difference(one: &ClusterState, other: &ClusterState) -> String {
-    let tasks: BTreeSet<TaskId> = one
+fn view_difference(state: &ClusterState, other: &ClusterState) -> String {
+    let tasks: BTreeSet<TaskId> = state
         .fleet
         .view
         .tasks
@@ -184,17 +184,17 @@ fn view_difference(one: &ClusterState, other: &ClusterState) -> String {
         .collect();
     for id in tasks {
         let (left, right) = (
-            one.fleet.view.tasks.get(&id),
+            state.fleet.view.tasks.get(&id),
             other.fleet.view.tasks.get(&id),
         );
         if left != right {
             return format!("task {id} is {left:?} here and {right:?} there");
         }
     }
-    if one.fleet.view.workers != other.fleet.view.workers {
+    if state.fleet.view.workers != other.fleet.view.workers {
         return format!(
             "workers {:?} here and {:?} there",
-            one.fleet.view.workers, other.fleet.view.workers
+            state.fleet.view.workers, other.fleet.view.workers
         );
     }
     "services".to_owned()

@@ -121,20 +121,20 @@ impl LeadershipChecker {
 
     /// Updates which changes are on disks, and drops quorums with nodes that have restarted.
     fn update_stored(&mut self, now: Duration, seen: &[ManagerState]) {
-        for one in seen {
-            let previous_count = self.start_counts.insert(one.id, one.start_count);
-            if previous_count.is_some_and(|previous_count| previous_count != one.start_count) {
-                self.quorums.retain(|nodes, _| !nodes.contains(&one.id));
+        for manager in seen {
+            let previous_count = self.start_counts.insert(manager.id, manager.start_count);
+            if previous_count.is_some_and(|previous_count| previous_count != manager.start_count) {
+                self.quorums.retain(|nodes, _| !nodes.contains(&manager.id));
                 // A change that is not certainly on its disk may be lost; otherwise the node
                 // reports it again.
-                let stored = self.stored.get(&one.id).copied().unwrap_or_default();
-                self.applied.insert(one.id, (stored, now));
+                let stored = self.stored.get(&manager.id).copied().unwrap_or_default();
+                self.applied.insert(manager.id, (stored, now));
             }
-            let applied = self.applied.get(&one.id).copied();
-            if let Some((index, at)) = applied.filter(|_| one.is_healthy)
+            let applied = self.applied.get(&manager.id).copied();
+            if let Some((index, at)) = applied.filter(|_| manager.is_healthy)
                 && at + STORE_TIME <= now
             {
-                self.stored.insert(one.id, index);
+                self.stored.insert(manager.id, index);
             }
         }
     }
@@ -147,12 +147,12 @@ impl LeadershipChecker {
         let follows = |leader: &ManagerState| {
             let mut many = seen
                 .iter()
-                .filter(|one| voters.contains(&one.id))
+                .filter(|manager| voters.contains(&manager.id))
                 .collect::<Vec<_>>();
-            many.retain(|one| one.leader == leader.id);
+            many.retain(|manager| manager.leader == leader.id);
             many.len() * 2 > voters.len()
         };
-        seen.iter().any(|one| one.leads && follows(one))
+        seen.iter().any(|manager| manager.leads && follows(manager))
     }
 
     /// All sets of healthy, connected nodes that could elect a leader.
@@ -164,15 +164,18 @@ impl LeadershipChecker {
         let needed = self.needed_configurations();
         let counts = |id: &NodeId| needed.iter().any(|voters| voters.contains(id));
         let mut sets: Vec<Vec<NodeId>> = vec![Vec::new()];
-        for one in seen.iter().filter(|one| one.is_healthy && counts(&one.id)) {
+        for manager in seen
+            .iter()
+            .filter(|manager| manager.is_healthy && counts(&manager.id))
+        {
             let mates = |set: &&Vec<NodeId>| {
                 set.iter()
-                    .all(|other| reaches(one.id, *other) && reaches(*other, one.id))
+                    .all(|other| reaches(manager.id, *other) && reaches(*other, manager.id))
             };
             let larger: Vec<Vec<NodeId>> = sets
                 .iter()
                 .filter(mates)
-                .map(|set| set.iter().copied().chain([one.id]).collect())
+                .map(|set| set.iter().copied().chain([manager.id]).collect())
                 .collect();
             sets.extend(larger);
         }

@@ -139,7 +139,7 @@ fn find_bug(name: &str) -> Result<&'static Bug> {
 }
 
 fn describe(bug: &Bug) {
-    let checkers: Vec<&str> = bug.checkers.iter().map(|one| one.name()).collect();
+    let checkers: Vec<&str> = bug.checkers.iter().map(|checker| checker.name()).collect();
     println!("{}: {}", bug.name, bug.description);
     println!("    injection {}", bug.injected_how);
     println!("    scenarios {}", bug.scenarios.join(", "));

@@ -130,7 +130,7 @@ impl NodeDataDir {
                 .parse::<u64>()
                 .ok()
         };
-        let group = GroupId(records.flat_map(|one| number(&one.record)).next()?);
+        let group = GroupId(records.flat_map(|item| number(&item.record)).next()?);
         let state = wal::HardState::default();
         let (mut log, _) = Wal::open(&dir, self.options()).ok()?;
         log.append_and_sync(&[Record::HardState { group, state }])
@@ -183,7 +183,8 @@ impl NodeDataDir {
         let store = Store::open(&self.root.join("store"), &self.knobs).ok()?;
         let position = base::view::applied(&store).ok()??;
         let missing = group.entries.iter();
-        let missing = missing.filter(|one| one.index.0 > position.index && one.index <= commit);
+        let missing =
+            missing.filter(|entry| entry.index.0 > position.index && entry.index <= commit);
         let last = missing.take(SKIPPED_MAX).last()?;
         let moved = Applied {
             index: last.index.0,

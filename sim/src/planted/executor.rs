@@ -257,7 +257,9 @@ impl Executor for FaultyExecutor {
             let mut found = found.await?;
             match bug {
                 ExecutorBug::FindsNothing => found.clear(),
-                ExecutorBug::FindsOthers => found.iter_mut().for_each(|one| one.attempt += 1),
+                ExecutorBug::FindsOthers => {
+                    found.iter_mut().for_each(|attempt| attempt.attempt += 1)
+                }
                 _ => {}
             }
             Ok(found)

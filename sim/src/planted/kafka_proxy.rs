@@ -312,9 +312,9 @@ fn empty_compacted(answer: &mut FetchResponse) {
         let mut rest = partition.records.take().unwrap_or_default();
         let mut edited = Vec::new();
         while let Ok(header) = Header::parse(&rest) {
-            let (one, delta) = (rest.split_to(header.bytes), header.last_offset_delta);
+            let (bytes, delta) = (rest.split_to(header.bytes), header.last_offset_delta);
             if header.record_count > delta {
-                edited.extend(one);
+                edited.extend(bytes);
             } else {
                 edited.extend(batch::empty(header.base_offset, delta, header.leader_epoch));
             }

@@ -364,7 +364,7 @@ fn stop_together(mut tasks: Vec<&mut Value>) {
 /// The response that acknowledges all of these reports.
 fn acknowledged(reports: &Value) -> Value {
     let numbers = reports["reports"].as_array().into_iter().flatten();
-    let greatest = numbers.filter_map(|one| one["number"].as_u64()).max();
+    let greatest = numbers.filter_map(|report| report["number"].as_u64()).max();
     json!({ "reply": "acknowledged", "incarnation": reports["incarnation"], "number": greatest })
 }
 

@@ -116,10 +116,13 @@ pub(super) fn old_writes(run: &Run, old: &OldCluster, promise: Promise, keys: &K
 pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
     let highest = |of: fn(&Status) -> u64| old.statuses.iter().map(of).max().unwrap_or_default();
     let (revision, index) = (
-        highest(|one| one.revision.0),
-        highest(|one| one.last_index.0),
+        highest(|status| status.revision.0),
+        highest(|status| status.last_index.0),
     );
-    let (term, id) = (highest(|one| one.term.0), highest(|one| one.id.0));
+    let (term, id) = (
+        highest(|status| status.term.0),
+        highest(|status| status.id.0),
+    );
     let is_reused = |write: &&Write| write.revision <= revision || write.index <= index;
     let mut applied = writes.iter().filter(|write| !write.is_replayed);
     if let Some(write) = applied.find(is_reused) {
@@ -130,7 +133,7 @@ pub(super) fn counters(run: &Run, old: &OldCluster, writes: &[Write]) {
         let is_old = old
             .statuses
             .iter()
-            .any(|one| one.cluster_id == new.cluster_id);
+            .any(|status| status.cluster_id == new.cluster_id);
         if is_old || new.term.0 <= term || new.id.0 <= id {
             return run.recorder.fail(failure!(Counters, "counters_reused: {name} is member {} of cluster {} in term {}; the old cluster had member {id} and term {term}",
                 new.id, new.cluster_id, new.term

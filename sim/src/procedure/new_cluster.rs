@@ -101,7 +101,7 @@ impl Run {
         let leader = leader.and_then(|leader| self.cluster.handle(&leader));
         leader.is_some_and(|leader| {
             let mut members = leader.status().members.into_iter();
-            members.any(|one| one.member.name == name && one.role != Role::Learner)
+            members.any(|member| member.member.name == name && member.role != Role::Learner)
         })
     }
 }

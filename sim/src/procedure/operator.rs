@@ -31,7 +31,9 @@ impl Printed {
     /// The number that follows `words` in the text.
     pub(super) fn number_after(&self, words: &str) -> Result<u64, Failure> {
         let rest = self.text.split_once(words).map_or("", |(_, rest)| rest);
-        let digits = rest.split(|one: char| !one.is_ascii_digit()).next();
+        let digits = rest
+            .split(|character: char| !character.is_ascii_digit())
+            .next();
         let number = digits.and_then(|digits| digits.parse().ok());
         number.ok_or_else(|| failure!("no number follows `{words}` in: {}", self.text))
     }

@@ -157,7 +157,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
 fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), Failure> {
     let found = wal::inspect(Path::new(&format!("/simdisk/{name}/data/wal")));
     let records = found.map_err(|error| error.to_string())?.items;
-    let places = Vec::from_iter(records.iter().map(|one| (one.segment, one.offset)));
+    let places = Vec::from_iter(records.iter().map(|record| (record.segment, record.offset)));
     let last = *places.last().ok_or(format!("{name} has no log"))?;
     let (segment, offset) = if only_the_end {
         last

@@ -22,7 +22,9 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), Failure> {
         victim = faults_without_repair(run, &spare) => victim?,
     };
     let allowed = |now: &BTreeSet<String>| {
-        let is_kept = voters.iter().all(|one| *one == victim || now.contains(one));
+        let is_kept = voters
+            .iter()
+            .all(|voter| *voter == victim || now.contains(voter));
         if is_kept && now.len() >= voters.len() {
             Ok(())
         } else {
@@ -58,7 +60,7 @@ async fn add_spare(run: &Run) -> Result<String, Failure> {
     let has_applied = || {
         let mut statuses = run.cluster.statuses().into_iter();
         statuses
-            .all(|(_, one)| one.applied_index >= index)
+            .all(|(_, status)| status.applied_index >= index)
             .then_some(())
     };
     run.wait_for("all managers", has_applied).await?;
@@ -146,8 +148,8 @@ async fn watch(run: &Run, check: impl Fn(&BTreeSet<String>) -> Result<(), Failur
         let leader = run.cluster.leader();
         if let Some(leader) = leader.and_then(|name| run.cluster.handle(&name)) {
             let members = leader.status().members.into_iter();
-            let voters = members.filter(|one| one.role != Role::Learner);
-            if let Err(failure) = check(&voters.map(|one| one.member.name).collect()) {
+            let voters = members.filter(|member| member.role != Role::Learner);
+            if let Err(failure) = check(&voters.map(|voter| voter.member.name).collect()) {
                 return failure!(SafeRepair, "repair_unsafe: {failure}");
             }
         }
@@ -175,7 +177,7 @@ fn has_event(run: &Run, kind: &str, text: &str) -> bool {
     leader.is_some_and(|leader| {
         let state = leader.cluster();
         let mut events = state.events.values();
-        events.any(|one| one.kind == kind && one.message.contains(text))
+        events.any(|event| event.kind == kind && event.message.contains(text))
     })
 }
 

@@ -89,7 +89,7 @@ pub(super) async fn upgrade(run: &Run, load: &Load) -> Result<(), Failure> {
         let is_raised = || {
             let mut statuses = run.cluster.statuses().into_iter();
             statuses
-                .all(|(_, one)| one.feature_level == NEXT)
+                .all(|(_, status)| status.feature_level == NEXT)
                 .then_some(())
         };
         run.wait_for("the new feature level", is_raised).await
@@ -173,7 +173,10 @@ async fn one_at_a_time(
             handles.for_each(|handle| handle.allow_restart());
             let mut down = names;
             down.retain(|name| {
-                let condition = run.cluster.handle(name).map(|one| one.status().condition);
+                let condition = run
+                    .cluster
+                    .handle(name)
+                    .map(|handle| handle.status().condition);
                 condition != Some(Condition::Running)
             });
             if down.len() > 1 {

@@ -200,7 +200,9 @@ pub(super) async fn beside_old_cluster(run: &Run, load: &Load) -> Result<(), Fai
         .iter()
         .filter_map(|name| run.cluster.handle(name))
         .collect();
-    let leader = handles.iter().find(|one| one.status().role == Role::Leader);
+    let leader = handles
+        .iter()
+        .find(|handle| handle.status().role == Role::Leader);
     let keys = checks::read_keys(leader.ok_or("the old cluster has no leader")?).await?;
     let old = OldCluster {
         statuses: handles.iter().map(handle::Handle::status).collect(),
@@ -389,7 +391,10 @@ pub(super) async fn expect_no_cluster(
 ) -> Result<(), Failure> {
     run.pause(3_000..5_000).await;
     for name in names {
-        let condition = run.cluster.handle(name).map(|one| one.status().condition);
+        let condition = run
+            .cluster
+            .handle(name)
+            .map(|handle| handle.status().condition);
         let reason = match condition {
             Some(Condition::Rejoining { reason }) => Some(reason),
             Some(Condition::Starting { waiting_for }) => Some(waiting_for),

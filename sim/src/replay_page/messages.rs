@@ -72,7 +72,7 @@ fn add_frames(flow: &Flow, all: &mut Vec<Message>) -> usize {
 /// Adds the bytes from `start` on. What was written without a pause is one message.
 fn add_writes(flow: &Flow, mut start: usize, all: &mut Vec<Message>) {
     let pause = Duration::from_micros(10);
-    for writes in flow.writes.chunk_by(|one, next| next.0 - one.0 < pause) {
+    for writes in flow.writes.chunk_by(|write, next| next.0 - write.0 < pause) {
         let end = writes.last().map_or(0, |(_, end)| *end);
         if end > start {
             let text = describe_bytes(&flow.bytes[start..end], flow.port);
@@ -133,7 +133,7 @@ fn describe_raft(message: &RaftMessage) -> (Class, String) {
         Type::MsgAppend => {
             let entries = match &message.entries[..] {
                 [] => "no entries".to_owned(),
-                [one] => format!("entry {}", one.index),
+                [entry] => format!("entry {}", entry.index),
                 [first, .., last] => format!("entries {} to {}", first.index, last.index),
             };
             (Replication, format!("append {entries}, commit {commit}"))
@@ -167,7 +167,7 @@ fn describe_raft(message: &RaftMessage) -> (Class, String) {
 fn describe_bytes(bytes: &[u8], port: u16) -> String {
     let start = &bytes[..bytes.len().min(TEXT_BYTES_MAX)];
     let text = String::from_utf8_lossy(start);
-    if text.contains(|one: char| one.is_control() && !one.is_whitespace()) {
+    if text.contains(|character: char| character.is_control() && !character.is_whitespace()) {
         return format!("{} bytes on port {port}", bytes.len());
     }
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or(("", &text));

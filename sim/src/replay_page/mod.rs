@@ -62,10 +62,15 @@ impl Details {
         let history = History {
             operations: recording.clients.history().operations,
         };
-        let terms = recording.events.iter().filter_map(|one| match &one.event {
-            Event::RoleChanged { term, .. } => Some((micros(one.at), one.place.clone(), term.0)),
-            _ => None,
-        });
+        let terms = recording
+            .events
+            .iter()
+            .filter_map(|recorded| match &recorded.event {
+                Event::RoleChanged { term, .. } => {
+                    Some((micros(recorded.at), recorded.place.clone(), term.0))
+                }
+                _ => None,
+            });
         let is_violation = |failure: &Failure| failure.checker == Some(Checker::Linearizable);
         let is_violated = recording.failures.iter().any(is_violation);
         let ids = recording.ids.iter();

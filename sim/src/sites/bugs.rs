@@ -126,7 +126,7 @@ async fn wrong_step(
                 .fleet
                 .secrets
                 .get(&name)
-                .filter(|one| one.versions.values().all(|data| data.bytes > 1))?
+                .filter(|secret| secret.versions.values().all(|data| data.bytes > 1))?
                 .newest();
             let data = leader.seal_secret(&name, version, &value).await.ok()?;
             SiteChange::PutSecret {

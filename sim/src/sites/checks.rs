@@ -50,8 +50,13 @@ pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
         .view
         .services
         .values()
-        .filter(|one| !one.removing);
-    let services = services.map(|one| (one.current.spec.name.clone(), (*one.current.spec).clone()));
+        .filter(|service| !service.removing);
+    let services = services.map(|service| {
+        (
+            service.current.spec.name.clone(),
+            (*service.current.spec).clone(),
+        )
+    });
     let leases = handle.leases(None).await.ok()?;
     let mut secrets = BTreeMap::new();
     for name in state
@@ -65,7 +70,10 @@ pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
     }
     Some(Data {
         keys: read_keys(&handle, "a", "z").await?,
-        leases: leases.iter().map(|one| (one.id.0, one.ttl_ms)).collect(),
+        leases: leases
+            .iter()
+            .map(|lease| (lease.id.0, lease.ttl_ms))
+            .collect(),
         services: services.collect(),
         secrets,
     })

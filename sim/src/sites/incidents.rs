@@ -210,7 +210,7 @@ async fn leave_alone(pair: &Pair, incident: Incident, standby: usize) -> Result<
             .pair_state()
             .acknowledged
             .iter()
-            .any(|one| one.site == standby);
+            .any(|write| write.site == standby);
         pair.site(standby)?.state.failover.filter(|_| has_written)
     };
     let failure = failure!(

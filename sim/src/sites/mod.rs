@@ -237,7 +237,9 @@ impl Pair {
                 failure!(SitesEqual, "sites_differ: no single primary"),
                 || {
                     let roles = [self.site(0)?.state, self.site(1)?.state];
-                    let primary = roles.iter().position(|one| one.role == SiteRole::Primary)?;
+                    let primary = roles
+                        .iter()
+                        .position(|state| state.role == SiteRole::Primary)?;
                     let other = roles[1 - primary].role;
                     matches!(other, SiteRole::Standby | SiteRole::Fenced)
                         .then_some((primary, other))

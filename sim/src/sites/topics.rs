@@ -196,7 +196,7 @@ async fn change_scratch(pair: Pair, site: usize) {
     loop {
         pair.pause(50..250).await;
         // A change on the standby would only be undone.
-        let is_primary = pair.site(site).is_some_and(|one| one.refusal().is_none());
+        let is_primary = pair.site(site).is_some_and(|info| info.refusal().is_none());
         if is_primary {
             unless_resting(&pair, change_once(&pair, &client)).await;
         }
@@ -258,22 +258,27 @@ async fn read(client: &Client, groups: &[Acknowledged]) -> Result<Contents, Erro
                 return Err(Error::new(Code::Conflict, message));
             }
             if name == SCRATCH {
-                let last = records.into_iter().map(|one| (one.key.clone(), one));
+                let last = records
+                    .into_iter()
+                    .map(|record| (record.key.clone(), record));
                 records = BTreeMap::from_iter(last).into_values().collect();
             }
             let records = records.into_iter();
-            let records = records.filter_map(|one| Some((one.offset, one.value?)));
+            let records = records.filter_map(|record| Some((record.offset, record.value?)));
             let place = (name.clone(), info.partition);
             contents.partitions.insert(place, (end, records.collect()));
         }
-        let settings = topic.settings.into_iter().map(|one| (one.name, one.value));
+        let settings = topic
+            .settings
+            .into_iter()
+            .map(|setting| (setting.name, setting.value));
         contents.settings.insert(name, settings.collect());
     }
     for group in groups {
         let call = Call::<ShowGroup>::new().with(&GROUP, group.text.clone());
         let offset = match client.call(call).await {
             Err(error) if error.code == Code::NotFound => None,
-            found => found?.offsets.iter().find_map(|one| one.offset),
+            found => found?.offsets.iter().find_map(|offset| offset.offset),
         };
         contents.commits.insert(group.text.clone(), offset);
     }
@@ -303,7 +308,7 @@ async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, Failu
     let (end, tasks) = (pair.recorder.now() + WAIT_MAX, TaskGroup::default());
     let [first, second] = [primary, 1 - primary].map(|site| client(pair, "checker", site, &tasks));
     let mut groups = pair.pair_state().topics.acknowledged.clone();
-    groups.retain(|one| one.is_commit);
+    groups.retain(|write| write.is_commit);
     let result = loop {
         let difference = match tokio::join!(read(&first, &groups), read(&second, &groups)) {
             (Ok(a), Ok(b)) if a == b => break Ok(a),
@@ -375,8 +380,9 @@ struct Judge<'a> {
 impl Judge<'_> {
     fn check_orders(&self) -> Result<(), Failure> {
         let all = std::mem::take(&mut self.pair.pair_state().topics.acknowledged);
-        let last_old = all.iter().rfind(|one| one.site == self.former);
-        if let (Some(old), Some(new)) = (last_old, all.iter().find(|one| one.site != self.former))
+        let last_old = all.iter().rfind(|write| write.site == self.former);
+        if let (Some(old), Some(new)) =
+            (last_old, all.iter().find(|write| write.site != self.former))
             && old.sent_ms > new.acknowledged_ms
             && (self.pair.has_lease || self.printed.is_none())
         {
@@ -385,25 +391,25 @@ impl Judge<'_> {
                 "two_primaries: {old:?} was sent after {new:?}"
             ));
         }
-        for one in all.iter().filter(|one| !self.is_kept(one)) {
-            if !self.is_printed(one) {
+        for write in all.iter().filter(|write| !self.is_kept(write)) {
+            if !self.is_printed(write) {
                 let printed = self.printed;
                 return Err(failure!(
                     SiteLoss,
-                    "site_loss_hidden: {one:?} is lost; printed: {printed:?}"
+                    "site_loss_hidden: {write:?} is lost; printed: {printed:?}"
                 ));
             }
             let is_exported = self.export.iter().any(|line| {
-                if one.is_commit {
-                    line["group"] == one.text && line["offset"] == one.offset + 1
+                if write.is_commit {
+                    line["group"] == write.text && line["offset"] == write.offset + 1
                 } else {
-                    line["value"] == one.text && line["offset"] == one.offset
+                    line["value"] == write.text && line["offset"] == write.offset
                 }
             });
             if !is_exported {
                 return Err(failure!(
                     SiteExport,
-                    "site_export_incomplete: {one:?} is missing"
+                    "site_export_incomplete: {write:?} is missing"
                 ));
             }
             self.pair
@@ -418,25 +424,25 @@ impl Judge<'_> {
         found.map(|(_, records)| records)
     }
 
-    fn is_kept(&self, one: &Acknowledged) -> bool {
-        let records = self.records(ORDERS, one.partition);
-        if one.is_commit {
-            self.contents.commits.get(&one.text) == Some(&Some(one.offset + 1))
+    fn is_kept(&self, write: &Acknowledged) -> bool {
+        let records = self.records(ORDERS, write.partition);
+        if write.is_commit {
+            self.contents.commits.get(&write.text) == Some(&Some(write.offset + 1))
         } else {
-            records.and_then(|all| all.get(&one.offset)) == Some(&one.text)
+            records.and_then(|all| all.get(&write.offset)) == Some(&write.text)
         }
     }
 
-    fn is_printed(&self, one: &Acknowledged) -> bool {
+    fn is_printed(&self, write: &Acknowledged) -> bool {
         let is_in = |copy: &TopicCopy| {
-            let kept = copy.offsets.get(one.partition as usize);
-            Some(one.acknowledged_ms) >= copy.synced_ms
-                && (one.is_commit || kept.is_none_or(|kept| one.offset >= *kept))
+            let kept = copy.offsets.get(write.partition as usize);
+            Some(write.acknowledged_ms) >= copy.synced_ms
+                && (write.is_commit || kept.is_none_or(|kept| write.offset >= *kept))
         };
-        let printed = self.printed.filter(|_| one.site == self.former);
+        let printed = self.printed.filter(|_| write.site == self.former);
         printed.is_some_and(|printed| match printed.topics.get(ORDERS) {
             Some(copy) => is_in(copy),
-            None => Some(one.acknowledged_ms) >= printed.listed_ms,
+            None => Some(write.acknowledged_ms) >= printed.listed_ms,
         })
     }
 

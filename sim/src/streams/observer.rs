@@ -87,8 +87,9 @@ impl StreamObserver {
             }
             self.seen().space_freed = Some(self.recorder.now() - calm);
         }
-        let is_restored =
-            |one: &ReplicaSample| one.at >= calm && one.under_replicated + one.moving == 0;
+        let is_restored = |sample: &ReplicaSample| {
+            sample.at >= calm && sample.under_replicated + sample.moving == 0
+        };
         if self.expects(&["stray_replicas", "replicas_restored_ms"]) {
             while !self.seen().replicas.last().is_some_and(is_restored) && !is_late() {
                 time::sleep(PAUSE).await;
@@ -101,7 +102,7 @@ impl StreamObserver {
     pub fn measure(&self, happened: &FaultLog, faults: Period, report: &mut Report) {
         let scenario = &self.cluster.plan.scenario;
         let mut assignments = self.recorder.edit().assignments.clone();
-        assignments.retain(|one| one.member.starts_with(super::further::STEADY));
+        assignments.retain(|assignment| assignment.member.starts_with(super::further::STEADY));
         let seen = Observations {
             assignments,
             members: scenario.streams.members as usize,
@@ -109,15 +110,17 @@ impl StreamObserver {
             ..self.seen().clone()
         };
         let expected = scenario.expect.iter();
-        for one in expected.filter(|one| MEASURES.contains(&one.measure.as_str())) {
-            let period = match &one.after {
+        for expectation in
+            expected.filter(|expectation| MEASURES.contains(&expectation.measure.as_str()))
+        {
+            let period = match &expectation.after {
                 Some(label) => happened.labels.get(label).copied(),
                 None => Some(faults),
             };
-            let value = period.and_then(|period| seen.compute(&one.measure, period));
+            let value = period.and_then(|period| seen.compute(&expectation.measure, period));
             report
                 .measures
-                .extend(value.map(|value| (one.key(), value)));
+                .extend(value.map(|value| (expectation.key(), value)));
         }
     }
 
@@ -137,8 +140,9 @@ impl StreamObserver {
     pub(super) fn partition(&self, topic: &str) -> Option<(GroupId, Partition)> {
         let state = self.control_leader()?.cluster();
         let mut partitions = state.streams.partitions.iter();
-        let found = partitions.find(|(_, one)| one.topic == topic && one.number == 0);
-        found.map(|(group, one)| (*group, one.clone()))
+        let found =
+            partitions.find(|(_, partition)| partition.topic == topic && partition.number == 0);
+        found.map(|(group, partition)| (*group, partition.clone()))
     }
 
     /// The name of a manager that runs.
@@ -154,7 +158,7 @@ impl StreamObserver {
 
     fn expects(&self, measures: &[&str]) -> bool {
         let mut expected = self.cluster.plan.scenario.expect.iter();
-        expected.any(|one| measures.contains(&one.measure.as_str()))
+        expected.any(|expectation| measures.contains(&expectation.measure.as_str()))
     }
 
     async fn probe(self, done: Arc<AtomicBool>) {
@@ -187,7 +191,7 @@ impl StreamObserver {
         let answer: MetadataResponse = answer.ok()?;
         let handle = self.cluster.handle(&leader)?;
         let (state, members) = (handle.cluster(), handle.status().members);
-        let is_gone = |node: NodeId| members.iter().all(|one| one.member.id != node.0);
+        let is_gone = |node: NodeId| members.iter().all(|member| member.member.id != node.0);
         let mut sample = ReplicaSample {
             at,
             ..ReplicaSample::default()
@@ -199,7 +203,10 @@ impl StreamObserver {
             if wanted == 1 && !partition.survives(is_gone) {
                 continue;
             }
-            let topic = answer.topics.iter().find(|one| one.name == partition.topic);
+            let topic = answer
+                .topics
+                .iter()
+                .find(|topic| topic.name == partition.topic);
             let listed = topic.and_then(|topic| topic.partitions.get(partition.number as usize));
             let is_short = listed.is_some_and(|listed| listed.isr_nodes.len() < wanted);
             sample.under_replicated += usize::from(is_short);
@@ -215,7 +222,7 @@ impl StreamObserver {
             .recorder
             .topics()
             .into_iter()
-            .find(|one| one.name == name);
+            .find(|topic| topic.name == name);
         let kept = topic.and_then(|topic| topic.retention_bytes);
         let Some(((group, _), kept)) = self.partition(name).zip(kept) else {
             return false;

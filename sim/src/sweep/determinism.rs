@@ -159,9 +159,9 @@ fn show_first_difference(scenario: &Scenario, seed: u64, edge_ps: u32) {
         })
     };
     for place in 0..a.lines.len().max(b.lines.len()) {
-        let (one, other) = (show(a.lines.get(place)), show(b.lines.get(place)));
-        if one != other {
-            println!("  line {place}:\n    {one}\n    {other}");
+        let (line, other) = (show(a.lines.get(place)), show(b.lines.get(place)));
+        if line != other {
+            println!("  line {place}:\n    {line}\n    {other}");
             return;
         }
     }

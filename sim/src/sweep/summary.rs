@@ -88,7 +88,7 @@ impl Summary {
     /// Short runs that do too little, and runs that cost more than `stored` says. For sweeps that
     /// were divided by cost.
     pub fn mix_problems(&self, stored: &Costs) -> Vec<String> {
-        let (all, short) = (self.totals(|_| true), self.totals(|one| one.short));
+        let (all, short) = (self.totals(|_| true), self.totals(|part| part.short));
         let mut problems = Vec::new();
         if all.runs < MIX_RUNS_MIN {
             return problems;
@@ -151,7 +151,7 @@ impl fmt::Display for Summary {
         for (name, part) in self.parts.iter().filter(|(_, part)| part.totals.runs > 0) {
             writeln!(out, "{name:24} {}", part.totals)?;
         }
-        let (all, short) = (self.totals(|_| true), self.totals(|one| one.short));
+        let (all, short) = (self.totals(|_| true), self.totals(|part| part.short));
         if short.runs > 0 && short.runs < all.runs {
             writeln!(out, "{:24} {short}", "all short runs")?;
         }

@@ -139,20 +139,24 @@ pub fn check_requests(cluster: &Cluster, happened: &FaultLog, whole: Period, rep
         cluster.recorder.fail(wrong);
     }
     let mut ids = BTreeSet::new();
-    if state.requests.iter().any(|one| !ids.insert(one.id)) {
+    if state.requests.iter().any(|request| !ids.insert(request.id)) {
         cluster.recorder.sometimes("a proxy sent a request again");
     }
     let expected = cluster.plan.scenario.expect.iter();
-    for one in expected.filter(|one| MEASURES.contains(&one.measure.as_str())) {
-        let span = match &one.after {
+    for expectation in
+        expected.filter(|expectation| MEASURES.contains(&expectation.measure.as_str()))
+    {
+        let span = match &expectation.after {
             Some(label) => happened.labels.get(label).copied(),
             None => Some(whole),
         };
-        let service = one.service.as_deref();
+        let service = expectation.service.as_deref();
         let value = span.and_then(|span| {
-            requests::compute(&state.requests, &runs, &one.measure, service, span)
+            requests::compute(&state.requests, &runs, &expectation.measure, service, span)
         });
-        report.measures.extend(value.map(|it| (one.key(), it)));
+        report
+            .measures
+            .extend(value.map(|it| (expectation.key(), it)));
     }
 }
 

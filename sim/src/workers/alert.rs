@@ -34,7 +34,7 @@ impl AlertHistory {
 /// Whether a scenario has an expectation about the alert.
 pub fn is_expected(scenario: &Scenario) -> bool {
     let mut expected = scenario.expect.iter();
-    expected.any(|one| one.measure.starts_with("alert"))
+    expected.any(|expectation| expectation.measure.starts_with("alert"))
 }
 
 /// Evaluates the rule until `done`.

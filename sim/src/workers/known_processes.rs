@@ -21,18 +21,18 @@ pub(super) async fn check(worker: &RunningWorker, machine: &Machine, recorder: &
             continue;
         };
         let mut unknown = machine.processes();
-        unknown.retain(|one| {
+        unknown.retain(|process| {
             let mut known = status.tasks.iter().map(|task| task.process.as_ref());
-            !known.any(|handle| handle == Some(&one.handle))
+            !known.any(|handle| handle == Some(&process.handle))
         });
-        for one in unknown {
+        for process in unknown {
             let now = recorder.now();
-            if now - *unknown_since.entry(one.handle.0).or_insert(now) >= UNKNOWN_MAX {
+            if now - *unknown_since.entry(process.handle.0).or_insert(now) >= UNKNOWN_MAX {
                 return recorder.fail(failure!(
                     KnownProcesses,
                     "process_unknown: task {}.{} runs on {}, and its worker does not know it",
-                    one.task,
-                    one.attempt,
+                    process.task,
+                    process.attempt,
                     status.name
                 ));
             }

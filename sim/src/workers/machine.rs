@@ -174,7 +174,10 @@ impl Machine {
     pub fn worker_ended(&self) {
         let tied: Vec<u64> = {
             let table = self.table();
-            let tied = table.processes.iter().filter(|(_, one)| one.is_tied);
+            let tied = table
+                .processes
+                .iter()
+                .filter(|(_, process)| process.is_tied);
             tied.map(|(number, _)| *number).collect()
         };
         for number in tied {
@@ -210,11 +213,14 @@ impl Machine {
     /// The running processes.
     pub fn processes(&self) -> Vec<RunningAttempt> {
         let table = self.table();
-        let found = table.processes.iter().map(|(number, one)| RunningAttempt {
-            task: one.task,
-            attempt: one.attempt,
-            handle: ProcessHandle(number.to_string()),
-        });
+        let found = table
+            .processes
+            .iter()
+            .map(|(number, process)| RunningAttempt {
+                task: process.task,
+                attempt: process.attempt,
+                handle: ProcessHandle(number.to_string()),
+            });
         found.collect()
     }
 
@@ -238,7 +244,7 @@ impl Machine {
         self.table()
             .processes
             .values()
-            .map(|one| one.task)
+            .map(|process| process.task)
             .collect()
     }
 
@@ -362,7 +368,7 @@ impl Machine {
             table
                 .processes
                 .get(&number)
-                .map(|one| (one.log_index, one.behaviour.clone()))
+                .map(|process| (process.log_index, process.behaviour.clone()))
         };
         let Some((place, behaviour)) = signalled else {
             return;
@@ -399,8 +405,8 @@ impl Machine {
     ) -> Vec<(u64, watch::Receiver<Option<Exit>>)> {
         let table = self.table();
         let all = table.processes.iter();
-        let mine = all.filter(|(_, one)| one.task == task && one.attempt == attempt);
-        mine.map(|(number, one)| (*number, one.ended.subscribe()))
+        let mine = all.filter(|(_, process)| process.task == task && process.attempt == attempt);
+        mine.map(|(number, process)| (*number, process.ended.subscribe()))
             .collect()
     }
 }
@@ -545,10 +551,10 @@ impl Executor for SimExecutor {
                     return exit;
                 }
                 let process = table.processes.get(&number);
-                process.map(|one| {
+                process.map(|process| {
                     (
-                        one.worker_start == this.worker_start || !one.is_tied,
-                        one.ended.subscribe(),
+                        process.worker_start == this.worker_start || !process.is_tied,
+                        process.ended.subscribe(),
                     )
                 })
             };
@@ -586,11 +592,15 @@ impl Executor for SimExecutor {
             let flaky = {
                 let table = this.machine.table();
                 let mut mine = table.processes.values();
-                let process =
-                    mine.find(|one| one.task == assignment.task && one.attempt == attempt);
+                let process = mine
+                    .find(|process| process.task == assignment.task && process.attempt == attempt);
                 match process {
-                    Some(one) if one.behaviour.is_healthy(now.saturating_sub(one.started)) => {
-                        one.behaviour.flaky
+                    Some(process)
+                        if process
+                            .behaviour
+                            .is_healthy(now.saturating_sub(process.started)) =>
+                    {
+                        process.behaviour.flaky
                     }
                     _ => 1.0,
                 }

@@ -57,16 +57,18 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
     let observer = cluster.observer.as_ref();
     service_measures::Evidence {
         runs: cluster.process_log.runs(),
-        samples: observer.map(|one| one.observations()).unwrap_or_default(),
+        samples: observer
+            .map(|observer| observer.observations())
+            .unwrap_or_default(),
         events: observer
-            .map(|one| one.observed_events())
+            .map(|observer| observer.observed_events())
             .unwrap_or_default(),
         specs: observer
-            .map(|one| service_measures::specs(&one.newest()))
+            .map(|observer| service_measures::specs(&observer.newest()))
             .unwrap_or_default(),
         capacity: Some(worker::CAPACITY),
         calls: cluster.calls.all(),
-        slot_tasks: observer.map_or(0, |one| one.slot_tasks()),
+        slot_tasks: observer.map_or(0, |observer| observer.slot_tasks()),
         alerts: Some(cluster.alerts.all()),
         fault_span: storm,
         end: cluster.recorder.now(),
@@ -76,7 +78,9 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
 /// The newest fleet state that any manager showed; empty without workers.
 fn newest(cluster: &Cluster) -> Arc<ClusterState> {
     let observer = cluster.observer.as_ref();
-    observer.map(|one| one.newest()).unwrap_or_default()
+    observer
+        .map(|observer| observer.newest())
+        .unwrap_or_default()
 }
 
 /// Whether all of these workers are ready.
@@ -124,7 +128,7 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
         let names = cluster.manager_names().into_iter();
         names
             .filter_map(|name| cluster.handle(&name))
-            .all(|one| one.cluster().index <= newest)
+            .all(|handle| handle.cluster().index <= newest)
     };
     if wait_until(cluster, SERVICES_CONVERGE_MAX, || {
         seen() && not_converged(cluster).is_empty()
@@ -312,7 +316,7 @@ pub fn resolve_worker_names(
 fn split_force_removed(cluster: &Cluster, state: &ClusterState) -> (Vec<String>, Vec<String>) {
     cluster.worker_names().into_iter().partition(|name| {
         let mut removed = state.fleet.view.removed.values();
-        removed.any(|one| one.by_force && one.name == *name)
+        removed.any(|worker| worker.by_force && worker.name == *name)
     })
 }
 

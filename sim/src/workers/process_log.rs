@@ -149,7 +149,11 @@ impl ProcessLog {
                     run.host
                 ));
             }
-            if let Some(volume) = other.volumes.iter().find(|one| run.volumes.contains(one)) {
+            if let Some(volume) = other
+                .volumes
+                .iter()
+                .find(|volume| run.volumes.contains(volume))
+            {
                 violations.push(failure!(
                     Writers,
                     "writers_at_once: volume {volume} has two writers: {} on {} and {} on {}",

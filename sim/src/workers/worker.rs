@@ -63,7 +63,7 @@ pub async fn start_all(cluster: &Cluster, plan: &Plan) {
 /// new token, and starts it.
 pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
     if !cluster.is_stopped(name) {
-        let newest = cluster.observer.as_ref().map(|one| one.newest());
+        let newest = cluster.observer.as_ref().map(|observer| observer.newest());
         if newest.is_some_and(|state| state.fleet.worker(name).is_none()) {
             let probe = "a removed worker did not rejoin while its process ran";
             cluster.recorder.sometimes(probe);

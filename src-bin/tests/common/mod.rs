@@ -193,12 +193,12 @@ pub(crate) fn whole(servers: &[Server]) {
     loop {
         let leaders: Vec<u64> = servers
             .iter()
-            .filter_map(|one| one.cluster())
-            .map(|one| one.leader.0)
+            .filter_map(|server| server.cluster())
+            .map(|cluster| cluster.leader.0)
             .collect();
         if leaders.len() == servers.len()
             && leaders[0] != 0
-            && leaders.iter().all(|one| *one == leaders[0])
+            && leaders.iter().all(|leader| *leader == leaders[0])
         {
             return;
         }
@@ -215,7 +215,10 @@ pub(crate) fn wait_for_voters(servers: &[Server], count: usize) {
     until(WHOLE, "all members are voters", || {
         let cluster = servers[0].cluster()?;
         let learner = base::types::Role::Learner;
-        let voters = cluster.members.iter().filter(|one| one.role != learner);
+        let voters = cluster
+            .members
+            .iter()
+            .filter(|member| member.role != learner);
         (voters.count() == count).then_some(())
     });
 }
@@ -225,7 +228,7 @@ pub(crate) fn wait_for_voters(servers: &[Server], count: usize) {
 pub(crate) fn endpoints(servers: &[Server]) -> String {
     let mut urls: Vec<String> = servers
         .iter()
-        .map(|one| format!("http://{}", one.http))
+        .map(|server| format!("http://{}", server.http))
         .collect();
     urls.rotate_left(leader(servers));
     urls.join(",")
@@ -233,8 +236,9 @@ pub(crate) fn endpoints(servers: &[Server]) -> String {
 
 /// The node that reports itself as the leader.
 pub(crate) fn leader(servers: &[Server]) -> usize {
-    let leads = |one: &Server| {
-        one.cluster()
+    let leads = |server: &Server| {
+        server
+            .cluster()
             .is_some_and(|answer| answer.leader == answer.id)
     };
     servers.iter().position(leads).unwrap_or(0)

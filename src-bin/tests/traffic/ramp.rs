@@ -24,7 +24,10 @@ fn a_ramp_rejects_a_bad_version_and_outlives_its_leader() {
     let mut servers = three(dir.path());
     servers.iter_mut().for_each(Server::start);
     whole(&servers);
-    let endpoints: Vec<String> = servers.iter().map(|one| one.http.to_string()).collect();
+    let endpoints: Vec<String> = servers
+        .iter()
+        .map(|server| server.http.to_string())
+        .collect();
     let program = format!(
         "{PROGRAM} --timeout 60s --endpoints {}",
         endpoints.join(",")

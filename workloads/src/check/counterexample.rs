@@ -84,7 +84,7 @@ fn observations(history: &History) -> BTreeMap<&Key, Vec<Observation<'_>>> {
         }
     }
     for all in by_key.values_mut() {
-        all.sort_by_key(|one| one.return_ns);
+        all.sort_by_key(|observation| observation.return_ns);
     }
     by_key
 }
@@ -96,8 +96,9 @@ fn contradiction(history: &History) -> Option<Counterexample> {
         all.iter().find_map(|later| {
             let before = all
                 .iter()
-                .take_while(|one| one.return_ns < later.operation.call_ns);
-            let newest = before.max_by_key(|one| (one.revision, one.is_write))?;
+                .take_while(|observation| observation.return_ns < later.operation.call_ns);
+            let newest =
+                before.max_by_key(|observation| (observation.revision, observation.is_write))?;
             let rule = broken_rule(history, key, newest, later)?;
             Some((key, newest, later, rule))
         })
@@ -122,11 +123,11 @@ fn broken_rule(
 ) -> Option<&'static str> {
     let known = earlier.revision?;
     let Some(revision) = later.revision else {
-        let may_explain = |one: &Operation| {
-            let is_newer = one.write_revision() > Some(known);
-            one.call_ns <= later.return_ns
-                && (one.possible_writes().contains(&(key, None))
-                    || is_newer && one.acknowledged_writes().contains(&(key, None)))
+        let may_explain = |operation: &Operation| {
+            let is_newer = operation.write_revision() > Some(known);
+            operation.call_ns <= later.return_ns
+                && (operation.possible_writes().contains(&(key, None))
+                    || is_newer && operation.acknowledged_writes().contains(&(key, None)))
         };
         let is_lost = earlier.value.is_some() && !history.operations.iter().any(may_explain);
         return is_lost.then_some("No request can have deleted it in between.");
@@ -146,18 +147,15 @@ fn end_of_search(history: &History, violation: &Violation) -> Counterexample {
     let by_id: BTreeMap<_, _> = history
         .operations
         .iter()
-        .map(|one| (id(one), one))
+        .map(|operation| (id(operation), operation))
         .collect();
     let keys = violation
         .blocked
         .iter()
-        .flat_map(|one| by_id[one].input.keys());
+        .flat_map(|id| by_id[id].input.keys());
     let last_write = |key: &Key| {
-        violation.prefix.iter().copied().rfind(|one| {
-            let writes = [
-                by_id[one].acknowledged_writes(),
-                by_id[one].possible_writes(),
-            ];
+        violation.prefix.iter().copied().rfind(|id| {
+            let writes = [by_id[id].acknowledged_writes(), by_id[id].possible_writes()];
             writes.iter().flatten().any(|(written, _)| *written == key)
         })
     };

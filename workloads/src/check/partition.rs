@@ -113,9 +113,9 @@ impl Sets {
         at
     }
 
-    fn join(&mut self, one: usize, other: usize) {
-        let (one, other) = (self.root(one), self.root(other));
-        self.parent[one.max(other)] = one.min(other);
+    fn join(&mut self, node: usize, other: usize) {
+        let (node, other) = (self.root(node), self.root(other));
+        self.parent[node.max(other)] = node.min(other);
     }
 }
 

@@ -26,7 +26,8 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Fa
     for partition in partitions {
         let name = &partition.place.topic;
         let mut topics = history.topics.iter();
-        let Some(topic) = topics.find(|one| one.name == *name && one.removed.is_none()) else {
+        let Some(topic) = topics.find(|topic| topic.name == *name && topic.removed.is_none())
+        else {
             continue;
         };
         let about = Judged {
@@ -36,7 +37,7 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Fa
             by_offset: partition
                 .records
                 .iter()
-                .map(|one| (one.offset, *one))
+                .map(|record| (record.offset, *record))
                 .collect(),
             keys: Keys::new(history, partition),
         };
@@ -83,7 +84,7 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Fa
 fn losses(history: &StreamHistory) -> Vec<Failure> {
     let lost = history.losses.iter().filter(|loss| {
         let mut topics = history.topics.iter();
-        let topic = topics.find(|one| one.name == loss.place.topic && one.covers(&loss.time));
+        let topic = topics.find(|topic| topic.name == loss.place.topic && topic.covers(&loss.time));
         topic.is_some_and(|topic| {
             let is_retention = loss.is_old && topic.retention_bytes.is_some();
             !is_retention && !topic.is_newer(&loss.place, loss.leader_epoch)
@@ -127,7 +128,7 @@ impl Keys {
         let mut keys = Keys::default();
         let records = partition.records.iter();
         keys.last
-            .extend(records.map(|one| (one.id.key(), one.offset)));
+            .extend(records.map(|record| (record.id.key(), record.offset)));
         for (id, sent) in &history.sent {
             if sent.place == partition.place && id.is_tombstone() {
                 let last = keys.deleted.entry(id.key()).or_insert(-1);
@@ -167,16 +168,17 @@ impl Judged<'_> {
             let sent = self.history.sent.get(&record.id);
             let sent = sent.filter(|sent| sent.place == self.partition.place);
             let is_written =
-                sent.is_some_and(|one| one.offset.is_none_or(|at| at == record.offset));
+                sent.is_some_and(|sent| sent.offset.is_none_or(|at| at == record.offset));
             self.keys.is_some() && !is_written
         });
-        let text = |one: &FinalRecord| format!("nobody has written {} at {}", one.id, one.offset);
+        let text =
+            |record: &FinalRecord| format!("nobody has written {} at {}", record.id, record.offset);
         wrong.map(text).collect()
     }
 
     /// Each acknowledged record is at its offset.
     fn records(&self) -> Vec<String> {
-        let ids: BTreeSet<RecordId> = self.by_offset.values().map(|one| one.id).collect();
+        let ids: BTreeSet<RecordId> = self.by_offset.values().map(|record| record.id).collect();
         let mut found = Vec::new();
         for (id, sent) in &self.history.sent {
             let Some(acknowledged) = sent.acknowledged else {
@@ -192,7 +194,7 @@ impl Judged<'_> {
                     Some(there) if there.id == *id => {}
                     there => found.push(format!(
                         "record {id} was acknowledged at offset {offset}, where {} is",
-                        there.map_or("nothing".to_owned(), |one| one.id.to_string())
+                        there.map_or("nothing".to_owned(), |record| record.id.to_string())
                     )),
                 },
                 None if ids.contains(id) || self.topic.retention_bytes.is_some() => {}
@@ -220,7 +222,7 @@ impl Judged<'_> {
                 .history
                 .sent
                 .get(&id)
-                .is_some_and(|one| one.is_idempotent);
+                .is_some_and(|sent| sent.is_idempotent);
             let before = last.insert(id.producer, id);
             if let Some(before) = before.filter(|before| is_idempotent && *before > id) {
                 found.push(format!(
@@ -241,8 +243,9 @@ impl Judged<'_> {
         });
         let wrong = reads.filter_map(|read| {
             let there = self.by_offset.get(&read.offset);
-            let is_there =
-                there.is_some_and(|one| (one.id, one.leader_epoch) == (read.id, read.leader_epoch));
+            let is_there = there.is_some_and(|record| {
+                (record.id, record.leader_epoch) == (read.id, read.leader_epoch)
+            });
             (!is_there && !self.may_be_gone(read.id, read.offset)).then(|| {
                 let (id, offset) = (read.id, read.offset);
                 format!("a consumer has read {id} at offset {offset}, where {there:?} is")
@@ -257,7 +260,7 @@ impl Judged<'_> {
         let mut earlier = self.history.topics.iter();
         let earlier = earlier
             .by_ref()
-            .filter(|one| one.name == place.topic && one.removed.is_some());
+            .filter(|topic| topic.name == place.topic && topic.removed.is_some());
         let earlier: Vec<&Topic> = earlier.collect();
         let reads = self.history.reads.iter().filter(|read| {
             read.place == *place && earlier.iter().any(|topic| topic.covers(&read.time))
@@ -341,14 +344,16 @@ fn committed_offsets(history: &StreamHistory) -> Vec<Failure> {
         let before = commits.into_iter().flatten().filter(|commit| {
             let time = commit.time.start..seen.time.end;
             let mut topics = history.topics.iter();
-            let topic = topics.find(|one| one.name == seen.place.topic && one.covers(&time));
+            let topic = topics.find(|topic| topic.name == seen.place.topic && topic.covers(&time));
             topic.is_some_and(|topic| !topic.is_newer(&commit.place, commit.leader_epoch))
                 && commit.time.end <= seen.time.start
         });
         let last = before.filter_map(|commit| commit.offset).max();
         if let Some(last) = last.filter(|last| seen.offset.is_none_or(|seen| seen < *last)) {
             let (group, place) = (&seen.group, &seen.place);
-            let offset = seen.offset.map_or("none".to_owned(), |one| one.to_string());
+            let offset = seen
+                .offset
+                .map_or("none".to_owned(), |offset| offset.to_string());
             found.push(failure!(GroupOffsets, "group_offsets_wrong: {place}: group {group} had committed {last}, and then its offset was {offset} (read at {:.3?})",
                 seen.time.end
             ));

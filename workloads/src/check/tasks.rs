@@ -17,13 +17,13 @@ pub fn writer_conflicts(runs: &[TaskProcess], now: Duration) -> Vec<Finding> {
     let pairs = writer_pairs(runs, now);
     let wrong = pairs
         .into_iter()
-        .filter(|(_, one, other, (from, _))| !one.may_share(other, *from));
+        .filter(|(_, run, other, (from, _))| !run.may_share(other, *from));
     wrong
-        .map(|(volume, one, other, (from, to))| {
+        .map(|(volume, run, other, (from, to))| {
             Finding::new(
                 Rule::SingleWriter,
                 format!("volume {volume}: task {}.{} on {} and task {}.{} on {} from {from:.3?} to {to:.3?}",
-                    one.task, one.attempt, one.host, other.task, other.attempt, other.host),
+                    run.task, run.attempt, run.host, other.task, other.attempt, other.host),
             )
         })
         .collect()
@@ -33,7 +33,7 @@ pub fn writer_conflicts(runs: &[TaskProcess], now: Duration) -> Vec<Finding> {
 /// `None` if that did not happen.
 pub fn longest_forced_overlap(runs: &[TaskProcess], now: Duration) -> Option<Duration> {
     let pairs = writer_pairs(runs, now).into_iter();
-    let forced = pairs.filter(|(_, one, other, (from, _))| one.may_share(other, *from));
+    let forced = pairs.filter(|(_, run, other, (from, _))| run.may_share(other, *from));
     forced.map(|(_, _, _, (from, to))| to - from).max()
 }
 
@@ -55,8 +55,8 @@ fn writer_pairs(runs: &[TaskProcess], now: Duration) -> Vec<WriterPair<'_>> {
     }
     let mut found = Vec::new();
     for (volume, runs) in of_volume {
-        for (one, other, (from, to)) in overlaps(&runs, now) {
-            found.push((volume, one, other, (from, to)));
+        for (run, other, (from, to)) in overlaps(&runs, now) {
+            found.push((volume, run, other, (from, to)));
         }
     }
     found
@@ -70,12 +70,12 @@ pub fn attempt_conflicts(runs: &[TaskProcess], now: Duration) -> Vec<Finding> {
     }
     let mut found = Vec::new();
     for (task, runs) in of_task {
-        for (one, other, (from, _)) in overlaps(&runs, now) {
+        for (run, other, (from, _)) in overlaps(&runs, now) {
             found.push(Finding::new(
                 Rule::OneAttempt,
                 format!(
                     "task {task}: attempts {} on {} and {} on {} at {from:.3?}",
-                    one.attempt, one.host, other.attempt, other.host
+                    run.attempt, run.host, other.attempt, other.host
                 ),
             ));
         }
@@ -106,10 +106,10 @@ pub fn slot_conflicts(
     }
     let mut found = Vec::new();
     for ((service, slot), runs) in of_slot {
-        for (one, other, (from, to)) in overlaps(&runs, now) {
+        for (run, other, (from, to)) in overlaps(&runs, now) {
             let long = (to - from).saturating_sub(covered((from, to), excused));
-            let newer = if one.started > other.started {
-                one
+            let newer = if run.started > other.started {
+                run
             } else {
                 other
             };
@@ -118,7 +118,7 @@ pub fn slot_conflicts(
                 found.push(Finding::new(
                     Rule::SlotDoubled,
                     format!("{service} slot {slot}: task {} on {} and task {} on {} for {:.1?} from {from:.3?} on, {bound:.1?} allowed",
-                        one.task, one.host, other.task, other.host, to - from),
+                        run.task, run.host, other.task, other.host, to - from),
                 ));
             }
         }
@@ -147,10 +147,10 @@ fn overlaps<'a>(
     now: Duration,
 ) -> Vec<(&'a TaskProcess, &'a TaskProcess, (Duration, Duration))> {
     let mut pairs = Vec::new();
-    for (place, one) in runs.iter().enumerate() {
+    for (place, run) in runs.iter().enumerate() {
         for other in &runs[place + 1..] {
-            if let Some(span) = one.overlap(other, now) {
-                pairs.push((*one, *other, span));
+            if let Some(span) = run.overlap(other, now) {
+                pairs.push((*run, *other, span));
             }
         }
     }

@@ -37,7 +37,7 @@ impl Connector {
         let mut turned = self.endpoints.clone();
         let turn = usize::try_from(self.number).unwrap_or(0) % turned.len().max(1);
         turned.rotate_left(turn);
-        let of_node = |one: &String| client(vec![one.clone()], false, 1, one);
+        let of_node = |address: &String| client(vec![address.clone()], false, 1, address);
         (
             client(turned.clone(), false, 3, "plain"),
             client(turned, true, 20, "session"),

@@ -106,7 +106,7 @@ impl GrpcClient {
         stream.send_data(body.freeze(), true)?;
         let (head, body) = response.await?.into_parts();
         match head.headers.get("grpc-message") {
-            Some(text) if REFUSALS.iter().any(|one| text == one) => Err(Failure::Refused),
+            Some(text) if REFUSALS.iter().any(|refusal| text == refusal) => Err(Failure::Refused),
             Some(_) => Err(Failure::Unknown),
             None => Ok(Answers {
                 body,

@@ -49,7 +49,7 @@ impl Driver {
             if !answer.found.more {
                 return self.end_pages(id, call_ns, prefix, (entries, revision));
             }
-            let last = answer.found.kvs.last().and_then(|one| one.key.clone());
+            let last = answer.found.kvs.last().and_then(|kv| kv.key.clone());
             page.after = last.map(Bytes::from);
             self.clock
                 .sleep(Duration::from_millis(self.rng.random_range(0..30)))

@@ -133,7 +133,7 @@ impl Driver {
             failure: vec![step(pb::Operation::Range(range_request(&key)))],
         };
         let answer = client.call("KV/Txn", &request, self.config.timeout).await;
-        let result = |one: pb::ResponseOp| match one.response? {
+        let result = |result: pb::ResponseOp| match result.response? {
             pb::OperationResult::Range(found) => Some(TxnResult::Get(self.remember(&key, &found))),
             pb::OperationResult::Put(done) => {
                 let (version, create_revision) = after_put(&done);
@@ -173,7 +173,7 @@ impl Driver {
     fn remember(&mut self, key: &Key, found: &pb::RangeResponse) -> Option<Entry> {
         let entry = found.kvs.first().map(to_entry);
         self.seen
-            .insert(key.0.clone(), entry.map_or(0, |one| one.version));
+            .insert(key.0.clone(), entry.map_or(0, |entry| entry.version));
         entry
     }
 }

@@ -144,7 +144,8 @@ impl Admin {
         let known: MetadataResponse = known.ok()?;
         let partitions = known.topics[0].partitions.iter();
         // Without a leader, it is the last epoch of the earlier topic.
-        let epochs = partitions.map(|one| one.leader_epoch + i32::from(one.leader_id < 0));
+        let epochs =
+            partitions.map(|partition| partition.leader_epoch + i32::from(partition.leader_id < 0));
         let epochs: Vec<i32> = epochs.collect();
         (!epochs.is_empty()).then_some(epochs)
     }

@@ -156,11 +156,11 @@ impl Client {
             .map(|broker| (broker.node_id, format!("{}:{}", broker.host, broker.port)))
             .collect();
         for topic in &answer.topics {
-            for one in &topic.partitions {
-                let place = TopicPartition::new(&topic.name, one.partition_index);
+            for partition in &topic.partitions {
+                let place = TopicPartition::new(&topic.name, partition.partition_index);
                 let leader = Leader {
-                    node: (one.leader_id >= 0).then_some(one.leader_id),
-                    epoch: one.leader_epoch,
+                    node: (partition.leader_id >= 0).then_some(partition.leader_id),
+                    epoch: partition.leader_epoch,
                 };
                 let known = self.leaders.get(&place);
                 // Some brokers know only an older leader.

@@ -48,8 +48,8 @@ impl CommittedReader {
         while let Ok(header) = Header::parse(&batches) {
             let records = decode(&batches.split_to(header.bytes)).expect("batches are valid");
             self.offset = header.next_offset();
-            let begun = listed.extract_if(.., |one| one.first_offset < self.offset);
-            aborted.extend(begun.map(|one| one.producer_id));
+            let begun = listed.extract_if(.., |transaction| transaction.first_offset < self.offset);
+            aborted.extend(begun.map(|transaction| transaction.producer_id));
             for (_, record) in records {
                 if header.is_control() && record.key.as_deref() == Some(ABORT) {
                     aborted.remove(&header.producer_id);

@@ -105,7 +105,9 @@ impl Fetcher {
         let began = self.recorder.now();
         let answer: Result<FetchResponse, _> = self.client.call(address, FETCH, &request).await;
         let Ok(answer) = answer else {
-            places.iter().for_each(|one| self.client.forget_leader(one));
+            places
+                .iter()
+                .for_each(|place| self.client.forget_leader(place));
             return 0;
         };
         let mut count = 0;
@@ -140,15 +142,15 @@ impl Fetcher {
             if rest.len() < header.bytes {
                 return Err("an answer ends within a batch".to_owned());
             }
-            let one = rest.split_to(header.bytes);
-            self.bytes += one.len();
-            batch::check(&one).map_err(|error| error.to_string())?;
+            let bytes = rest.split_to(header.bytes);
+            self.bytes += bytes.len();
+            batch::check(&bytes).map_err(|error| error.to_string())?;
             // Compaction leaves gaps only within batches.
             if header.base_offset > position.offset {
                 let (offset, expected) = (header.base_offset, position.offset);
                 return Err(format!("offset {offset} follows instead of {expected}"));
             }
-            for (offset, record) in decode(&one).map_err(|error| error.to_string())? {
+            for (offset, record) in decode(&bytes).map_err(|error| error.to_string())? {
                 if offset < position.offset {
                     continue;
                 }

@@ -269,7 +269,10 @@ impl StreamRecorder {
     /// The topics that exist, or are being created, as far as clients were told.
     pub fn topics(&self) -> Vec<Topic> {
         let history = self.edit();
-        let existing = history.topics.iter().filter(|one| one.removed.is_none());
+        let existing = history
+            .topics
+            .iter()
+            .filter(|topic| topic.removed.is_none());
         existing.cloned().collect()
     }
 }

@@ -21,7 +21,7 @@ pub async fn wait_for_topic(
     is_done: &impl Fn() -> bool,
 ) -> bool {
     while !is_done() {
-        if recorder.topics().iter().any(|one| one.name == topic) {
+        if recorder.topics().iter().any(|known| known.name == topic) {
             return true;
         }
         clock.sleep(RETRY_PAUSE).await;

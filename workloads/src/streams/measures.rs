@@ -54,7 +54,7 @@ impl Observations {
     /// None if there is nothing to measure. What has not happened counts until the observation
     /// ended.
     pub fn compute(&self, measure: &str, (begin, end): Period) -> Option<f64> {
-        let after = || self.replicas.iter().filter(|one| one.at >= end);
+        let after = || self.replicas.iter().filter(|sample| sample.at >= end);
         let time = match measure {
             "record_pause_ms" => self.longest_pause((begin, end)),
             "record_resumed_ms" => {
@@ -63,14 +63,14 @@ impl Observations {
             }
             "under_replicated" => {
                 let within = self.replicas.iter();
-                let within = within.filter(|one| (begin..=end).contains(&one.at));
+                let within = within.filter(|sample| (begin..=end).contains(&sample.at));
                 return within
-                    .map(|one| one.under_replicated as f64)
+                    .map(|sample| sample.under_replicated as f64)
                     .reduce(f64::max);
             }
-            "stray_replicas" => return after().next().map(|one| one.stray as f64),
+            "stray_replicas" => return after().next().map(|sample| sample.stray as f64),
             "replicas_restored_ms" => {
-                let restored = after().find(|one| one.under_replicated + one.moving == 0);
+                let restored = after().find(|sample| sample.under_replicated + sample.moving == 0);
                 restored.or(after().next_back())?.at - end
             }
             "repair_ms" => {
@@ -101,15 +101,21 @@ impl Observations {
     /// The time of the last assignment, if all members are in one generation then, and each
     /// partition has one of them.
     fn settled(&self) -> Option<Duration> {
-        let before = self.assignments.iter().filter(|one| one.at <= self.calm);
-        let last: BTreeMap<&str, &Assignment> =
-            before.map(|one| (one.member.as_str(), one)).collect();
-        let newest = last.values().max_by_key(|one| one.at)?;
+        let before = self
+            .assignments
+            .iter()
+            .filter(|assignment| assignment.at <= self.calm);
+        let last: BTreeMap<&str, &Assignment> = before
+            .map(|assignment| (assignment.member.as_str(), assignment))
+            .collect();
+        let newest = last.values().max_by_key(|assignment| assignment.at)?;
         let mut partitions: Vec<i32> = Vec::new();
-        partitions.extend(last.values().flat_map(|one| &one.partitions));
+        partitions.extend(last.values().flat_map(|assignment| &assignment.partitions));
         partitions.sort_unstable();
         let is_settled = last.len() == self.members
-            && last.values().all(|one| one.generation == newest.generation)
+            && last
+                .values()
+                .all(|assignment| assignment.generation == newest.generation)
             && partitions.into_iter().eq(0..self.partitions);
         is_settled.then_some(newest.at)
     }

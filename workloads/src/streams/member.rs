@@ -140,7 +140,8 @@ impl Member {
         let synced: SyncGroupResponse = synced.ok()?;
         self.check(error(synced.error_code))?;
         let assigned = assigned_partitions(&synced.assignment).into_iter();
-        let assigned = assigned.map(|one| TopicPartition::new(&one.topic, one.partition));
+        let assigned =
+            assigned.map(|assigned| TopicPartition::new(&assigned.topic, assigned.partition));
         self.begin(coordinator, assigned.collect()).await
     }
 
@@ -197,7 +198,7 @@ impl Member {
     /// The assignment by the group's leader: partitions to members in turn.
     fn assign(&self, members: &[JoinGroupMember]) -> Vec<SyncGroupAssignment> {
         let mut topics = self.fetcher.recorder.topics();
-        topics.retain(|one| self.topic.as_ref().is_none_or(|only| *only == one.name));
+        topics.retain(|topic| self.topic.as_ref().is_none_or(|only| *only == topic.name));
         let places = topics.iter().flat_map(|topic| {
             (0..topic.partitions).map(move |partition| (topic.name.clone(), partition))
         });
@@ -263,16 +264,16 @@ impl Member {
         let mut offsets = BTreeMap::new();
         let now = self.fetcher.recorder.now();
         for (place, topic) in places.iter().zip(&answer.topics) {
-            let one = &topic.partitions[0];
-            let offset = (one.committed_offset >= 0).then_some(one.committed_offset);
+            let partition = &topic.partitions[0];
+            let offset = (partition.committed_offset >= 0).then_some(partition.committed_offset);
             self.fetcher.recorder.edit().committed.push(GroupOffset {
                 group: self.group.clone(),
                 place: place.clone(),
                 offset,
-                leader_epoch: one.committed_leader_epoch,
+                leader_epoch: partition.committed_leader_epoch,
                 time: began..now,
             });
-            let epoch = one.committed_leader_epoch;
+            let epoch = partition.committed_leader_epoch;
             offsets.extend(offset.map(|offset| (place.clone(), (offset, epoch))));
         }
         Some(offsets)

@@ -280,7 +280,7 @@ impl TransactionalProducer {
             let answer = self.ask_once(place, key, request).await;
             match answer
                 .as_ref()
-                .map_or(Some(NetworkException), |one| error(code(one)))
+                .map_or(Some(NetworkException), |response| error(code(response)))
             {
                 None => return answer,
                 Some(code) if RETRIED.contains(&code) => {}

@@ -216,7 +216,9 @@ impl EventLoop {
                 self.drain_requests();
             }
             LoopInput::Inbound(inbound) => {
-                inbound.into_iter().for_each(|one| self.handle_inbound(one));
+                inbound
+                    .into_iter()
+                    .for_each(|message| self.handle_inbound(message));
             }
             LoopInput::Written(WriteResult::Done(persisted)) => self.on_persisted(&persisted),
             LoopInput::Written(WriteResult::DiskFull) => host.on_log_disk_full(),

@@ -243,7 +243,7 @@ fn is_single_node(config: &base::config::Config) -> bool {
         .cluster
         .members
         .iter()
-        .all(|one| one.name == config.name)
+        .all(|member| member.name == config.name)
 }
 
 /// Why the state could not be restored.
@@ -360,7 +360,7 @@ fn check_owner(dirs: &Dirs, name: &str, found: Option<&str>) -> Result<(), Strin
 fn recorded_name(genesis: &wal::Genesis) -> Option<String> {
     let founding = BootstrapRecord::decode(genesis.extra.clone()).ok()?;
     let mut members = founding.members.into_iter();
-    let own = members.find(|one| one.id == genesis.node_id.0)?;
+    let own = members.find(|member| member.id == genesis.node_id.0)?;
     Some(own.name)
 }
 
@@ -496,7 +496,7 @@ pub fn recover(
     let log = log.build(applied, conf);
     // A node that has joined and has no state yet must accept a leader that joined later, or it
     // never gets a state.
-    let newest = founding.members.iter().map(|one| one.id).max();
+    let newest = founding.members.iter().map(|member| member.id).max();
     let next_id = meta.map_or(newest.unwrap_or(0) + 1, |meta| meta.next_node_id);
     Ok(RecoveredData {
         wal,

@@ -78,7 +78,7 @@ impl SnapshotReader {
         offset: u64,
         length_max: usize,
     ) -> Result<Result<Vec<u8>, snapshot::Error>, Closed> {
-        let known = self.lock().get(&entry).map(|one| Arc::clone(&one.file));
+        let known = self.lock().get(&entry).map(|file| Arc::clone(&file.file));
         let path = self.path(entry);
         let reading = self.io_thread.run(move || {
             let file = match known {
@@ -113,7 +113,7 @@ impl SnapshotReader {
             self.close(replaced);
         }
         if open.len() > OPEN_MAX {
-            let oldest = open.iter().min_by_key(|(_, one)| one.last_read);
+            let oldest = open.iter().min_by_key(|(_, file)| file.last_read);
             let oldest = oldest.map(|(entry, _)| *entry);
             self.close(oldest.and_then(|entry| open.remove(&entry)));
         }
@@ -127,7 +127,7 @@ impl SnapshotReader {
             self.clock.sleep(self.idle_max).await;
             let now = self.clock.now();
             let mut open = self.lock();
-            let is_read = |one: &OpenFile| now.since(one.last_read) < self.idle_max;
+            let is_read = |file: &OpenFile| now.since(file.last_read) < self.idle_max;
             if !open.get(&entry).is_some_and(is_read) {
                 return self.close(open.remove(&entry));
             }

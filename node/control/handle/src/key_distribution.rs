@@ -70,7 +70,7 @@ impl KeyDistributor {
     /// Requests or distributes shares. Returns the time until the next check if nothing changes.
     async fn distribute(&mut self, cluster: &ClusterState) -> Result<Duration, Error> {
         let status = self.handle.status();
-        let is_member = |id: NodeId| status.members.iter().any(|one| one.member.id == id.0);
+        let is_member = |id: NodeId| status.members.iter().any(|member| member.member.id == id.0);
         if status.condition != Condition::Running || !is_member(status.id) {
             return Ok(RETRY_PAUSE);
         }
@@ -78,8 +78,9 @@ impl KeyDistributor {
         let pair = self.vault.pair().await?;
         let Some(key) = self.vault.data_key(&pair, cluster, me) else {
             let mine = keyring.managers.get(&me);
-            let is_current =
-                |one: &access::Holder| one.public_key == pair.public() && one.share.is_none();
+            let is_current = |holder: &access::Holder| {
+                holder.public_key == pair.public() && holder.share.is_none()
+            };
             if !mine.is_some_and(is_current) {
                 let public_key = pair.public();
                 self.propose(access::Command::KeyringJoin {

@@ -193,7 +193,7 @@ impl Status {
         let known = self
             .members
             .iter()
-            .find(|one| one.member.id == self.leader.0)?;
+            .find(|member| member.member.id == self.leader.0)?;
         Some(Leader {
             id: self.leader,
             name: known.member.name.clone(),
@@ -203,8 +203,11 @@ impl Status {
 
     /// Whether `node` is this manager, or one to which it is connected.
     pub fn is_connected(&self, node: NodeId) -> bool {
-        let member = self.members.iter().find(|one| one.member.id == node.0);
-        node == self.id || member.is_some_and(|one| one.release.is_some())
+        let member = self
+            .members
+            .iter()
+            .find(|member| member.member.id == node.0);
+        node == self.id || member.is_some_and(|member| member.release.is_some())
     }
 
     /// The error for requests to a manager that was removed from the cluster; none for a member.
@@ -212,9 +215,9 @@ impl Status {
         if self.condition != Condition::Removed {
             return None;
         }
-        let others = self.members.iter().map(|one| &one.member);
-        let others = others.filter(|one| one.id != self.id.0);
-        let others: Vec<&str> = others.map(|one| one.http.as_str()).collect();
+        let others = self.members.iter().map(|member| &member.member);
+        let others = others.filter(|member| member.id != self.id.0);
+        let others: Vec<&str> = others.map(|member| member.http.as_str()).collect();
         let message = format!("manager {} was removed from the cluster", self.name);
         let hint = format!("stop it, and use the other managers: {}", others.join(", "));
         Some(Error::new(Code::NoLeader, message).hint(hint))
@@ -224,7 +227,7 @@ impl Status {
 /// The HTTP addresses of all managers.
 pub fn manager_addresses(status: &Status) -> Vec<String> {
     let members = status.members.iter();
-    members.map(|one| one.member.http.clone()).collect()
+    members.map(|member| member.member.http.clone()).collect()
 }
 
 /// Receives the reply to a call. Called exactly once.
@@ -443,7 +446,7 @@ impl Handle {
         let is_removed = match peer.identity.subject {
             Subject::Manager(id) => {
                 let status = self.status.borrow();
-                !status.members.iter().any(|one| one.member.id == id.0)
+                !status.members.iter().any(|member| member.member.id == id.0)
             }
             Subject::Worker(_) | Subject::User(_) => false,
         };

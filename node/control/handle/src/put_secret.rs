@@ -146,7 +146,7 @@ impl Handle {
 /// Whether a majority of the voters has a share, so that the loss of one disk cannot lose the key.
 fn majority_has_key(cluster: &ClusterState, status: &Status) -> bool {
     let voters = status.members.iter();
-    let voters = voters.filter(|one| one.role != Role::Learner);
+    let voters = voters.filter(|member| member.role != Role::Learner);
     let (mut all, mut able) = (0, 0);
     for voter in voters {
         all += 1;

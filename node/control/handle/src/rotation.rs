@@ -29,7 +29,7 @@ impl Handle {
             let error = Error::new(Code::Conflict, "the data key has changed meanwhile");
             return Err(error.hint("try again"));
         }
-        let is_member = |id: NodeId| status.members.iter().any(|one| one.member.id == id.0);
+        let is_member = |id: NodeId| status.members.iter().any(|member| member.member.id == id.0);
         let authority = cluster.access.usable_authority();
         let rotation = vault.rotate(&cluster.access.keyring, &old, authority, is_member);
         let rotation = rotation.map_err(|refused| {
@@ -104,7 +104,7 @@ pub(crate) fn managers_without_certificate(cluster: &ClusterState, status: &Stat
         let holder = cluster.access.keyring.managers.get(&NodeId(id));
         holder.is_some_and(|holder| holder.has_certificate)
     };
-    let members = status.members.iter().map(|one| &one.member);
+    let members = status.members.iter().map(|member| &member.member);
     let missing = members.filter(|member| !has_certificate(member.id));
     missing.map(|member| member.name.clone()).collect()
 }

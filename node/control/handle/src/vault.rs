@@ -342,7 +342,11 @@ impl Vault {
         (node, worker): (NodeId, WorkerId),
         answer: &mut worker_protocol::EndpointsAnswer,
     ) {
-        if answer.changed.iter().all(|one| one.certificates.is_empty()) {
+        if answer
+            .changed
+            .iter()
+            .all(|service| service.certificates.is_empty())
+        {
             return;
         }
         let Ok(pair) = self.pair().await else { return };
@@ -354,7 +358,7 @@ impl Vault {
         for (name, given) in answer
             .changed
             .iter_mut()
-            .flat_map(|one| &mut one.certificates)
+            .flat_map(|service| &mut service.certificates)
         {
             match self.reseal(cluster, Some(&key), (worker, public), (name, given.version)) {
                 Ok(sealed) => given.sealed = Some(sealed),

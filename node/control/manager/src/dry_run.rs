@@ -88,15 +88,16 @@ impl DryRun {
             .view
             .services
             .values()
-            .filter(|one| one.current.spec.schedule.is_some());
-        for id in Vec::from_iter(scheduled.map(|one| one.id)) {
+            .filter(|service| service.current.spec.schedule.is_some());
+        for id in Vec::from_iter(scheduled.map(|service| service.id)) {
             if let Some(service) = copy.fleet.view.services.get_mut(&id) {
                 service.reset_schedule(u64::MAX);
             }
         }
         let service = copy.fleet.service(&name);
-        let (service, version) =
-            service.map_or_else(Default::default, |one| (one.id, one.current.version));
+        let (service, version) = service.map_or_else(Default::default, |service| {
+            (service.id, service.current.version)
+        });
         let mut nodes: BTreeMap<WorkerId, NodePlan> = BTreeMap::new();
         for worker in live_nodes(&cluster.fleet.view, service) {
             nodes.entry(worker).or_default().before += 1;
@@ -163,7 +164,8 @@ impl DryRun {
 
     /// Lets the step of the service's ramp pass after its hold. False if none is held.
     fn pass_ramp_step(&mut self) -> bool {
-        let is_held = |one: &&mut Service| one.holds().any(|hold| hold.kind == RampKind::Rollout);
+        let is_held =
+            |service: &&mut Service| service.holds().any(|hold| hold.kind == RampKind::Rollout);
         let services = &mut self.cluster.fleet.view.services;
         let Some(service) = services.get_mut(&self.service).filter(is_held) else {
             return false;

@@ -75,7 +75,7 @@ impl Endpoints {
         let changed = self.services.values().filter(|(at, _)| *at > after);
         Some(EndpointsAnswer {
             index: self.index,
-            changed: changed.map(|(_, one)| part(one, worker)).collect(),
+            changed: changed.map(|(_, service)| part(service, worker)).collect(),
             services: self.services.keys().copied().collect(),
             workers: (self.workers.0 > after).then(|| self.workers.1.clone()),
         })
@@ -89,7 +89,7 @@ fn worker_hosts(fleet: &Fleet) -> BTreeSet<&str> {
     }
     let workers = fleet.worker_details.values();
     workers
-        .filter_map(|one| Some(one.address.rsplit_once(':')?.0))
+        .filter_map(|details| Some(details.address.rsplit_once(':')?.0))
         .collect()
 }
 
@@ -309,8 +309,12 @@ mod tests {
             newest.for_each(|task| task.version = 2);
             for worker in [10, 300].map(WorkerId) {
                 let tasks = part(&web, worker).tasks;
-                let distinct: BTreeSet<TaskId> = tasks.iter().map(|one| one.task).collect();
-                let current = tasks.iter().filter(|one| one.version == 2).count();
+                let distinct: BTreeSet<TaskId> =
+                    tasks.iter().map(|endpoint| endpoint.task).collect();
+                let current = tasks
+                    .iter()
+                    .filter(|endpoint| endpoint.version == 2)
+                    .count();
                 assert_eq!((distinct.len(), current), (TASKS_MAX, expected));
             }
         }

@@ -155,7 +155,7 @@ pub(super) fn report(context: Context, term: Term, reported: Vec<PendingReport>)
     Box::pin(async move {
         let (batch, answers): (Vec<_>, Vec<_>) = reported
             .into_iter()
-            .map(|one| (one.reports, one.answer))
+            .map(|pending| (pending.reports, pending.answer))
             .unzip();
         let command = Command::WorkerReports { batch };
         let result = context.command(&command).await;
@@ -248,7 +248,10 @@ pub(super) fn ask_peers(
 /// The answers of the other managers. Managers that do not answer are left out.
 async fn peer_views(context: &Context, ready: &[WorkerId]) -> Vec<PeerView> {
     let status = context.handle.status();
-    let others = status.members.iter().map(|one| (one.member.id, one.role));
+    let others = status
+        .members
+        .iter()
+        .map(|member| (member.member.id, member.role));
     let others = others.filter(|(id, _)| *id != status.id.0);
     let asked = others.map(async |(id, role)| {
         let id = NodeId(id);

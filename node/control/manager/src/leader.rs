@@ -170,7 +170,7 @@ impl LeaderState {
     /// Ends the term: rejects all waiting calls. Jobs in flight answer their own callers.
     pub(super) fn end(self) {
         let context = self.context;
-        let early = self.early_calls.into_iter().map(|one| one.answer);
+        let early = self.early_calls.into_iter().map(|call| call.answer);
         let heartbeats = self.unconfirmed.into_iter().chain(self.confirmed);
         let report_answers = self
             .pending_reports
@@ -563,7 +563,7 @@ impl LeaderState {
         let count = self
             .pending_reports
             .iter()
-            .take_while(|one| fits(one))
+            .take_while(|pending| fits(pending))
             .count()
             .max(1);
         let taken: Vec<_> = self.pending_reports.drain(..count).collect();

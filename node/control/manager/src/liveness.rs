@@ -233,7 +233,7 @@ impl Liveness {
             .by_worker
             .iter()
             .map(|(id, contact)| (*id, phi(contact)));
-        all.max_by(|(_, one), (_, other)| one.total_cmp(other))
+        all.max_by(|(_, phi), (_, other)| phi.total_cmp(other))
     }
 }
 
@@ -286,18 +286,18 @@ pub(super) fn decide(
     for (worker, epoch) in expired {
         let heard = peer_views
             .iter()
-            .filter_map(|one| one.ago.get(worker))
+            .filter_map(|view| view.ago.get(worker))
             .min();
         match heard.filter(|ago| **ago < bound) {
             Some(ago) => verdict.alive.push((*worker, *ago)),
             None => verdict.down.push((*worker, *epoch)),
         }
     }
-    let hears = |one: &PeerView| one.ago.values().filter(|ago| **ago < bound).count();
+    let hears = |view: &PeerView| view.ago.values().filter(|ago| **ago < bound).count();
     let better = peer_views
         .iter()
-        .filter(|one| one.is_voter && hears(one) > ours);
-    let best = better.max_by_key(|one| (hears(one), std::cmp::Reverse(one.id)));
+        .filter(|view| view.is_voter && hears(view) > ours);
+    let best = better.max_by_key(|view| (hears(view), std::cmp::Reverse(view.id)));
     verdict.transfer_target = best
         .filter(|_| !verdict.alive.is_empty())
         .map(|best| best.id);
@@ -320,7 +320,7 @@ mod tests {
             let now = Instant(Duration::from_millis(ms));
             let all = liveness.last_contacts(now, Duration::from_secs(1));
             all.iter()
-                .map(|one| (one.ago_ms, one.suspected))
+                .map(|contact| (contact.ago_ms, contact.suspected))
                 .collect::<Vec<_>>()
         };
         assert_eq!(state_at(21_100), [(1_100, false), (1_100, false)]);
@@ -398,7 +398,7 @@ mod tests {
         let expired = liveness.expired(at(1_000), BOUND);
         assert_eq!(ids(&expired), [3], "it has joined after the restore");
         let contacts = unadopted_contacts(&state, 5_000).into_iter();
-        let contacts = contacts.map(|one| (one.worker.0, one.ago_ms));
+        let contacts = contacts.map(|contact| (contact.worker.0, contact.ago_ms));
         assert!(contacts.eq([(1, 4_000), (2, 4_000)]));
         state.backup.restored.as_mut().unwrap().adopts_workers = true;
         liveness.update_workers(&state, at(1_000));

@@ -28,7 +28,7 @@ pub(crate) struct TaskCounts {
 impl TaskCounts {
     fn update(&mut self, tasks: &PersistentMap<TaskId, Task>) {
         let place = |state: State| {
-            let place = State::ALL.iter().position(|one| *one == state);
+            let place = State::ALL.iter().position(|known| *known == state);
             place.expect("the list has every state")
         };
         for id in tasks.differences(&self.tasks) {

@@ -133,7 +133,7 @@ impl Batch<'_> {
     /// replaced, and existing tokens no longer admit it.
     fn member_removed(&mut self, name: &str, index: Index) -> Result<(), Error> {
         let others = members(&self.over)?;
-        if !name.is_empty() && others.iter().all(|one| one.name != name) {
+        if !name.is_empty() && others.iter().all(|member| member.name != name) {
             self.change_cluster(|cluster| cluster.manager_removed(name, index.0))?;
         }
         Ok(())

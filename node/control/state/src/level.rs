@@ -42,7 +42,9 @@ pub fn workers_behind(cluster: &ClusterState, level: u32) -> Vec<String> {
     let workers = cluster.fleet.view.workers.values();
     let release = |id| {
         let details = cluster.fleet.worker_details.get(id);
-        details.map(|one| one.release.clone()).unwrap_or_default()
+        details
+            .map(|details| details.release.clone())
+            .unwrap_or_default()
     };
     let programs = workers.map(|worker| (&worker.name, release(&worker.id)));
     programs

@@ -141,7 +141,7 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
     meta.next_node_id = first + members.len() as u64;
     meta.conf = ConfState {
         voters: vec![first],
-        learners: members[1..].iter().map(|one| one.id).collect(),
+        learners: members[1..].iter().map(|member| member.id).collect(),
         ..ConfState::default()
     };
     meta.conf_index = index;
@@ -258,8 +258,8 @@ mod tests {
                 members[0].id,
             ]
         });
-        for (one, other) in numbers[0].iter().zip(numbers[1]) {
-            assert_ne!(*one, other, "{numbers:?}");
+        for (number, other) in numbers[0].iter().zip(numbers[1]) {
+            assert_ne!(*number, other, "{numbers:?}");
         }
     }
 

@@ -85,9 +85,8 @@ impl Batch<'_> {
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
             // The export of a fenced site needs the history.
             Some(Op::Compact(compact)) => !site.follows && compact.revision > self.meta.compacted,
-            Some(Op::Fleet(command)) => {
-                crate::ClusterCommand::from_json(&command.json).is_ok_and(|one| one.needs_primary())
-            }
+            Some(Op::Fleet(command)) => crate::ClusterCommand::from_json(&command.json)
+                .is_ok_and(|command| command.needs_primary()),
             _ => false,
         };
         if is_refused {
@@ -179,7 +178,10 @@ impl Batch<'_> {
         let Some(site) = after.filter(|site| Some(site.state.version) != before) else {
             return Ok(());
         };
-        let has_loss = site.state.failover.is_some_and(|one| one.loss.is_some());
+        let has_loss = site
+            .state
+            .failover
+            .is_some_and(|failover| failover.loss.is_some());
         match (change, site.state.role) {
             (Pair(_) | SiteChange::Rejoin { .. }, SiteRole::Standby | SiteRole::Follower) => {
                 self.site_meta().sessions_from = context.index;
@@ -224,7 +226,7 @@ impl Batch<'_> {
             }
             SiteChange::EndPromotion { is_complete } => {
                 let promotion = self.change_cluster(|cluster| cluster.site.as_ref()?.promotion)?;
-                if *is_complete || promotion.is_some_and(|one| one.accept_loss) {
+                if *is_complete || promotion.is_some_and(|promotion| promotion.accept_loss) {
                     self.check_installed()
                 } else {
                     Ok(())

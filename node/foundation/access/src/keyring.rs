@@ -58,7 +58,7 @@ pub struct Holder {
 impl Keyring {
     /// Whether no manager has the data key: there never was one, or every holder has lost it.
     pub fn is_empty(&self) -> bool {
-        self.managers.values().all(|one| one.share.is_none())
+        self.managers.values().all(|holder| holder.share.is_none())
     }
 
     /// Whether managers can read what was encrypted with the data key `id`.

@@ -188,7 +188,7 @@ impl Config {
     /// recorded its addresses in this spelling.
     pub fn as_member(&self) -> MemberConfig {
         let mut members = self.cluster.members.iter();
-        let listed = members.find(|one| one.name == self.name).cloned();
+        let listed = members.find(|member| member.name == self.name).cloned();
         listed.unwrap_or_else(|| MemberConfig {
             name: self.name.clone(),
             peer: self.peer_address(),
@@ -215,7 +215,11 @@ impl Config {
     /// Host names whose requests this node accepts: its own name, the hosts in `listen` and in
     /// `cluster.members`, and `listen.hosts`.
     pub fn guard(&self) -> CrossSiteGuard {
-        let listed = self.cluster.members.iter().map(|one| one.http.as_str());
+        let listed = self
+            .cluster
+            .members
+            .iter()
+            .map(|member| member.http.as_str());
         let further = self.listen.hosts.iter().flat_map(|names| names.split(','));
         let own = [self.name.as_str(), &self.listen.http];
         let advertised = self.listen.advertise_http.as_deref();

@@ -248,7 +248,7 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
         let Some(pairs) = self.chunks.get(chunk) else {
             return Err((0, 0));
         };
-        match pairs.binary_search_by(|(one, _)| one.borrow().cmp(key)) {
+        match pairs.binary_search_by(|(stored, _)| stored.borrow().cmp(key)) {
             Ok(at) => Ok((chunk, at)),
             Err(at) => Err((chunk, at)),
         }

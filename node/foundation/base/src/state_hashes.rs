@@ -55,8 +55,8 @@ mod tests {
         }
         for behind in [1, 2, 255, 1_024, 1_777] {
             for distance in [0, 1, 2, 3, 9, 100, 1_000] {
-                let (one, other) = (&lists[behind - 1], &lists[behind + distance - 1]);
-                let common = one.iter().rfind(|hash| other.contains(hash));
+                let (hashes, other) = (&lists[behind - 1], &lists[behind + distance - 1]);
+                let common = hashes.iter().rfind(|hash| other.contains(hash));
                 let age = behind - common.map_or(0, |(index, _)| index.0 as usize);
                 assert!(age <= distance, "{behind} + {distance}: {age}");
             }

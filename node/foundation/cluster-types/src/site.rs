@@ -242,7 +242,10 @@ impl Site {
     /// Why this standby must not take over by itself if the primary got its last lease at
     /// `granted_ms`; none if it may. The primary accepts writes until that lease ends.
     pub fn automatic_refusal(&self, granted_ms: u64) -> Option<String> {
-        let limit_ms = self.witness.as_ref().and_then(|one| one.loss_max_ms);
+        let limit_ms = self
+            .witness
+            .as_ref()
+            .and_then(|witness| witness.loss_max_ms);
         let (Some(limit_ms), Some(lease_ms)) = (limit_ms, self.lease_ms) else {
             return Some("this pair has no automatic failover".to_owned());
         };

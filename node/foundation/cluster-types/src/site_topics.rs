@@ -97,10 +97,12 @@ pub enum TopicChange {
 
 /// Whether one of the patterns selects the topic `name`.
 pub fn matches(patterns: &[String], name: &str) -> bool {
-    patterns.iter().any(|one| match one.strip_suffix('*') {
-        Some(start) => name.starts_with(start),
-        None => name == one,
-    })
+    patterns
+        .iter()
+        .any(|pattern| match pattern.strip_suffix('*') {
+            Some(start) => name.starts_with(start),
+            None => name == pattern,
+        })
 }
 
 impl SiteTopics {
@@ -126,7 +128,7 @@ impl SiteTopics {
 impl TopicCopies {
     /// The standby has everything in topics that was acknowledged before this time.
     pub fn synced_ms(&self) -> Option<u64> {
-        let times = self.topics.values().map(|one| one.synced_ms);
+        let times = self.topics.values().map(|topic| topic.synced_ms);
         times.fold(self.listed_ms, Option::min)
     }
 }

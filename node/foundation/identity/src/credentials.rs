@@ -130,7 +130,9 @@ impl Credentials {
         }
         let missing = |what: &str| Malformed(format!("the file has no {what}"));
         let key = key.ok_or_else(|| missing("usable private key"))?;
-        let own = certificates.iter().position(|one| one.identity().is_some());
+        let own = certificates
+            .iter()
+            .position(|certificate| certificate.identity().is_some());
         let own = certificates.remove(own.ok_or_else(|| missing("certificate of a node or user"))?);
         let cluster = own
             .identity()

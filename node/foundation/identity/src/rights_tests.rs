@@ -114,11 +114,11 @@ fn name() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn needed(kind: (u8, usize, usize), name: &[u8]) -> Needed<'_> {
-    let (what, one, other) = kind;
+    let (what, first, other) = kind;
     match what {
-        0 => Needed::Role(ROLES[one % 3].0, Object::Cluster),
-        1 => Needed::Role(ROLES[one % 3].0, Object::Named(KINDS[other % 5].0, name)),
-        _ => match RIGHTS[one % 5].0 {
+        0 => Needed::Role(ROLES[first % 3].0, Object::Cluster),
+        1 => Needed::Role(ROLES[first % 3].0, Object::Named(KINDS[other % 5].0, name)),
+        _ => match RIGHTS[first % 5].0 {
             right @ (Right::ForcedRemoval | Right::Tokens | Right::Replicate) => {
                 Needed::Right(right, b"")
             }
@@ -130,9 +130,9 @@ fn needed(kind: (u8, usize, usize), name: &[u8]) -> Needed<'_> {
 fn any_grant() -> impl Strategy<Value = Grant> {
     let text = "[ab/]{0,3}";
     ((0_u8..3, 0_usize..5, 0_usize..5), text).prop_map(|(kind, text)| match kind {
-        (0, one, _) => Grant::Role(ROLES[one % 3].0),
-        (1, one, other) => Grant::Scoped(ROLES[one % 3].0, KINDS[other].0, text),
-        (_, one, _) => match RIGHTS[one].0 {
+        (0, role, _) => Grant::Role(ROLES[role % 3].0),
+        (1, role, other) => Grant::Scoped(ROLES[role % 3].0, KINDS[other].0, text),
+        (_, right, _) => match RIGHTS[right].0 {
             right @ (Right::ForcedRemoval | Right::Tokens | Right::Replicate) => {
                 Grant::Right(right, String::new())
             }

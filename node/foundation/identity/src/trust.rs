@@ -153,14 +153,14 @@ impl TrustBundle {
     /// The certificates of the authorities, for files and for clients such as `curl`.
     pub fn to_pem(&self) -> String {
         self.chain()
-            .map(|one| pem("CERTIFICATE", one.der()))
+            .map(|certificate| pem("CERTIFICATE", certificate.der()))
             .collect()
     }
 
     /// The roots alone, as the CA file of a client that uses OpenSSL.
     pub fn roots_to_pem(&self) -> String {
         let roots = self.roots();
-        roots.map(|one| pem("CERTIFICATE", one.der())).collect()
+        roots.map(|root| pem("CERTIFICATE", root.der())).collect()
     }
 
     /// What a server or client sends after its own certificate: whatever a peer with an older or

@@ -132,7 +132,8 @@ pub struct ExitInfo {
 impl ExitInfo {
     /// The text of an exit file for the process with this marker.
     pub(crate) fn to_record(self, mark: &str) -> String {
-        let number = |number: Option<i32>| number.map_or("-".to_owned(), |one| one.to_string());
+        let number =
+            |number: Option<i32>| number.map_or("-".to_owned(), |number| number.to_string());
         format!("{} {} {mark}\n", number(self.code), number(self.signal))
     }
 

@@ -304,7 +304,10 @@ mod tests {
         let slow = open(&port, "good");
         let flood: Vec<_> = (0..100).map(|_| open(&port, "bad")).collect();
         assert!(!is_evicted(&slow));
-        assert_eq!(flood.iter().position(|one| !is_evicted(one)), Some(96));
+        assert_eq!(
+            flood.iter().position(|connection| !is_evicted(connection)),
+            Some(96)
+        );
         assert_eq!((port.open(), port.refused()), (5, 96));
     }
 

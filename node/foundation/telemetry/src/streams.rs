@@ -92,15 +92,15 @@ impl Metrics {
         let behind = report
             .partitions
             .iter()
-            .filter(|one| one.is_under_replicated);
+            .filter(|partition| partition.is_under_replicated);
         self.partitions_led.set(report.partitions.len() as f64);
         self.under_replicated.set(behind.count() as f64);
         self.partitions_without_leader
             .set(report.without_leader as f64);
         let mut values: BTreeMap<(&'static str, Vec<String>), f64> = BTreeMap::new();
-        for one in &report.partitions {
-            let labels = vec![one.topic.clone(), one.partition.to_string()];
-            let (start, end) = (one.start_offset as f64, one.end_offset as f64);
+        for partition in &report.partitions {
+            let labels = vec![partition.topic.clone(), partition.partition.to_string()];
+            let (start, end) = (partition.start_offset as f64, partition.end_offset as f64);
             values.insert(("seaworthy_stream_start_offset", labels.clone()), start);
             values.insert(("seaworthy_stream_end_offset", labels), end);
         }

@@ -160,7 +160,7 @@ impl Tls {
         let own = std::iter::once(credentials.certificate());
         let chain = own
             .chain(trust.chain())
-            .map(|one| one.der().to_vec().into());
+            .map(|certificate| certificate.der().to_vec().into());
         let der = credentials.key().to_der();
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(der.as_slice()));
         let provider = &self.0.provider;
@@ -253,7 +253,7 @@ impl Tls {
             Callers::Anyone => anyone,
         };
         if !protocols.is_empty() {
-            let protocols = protocols.iter().map(|one| one.to_vec());
+            let protocols = protocols.iter().map(|protocol| protocol.to_vec());
             Arc::make_mut(&mut server).alpn_protocols = protocols.collect();
         }
         let stream = TlsAcceptor::from(server)

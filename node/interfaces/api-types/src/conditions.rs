@@ -222,7 +222,7 @@ impl ConditionKind {
 
 /// Healthy, unless one of the conditions is a failure.
 pub fn status_of<'c>(conditions: impl IntoIterator<Item = &'c HealthCondition>) -> HealthStatus {
-    let status = |one: &HealthCondition| match (one.kind, one.severity) {
+    let status = |condition: &HealthCondition| match (condition.kind, condition.severity) {
         (ConditionKind::ManagerFailed, _) => HealthStatus::Unhealthy,
         (_, Severity::Failure) => HealthStatus::Degraded,
         (_, Severity::Warning) => HealthStatus::Healthy,
@@ -233,7 +233,9 @@ pub fn status_of<'c>(conditions: impl IntoIterator<Item = &'c HealthCondition>) 
 
 /// The conditions of the managers themselves, from their answers.
 pub fn of_managers(managers: &[ManagerHealth]) -> Vec<HealthCondition> {
-    let answers = managers.iter().filter_map(|one| one.health.as_ref());
+    let answers = managers
+        .iter()
+        .filter_map(|manager| manager.health.as_ref());
     let newest = answers.map(|health| health.applied_index.0).max();
     let mut found = Vec::new();
     for manager in managers {
@@ -244,10 +246,11 @@ pub fn of_managers(managers: &[ManagerHealth]) -> Vec<HealthCondition> {
             continue;
         };
         let own = health.conditions.iter();
-        for one in own.filter(|one| one.kind.info().subject.is_own()) {
+        for condition in own.filter(|condition| condition.kind.info().subject.is_own()) {
             found.push(
-                one.kind
-                    .of(name, format!("manager {name}: {}", one.message)),
+                condition
+                    .kind
+                    .of(name, format!("manager {name}: {}", condition.message)),
             );
         }
         let behind = newest.unwrap_or(0) - health.applied_index.0;
@@ -265,14 +268,14 @@ pub fn headline(conditions: &[HealthCondition], has_leader: bool) -> String {
         return "no leader: the cluster accepts no writes".to_owned();
     }
     let mut groups: Vec<(ConditionKind, BTreeSet<&str>)> = Vec::new();
-    for one in conditions {
-        let words = one.kind.info().words;
+    for condition in conditions {
+        let words = condition.kind.info().words;
         match groups
             .iter_mut()
             .find(|(kind, _)| kind.info().words == words)
         {
-            Some((_, objects)) => drop(objects.insert(&one.object)),
-            None => groups.push((one.kind, [&*one.object].into())),
+            Some((_, objects)) => drop(objects.insert(&condition.object)),
+            None => groups.push((condition.kind, [&*condition.object].into())),
         }
     }
     let named = groups

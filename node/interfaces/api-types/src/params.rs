@@ -257,7 +257,7 @@ words! {
 fn schema_of_word<T: JsonSchema>() -> Value {
     let schema = schemars::schema_for!(T).to_value();
     let described = schema["oneOf"].as_array().into_iter().flatten();
-    let described = described.map(|one| &one["const"]);
+    let described = described.map(|variant| &variant["const"]);
     let plain = schema["enum"].as_array().into_iter().flatten();
     let words: Vec<&Value> = described.chain(plain).collect();
     json!({ "type": "string", "enum": words })

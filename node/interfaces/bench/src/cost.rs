@@ -47,8 +47,8 @@ impl Costs {
             total.filter(|_| !self.0.is_empty())
         };
         Cost {
-            cpu_seconds: sum(|one| one.cpu_seconds),
-            write_bytes: sum(|one| one.write_bytes),
+            cpu_seconds: sum(|cost| cost.cpu_seconds),
+            write_bytes: sum(|cost| cost.write_bytes),
         }
     }
 }
@@ -78,7 +78,7 @@ mod tests {
         Costs(
             stats
                 .iter()
-                .filter_map(|(node, one)| process_cost(node, one))
+                .filter_map(|(node, stats)| process_cost(node, stats))
                 .collect(),
         )
     }

@@ -82,7 +82,7 @@ pub async fn run(
 /// The addresses that clients use, and the addresses of all nodes.
 async fn targets(options: &Options, remote: &Remote) -> Result<(Vec<String>, Vec<String>), Error> {
     let (cluster, members) = remote.members().await?;
-    let http = |one: &serde_json::Value| address(one.get("http")?.as_str()?).ok();
+    let http = |member: &serde_json::Value| address(member.get("http")?.as_str()?).ok();
     let nodes: Vec<String> = members.iter().filter_map(http).collect();
     if !options.leader_only {
         let nodes = if nodes.is_empty() {

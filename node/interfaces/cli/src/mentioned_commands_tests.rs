@@ -45,9 +45,9 @@ fn unknown_word(root: &Command, words: &str) -> Option<String> {
                 .split_once('=')
                 .map_or((flag, None), |(a, b)| (a, Some(b)));
             let mut flags = command.get_arguments();
-            let known = flags.find(|one| {
-                let aliases = one.get_all_aliases().unwrap_or_default();
-                one.get_long() == Some(name) || aliases.contains(&name)
+            let known = flags.find(|flag| {
+                let aliases = flag.get_all_aliases().unwrap_or_default();
+                flag.get_long() == Some(name) || aliases.contains(&name)
             });
             match known {
                 None if name != "help" && name != "version" => return Some(word),

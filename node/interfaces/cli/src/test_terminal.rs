@@ -139,7 +139,7 @@ impl TestTerminal {
     /// The first lines of the requests received so far.
     pub(crate) fn request_lines(&self) -> Vec<String> {
         let asked = self.requests.lock().unwrap();
-        asked.iter().map(|one| one.line.clone()).collect()
+        asked.iter().map(|request| request.line.clone()).collect()
     }
 }
 

@@ -230,7 +230,10 @@ impl Client {
         if answer.leader == answer.id {
             return Ok(answer);
         }
-        let leader = answer.members.iter().find(|one| one.id == answer.leader);
+        let leader = answer
+            .members
+            .iter()
+            .find(|member| member.id == answer.leader);
         match leader {
             Some(leader) => Ok(self.cluster_at(&leader.http).await.unwrap_or(answer)),
             None => Ok(answer),

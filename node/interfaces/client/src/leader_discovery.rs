@@ -102,8 +102,12 @@ impl LeaderDiscovery {
             .known_leader
             .as_ref()
             .map_or(Term(0), |known_leader| known_leader.term);
-        let member = answer.members.iter().find(|one| one.id == answer.leader);
-        let Some(leader) = member.filter(|one| !one.http.is_empty() && answer.term >= known) else {
+        let member = answer
+            .members
+            .iter()
+            .find(|member| member.id == answer.leader);
+        let Some(leader) = member.filter(|leader| !leader.http.is_empty() && answer.term >= known)
+        else {
             return;
         };
         self.known_leader = Some(KnownLeader {

@@ -253,7 +253,10 @@ impl Client {
         endpoints: Vec<String>,
         options: Options,
     ) -> Self {
-        let endpoints = endpoints.iter().map(|one| bare_address(one)).collect();
+        let endpoints = endpoints
+            .iter()
+            .map(|endpoint| bare_address(endpoint))
+            .collect();
         let state = State {
             endpoints,
             turn: 0,

@@ -128,9 +128,14 @@ async fn keys_ranges_and_transactions() {
         .range(&Range::All, &page, ReadOptions::default())
         .await;
     assert_eq!(all.unwrap().found.count, 2);
-    let one = Range::Key(Bytes::from_static(b"t"));
+    let range = Range::Key(Bytes::from_static(b"t"));
     assert_eq!(
-        client.delete_range(&one, true).await.unwrap().done.deleted,
+        client
+            .delete_range(&range, true)
+            .await
+            .unwrap()
+            .done
+            .deleted,
         1
     );
     let gone = client.delete(key, WriteOptions::default()).await.unwrap();
@@ -164,9 +169,9 @@ async fn any_bytes_can_be_a_key() {
             .unwrap();
     }
     for key in &keys {
-        let one = Range::Key(Bytes::from(key.clone()));
+        let range = Range::Key(Bytes::from(key.clone()));
         let page = Page::default();
-        let found = client.range(&one, &page, ReadOptions::default()).await;
+        let found = client.range(&range, &page, ReadOptions::default()).await;
         let found = found.unwrap().found.kvs;
         assert_eq!(found.len(), 1, "{key:?}");
         assert_eq!(found[0].key_bytes().unwrap(), key);
@@ -424,7 +429,7 @@ async fn people_learn_at_once_that_no_endpoint_responds() {
     let error = client.get(b"a", ReadOptions::default()).await.unwrap_err();
     assert_eq!(error.code, Code::Unreachable);
     assert!(
-        silent.iter().all(|one| error.message.contains(one)),
+        silent.iter().all(|address| error.message.contains(address)),
         "{error}"
     );
     let waited = world.env.clock.now().since(start);

@@ -30,13 +30,15 @@ impl Batch {
     /// The positions of the events of a key range, oldest first.
     pub(crate) fn positions(&self, key: &[u8], range_end: &[u8]) -> Vec<usize> {
         let key_at = |position: &usize| &self.read.events[*position].kv.key[..];
-        let first = self.by_key.partition_point(|one| key_at(one) < key);
+        let first = self
+            .by_key
+            .partition_point(|position| key_at(position) < key);
         let inside = self.by_key[first..]
             .iter()
-            .take_while(|one| match range_end {
-                [] => key_at(one) == key,
+            .take_while(|position| match range_end {
+                [] => key_at(position) == key,
                 [0] => true,
-                _ => key_at(one) < range_end,
+                _ => key_at(position) < range_end,
             });
         let mut positions: Vec<usize> = inside.copied().collect();
         positions.sort_unstable();

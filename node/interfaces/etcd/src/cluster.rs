@@ -41,20 +41,20 @@ pub(crate) async fn members(
 
 fn member_list(call: &Call) -> MembersResponse {
     let status = call.node.handle.status();
-    let members = status.members.iter().map(|one| Member {
-        id: one.member.id,
-        name: one.member.name.clone(),
-        peer_urls: vec![format!("http://{}", one.member.peer)],
-        client_urls: if one.member.id == status.id.0 {
+    let members = status.members.iter().map(|member| Member {
+        id: member.member.id,
+        name: member.member.name.clone(),
+        peer_urls: vec![format!("http://{}", member.member.peer)],
+        client_urls: if member.member.id == status.id.0 {
             vec![call.node.client_url.clone()]
         } else {
-            let address = Some(&one.member.etcd).filter(|address| !address.is_empty());
+            let address = Some(&member.member.etcd).filter(|address| !address.is_empty());
             address
                 .map(|address| format!("http://{address}"))
                 .into_iter()
                 .collect()
         },
-        is_learner: one.role == Role::Learner,
+        is_learner: member.role == Role::Learner,
     });
     MembersResponse {
         header: call.current_header(),
@@ -139,7 +139,7 @@ pub(crate) async fn move_leader(
     call.check_admin()?;
     let to = NodeId(request.id);
     let status = call.node.handle.status();
-    let is_voter = |one: &MemberStatus| one.member.id == to.0 && one.role != Role::Learner;
+    let is_voter = |member: &MemberStatus| member.member.id == to.0 && member.role != Role::Learner;
     if !status.members.iter().any(is_voter) {
         return Err(BAD_LEADER_TRANSFEREE);
     }

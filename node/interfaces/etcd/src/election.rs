@@ -112,10 +112,10 @@ async fn wait_for_turn(call: &mut Call, own: &LeaderKey) -> Result<Option<Respon
             ..oldest(&own.name)
         };
         let found = read(call, last_two).await?;
-        if !found.kvs.iter().any(|one| one.key == own.key) {
+        if !found.kvs.iter().any(|kv| kv.key == own.key) {
             return Err(SESSION_EXPIRED);
         }
-        let Some(before) = found.kvs.into_iter().find(|one| one.key != own.key) else {
+        let Some(before) = found.kvs.into_iter().find(|kv| kv.key != own.key) else {
             return Ok(found.header);
         };
         next_change(call, before.key, Bytes::new(), revision(found.header)).await?;

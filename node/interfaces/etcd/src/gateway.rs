@@ -93,7 +93,10 @@ pub const METHODS: &[(&str, &str)] = &[
 /// The gRPC method of a path.
 fn method_of(path: &str) -> Option<&'static str> {
     let versions = ["/v3/", "/v3beta/", "/v3alpha/"];
-    match versions.iter().find_map(|one| path.strip_prefix(one))? {
+    match versions
+        .iter()
+        .find_map(|version| path.strip_prefix(version))?
+    {
         path if path.starts_with("auth/user/") => Some("Auth/User"),
         path if path.starts_with("auth/role/") => Some("Auth/Role"),
         path => METHODS

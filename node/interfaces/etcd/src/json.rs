@@ -110,8 +110,8 @@ fn write<T: Json>(object: &mut Object, name: &str, names: &[&str], field: &T) {
 fn read<T: Json>(object: &mut Object, name: &str, names: &[&str]) -> Result<T, String> {
     fn letters(text: &str) -> impl Iterator<Item = u8> {
         text.bytes()
-            .filter(|one| *one != b'_')
-            .map(|one| one.to_ascii_lowercase())
+            .filter(|byte| *byte != b'_')
+            .map(|byte| byte.to_ascii_lowercase())
     }
     let found = object
         .iter_mut()
@@ -120,7 +120,7 @@ fn read<T: Json>(object: &mut Object, name: &str, names: &[&str]) -> Result<T, S
     let items = match &mut value {
         Value::Null => return Ok(T::default()),
         Value::Array(items) => &mut items[..],
-        one => std::slice::from_mut(one),
+        single => std::slice::from_mut(single),
     };
     for item in items {
         if let Some(number) = names.iter().position(|name| item.as_str() == Some(name)) {
@@ -139,7 +139,7 @@ macro_rules! messages {
                 let mut object = Object::new();
                 $(write(&mut object, first!($($name,)? stringify!($field)), first!($($names,)? &[]), &self.$field);)*
                 $(match &self.$oneof {
-                    $(Some($kind::$variant(one)) => drop(object.insert($key.to_owned(), one.to_json())),)*
+                    $(Some($kind::$variant(value)) => drop(object.insert($key.to_owned(), value.to_json())),)*
                     None => {}
                 })?
                 Value::Object(object)

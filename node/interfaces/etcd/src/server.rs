@@ -236,7 +236,7 @@ fn start_call(
     let packages = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
     let method = packages
         .iter()
-        .find_map(|one| path.strip_prefix(one))
+        .find_map(|package| path.strip_prefix(package))
         .unwrap_or(path);
     let metadata = Metadata::new(method, &head.headers);
     let requests = grpc::Requests::new(body, node.message_bytes_max, node.clock.clone());

@@ -67,7 +67,7 @@ impl Metadata {
             token: token(headers).map(str::to_owned),
             requires_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .iter()
-                .any(|name| headers.get(*name).is_some_and(|one| one == "true")),
+                .any(|name| headers.get(*name).is_some_and(|value| value == "true")),
         }
     }
 }

@@ -86,7 +86,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         members: status
             .members
             .into_iter()
-            .map(|one| one.member.name)
+            .map(|member| member.member.name)
             .collect(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         tag: None,

@@ -84,7 +84,9 @@ impl Size {
     fn add(&mut self, txn: &TxnRequest) {
         self.items += txn.compare.len() + txn.success.len() + txn.failure.len();
         let compares = txn.compare.iter();
-        self.ranges += compares.filter(|one| !one.range_end.is_empty()).count();
+        self.ranges += compares
+            .filter(|compare| !compare.range_end.is_empty())
+            .count();
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(Operation::Range(get)) => {
@@ -131,9 +133,9 @@ fn nested(
         Ok(TxnOp { step: Some(step) })
     };
     let mut compare = Vec::new();
-    for one in &request.compare {
-        check_span(&one.key, &one.range_end, limits)?;
-        compare.extend(comparisons(one)?);
+    for wanted in &request.compare {
+        check_span(&wanted.key, &wanted.range_end, limits)?;
+        compare.extend(comparisons(wanted)?);
     }
     Ok(Txn {
         compare,
@@ -143,15 +145,15 @@ fn nested(
 }
 
 /// The comparisons that mean the same as one of etcd's.
-fn comparisons(one: &Compare) -> Result<Vec<command::Compare>, Status> {
+fn comparisons(wanted: &Compare) -> Result<Vec<command::Compare>, Status> {
     let unknown = |_| Status::new(Code::InvalidArgument, "etcdserver: unknown comparison");
-    let relation = match CompareResult::try_from(one.result).map_err(unknown)? {
+    let relation = match CompareResult::try_from(wanted.result).map_err(unknown)? {
         CompareResult::Equal => Relation::Equal,
         CompareResult::Greater => Relation::Greater,
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
-    let target = match CompareTarget::try_from(one.target).map_err(unknown)? {
+    let target = match CompareTarget::try_from(wanted.target).map_err(unknown)? {
         CompareTarget::Version => Target::Version,
         CompareTarget::Create => Target::CreateRevision,
         CompareTarget::Mod => Target::ModRevision,
@@ -159,15 +161,15 @@ fn comparisons(one: &Compare) -> Result<Vec<command::Compare>, Status> {
         CompareTarget::Lease => Target::Lease,
     };
     let compare = |target: Target, relation: Relation, number, value| command::Compare {
-        key: one.key.clone(),
+        key: wanted.key.clone(),
         target: target as i32,
         relation: relation as i32,
         number,
         value,
-        range_end: one.range_end.clone(),
+        range_end: wanted.range_end.clone(),
     };
     if target == Target::Value {
-        let value = match &one.target_union {
+        let value = match &wanted.target_union {
             Some(TargetUnion::Value(value)) => value.clone(),
             _ => Bytes::new(),
         };
@@ -178,7 +180,7 @@ fn comparisons(one: &Compare) -> Result<Vec<command::Compare>, Status> {
         }
         return Ok(compares);
     }
-    let number = match (target, &one.target_union) {
+    let number = match (target, &wanted.target_union) {
         (Target::Version, Some(TargetUnion::Version(number)))
         | (Target::CreateRevision, Some(TargetUnion::CreateRevision(number)))
         | (Target::ModRevision, Some(TargetUnion::ModRevision(number))) => *number,

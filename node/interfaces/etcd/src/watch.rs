@@ -159,7 +159,7 @@ impl Watches {
             Condition::Stopping | Condition::Removed | Condition::Poisoned { .. } => Err(STOPPED),
             _ => {
                 let mut watches = self.all.values();
-                Ok(watches.any(|one| one.next <= status.revision))
+                Ok(watches.any(|watch| watch.next <= status.revision))
             }
         }
     }

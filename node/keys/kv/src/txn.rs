@@ -64,7 +64,7 @@ impl Txn {
     /// The key ranges that the transaction may access, each as key and end as in [`Get`].
     pub fn ranges(&self) -> Box<dyn Iterator<Item = (Access, &Bytes, &[u8])> + '_> {
         let compares = self.compare.iter();
-        let compares = compares.map(|one| (Access::Read, &one.key, &one.range_end[..]));
+        let compares = compares.map(|compare| (Access::Read, &compare.key, &compare.range_end[..]));
         let steps = self.success.iter().chain(&self.failure);
         let steps = steps.filter_map(|op| op.step.as_ref());
         let steps = steps.flat_map(|step| match step {

@@ -47,16 +47,16 @@ impl ListedBackup {
 /// unusable: whoever restores a cluster must know that, and not get an older one instead.
 pub fn newest_of_each_cluster(listed: Vec<ListedBackup>) -> Vec<ListedBackup> {
     let mut newest: BTreeMap<ClusterId, (Position, ListedBackup)> = BTreeMap::new();
-    for one in listed {
-        let Some(at) = one.position() else {
+    for backup in listed {
+        let Some(at) = backup.position() else {
             continue;
         };
         let cluster = at.cluster;
         if newest.get(&cluster).is_none_or(|(before, _)| at > *before) {
-            newest.insert(cluster, (at, one));
+            newest.insert(cluster, (at, backup));
         }
     }
-    newest.into_values().map(|(_, one)| one).collect()
+    newest.into_values().map(|(_, backup)| backup).collect()
 }
 
 /// Lists the backups of all clusters in the storage: by cluster, oldest first. Reads only the
@@ -230,9 +230,9 @@ pub async fn remove_old(
     cluster: ClusterId,
     keep: usize,
 ) -> Result<Vec<String>, Error> {
-    let own = list(storage).await?.into_iter().filter_map(|one| {
-        let manifest = one.manifest.ok()?;
-        (manifest.cluster == cluster).then_some((manifest.position(), one.object.name))
+    let own = list(storage).await?.into_iter().filter_map(|backup| {
+        let manifest = backup.manifest.ok()?;
+        (manifest.cluster == cluster).then_some((manifest.position(), backup.object.name))
     });
     let mut own: Vec<_> = own.collect();
     own.sort_unstable();

@@ -145,9 +145,9 @@ pub async fn newest_stored(storage: &Storage, backup: &Manifest) -> Result<(Inde
 /// The last entry and the time of the newest backup of the cluster of `backup`.
 async fn newest_backup(storage: &Storage, backup: &Manifest) -> Result<(Index, u64), Error> {
     let listed = list(storage).await?.into_iter();
-    let all = listed.filter_map(|one| one.manifest.ok());
-    let own = all.filter(|one| one.cluster == backup.cluster);
-    let own = own.map(|one| (one.index, one.time_ms));
+    let all = listed.filter_map(|listed| listed.manifest.ok());
+    let own = all.filter(|manifest| manifest.cluster == backup.cluster);
+    let own = own.map(|manifest| (manifest.index, manifest.time_ms));
     Ok(own.fold((backup.index, backup.time_ms), Ord::max))
 }
 
@@ -182,7 +182,10 @@ pub async fn list_log(storage: &Storage) -> Result<Vec<LogPart>, Error> {
 /// The parts that continue after entry `from` without a gap, in order. `parts` are sorted as
 /// [`list_log`] returns them.
 pub fn after(parts: &[LogPart], cluster: ClusterId, from: Index) -> Vec<LogPart> {
-    let mut own = parts.iter().filter(|one| one.cluster == cluster).peekable();
+    let mut own = parts
+        .iter()
+        .filter(|part| part.cluster == cluster)
+        .peekable();
     let (mut chain, mut last) = (Vec::new(), from);
     loop {
         let begun = std::iter::from_fn(|| own.next_if(|part| part.first.0 <= last.0 + 1));

@@ -100,7 +100,7 @@ impl World {
 
     async fn fetch(&self, name: &str) -> Result<Manifest, Error> {
         let objects = self.storage.list().await.unwrap();
-        let object = objects.iter().find(|one| one.name == name).unwrap();
+        let object = objects.iter().find(|object| object.name == name).unwrap();
         let path = self.home.path().join("fetched");
         fetch_snapshot(&self.storage, &self.io_thread, object, &path).await
     }
@@ -226,7 +226,7 @@ async fn retention_keeps_the_newest_backups_of_each_cluster() {
     assert!(removed[0].contains("00005-"), "{removed:?}");
     remove_old(&world.storage, ClusterId(1), 0).await.unwrap();
     let left = world.storage.list().await.unwrap();
-    let left: Vec<String> = left.into_iter().map(|one| one.name).collect();
+    let left: Vec<String> = left.into_iter().map(|object| object.name).collect();
     let newest = left.iter().any(|name| name.contains("0100-"));
     assert!(newest, "the last good backup is never removed: {left:?}");
     assert!(left.contains(&other.object_name()) && left.contains(&foreign));
@@ -244,7 +244,7 @@ async fn an_older_backup_does_not_replace_an_unusable_newer_one() {
     let newest = async || {
         let listed = list(&world.storage).await.unwrap();
         let newest = newest_of_each_cluster(listed).into_iter();
-        newest.map(|one| one.object.name).collect::<Vec<_>>()
+        newest.map(|backup| backup.object.name).collect::<Vec<_>>()
     };
     let (intact, half) = (
         newest().await,

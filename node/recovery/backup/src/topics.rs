@@ -152,7 +152,7 @@ impl<'a> PartitionWriter<'a> {
         while let Some(wanted) = self.wanted().filter(|_| !batches.is_empty()) {
             let damaged = |why: String| self.stored.damaged(self.backup, why);
             let read = Header::parse(batches).map_err(|error| damaged(error.to_string()))?;
-            let (mut one, rest) = batches.split_at(read.bytes.min(batches.len()));
+            let (mut batch, rest) = batches.split_at(read.bytes.min(batches.len()));
             // Compaction has merged this gap with one that is stored already.
             let shortened;
             if read.record_count == 0
@@ -160,10 +160,10 @@ impl<'a> PartitionWriter<'a> {
                 && let Ok(delta) = i32::try_from(read.next_offset() - 1 - wanted)
             {
                 shortened = batch::empty(wanted, delta, read.leader_epoch);
-                one = &shortened;
+                batch = &shortened;
             }
-            let header = self.stored.check_batch(one, self.next).map_err(damaged)?;
-            self.batches.extend_from_slice(one);
+            let header = self.stored.check_batch(batch, self.next).map_err(damaged)?;
+            self.batches.extend_from_slice(batch);
             (self.next, batches) = (Some(header.next_offset()), rest);
             if self.batches.len() >= self.object_bytes {
                 self.store(&[]).await?;
@@ -221,10 +221,10 @@ impl StoredTopics {
     pub async fn list(storage: &Storage, manifest: &Manifest) -> Result<StoredTopics, Error> {
         let backup = manifest.object_name();
         let objects = storage.list().await?.into_iter();
-        let own = objects.filter(|one| backup_of(&one.name).is_some_and(|of| of == backup));
+        let own = objects.filter(|object| backup_of(&object.name).is_some_and(|of| of == backup));
         Ok(StoredTopics {
             storage: storage.clone(),
-            objects: own.map(|one| (one.name, one.bytes)).collect(),
+            objects: own.map(|object| (object.name, object.bytes)).collect(),
             backup,
             partitions: manifest.topics.clone().unwrap_or_default().partitions,
         })
@@ -332,7 +332,7 @@ pub async fn remove_unused(
     is_given_up: impl Fn(Position) -> bool,
 ) -> Result<(), Error> {
     let objects = storage.list().await?.into_iter();
-    let names: BTreeSet<String> = objects.map(|one| one.name).collect();
+    let names: BTreeSet<String> = objects.map(|object| object.name).collect();
     for name in &names {
         let backup = backup_of(name).filter(|backup| !names.contains(backup));
         let position = backup.and_then(|backup| parse_name(&backup));

@@ -185,10 +185,10 @@ impl Opened {
         };
         let found = self.store.list_with_delimiter(prefix.as_ref()).await;
         let found = found.map_err(|error| failed("the list of backups", &error))?;
-        let objects = found.objects.into_iter().filter_map(|one| {
+        let objects = found.objects.into_iter().filter_map(|object| {
             Some(Object {
-                name: one.location.filename()?.to_owned(),
-                bytes: one.size,
+                name: object.location.filename()?.to_owned(),
+                bytes: object.size,
             })
         });
         Ok(objects.collect())

@@ -142,7 +142,7 @@ impl ObjectStore for Remote {
             let path = path.map_err(failed)?;
             let found = store.list_with_delimiter(Some(&path)).await;
             let found = found.map_err(failed)?;
-            let objects = found.objects.into_iter().map(|one| one.location);
+            let objects = found.objects.into_iter().map(|object| object.location);
             let paths = objects.chain(found.common_prefixes);
             let names = paths.filter_map(|path| path.filename().map(str::to_owned));
             Ok(names.collect())

@@ -27,7 +27,10 @@ async fn check(storage: &Storage) {
     let broken = storage.put("c.backup", stream::iter(broken).boxed()).await;
     assert!(matches!(broken, Err(Error::Failed(_))), "{broken:?}");
     let listed = storage.list().await.unwrap();
-    let listed: Vec<(&str, u64)> = listed.iter().map(|one| (&*one.name, one.bytes)).collect();
+    let listed: Vec<(&str, u64)> = listed
+        .iter()
+        .map(|object| (&*object.name, object.bytes))
+        .collect();
     assert_eq!(listed, [("a.backup", 5), ("b.backup", whole.len() as u64)]);
     let range = (3 << 20) - 2..(3 << 20) + 2;
     let middle = storage.read("b.backup", range).await.unwrap();

@@ -87,15 +87,15 @@ pub async fn compare(
         is_quick,
     };
     let (members, mut partitions) = verifier.find_members().await?;
-    let is_known = |name: &&String| partitions.iter().any(|one| one.topic == **name);
+    let is_known = |name: &&String| partitions.iter().any(|partition| partition.topic == **name);
     if let Some(name) = topics.iter().find(|name| !is_known(name)) {
         let error = base::error::Error::new(Code::NotFound, format!("there is no topic {name}"));
         return Err(error.hint("run `seaworthy topic ls`").into());
     }
-    partitions.retain(|one| topics.is_empty() || topics.contains(&one.topic));
+    partitions.retain(|partition| topics.is_empty() || topics.contains(&partition.topic));
     let state = verifier.compare_state(&members).await;
     let pending: Vec<_> = (partitions.iter())
-        .map(|one| verifier.compare_partition(one, &members))
+        .map(|partition| verifier.compare_partition(partition, &members))
         .collect();
     let compared = futures::stream::iter(pending).buffered(PARTITIONS_MAX);
     Ok((state, compared.collect().await))
@@ -112,13 +112,15 @@ impl Verifier<'_> {
             partitions: true,
         };
         let all = &self.cluster.members;
-        let answers = join_all(all.iter().map(|one| self.ask_state(one, request))).await;
+        let answers = join_all(all.iter().map(|member| self.ask_state(member, request))).await;
         let Some(first) = answers.iter().flatten().next() else {
             let error = answers.into_iter().find_map(Result::err);
             return Err(error.map_or_else(|| Error::local("no members", ""), Error::from));
         };
         let partitions = first.partitions.clone();
-        let failures = answers.into_iter().map(|one| one.err().map(|e| e.message));
+        let failures = answers
+            .into_iter()
+            .map(|answer| answer.err().map(|e| e.message));
         Ok((all.iter().zip(failures).collect(), partitions))
     }
 
@@ -160,7 +162,7 @@ impl Verifier<'_> {
 
     async fn compare_state(&self, members: &Members<'_>) -> Comparison {
         let ask = || self.ask_states(members);
-        let (mut found, _) = self.compare_hashes(ask, |one| &one.hashes).await;
+        let (mut found, _) = self.compare_hashes(ask, |answer| &answer.hashes).await;
         "state".clone_into(&mut found.name);
         if !self.is_quick {
             let request = VerifyRequest {
@@ -171,7 +173,9 @@ impl Verifier<'_> {
             for (member, _) in members.iter().filter(|(_, failure)| failure.is_none()) {
                 let scan = async move {
                     let answer = self.ask_state(member, request).await;
-                    answer.map(|one| one.damage).map_err(|error| error.message)
+                    answer
+                        .map(|answer| answer.damage)
+                        .map_err(|error| error.message)
                 };
                 scans.push((member.name.as_str(), member.role, scan));
             }
@@ -188,7 +192,7 @@ impl Verifier<'_> {
     ) -> (Comparison, Answers<T>) {
         let mut answers = ask().await;
         let newest = answers.values().flatten().flat_map(hashes);
-        let first = newest.map(|one| one.index).max().unwrap_or_default();
+        let first = newest.map(|hash| hash.index).max().unwrap_or_default();
         for _ in 1..ROUNDS_MAX {
             let found = at_common_entry(&answers, hashes, first);
             if !found.not_verified.values().any(|why| *why == Behind) {
@@ -256,11 +260,17 @@ impl Verifier<'_> {
 
     async fn compare_replicas(&self, members: &Members<'_>, group: u64) -> Comparison {
         let ask = || self.ask_replicas(members, group);
-        let (mut found, mut answers) = self.compare_hashes(ask, |one| &one.hashes).await;
+        let (mut found, mut answers) = self.compare_hashes(ask, |answer| &answer.hashes).await;
         answers.retain(|name, _| found.hashes.contains_key(name));
         let replicas = || answers.values().flatten();
-        let start = replicas().map(|one| one.start_offset).max().unwrap_or(0);
-        let end = replicas().map(|one| one.end_offset).min().unwrap_or(0);
+        let start = replicas()
+            .map(|replica| replica.start_offset)
+            .max()
+            .unwrap_or(0);
+        let end = replicas()
+            .map(|replica| replica.end_offset)
+            .min()
+            .unwrap_or(0);
         if self.is_quick || start >= end {
             return found;
         }
@@ -321,8 +331,8 @@ fn at_common_entry<T>(
 ) -> Comparison {
     let mut counts: BTreeMap<Index, usize> = BTreeMap::new();
     let all = answers.values().flatten().flat_map(hashes);
-    for one in all.filter(|one| one.index >= first) {
-        *counts.entry(one.index).or_default() += 1;
+    for hash in all.filter(|hash| hash.index >= first) {
+        *counts.entry(hash.index).or_default() += 1;
     }
     let best = counts
         .into_iter()
@@ -335,10 +345,11 @@ fn at_common_entry<T>(
         let answer = answer.as_ref().map_err(|why| Other(why.clone()));
         let hash = answer.and_then(|answer| {
             let mut all = hashes(answer).iter();
-            all.find(|one| Some(one.index) == found.index).ok_or(Behind)
+            all.find(|hash| Some(hash.index) == found.index)
+                .ok_or(Behind)
         });
         match hash {
-            Ok(one) => drop(found.hashes.insert(name.clone(), one.hash.clone())),
+            Ok(hash) => drop(found.hashes.insert(name.clone(), hash.hash.clone())),
             Err(why) => drop(found.not_verified.insert(name.clone(), why)),
         };
     }

@@ -286,11 +286,11 @@ fn share_for(
 fn members(config: &Config, incarnation: Incarnation) -> Vec<Member> {
     let me = config.as_member();
     let others = config.cluster.members.iter();
-    let others = others.filter(|one| one.name != config.name).cloned();
-    let member = |one: base::config::MemberConfig| Member {
-        name: one.name,
-        peer: one.peer,
-        http: one.http,
+    let others = others.filter(|member| member.name != config.name).cloned();
+    let member = |member: base::config::MemberConfig| Member {
+        name: member.name,
+        peer: member.peer,
+        http: member.http,
         ..Member::default()
     };
     let first = Member {

@@ -117,7 +117,11 @@ async fn download(
     mut restorer: Restorer,
 ) -> Result<Restorer, Error> {
     for group in restorer.groups() {
-        let Some(stored) = topics.partitions.iter().find(|one| one.group == group) else {
+        let Some(stored) = topics
+            .partitions
+            .iter()
+            .find(|partition| partition.group == group)
+        else {
             continue;
         };
         let mut reader = topics.reader(stored);

@@ -121,8 +121,8 @@ impl RecoverySource {
     fn find_data_key(&self, store: &Store) -> Result<Option<DataKey>, String> {
         let cluster = state::ClusterState::load(store).map_err(|error| error.to_string())?;
         let mut failure = None;
-        for one in &self.candidates {
-            match own_data_key(&one.dir, one.member, &cluster) {
+        for candidate in &self.candidates {
+            match own_data_key(&candidate.dir, candidate.member, &cluster) {
                 Ok(None) => {}
                 Err(error) => failure = Some(error),
                 found => return found,
@@ -144,9 +144,9 @@ impl RecoverySource {
     fn event_message(&self, name: &str) -> String {
         let dirs = self.candidates.iter();
         let dirs: Vec<String> = dirs
-            .map(|one| match one.damage {
-                None => format!("{} (member {})", one.dir.display(), one.member),
-                Some(_) => format!("{} (without an intact log)", one.dir.display()),
+            .map(|candidate| match candidate.damage {
+                None => format!("{} (member {})", candidate.dir.display(), candidate.member),
+                Some(_) => format!("{} (without an intact log)", candidate.dir.display()),
             })
             .collect();
         let (dirs, voters) = (dirs.join(", "), self.voters.len());
@@ -172,8 +172,11 @@ impl RecoverySource {
         read: impl FnOnce(&BTreeMap<GroupId, Vec<SurvivingReplica>>) -> T,
     ) -> Result<T, String> {
         let mut groups: BTreeMap<GroupId, Vec<SurvivingReplica>> = BTreeMap::new();
-        let intact = self.candidates.iter().filter(|one| one.damage.is_none());
-        let intact = intact.map(|one| (Dirs::new(&one.dir), Some(one.member)));
+        let intact = self
+            .candidates
+            .iter()
+            .filter(|candidate| candidate.damage.is_none());
+        let intact = intact.map(|candidate| (Dirs::new(&candidate.dir), Some(candidate.member)));
         let damaged = self.damaged.iter().filter(|dirs| dirs.groups_log.is_dir());
         let all = intact.chain(damaged.map(|dirs| (dirs.clone(), None)));
         for (dirs, member) in all.clone() {
@@ -195,8 +198,11 @@ impl RecoverySource {
 /// Whether `candidates` have the intact logs of a majority of `voters`, and no better data.
 fn is_majority(candidates: &[Candidate], voters: &[NodeId]) -> bool {
     let present = voters.iter();
-    let present = present.filter(|id| candidates.iter().any(|one| one.member == **id));
-    present.count() > voters.len() / 2 && candidates.iter().all(|one| one.damage.is_none())
+    let present = present.filter(|id| candidates.iter().any(|candidate| candidate.member == **id));
+    present.count() > voters.len() / 2
+        && candidates
+            .iter()
+            .all(|candidate| candidate.damage.is_none())
 }
 
 /// Gives the files in an old directory to its owner. A damaged one must not end the recovery.
@@ -205,7 +211,7 @@ fn restore_owner(dir: &Path, candidates: &[Candidate]) -> Result<(), String> {
         Err(error)
             if candidates
                 .iter()
-                .all(|one| one.dir != dir || one.damage.is_some()) =>
+                .all(|candidate| candidate.dir != dir || candidate.damage.is_some()) =>
         {
             tracing::warn!(%error, "files of a damaged directory may have another owner now");
             Ok(())
@@ -230,8 +236,10 @@ fn replicas_in(
     }
     let opened = Wal::open(&dirs.groups_log, wal_options(knobs));
     let (_, recovered) = opened.map_err(|error| format!("the log of its partitions: {error}"))?;
-    let owner = recovered.genesis.filter(|one| one.cluster_id == cluster);
-    let owner = owner.filter(|one| member.is_none_or(|member| member == one.node_id));
+    let owner = recovered
+        .genesis
+        .filter(|genesis| genesis.cluster_id == cluster);
+    let owner = owner.filter(|genesis| member.is_none_or(|member| member == genesis.node_id));
     let owner = owner.ok_or("the log of its partitions is that of another member or cluster")?;
     let replicas = recovered.groups.into_iter().map(|(group, log)| {
         let mark = log.snapshot.unwrap_or_default();
@@ -247,7 +255,9 @@ fn replicas_in(
         (group, replica)
     });
     // A member that was added has nothing before its first snapshot.
-    Ok(replicas.filter(|(_, one)| one.last.1 > Index(0)).collect())
+    Ok(replicas
+        .filter(|(_, replica)| replica.last.1 > Index(0))
+        .collect())
 }
 
 /// The data key in the share of the manager whose data directory is `dir`.
@@ -289,45 +299,53 @@ pub fn compare(
     let mut unusable = Vec::new();
     for dir in dirs {
         match open(dir, knobs) {
-            Ok(one) => opened.push(one),
+            Ok(directory) => opened.push(directory),
             Err(reason) => unusable.push((dir.clone(), reason)),
         }
     }
     if let [first, rest @ ..] = &opened[..] {
         let first = &first.candidate;
-        let others = rest.iter().map(|one| &one.candidate);
+        let others = rest.iter().map(|directory| &directory.candidate);
         check_same_cluster(first, others)?;
     }
-    opened.sort_by_key(|one| std::cmp::Reverse(one.candidate.last));
+    opened.sort_by_key(|directory| std::cmp::Reverse(directory.candidate.last));
     let (mut best, mut candidates, mut locks) = (None, Vec::new(), Vec::new());
-    for one in opened {
+    for directory in opened {
         // Also if it is not the best: a log that has lost entries does not count for a majority.
-        let data = recover(&Dirs::new(&one.candidate.dir), knobs, one.data, journal);
+        let data = recover(
+            &Dirs::new(&directory.candidate.dir),
+            knobs,
+            directory.data,
+            journal,
+        );
         let checked = data.map_err(|error| error.reason()).and_then(|data| {
             if best.is_none() {
-                best = Some(Source::of_member(data, one.candidate.committed)?);
+                best = Some(Source::of_member(data, directory.candidate.committed)?);
             }
             Ok(())
         });
         match checked {
             Ok(()) => {
-                locks.push(one.lock);
-                candidates.push(one.candidate);
+                locks.push(directory.lock);
+                candidates.push(directory.candidate);
             }
-            Err(why) => unusable.push((one.candidate.dir, why)),
+            Err(why) => unusable.push((directory.candidate.dir, why)),
         }
     }
     let mut damaged = Vec::new();
     for (dir, _) in &unusable {
-        if let Some((one, lock)) = open_damaged(dir, knobs) {
-            damaged.push(one);
+        if let Some((directory, lock)) = open_damaged(dir, knobs) {
+            damaged.push(directory);
             locks.push(lock);
         }
     }
     let voters = best.as_ref().map_or(Ok(Vec::new()), Source::voters)?;
     let intact = (candidates.first(), is_majority(&candidates, &voters));
     let salvaged = best_damaged(&damaged, intact, &mut unusable, knobs);
-    let damaged: Vec<Dirs> = damaged.into_iter().map(|one| one.dirs).collect();
+    let damaged: Vec<Dirs> = damaged
+        .into_iter()
+        .map(|directory| directory.dirs)
+        .collect();
     for dir in dirs.iter().filter(|dir| is_of_manager(&Dirs::new(dir))) {
         restore_owner(dir, &candidates)?;
     }
@@ -344,7 +362,7 @@ pub fn compare(
         return Err(format!("no data directory can be used: {reasons}"));
     };
     for (dir, why) in &mut unusable {
-        let has_partitions = |one: &Dirs| one.root == *dir && one.groups_log.is_dir();
+        let has_partitions = |dirs: &Dirs| dirs.root == *dir && dirs.groups_log.is_dir();
         if damaged.iter().any(has_partitions) {
             why.push_str(" (only its partitions and key file can be used)");
         }
@@ -399,10 +417,10 @@ fn best_damaged(
 ) -> Result<Option<(Candidate, Source)>, String> {
     let mut salvaged = Vec::new();
     for (dir, why) in unusable {
-        let Some(one) = damaged.iter().find(|one| one.dirs.root == *dir) else {
+        let Some(directory) = damaged.iter().find(|directory| directory.dirs.root == *dir) else {
             continue;
         };
-        let found = match salvage(&one.dirs, one.member, knobs) {
+        let found = match salvage(&directory.dirs, directory.member, knobs) {
             Ok(found) => found,
             Err(error) => {
                 let advice = "if it has a directory damaged-*, give that one, too";
@@ -422,7 +440,7 @@ fn best_damaged(
         salvaged.push((candidate, found.source));
     }
     // The one that is most likely to show that the intact logs are older copies comes first.
-    salvaged.sort_by_key(|(one, _)| std::cmp::Reverse((one.committed, one.last)));
+    salvaged.sort_by_key(|(candidate, _)| std::cmp::Reverse((candidate.committed, candidate.last)));
     let mut best: Option<(Candidate, Source)> = None;
     for (candidate, source) in salvaged {
         let other = best.as_ref().map(|(other, _)| other).or(intact);
@@ -446,12 +464,12 @@ fn check_same_cluster<'a>(
     first: &Candidate,
     mut others: impl Iterator<Item = &'a Candidate>,
 ) -> Result<(), String> {
-    let Some(other) = others.find(|one| one.cluster != first.cluster) else {
+    let Some(other) = others.find(|candidate| candidate.cluster != first.cluster) else {
         return Ok(());
     };
-    let (one, two) = (first.dir.display(), other.dir.display());
+    let (first_dir, two) = (first.dir.display(), other.dir.display());
     Err(format!(
-        "{one} belongs to cluster {}, and {two} to cluster {}: give only the directories of one cluster",
+        "{first_dir} belongs to cluster {}, and {two} to cluster {}: give only the directories of one cluster",
         first.cluster, other.cluster
     ))
 }
@@ -526,7 +544,8 @@ mod tests {
                 &knobs,
             );
             let replicas = replicas.ok()?.into_iter();
-            let summary = replicas.map(|(group, one)| (group.0, one.last.1.0, one.entries.len()));
+            let summary =
+                replicas.map(|(group, replica)| (group.0, replica.last.1.0, replica.entries.len()));
             Some(Vec::from_iter(summary))
         };
         let dirs = Dirs::new(home.path());

@@ -116,8 +116,8 @@ pub(super) fn change_conf(conf: &mut ConfState, entry: &Entry) -> Result<(), Str
     let change = <ConfChange as Message>::decode(entry.data.clone());
     let change = change.map_err(|error| format!("entry {}: {error}", entry.index))?;
     let id = change.node_id;
-    conf.voters.retain(|one| *one != id);
-    conf.learners.retain(|one| *one != id);
+    conf.voters.retain(|voter| *voter != id);
+    conf.learners.retain(|learner| *learner != id);
     match change.get_change_type() {
         ConfChangeType::AddNode => conf.voters.push(id),
         ConfChangeType::AddLearnerNode => conf.learners.push(id),

@@ -82,8 +82,8 @@ impl Source {
 
     /// Term of the entry at `index`, which is the last one of the state or a later one.
     pub(super) fn term_at(&self, index: Index) -> Term {
-        let entry = self.entries.iter().find(|one| one.index == index.0);
-        entry.map_or(self.state.applied.1, |one| Term(one.term))
+        let entry = self.entries.iter().find(|entry| entry.index == index.0);
+        entry.map_or(self.state.applied.1, |entry| Term(entry.term))
     }
 
     /// The voters after the last entry.
@@ -133,17 +133,20 @@ pub(super) fn salvage(
 ) -> Result<Salvaged, String> {
     let (owner, log) = readable_log(dirs, knobs);
     let member = owner.or(member);
-    let state = newest_state(dirs, member.map(|one| one.cluster), knobs)?;
+    let state = newest_state(dirs, member.map(|member| member.cluster), knobs)?;
     let (applied, term) = state.applied;
     let continues = term_at(&log, applied) == Some(term) || continues_snapshot(&log, applied, term);
     let log = if continues { log } else { GroupLog::default() };
     let mut earlier: Vec<Entry> = log.entries.into_iter().map(from_wal).collect();
-    let mut entries = earlier.split_off(earlier.partition_point(|one| one.index <= applied.0));
-    if entries.first().is_some_and(|one| one.index > applied.0 + 1) {
+    let mut entries = earlier.split_off(earlier.partition_point(|entry| entry.index <= applied.0));
+    if entries
+        .first()
+        .is_some_and(|entry| entry.index > applied.0 + 1)
+    {
         entries.clear();
     }
     let commit = log.hard_state.unwrap_or_default().commit;
-    let certain = entries.partition_point(|one| one.index <= commit.0);
+    let certain = entries.partition_point(|entry| entry.index <= commit.0);
     let committed_ms = first_time(earlier.iter().chain(&entries[..certain]).rev());
     Ok(Salvaged {
         source: Source {
@@ -151,7 +154,7 @@ pub(super) fn salvage(
             entries,
             committed_ms,
         },
-        member: member.map_or(NodeId(0), |one| one.id),
+        member: member.map_or(NodeId(0), |member| member.id),
         committed: Index(applied.0 + certain as u64),
     })
 }

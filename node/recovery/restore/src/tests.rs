@@ -268,7 +268,9 @@ async fn without_a_majority_the_loss_begins_after_the_last_committed_entry() {
     assert_eq!(keys(&recovered.handle).await, 2);
     let cluster = recovered.handle.cluster();
     let mut events = cluster.events.values();
-    let event = events.find(|one| one.kind == "cluster.recovered").unwrap();
+    let event = events
+        .find(|event| event.kind == "cluster.recovered")
+        .unwrap();
     let accepted = format!("writes after entry {} was accepted", loss.after);
     let message = &event.message;
     assert!(message.contains(&accepted) && message.contains(dirs[0].to_str().unwrap()));
@@ -300,7 +302,11 @@ async fn a_log_that_lost_entries_does_not_count_for_a_majority() {
 
     let journal = real::env("test").unwrap().journal;
     let source = compare(&[dir.clone(), reverted], &Knobs::default(), &journal).unwrap();
-    let usable: Vec<&PathBuf> = source.candidates.iter().map(|one| &one.dir).collect();
+    let usable: Vec<&PathBuf> = source
+        .candidates
+        .iter()
+        .map(|candidate| &candidate.dir)
+        .collect();
     assert_eq!(usable, [&dir]);
     let why = &source.unusable[0].1;
     assert!(why.contains("lost entries after a sync"), "{why}");

@@ -94,8 +94,9 @@ impl Catalog {
             .view
             .services
             .values()
-            .filter(|one| !one.removing);
-        let services = services.map(|one| format!("{SERVICE_PREFIX}{}", one.current.spec.name));
+            .filter(|service| !service.removing);
+        let services =
+            services.map(|service| format!("{SERVICE_PREFIX}{}", service.current.spec.name));
         let secrets = cluster
             .fleet
             .secrets

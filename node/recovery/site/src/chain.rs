@@ -36,7 +36,11 @@ pub(crate) async fn observe(context: &Context, peer: &mut Peer<'_>) -> Result<()
     let (state, epoch) = (peer.check_pair(&source)?, context.site.state.epoch);
     let heard_ms = context.handle.site().and_then(|site| site.source_heard_ms);
     let silence_ms = context.env.clock.wall_ms().abs_diff(heard_ms.unwrap_or(0));
-    if silence_ms >= CONTACT_INTERVAL_MS || state.failover.is_some_and(|one| one.epoch > epoch) {
+    if silence_ms >= CONTACT_INTERVAL_MS
+        || state
+            .failover
+            .is_some_and(|failover| failover.epoch > epoch)
+    {
         context.commit(SiteChange::Observe(state)).await?;
     }
     Ok(())

@@ -36,7 +36,10 @@ async fn check(context: &Context) -> Result<(), Error> {
     let (Some(lease_ms), Some(synced_ms)) = (site.lease_ms, site.synced_ms) else {
         return Ok(());
     };
-    let is_automatic = site.witness.iter().any(|one| one.loss_max_ms.is_some());
+    let is_automatic = site
+        .witness
+        .iter()
+        .any(|witness| witness.loss_max_ms.is_some());
     let is_silent = answer.position == Position::of(site)
         && answer.idle_ms >= lease_ms
         && clock.wall_ms().saturating_sub(synced_ms) >= lease_ms

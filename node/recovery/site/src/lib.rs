@@ -242,7 +242,10 @@ impl Problems {
         }
         self.since = None;
         let problem = error.map(|error| {
-            let text = error.message.chars().filter(|one| !one.is_control());
+            let text = error
+                .message
+                .chars()
+                .filter(|character| !character.is_control());
             text.take(PROBLEM_LEN_MAX).collect::<String>()
         });
         let known = context.handle.site().and_then(|site| {

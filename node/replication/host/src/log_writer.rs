@@ -241,7 +241,7 @@ impl LogWriter {
         if self.running.is_some() || self.queue.is_empty() || self.has_failed {
             return None;
         }
-        if self.queue.iter().all(|one| one.records.is_empty()) {
+        if self.queue.iter().all(|write| write.records.is_empty()) {
             assert_eq!(self.queued_bytes, 0, "entries would count as durable");
             return Some(merge_batch(self.queue.drain(..).collect(), Duration::ZERO));
         }
@@ -257,7 +257,7 @@ impl LogWriter {
         let mut batch: Vec<PendingWrite> = self.queue.drain(..).collect();
         let records: Vec<Record> = batch
             .iter_mut()
-            .flat_map(|one| std::mem::take(&mut one.records))
+            .flat_map(|write| std::mem::take(&mut write.records))
             .collect();
         let wal = Arc::clone(&self.wal);
         let clock = self.clock.clone();
@@ -312,8 +312,8 @@ impl LogWriter {
                 // Without its records, the batch would count as durable at the next start.
                 assert!(batch.iter().any(|write| !write.records.is_empty()));
                 self.queued_bytes += bytes;
-                for one in batch.into_iter().rev() {
-                    self.queue.push_front(one);
+                for write in batch.into_iter().rev() {
+                    self.queue.push_front(write);
                 }
                 self.paused_until = Some(self.clock.now().plus(FULL_PAUSE));
                 if !std::mem::replace(&mut self.full_warned, true) {
@@ -491,10 +491,10 @@ fn check_write(write: &Write) {
 /// Combines the results of a batch.
 fn merge_batch(batch: Vec<PendingWrite>, took: Duration) -> Persisted {
     let mut numbers = BTreeMap::new();
-    for one in batch.into_iter().filter(|one| one.number != 0) {
+    for write in batch.into_iter().filter(|write| write.number != 0) {
         // The last number stands for all earlier ones.
-        assert!(numbers.get(&one.group) < Some(&one.number));
-        numbers.insert(one.group, one.number);
+        assert!(numbers.get(&write.group) < Some(&write.number));
+        numbers.insert(write.group, write.number);
     }
     Persisted { numbers, took }
 }

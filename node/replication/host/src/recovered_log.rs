@@ -92,7 +92,10 @@ fn build_with_skipped(
     // unless the state still needs it.
     let first = group.entries.first().map(|first| {
         let index = Index(first.index.0 - skipped.len() as u64);
-        (index, skipped.first().map_or(first.term, |one| one.term))
+        (
+            index,
+            skipped.first().map_or(first.term, |entry| entry.term),
+        )
     });
     let base = match first {
         Some((index, _)) if index.0 == applied.0.0 + 1 => applied,
@@ -101,7 +104,7 @@ fn build_with_skipped(
     };
     let mut log = Log::new(base, [], hard_state, conf);
     let skipped = skipped.iter().skip(usize::from(first == Some(base)));
-    log.append_released(skipped.map(|one| (one.term, one.payload_bytes)));
+    log.append_released(skipped.map(|entry| (entry.term, entry.payload_bytes)));
     let entries = group.entries.into_iter();
     log.append(entries.filter(|entry| entry.index > base.0).map(from_wal));
     log

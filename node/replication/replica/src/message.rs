@@ -339,7 +339,7 @@ impl RaftMessage {
             kind,
             MessageType::MsgReadIndex | MessageType::MsgReadIndexResp
         );
-        if is_read && !matches!(self.entries.as_slice(), [one] if is_read_request(one)) {
+        if is_read && !matches!(self.entries.as_slice(), [entry] if is_read_request(entry)) {
             return wrong("needs exactly one request id");
         }
         if !is_read && !self.may_have_log_entries() && !self.entries.is_empty() {
@@ -405,7 +405,7 @@ impl TryFrom<RaftMessage> for Message {
         }
         let snapshot = wire
             .snapshot
-            .map(|one| snapshot_from_wire(one, wire.term))
+            .map(|snapshot| snapshot_from_wire(snapshot, wire.term))
             .transpose()?;
         Ok(Message {
             msg_type: wire.kind,
@@ -466,7 +466,9 @@ fn is_valid_payload(entry: &WireEntry) -> bool {
                 let steps = &change.changes;
                 (0..=2).contains(&change.transition)
                     && steps.len() <= MEMBERS_LEN_MAX
-                    && steps.iter().all(|one| known(one.change_type, one.node_id))
+                    && steps
+                        .iter()
+                        .all(|step| known(step.change_type, step.node_id))
             })
         }
     }

@@ -189,7 +189,9 @@ impl Merger {
             }
             let keys = &table.metadata.key_range;
             // Fjall drops all tables with only such keys.
-            let mut others = version.iter_tables().filter(|one| one.id() != table.id());
+            let mut others = version
+                .iter_tables()
+                .filter(|other| other.id() != table.id());
             if others.any(|other| keys.contains_range(&other.metadata.key_range)) {
                 continue;
             }

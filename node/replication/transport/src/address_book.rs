@@ -55,10 +55,10 @@ impl AddressBook {
     /// The addresses to try for `id`, in this order.
     pub(super) fn candidates(&self, id: NodeId, address: &PeerAddress) -> Vec<String> {
         let book = self.lock();
-        let found = book.get(&id).map_or("", |one| &one.found);
+        let found = book.get(&id).map_or("", |entry| &entry.found);
         let mut all: Vec<String> = Vec::new();
         for place in [found, &address.peer, &address.listed] {
-            if !place.is_empty() && !all.iter().any(|one| one == place) {
+            if !place.is_empty() && !all.iter().any(|known| known == place) {
                 all.push(place.to_owned());
             }
         }
@@ -96,7 +96,7 @@ impl AddressBook {
         let book = self.lock();
         let refused = book.iter();
         refused
-            .filter_map(|(id, one)| Some((*id, one.refusal.clone()?)))
+            .filter_map(|(id, entry)| Some((*id, entry.refusal.clone()?)))
             .collect()
     }
 
@@ -105,7 +105,7 @@ impl AddressBook {
         let book = self.lock();
         let known = book.iter();
         known
-            .filter_map(|(id, one)| Some((*id, one.release.clone()?)))
+            .filter_map(|(id, entry)| Some((*id, entry.release.clone()?)))
             .collect()
     }
 
@@ -113,7 +113,7 @@ impl AddressBook {
     pub(super) fn found(&self, id: NodeId) -> String {
         let book = self.lock();
         book.get(&id)
-            .map(|one| one.found.clone())
+            .map(|entry| entry.found.clone())
             .unwrap_or_default()
     }
 
@@ -122,9 +122,9 @@ impl AddressBook {
         let book = self.lock();
         let confirmed = book
             .iter()
-            .filter(|(_, one)| one.found == one.advertised.peer);
+            .filter(|(_, entry)| entry.found == entry.advertised.peer);
         confirmed
-            .map(|(id, one)| (*id, one.advertised.clone()))
+            .map(|(id, entry)| (*id, entry.advertised.clone()))
             .collect()
     }
 }

@@ -175,24 +175,25 @@ impl Outgoing<'_> {
         }
         let part = usize::try_from(shared.knobs.append_bytes_max).unwrap_or(usize::MAX);
         let end = connection.writer.buffered_len().saturating_add(part);
-        for one in batch.drain(..) {
-            let has_entries = !one.1.entries.is_empty();
-            let is_append = one.1.get_msg_type() == MessageType::MsgAppend;
+        for queued in batch.drain(..) {
+            let has_entries = !queued.1.entries.is_empty();
+            let is_append = queued.1.get_msg_type() == MessageType::MsgAppend;
             if is_append && (has_entries || !appends.is_empty()) {
-                drop_superseded(appends, &one);
-                appends.push_back(one);
-            } else if has_entries && one.1.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+                drop_superseded(appends, &queued);
+                appends.push_back(queued);
+            } else if has_entries
+                && queued.1.get_msg_type() == MessageType::MsgRequestPreVoteResponse
             {
                 // Entries of a member without state for a candidate are as large as an append.
-                appends.push_back(one);
+                appends.push_back(queued);
             } else {
-                push(shared, id, connection, &one);
+                push(shared, id, connection, &queued);
             }
         }
         while connection.writer.buffered_len() < end
-            && let Some(one) = appends.pop_front()
+            && let Some(queued) = appends.pop_front()
         {
-            push(shared, id, connection, &one);
+            push(shared, id, connection, &queued);
         }
     }
 }
@@ -206,11 +207,11 @@ async fn write(
     outgoing: &mut [Outgoing<'_>; 2],
 ) -> Result<(), frame::Error> {
     loop {
-        for one in &mut *outgoing {
-            one.buffer(shared, id, connection);
+        for queue in &mut *outgoing {
+            queue.buffer(shared, id, connection);
         }
         connection.writer.flush(|| shared.idle()).await?;
-        if outgoing.iter().all(|one| one.appends.is_empty()) {
+        if outgoing.iter().all(|queue| queue.appends.is_empty()) {
             return Ok(());
         }
     }
@@ -226,7 +227,8 @@ fn drop_superseded(
     appends: &mut VecDeque<(GroupId, Message)>,
     (group, newer): &(GroupId, Message),
 ) {
-    appends.retain(|(of, one)| of != group || one.term == newer.term && one.index < newer.index);
+    appends
+        .retain(|(of, older)| of != group || older.term == newer.term && older.index < newer.index);
 }
 
 /// Buffers one message. If it cannot be sent, the replica is notified, and the connection stays
@@ -272,7 +274,7 @@ mod tests {
             waiting.push_back((group, message));
             let left = waiting
                 .iter()
-                .map(|(group, one)| (group.0, one.term, one.index));
+                .map(|(group, message)| (group.0, message.term, message.index));
             left.collect::<Vec<_>>()
         };
         let other = GroupId(7);

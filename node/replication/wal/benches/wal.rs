@@ -14,7 +14,7 @@ const ENTRY: usize = 256;
 const SEGMENT: u64 = 16 << 20;
 
 fn entries(from: u64, count: u64) -> Record {
-    let one = |index| Entry {
+    let entry = |index| Entry {
         index: Index(index),
         term: Term(1),
         data: vec![index as u8; ENTRY].into(),
@@ -22,7 +22,7 @@ fn entries(from: u64, count: u64) -> Record {
     };
     Record::Entries {
         group: GroupId(0),
-        entries: (from..from + count).map(one).collect(),
+        entries: (from..from + count).map(entry).collect(),
     }
 }
 

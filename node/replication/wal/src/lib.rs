@@ -490,13 +490,13 @@ impl Wal {
     }
 
     pub fn stats(&self) -> Stats {
-        let live: u64 = self.segments.iter().map(|one| one.bytes).sum();
+        let live: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
         Stats {
             bytes: live + self.prepared.len() as u64 * self.options.segment_bytes,
             segments: self.segments.len(),
             prepared: self.prepared.len(),
-            first_segment: self.segments.front().map_or(0, |one| one.number),
-            last_segment: self.segments.back().map_or(0, |one| one.number),
+            first_segment: self.segments.front().map_or(0, |segment| segment.number),
+            last_segment: self.segments.back().map_or(0, |segment| segment.number),
             batch: Batch(self.next_batch - 1),
             synced: Batch(self.synced),
             syncs: self.syncs,
@@ -506,7 +506,7 @@ impl Wal {
     /// The snapshot mark of `group`, and the bytes that the log has at least after that entry.
     pub fn bytes_after_mark(&self, group: GroupId) -> (Index, u64) {
         let (mark, segment) = self.retention.segment_after_mark(group);
-        let newest = self.segments.back().map_or(0, |one| one.number);
+        let newest = self.segments.back().map_or(0, |segment| segment.number);
         let whole = segment.and_then(|segment| newest.checked_sub(segment + 1));
         let bytes = |whole| whole * self.options.segment_bytes + self.tail * SECTOR as u64;
         (mark, whole.map_or(0, bytes))
@@ -545,7 +545,7 @@ impl Wal {
     /// they will begin.
     fn prepare_segments(&mut self, sectors: u64) -> Result<u64, Error> {
         if self.fits(sectors) {
-            return Ok(self.segments.back().map_or(0, |one| one.number));
+            return Ok(self.segments.back().map_or(0, |segment| segment.number));
         }
         let each = self.options.segment_bytes / SECTOR as u64;
         let needed = sectors.div_ceil(each);
@@ -554,12 +554,15 @@ impl Wal {
             let spare = self.poison_on_error(made)?;
             self.adopt_spare(spare)?;
         }
-        Ok(self.prepared.front().map_or(0, |one| one.number))
+        Ok(self.prepared.front().map_or(0, |segment| segment.number))
     }
 
     /// True if the current segment has room for `sectors`.
     fn fits(&self, sectors: u64) -> bool {
-        let room = self.segments.back().map(|one| one.bytes / SECTOR as u64);
+        let room = self
+            .segments
+            .back()
+            .map(|segment| segment.bytes / SECTOR as u64);
         room.is_some_and(|room| self.tail + sectors <= room)
     }
 
@@ -627,7 +630,7 @@ impl Wal {
     fn sync_now(&mut self) -> io::Result<()> {
         // After a failed sync the kernel may have dropped the data, and report success now.
         assert!(self.poisoned.is_none());
-        for segment in self.segments.iter_mut().filter(|one| one.dirty) {
+        for segment in self.segments.iter_mut().filter(|segment| segment.dirty) {
             segment.file.sync()?;
             segment.dirty = false;
         }
@@ -635,7 +638,7 @@ impl Wal {
         self.synced = self.next_batch - 1;
         // Before the sync is reported: otherwise the loss of a whole new segment would go
         // undetected.
-        let newest = self.segments.back().map_or(0, |one| one.number);
+        let newest = self.segments.back().map_or(0, |segment| segment.number);
         if newest != self.anchor.claim().newest_segment {
             self.write_anchor()?;
         }
@@ -651,18 +654,18 @@ impl Wal {
         assert!(first.is_none_or(|first| first.number >= old.first_segment));
         self.anchor.write(Claim {
             sequence: 0,
-            first_segment: first.map_or(old.first_segment, |one| one.number),
-            first_batch: first.map_or(old.first_batch, |one| one.first_batch),
-            newest_segment: self.segments.back().map_or(0, |one| one.number),
+            first_segment: first.map_or(old.first_segment, |segment| segment.number),
+            first_batch: first.map_or(old.first_batch, |segment| segment.first_batch),
+            newest_segment: self.segments.back().map_or(0, |segment| segment.number),
             synced: self.synced,
-            newest_bytes: self.segments.back().map_or(0, |one| one.bytes),
+            newest_bytes: self.segments.back().map_or(0, |segment| segment.bytes),
         })
     }
 
     /// The number of the next segment to prepare.
     fn next_number(&self) -> u64 {
-        let live = self.segments.back().map(|one| one.number + 1);
-        let ready = self.prepared.back().map(|one| one.number + 1);
+        let live = self.segments.back().map(|segment| segment.number + 1);
+        let ready = self.prepared.back().map(|segment| segment.number + 1);
         let first = self.anchor.claim().first_segment;
         ready.or(live).unwrap_or(first)
     }

@@ -56,8 +56,12 @@ impl Wal {
             return Ok(None);
         };
         // A chain of batches can only be read from its beginning.
-        let mut whole = self.segments.iter().rev().filter(|one| !one.chained);
-        let Some(start) = whole.find(|one| one.number <= oldest.segment) else {
+        let mut whole = self
+            .segments
+            .iter()
+            .rev()
+            .filter(|segment| !segment.chained);
+        let Some(start) = whole.find(|segment| segment.number <= oldest.segment) else {
             return Ok(None);
         };
         let start = Claim {
@@ -185,7 +189,7 @@ impl Collector {
                 // The newest batch counts, as after opening.
                 let place = usize::try_from(entry.index.0 - self.first.0);
                 let place = place.unwrap_or(usize::MAX).min(self.entries.len());
-                let replaced = self.entries.drain(place..).map(|one| data_bytes(&one));
+                let replaced = self.entries.drain(place..).map(|entry| data_bytes(&entry));
                 self.bytes -= replaced.sum::<u64>();
                 self.bytes += data_bytes(&entry);
                 self.entries.push(detached(entry));

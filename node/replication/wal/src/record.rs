@@ -87,16 +87,16 @@ pub enum Record {
 impl fmt::Display for Record {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Record::Genesis(one) => write!(
+            Record::Genesis(genesis) => write!(
                 out,
                 "genesis: cluster {}, node {}, incarnation {}, {} extra bytes",
-                one.cluster_id,
-                one.node_id,
-                one.incarnation,
-                one.extra.len()
+                genesis.cluster_id,
+                genesis.node_id,
+                genesis.incarnation,
+                genesis.extra.len()
             ),
             Record::Entries { group, entries } => {
-                let bytes: usize = entries.iter().map(|one| one.data.len()).sum();
+                let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
                 let first = entries.first().cloned().unwrap_or_default();
                 let last = entries.last().cloned().unwrap_or_default();
                 write!(out, "{group}: entries {}..={} ", first.index, last.index)?;
@@ -163,24 +163,24 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) -> Result<(), DecodeError> {
 
 fn encode_body(record: &Record, out: &mut Vec<u8>) {
     match record {
-        Record::Genesis(one) => {
+        Record::Genesis(genesis) => {
             out.push(GENESIS);
             put_varint(out, 0);
-            put_varint(out, one.cluster_id.0);
-            put_varint(out, one.node_id.0);
-            put_varint(out, one.incarnation.0);
-            put_bytes(out, &one.extra);
+            put_varint(out, genesis.cluster_id.0);
+            put_varint(out, genesis.node_id.0);
+            put_varint(out, genesis.incarnation.0);
+            put_bytes(out, &genesis.extra);
         }
         Record::Entries { group, entries } => {
             out.push(ENTRIES);
             put_varint(out, group.0);
-            put_varint(out, entries.first().map_or(0, |one| one.index.0));
+            put_varint(out, entries.first().map_or(0, |entry| entry.index.0));
             put_varint(out, entries.len() as u64);
-            for one in entries {
-                put_varint(out, one.term.0);
-                out.push(one.kind);
-                put_bytes(out, &one.context);
-                put_bytes(out, &one.data);
+            for entry in entries {
+                put_varint(out, entry.term.0);
+                out.push(entry.kind);
+                put_bytes(out, &entry.context);
+                put_bytes(out, &entry.data);
             }
         }
         Record::HardState { group, state } => {
@@ -361,8 +361,8 @@ mod tests {
     }
 
     fn entries() -> impl Strategy<Value = Record> {
-        let one = (any::<u64>(), any::<u8>(), bytes(20), bytes(600));
-        let many = proptest::collection::vec(one, 1..8);
+        let entry = (any::<u64>(), any::<u8>(), bytes(20), bytes(600));
+        let many = proptest::collection::vec(entry, 1..8);
         (any::<u64>(), 1..u64::MAX - 100, many).prop_map(|(group, first, many)| Record::Entries {
             group: GroupId(group),
             entries: (first..)
@@ -421,8 +421,8 @@ mod tests {
         #[test]
         fn records_read_back(records in proptest::collection::vec(record(), 0..10)) {
             let mut out = Vec::new();
-            for one in &records {
-                encode(one, &mut out).unwrap();
+            for record in &records {
+                encode(record, &mut out).unwrap();
             }
             prop_assert_eq!(decode(out.into()).unwrap(), records);
         }
@@ -434,9 +434,9 @@ mod tests {
         }
 
         #[test]
-        fn truncated_or_changed_records_are_refused(one in record(), at in any::<usize>(), flip in 1..=255_u8) {
+        fn truncated_or_changed_records_are_refused(original in record(), at in any::<usize>(), flip in 1..=255_u8) {
             let mut out = Vec::new();
-            encode(&one, &mut out).unwrap();
+            encode(&original, &mut out).unwrap();
             let at = at % out.len();
             prop_assert!(decode(out[..at].to_vec().into()).is_err() || at == 0);
             out[at] ^= flip;

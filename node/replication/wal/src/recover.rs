@@ -109,7 +109,7 @@ impl GroupLog {
             Effect::Unchanged => {}
             Effect::Cleared => self.entries.clear(),
             Effect::TruncatedFrom(index) => {
-                let keep = self.entries.partition_point(|one| one.index < index);
+                let keep = self.entries.partition_point(|entry| entry.index < index);
                 self.entries.truncate(keep);
             }
         }
@@ -153,7 +153,7 @@ impl Wal {
             skipped: tail.into_skipped(),
             verdict: found.verdict,
             segments: wal.segments.len(),
-            bytes: wal.segments.iter().map(|one| one.bytes).sum(),
+            bytes: wal.segments.iter().map(|segment| segment.bytes).sum(),
         };
         Ok((wal, recovered))
     }
@@ -191,7 +191,7 @@ fn repair(dir: Dir, options: Options, found: &Scan, live: Retention) -> io::Resu
     };
     let first = anchor.claim().first_segment;
     let segments = open_segments(&dir, found)?;
-    let next = segments.back().map_or(first, |one| one.number + 1);
+    let next = segments.back().map_or(first, |segment| segment.number + 1);
     remove_unfinished(&dir)?;
     let prepared = open_prepared(&dir, found, next, options.segment_bytes)?;
     dir.sync()?;
@@ -228,27 +228,27 @@ pub(super) fn repair_files(dir: &Dir, found: &Scan) -> io::Result<()> {
     let mut to_clear = found.to_clear.clone();
     to_clear.sort_unstable();
     // Write adjacent sectors together: an unreadable page can only be written as a whole.
-    let behind = |one: &Position, next: &Position| {
-        (one.segment, one.sector + 1) == (next.segment, next.sector)
+    let behind = |position: &Position, next: &Position| {
+        (position.segment, position.sector + 1) == (next.segment, next.sector)
     };
     for row in to_clear.chunk_by(behind) {
         let zeros = vec![0; row.len() * SECTOR];
         handle(dir, &mut files, row[0])?.write_at(&zeros, row[0].offset())?;
     }
     let mut bytes = Vec::new();
-    for one in &found.maybe_unsynced {
+    for batch in &found.maybe_unsynced {
         bytes.clear();
-        bytes.resize(one.count as usize * SECTOR, 0);
-        let file = handle(dir, &mut files, one.place)?;
-        file.read_at(&mut bytes, one.place.offset())?;
+        bytes.resize(batch.count as usize * SECTOR, 0);
+        let file = handle(dir, &mut files, batch.place)?;
+        file.read_at(&mut bytes, batch.place.offset())?;
         // After a failed sync, the kernel may drop a page and read the old one from the disk.
-        if !is_batch(&bytes, one) {
+        if !is_batch(&bytes, batch) {
             return Err(io::Error::other(format!(
                 "batch {} changed while the log was opened: start again",
-                one.batch
+                batch.batch
             )));
         }
-        file.write_at(&bytes, one.place.offset())?;
+        file.write_at(&bytes, batch.place.offset())?;
     }
     files.values().try_for_each(FileHandle::sync)
 }
@@ -279,12 +279,12 @@ fn open_segment(dir: &Dir, number: u64) -> io::Result<FileHandle> {
 }
 
 fn open_segments(dir: &Dir, found: &Scan) -> io::Result<VecDeque<Segment>> {
-    let open = |(number, one): (&u64, &super::scan::ScannedSegment)| {
+    let open = |(number, scanned): (&u64, &super::scan::ScannedSegment)| {
         Ok(Segment {
             number: *number,
-            first_batch: one.first_batch,
-            chained: one.chained,
-            bytes: one.bytes,
+            first_batch: scanned.first_batch,
+            chained: scanned.chained,
+            bytes: scanned.bytes,
             file: open_segment(dir, *number)?,
             dirty: false,
         })
@@ -309,7 +309,7 @@ fn remove_unfinished(dir: &Dir) -> io::Result<()> {
     for name in dir
         .names()?
         .iter()
-        .filter(|one| one.ends_with(TEMPORARY_SUFFIX))
+        .filter(|name| name.ends_with(TEMPORARY_SUFFIX))
     {
         dir.remove(name)?;
     }

@@ -243,7 +243,7 @@ impl Retention {
         let mut restarts = Vec::new();
         if !records
             .iter()
-            .any(|one| matches!(one, Record::SnapshotMark { .. }))
+            .any(|record| matches!(record, Record::SnapshotMark { .. }))
         {
             return restarts;
         }
@@ -310,21 +310,21 @@ impl Retention {
     /// Whether one group could keep segments alive that others do not need.
     pub(super) fn has_many_groups(&self) -> bool {
         let groups = self.groups.values();
-        groups.filter(|one| **one != Group::default()).count() > 1
+        groups.filter(|group| **group != Group::default()).count() > 1
     }
 
     /// Groups with needed entries in segments before `before`.
     pub(super) fn slow_groups(&self, before: u64) -> Vec<SlowGroup> {
         let groups = self.groups.iter();
-        let slow = groups.filter(|(_, one)| one.oldest_needed().is_some_and(|at| at < before));
-        let describe = |(id, one): (&GroupId, &Group)| {
-            let (first, last) = (one.first_needed()?, one.last()?);
-            let whole = one.ranges.iter().filter(|range| range.first >= first);
+        let slow = groups.filter(|(_, group)| group.oldest_needed().is_some_and(|at| at < before));
+        let describe = |(id, group): (&GroupId, &Group)| {
+            let (first, last) = (group.first_needed()?, group.last()?);
+            let whole = group.ranges.iter().filter(|range| range.first >= first);
             Some(SlowGroup {
                 group: *id,
                 entries: (Index(first), Index(last)),
                 bytes_min: whole.map(|range| range.bytes_min).sum(),
-                segment: one.oldest_needed()?,
+                segment: group.oldest_needed()?,
             })
         };
         slow.filter_map(describe).collect()
@@ -354,12 +354,12 @@ impl Retention {
     pub(super) fn small_records(&self, before: u64) -> Vec<Record> {
         let mut records = Vec::new();
         let genesis = self.genesis.iter().filter(|(_, at)| *at < before);
-        records.extend(genesis.map(|(one, _)| Record::Genesis(one.clone())));
-        for (id, one) in &self.groups {
+        records.extend(genesis.map(|(genesis, _)| Record::Genesis(genesis.clone())));
+        for (id, retained) in &self.groups {
             let group = *id;
-            let mark = one.mark.iter().filter(|(_, at)| *at < before);
+            let mark = retained.mark.iter().filter(|(_, at)| *at < before);
             records.extend(mark.map(|&(mark, _)| Record::SnapshotMark { group, mark }));
-            let state = one.hard_state.iter().filter(|(_, at)| *at < before);
+            let state = retained.hard_state.iter().filter(|(_, at)| *at < before);
             records.extend(state.map(|&(state, _)| Record::HardState { group, state }));
         }
         records
@@ -382,10 +382,10 @@ impl Retention {
     pub(super) fn small_records_rewritten(&mut self, before: u64, segment: u64) {
         assert!(segment >= before, "the copies would be deleted, too");
         let groups = self.groups.values_mut();
-        let places = groups.flat_map(|one| {
-            let mark = one.mark.as_mut().map(|(_, at)| at);
+        let places = groups.flat_map(|group| {
+            let mark = group.mark.as_mut().map(|(_, at)| at);
             mark.into_iter()
-                .chain(one.hard_state.as_mut().map(|(_, at)| at))
+                .chain(group.hard_state.as_mut().map(|(_, at)| at))
         });
         let genesis = self.genesis.as_mut().map(|(_, at)| at);
         for at in places.chain(genesis).filter(|at| **at < before) {

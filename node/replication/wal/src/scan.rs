@@ -292,7 +292,7 @@ impl<'a> Scanner<'a> {
         };
         self.floor = self.floor.max(header.synced);
         let floor = self.floor;
-        self.unproven.retain(|one| one.batch > floor);
+        self.unproven.retain(|location| location.batch > floor);
         self.unproven.push(batch);
         let chain = match self.chain.take() {
             Some(mut chain) => {
@@ -353,12 +353,12 @@ impl<'a> Scanner<'a> {
         self.check_bad_sectors();
         self.check_orphans(last_batch);
         self.check_floor(last_batch, &files);
-        let loose = self.orphans.iter().map(|one| one.place);
+        let loose = self.orphans.iter().map(|orphan| orphan.place);
         let rot = self.bad.iter().copied().filter(|at| *at >= self.end);
         let cut = loose.chain(rot).collect();
         let verdict = self.verdict(last_batch);
         let floor = self.floor;
-        self.unproven.retain(|one| one.batch > floor);
+        self.unproven.retain(|location| location.batch > floor);
         Scan {
             claim,
             verdict,
@@ -377,30 +377,32 @@ impl<'a> Scanner<'a> {
             return;
         };
         let all = std::mem::take(&mut self.unproven);
-        let (kept, dropped): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|one| one.batch < first.batch);
+        let (kept, dropped): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|location| location.batch < first.batch);
         self.unproven = kept;
-        for one in dropped {
-            self.detach(one);
+        for location in dropped {
+            self.detach(location);
         }
         self.next_batch = first.batch;
         self.end = before;
-        self.segments.retain(|_, one| one.first_batch < first.batch);
+        self.segments
+            .retain(|_, segment| segment.first_batch < first.batch);
     }
 
-    fn detach(&mut self, one: BatchLocation) {
-        for index in 0..one.count {
+    fn detach(&mut self, location: BatchLocation) {
+        for index in 0..location.count {
             let place = Position {
-                segment: one.place.segment,
-                sector: one.place.sector + u64::from(index),
+                segment: location.place.segment,
+                sector: location.place.sector + u64::from(index),
             };
             let header = Header {
                 segment: place.segment,
-                batch: one.batch,
+                batch: location.batch,
                 synced: 0,
                 continues: true,
                 index,
-                count: one.count,
+                count: location.count,
             };
             self.orphans.push(OrphanSector { place, header });
         }
@@ -432,12 +434,12 @@ impl<'a> Scanner<'a> {
         let old = self
             .orphans
             .iter()
-            .find(|one| one.header.batch <= last_batch)
+            .find(|orphan| orphan.header.batch <= last_batch)
             .copied();
-        if let Some(one) = old {
-            let batch = one.header.batch;
+        if let Some(orphan) = old {
+            let batch = orphan.header.batch;
             self.damage(
-                one.place,
+                orphan.place,
                 &format!("a sector of batch {batch} is in the wrong place"),
             );
         }
@@ -455,10 +457,13 @@ impl<'a> Scanner<'a> {
         let counts = |at: &Position| {
             *at == end
                 || *at == next
-                || self.orphans.iter().any(|one| {
-                    let from = one.place.sector.saturating_sub(u64::from(one.header.index));
-                    one.place.segment == at.segment
-                        && (from..from + u64::from(one.header.count)).contains(&at.sector)
+                || self.orphans.iter().any(|orphan| {
+                    let from = orphan
+                        .place
+                        .sector
+                        .saturating_sub(u64::from(orphan.header.index));
+                    orphan.place.segment == at.segment
+                        && (from..from + u64::from(orphan.header.count)).contains(&at.sector)
                 })
         };
         if let Some(at) = self.bad.iter().copied().find(counts) {
@@ -474,8 +479,15 @@ impl<'a> Scanner<'a> {
             return RecoveryStatus::Clean;
         }
         let batch = last_batch + 1;
-        let torn = self.orphans.iter().filter(|one| one.header.batch == batch);
-        let of = torn.clone().map(|one| one.header.count).next().unwrap_or(0);
+        let torn = self
+            .orphans
+            .iter()
+            .filter(|orphan| orphan.header.batch == batch);
+        let of = torn
+            .clone()
+            .map(|orphan| orphan.header.count)
+            .next()
+            .unwrap_or(0);
         RecoveryStatus::TornTail {
             batch,
             sectors_seen: u32::try_from(torn.count()).unwrap_or(u32::MAX),

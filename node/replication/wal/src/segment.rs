@@ -30,7 +30,11 @@ pub(super) fn number(name: &str) -> Option<u64> {
 
 /// Numbers of the segment files in `dir`, ascending.
 pub(super) fn list(dir: &Dir) -> io::Result<Vec<u64>> {
-    Ok(dir.names()?.iter().filter_map(|one| number(one)).collect())
+    Ok(dir
+        .names()?
+        .iter()
+        .filter_map(|name| number(name))
+        .collect())
 }
 
 /// A live segment: it holds at least one batch.

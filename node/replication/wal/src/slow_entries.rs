@@ -53,15 +53,15 @@ impl Selection {
             ..Selection::default()
         };
         let mut budget = bytes_max;
-        for (place, one) in groups.iter().enumerate() {
-            if one.bytes_min > budget {
-                selection.left_out.push(one.group);
+        for (place, slow) in groups.iter().enumerate() {
+            if slow.bytes_min > budget {
+                selection.left_out.push(slow.group);
                 continue;
             }
-            budget -= one.bytes_min;
-            let collector = Collector::new(retention, one.group, one.entries, u64::MAX);
+            budget -= slow.bytes_min;
+            let collector = Collector::new(retention, slow.group, slow.entries, u64::MAX);
             selection.collectors.insert(place, collector);
-            selection.places.insert(one.group, place);
+            selection.places.insert(slow.group, place);
         }
         selection
     }
@@ -74,13 +74,13 @@ impl Selection {
     /// groups whose entries were replaced to the next trim.
     pub(super) fn continue_to_end(&mut self, retention: &Retention) {
         let collectors = &mut self.collectors;
-        collectors.retain(|_, one| one.continue_to_end(retention));
+        collectors.retain(|_, collector| collector.continue_to_end(retention));
         self.bytes = collectors.values().map(Collector::size).sum();
     }
 
     pub(super) fn into_entries(self) -> impl Iterator<Item = (GroupId, Vec<Entry>)> {
         let collectors = self.collectors.into_values();
-        collectors.map(|one| (one.group, one.entries))
+        collectors.map(|collector| (collector.group, collector.entries))
     }
 
     /// Takes the entries of a record. The real size of a group is only known now, so this also
@@ -105,7 +105,10 @@ impl Selection {
     fn next_to_give_way(&self) -> Option<usize> {
         let found = match self.gives_way {
             GivesWay::Last => self.collectors.last_key_value(),
-            GivesWay::Longest => self.collectors.iter().max_by_key(|(_, one)| one.size()),
+            GivesWay::Longest => self
+                .collectors
+                .iter()
+                .max_by_key(|(_, collector)| collector.size()),
         };
         found.map(|(place, _)| *place)
     }
@@ -119,7 +122,7 @@ impl Selection {
 
     fn leave_out_incomplete(&mut self) {
         let all = self.collectors.iter();
-        let incomplete = all.filter(|(_, one)| !one.is_complete());
+        let incomplete = all.filter(|(_, collector)| !collector.is_complete());
         for place in Vec::from_iter(incomplete.map(|(place, _)| *place)) {
             self.leave_out(place);
         }
@@ -128,7 +131,9 @@ impl Selection {
 
 /// Reads the entries of all `selections`. Afterwards each of their groups is complete or left out.
 pub(super) fn read_pass(dir: &Dir, starts: &Starts, mut selections: [&mut Selection; 2]) {
-    let collectors = selections.iter().flat_map(|one| one.collectors.values());
+    let collectors = selections
+        .iter()
+        .flat_map(|selection| selection.collectors.values());
     // A chain can only be read from its beginning.
     let wanted: BTreeSet<(&u64, &u64)> = collectors
         .flat_map(Collector::segments)
@@ -136,13 +141,14 @@ pub(super) fn read_pass(dir: &Dir, starts: &Starts, mut selections: [&mut Select
         .collect();
     let mut buffer = Vec::new();
     for (&segment, &first_batch) in wanted {
-        if selections.iter().all(|one| one.is_empty()) {
+        if selections.iter().all(|selection| selection.is_empty()) {
             break;
         }
         let mut visit = |batch: BatchLocation, record: Record| {
             if let Record::Entries { group, entries } = record {
                 let mut all = selections.iter_mut();
-                let found = all.find_map(|one| Some((*one.places.get(&group)?, one)));
+                let found =
+                    all.find_map(|selection| Some((*selection.places.get(&group)?, selection)));
                 if let Some((place, selection)) = found {
                     selection.add(place, batch, entries);
                 }

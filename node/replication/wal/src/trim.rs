@@ -122,18 +122,18 @@ impl Wal {
         let groups = self.retention.slow_groups(self.segments[keep].number);
         let overdue = self.overdue_groups(&groups, space_bytes);
         // Together they would fill the new segments, and so be written again and again.
-        let sizes = groups.iter().map(|one| one.bytes_min);
+        let sizes = groups.iter().map(|group| group.bytes_min);
         let short_bytes: u64 = sizes.filter(|bytes| *bytes <= bytes_max).sum();
         let held_bytes = self.options.segments_held_max as u64 * self.options.segment_bytes;
         let are_too_many = short_bytes > held_bytes / 2;
         let (too_long, short): (Vec<_>, Vec<_>) = groups
             .into_iter()
-            .filter(|one| !overdue.contains(one))
-            .partition(|one| are_too_many || one.bytes_min > bytes_max);
+            .filter(|group| !overdue.contains(group))
+            .partition(|group| are_too_many || group.bytes_min > bytes_max);
         let entries = SlowEntries {
             short: Selection::new(&self.retention, &short, bytes_max, GivesWay::Longest),
             overdue: Selection::new(&self.retention, &overdue, space_bytes, GivesWay::Last),
-            too_long: too_long.iter().map(|one| one.group).collect(),
+            too_long: too_long.iter().map(|group| group.group).collect(),
         };
         let must_read = !entries.short.is_empty() || !entries.overdue.is_empty();
         // Without a file descriptor, a later trim does it.
@@ -143,24 +143,26 @@ impl Wal {
     }
 
     fn starts(&self) -> Starts {
-        let whole = self.segments.iter().filter(|one| !one.chained);
-        whole.map(|one| (one.number, one.first_batch)).collect()
+        let whole = self.segments.iter().filter(|segment| !segment.chained);
+        whole
+            .map(|segment| (segment.number, segment.first_batch))
+            .collect()
     }
 
     /// The overdue ones of `slow` that this trim writes again, oldest first.
     fn overdue_groups(&self, slow: &[SlowGroup], space_bytes: u64) -> Vec<SlowGroup> {
         let segment_bytes = self.options.segment_bytes;
-        let needed = slow.iter().map(|one| one.bytes_min).sum::<u64>();
+        let needed = slow.iter().map(|group| group.bytes_min).sum::<u64>();
         let age_max = 2 * self.options.segments_held_max as u64
             + (needed * OVERDUE_FACTOR).div_ceil(segment_bytes);
-        let newest = self.segments.back().map_or(0, |one| one.number);
+        let newest = self.segments.back().map_or(0, |segment| segment.number);
         let mut overdue = slow.to_vec();
-        overdue.retain(|one| newest - one.segment > age_max && one.bytes_min <= space_bytes);
-        overdue.sort_by_key(|one| one.segment);
+        overdue.retain(|group| newest - group.segment > age_max && group.bytes_min <= space_bytes);
+        overdue.sort_by_key(|group| group.segment);
         let mut bytes = 0;
-        overdue.retain(|one| {
+        overdue.retain(|group| {
             let fits = bytes < OVERDUE_SEGMENTS_MAX * segment_bytes;
-            bytes += one.bytes_min;
+            bytes += group.bytes_min;
             fits
         });
         overdue
@@ -241,9 +243,9 @@ impl Wal {
             .oldest_needed()
             .unwrap_or(current)
             .min(current);
-        let whole = self.segments.iter().filter(|one| !one.chained);
+        let whole = self.segments.iter().filter(|segment| !segment.chained);
         let first = whole
-            .map(|one| one.number)
+            .map(|segment| segment.number)
             .filter(|at| *at <= needed)
             .max()?;
         (first > self.segments.front()?.number).then_some(first)
@@ -278,7 +280,9 @@ impl Wal {
             self.retention.small_records(first).is_empty(),
             "a vote or a mark would be lost"
         );
-        let keep = self.segments.partition_point(|one| one.number < first);
+        let keep = self
+            .segments
+            .partition_point(|segment| segment.number < first);
         assert!(
             self.segments
                 .get(keep)
@@ -294,10 +298,10 @@ impl Wal {
         debug_assert_eq!(self.retention.check_gaps(), Ok(()));
         let mut recycled = 0;
         let segments = gone.len();
-        for one in gone {
-            let fits = one.bytes == self.options.segment_bytes;
-            let name = segment::name(one.number);
-            if fits && self.prepared.is_empty() && self.recycle(one)? {
+        for segment in gone {
+            let fits = segment.bytes == self.options.segment_bytes;
+            let name = segment::name(segment.number);
+            if fits && self.prepared.is_empty() && self.recycle(segment)? {
                 recycled += 1;
             } else {
                 self.dir.remove(&name)?;

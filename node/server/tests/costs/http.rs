@@ -109,7 +109,7 @@ impl Document {
         let listed = listed.into_iter().flatten().flatten();
         let own = (!schema["type"].is_null()).then_some(schema);
         own.into_iter()
-            .chain(listed.flat_map(|one| self.variants(one)))
+            .chain(listed.flat_map(|variant| self.variants(variant)))
             .collect()
     }
 

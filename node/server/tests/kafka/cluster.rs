@@ -117,7 +117,7 @@ impl<'h> Cluster<'h> {
     /// A client of all members. It waits for one that is only slow: by default it would abandon a
     /// change of members after 600 ms, with an unknown outcome.
     fn client(&self, tasks: &TaskGroup) -> HttpClient {
-        let endpoints = self.members.iter().map(|one| one.http.clone());
+        let endpoints = self.members.iter().map(|member| member.http.clone());
         let options = client::Options {
             timeout: Duration::from_secs(60),
             leader_query_after: Duration::from_secs(5),

@@ -74,7 +74,11 @@ async fn wait_for_files(dir: &Path, expected: &[i64]) {
     let mut found = Vec::new();
     for _ in 0..WAIT_TIMEOUT.as_millis() / 50 {
         let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let segments = files.filter(|file| file.path().extension().is_some_and(|one| one == "log"));
+        let segments = files.filter(|file| {
+            file.path()
+                .extension()
+                .is_some_and(|extension| extension == "log")
+        });
         let segments = segments.filter_map(|file| std::fs::read(file.path()).ok());
         found = segments.flat_map(|bytes| offsets(bytes.into())).collect();
         found.sort_unstable();

@@ -28,7 +28,7 @@ async fn reset(client: &Client, to: ResetTo) -> Vec<i64> {
     };
     let call = Call::<ResetGroup>::new().with(&GROUP, "readers");
     let answer = client.call(call.body(&request)).await.unwrap();
-    answer.offsets.iter().map(|one| one.offset).collect()
+    answer.offsets.iter().map(|offset| offset.offset).collect()
 }
 
 /// Waits until the group has this lag: its coordinator learns of new records from their leaders.
@@ -51,7 +51,7 @@ async fn every_partition_is_reached_over_http() {
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
     let (env, tasks) = (cluster.any().env.clone(), TaskGroup::default());
-    let endpoints = cluster.members.iter().map(|one| one.http.clone());
+    let endpoints = cluster.members.iter().map(|member| member.http.clone());
     let client = Client::new(&env, &tasks, endpoints.collect());
     let topic = TopicRequest {
         name: "orders".to_owned(),
@@ -80,7 +80,10 @@ async fn every_partition_is_reached_over_http() {
     for member in &cluster.members {
         let call = Call::<ShowTopic>::new().with(&TOPIC, "orders");
         let shown = client.call_at(&member.http, call).await.unwrap();
-        let ends = shown.partitions.iter().map(|one| one.end_offset);
+        let ends = shown
+            .partitions
+            .iter()
+            .map(|partition| partition.end_offset);
         assert!(ends.into_iter().all(|end| end >= Some(1)), "{shown:?}");
     }
     cluster.stop(2).await;

@@ -244,7 +244,7 @@ async fn pipelined_batches_keep_their_order_and_are_written_once() {
     let (_, end, texts) = fetched(client.call(FETCH, 12, &fetch("a", 0, 0)).await);
     assert_eq!(
         (end, texts),
-        (100, (0..100).map(|one| one.to_string()).collect())
+        (100, (0..100).map(|number| number.to_string()).collect())
     );
 }
 

@@ -87,7 +87,10 @@ async fn read(node: &Node) -> (Vec<String>, i64) {
         .with(&TOPIC, "a")
         .with(&PARTITION, 0_u64);
     let answer = http.call(call).await.unwrap();
-    let values = answer.records.into_iter().map(|one| one.value.unwrap());
+    let values = answer
+        .records
+        .into_iter()
+        .map(|record| record.value.unwrap());
     (values.collect(), answer.end_offset)
 }
 

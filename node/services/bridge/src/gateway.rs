@@ -327,7 +327,11 @@ impl Gateway {
                 return None; // The file belongs to the next proxy.
             }
             let table = self.context.proxy.table();
-            let services: BTreeSet<&str> = table.services.values().map(|one| &*one.name).collect();
+            let services: BTreeSet<&str> = table
+                .services
+                .values()
+                .map(|service| &*service.name)
+                .collect();
             let is_gone = |name: &str| !services.contains(name.rsplit('.').next().unwrap_or(name));
             (names.add(name, is_gone)?, names.text())
         };

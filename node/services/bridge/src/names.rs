@@ -59,7 +59,7 @@ mod tests {
         let mut names = Names::default();
         let slots = (0..NAMES_MAX).filter_map(|slot| names.add(format!("{slot}.web"), |_| false));
         assert!(slots.eq(0..1_000));
-        let services = (0..1_000).filter_map(|one| names.add(format!("s{one}"), |_| true));
+        let services = (0..1_000).filter_map(|number| names.add(format!("s{number}"), |_| true));
         assert!(services.eq(1_000..2_000));
         assert_eq!(names.add("db".to_owned(), |_| false), None);
         assert_eq!(names.add("db".to_owned(), |name| name == "s7"), Some(1_007));

@@ -99,14 +99,14 @@ impl Bridge {
 
     /// Tells the name server which containers may ask it.
     fn name_callers(&self) {
-        let caller = |one: &Container| {
-            let (_, own) = one.attached.as_ref()?;
+        let caller = |container: &Container| {
+            let (_, own) = container.attached.as_ref()?;
             let caller = Caller {
                 service: own.service,
                 slot: own.slot,
                 stack: own.spec.stack.clone(),
             };
-            Some((one.address, caller))
+            Some((container.address, caller))
         };
         let state = lock(&self.state);
         let callers = state.containers.values().filter_map(caller);
@@ -164,7 +164,7 @@ impl Bridge {
             .containers
             .values()
             .last()
-            .map(|one| Subnet::of(one.address));
+            .map(|container| Subnet::of(container.address));
         let subnet = self
             .host
             .claim(self.config.mode, earlier, &self.proxy)
@@ -277,7 +277,7 @@ impl Bridge {
             let Ok(Ok(found)) = self.clock.timeout(CHECK_PAUSE, lookup).await else {
                 return tracing::warn!(host, "cannot resolve the address of a worker");
             };
-            let found = found.filter_map(|one| match one.ip() {
+            let found = found.filter_map(|found| match found.ip() {
                 IpAddr::V4(address) => Some(address.into()),
                 IpAddr::V6(_) => None,
             });
@@ -302,7 +302,11 @@ impl Bridge {
     /// Whether running tasks need the bridge.
     fn has_attached(&self) -> bool {
         let state = lock(&self.state);
-        !state.commands.is_empty() || state.containers.values().any(|one| one.attached.is_some())
+        !state.commands.is_empty()
+            || state
+                .containers
+                .values()
+                .any(|container| container.attached.is_some())
     }
 }
 
@@ -355,7 +359,10 @@ impl Network for Bridge {
         Box::pin(async move {
             let (subnet, _) = self.sync().await?;
             let containers = &mut lock(&self.state).containers;
-            let taken: BTreeSet<Ipv4Addr> = containers.values().map(|one| one.address).collect();
+            let taken: BTreeSet<Ipv4Addr> = containers
+                .values()
+                .map(|container| container.address)
+                .collect();
             // Beginning with the id of the task, so that an address is not used again soon.
             let mut all = (task.0..)
                 .take(CONTAINERS_MAX as usize)

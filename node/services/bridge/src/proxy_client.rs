@@ -130,7 +130,7 @@ impl ProxyClient {
             setup: wanted.0.clone(),
             table: Box::new(Table::clone(&wanted.1)),
             certificates: certificates
-                .map(|(name, one)| (name.clone(), one.pem().to_owned()))
+                .map(|(name, certificate)| (name.clone(), certificate.pem().to_owned()))
                 .collect(),
         };
         self.call(&request, None).await?;

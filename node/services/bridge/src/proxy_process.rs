@@ -261,7 +261,10 @@ impl Process {
     /// Whether a task of this machine is reached through the proxy, or may call through it.
     fn has_local_tasks(&self) -> bool {
         let table = self.context.proxy.table();
-        let mut tasks = table.services.values().flat_map(|one| one.tasks.values());
+        let mut tasks = table
+            .services
+            .values()
+            .flat_map(|service| service.tasks.values());
         tasks.any(|task| task.is_local)
             || !table.upstreams.is_empty()
             || self.has_commands

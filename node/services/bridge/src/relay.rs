@@ -221,7 +221,7 @@ impl Relay {
 }
 
 async fn connect(found: Vec<SocketAddr>, port: u16, is_allowed: IpFilter) -> io::Result<UdpSocket> {
-    let found = found.into_iter().filter(|one| is_allowed(one.ip()));
+    let found = found.into_iter().filter(|address| is_allowed(address.ip()));
     // Nothing tells which address of a host answers, and containers have only IPv4.
     let server = found.min_by_key(SocketAddr::is_ipv6);
     let mut server = server.ok_or_else(|| io::Error::other("a task must not have this address"))?;

@@ -63,9 +63,10 @@ impl Resolver {
     /// Starts a lookup, unless one runs or has just ended.
     fn join(&self, address: String) -> io::Result<watch::Receiver<Option<(Instant, Found)>>> {
         let (now, mut lookups) = (self.clock.now(), lock(&self.lookups));
-        let is_old = |one: &Lookup| matches!(*one.borrow(), Some((at, _)) if now.since(at) >= KEEP);
+        let is_old =
+            |lookup: &Lookup| matches!(*lookup.borrow(), Some((at, _)) if now.since(at) >= KEEP);
         if lookups.get(&address).is_none_or(is_old) {
-            lookups.retain(|_, one| !is_old(one));
+            lookups.retain(|_, lookup| !is_old(lookup));
             let (lookup, clock) = (Lookup::default(), self.clock.clone());
             let finding = (self.look_up)(address.clone());
             lookups.insert(address.clone(), lookup.clone());

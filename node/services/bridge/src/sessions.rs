@@ -42,14 +42,14 @@ impl Balancer {
     ) -> Option<(TaskId, &'a Backend)> {
         self.refused.retain(|_, at| now.since(*at) < REFUSED_PAUSE);
         let service = table.services.get(&to.service)?;
-        let fitting = service.tasks.iter().filter(|(_, one)| {
-            one.ports.contains_key(&to.port) && to.slot.is_none_or(|slot| slot == one.slot)
+        let fitting = service.tasks.iter().filter(|(_, backend)| {
+            backend.ports.contains_key(&to.port) && to.slot.is_none_or(|slot| slot == backend.slot)
         });
         let last = self.last.get(&to.service);
-        let (task, backend) = fitting.min_by_key(|(task, one)| {
+        let (task, backend) = fitting.min_by_key(|(task, backend)| {
             (
                 self.refused.get(&(**task, to.port)).copied(),
-                !one.is_local,
+                !backend.is_local,
                 Some(*task) <= last,
             )
         })?;
@@ -167,7 +167,11 @@ mod tests {
         let (mut balancer, now) = (Balancer::default(), Instant::default());
         for (percent, expected) in [(0, [0; 4]), (50, [0, 2, 0, 3]), (100, [2, 3, 2, 3])] {
             let table = table(Some(percent));
-            let next = |()| balancer.choose(&table, to, now).map_or(0, |one| one.0.0);
+            let next = |()| {
+                balancer
+                    .choose(&table, to, now)
+                    .map_or(0, |choice| choice.0.0)
+            };
             assert_eq!([(); 4].map(next), expected);
         }
     }

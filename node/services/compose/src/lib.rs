@@ -63,17 +63,17 @@ pub fn read(name: &str, text: &str, ignore_unsupported: bool) -> Result<ParsedFi
 
 /// As [`read`], with the variables and files that a Compose file may refer to.
 pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFile, Vec<String>> {
-    let one = |spec: Spec| ParsedFile {
+    let single = |spec: Spec| ParsedFile {
         specs: vec![spec],
         ..ParsedFile::default()
     };
     let named = |fault: String| vec![format!("{name}: {}", fault.trim_end())];
     match format_of(name).unwrap_or_else(|| guess(text)) {
         Format::Toml => toml::from_str(text)
-            .map(|SpecInFile(spec)| one(spec))
+            .map(|SpecInFile(spec)| single(spec))
             .map_err(|error| named(error.to_string())),
         Format::Json => Spec::from_json(text.as_bytes(), UnknownFields::Deny)
-            .map(one)
+            .map(single)
             .map_err(|error| named(error.to_string())),
         Format::Yaml => {
             let root = yaml::parse(text).map_err(|fault| named(fault.to_string()))?;
@@ -81,7 +81,7 @@ pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFi
                 return keys::read(name, root, project);
             }
             warren::read(root)
-                .map(one)
+                .map(single)
                 .map_err(|fault| named(fault.to_string()))
         }
     }

@@ -37,8 +37,11 @@ impl Fleet {
         let users = services.filter(|service| {
             let mut both = std::iter::once(&service.current).chain(&service.previous);
             both.any(|version| {
-                version.spec.secret_names().any(|one| one == name)
-                    || version.spec.certificates().any(|one| one == name)
+                version.spec.secret_names().any(|secret| secret == name)
+                    || version
+                        .spec
+                        .certificates()
+                        .any(|certificate| certificate == name)
             })
         });
         users.map(|service| &*service.current.spec.name).collect()

@@ -55,7 +55,7 @@ impl Switches {
             );
             add(percent, reason);
         }
-        if let Some(feature) = spec.feature.as_ref().filter(|one| self.is_off(one)) {
+        if let Some(feature) = spec.feature.as_ref().filter(|feature| self.is_off(feature)) {
             let name = &feature.name;
             add(
                 0,
@@ -72,8 +72,11 @@ impl Switches {
         let shares = self.restrictions(service).into_iter();
         CallPolicy {
             class: spec.class,
-            admitted_percent: shares.map(|one| one.percent).min(),
-            features_off: of_routes.filter(|one| self.is_off(one)).cloned().collect(),
+            admitted_percent: shares.map(|restriction| restriction.percent).min(),
+            features_off: of_routes
+                .filter(|feature| self.is_off(feature))
+                .cloned()
+                .collect(),
             slo: spec.slo,
         }
     }

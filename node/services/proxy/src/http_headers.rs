@@ -31,7 +31,10 @@ pub(crate) fn authority(head: &Parts) -> Option<Authority> {
 pub(crate) fn route_path(path: &str) -> Option<String> {
     let decoded = percent_encoding::percent_decode_str(path.strip_prefix('/')?).decode_utf8_lossy();
     let mut plain = String::new();
-    for segment in decoded.split(['/', '\\']).filter(|one| !one.is_empty()) {
+    for segment in decoded
+        .split(['/', '\\'])
+        .filter(|segment| !segment.is_empty())
+    {
         if matches!(segment.split(';').next(), Some("." | "..")) {
             return None;
         }

@@ -470,23 +470,25 @@ impl Client {
     /// The connection of the last request, if it can serve this one. If it is the turn of the other
     /// version, the connection that was last used for that one.
     async fn reuse(&self, shared: &Shared, destination: Destination) -> Option<Upstream> {
-        let fits = |one: &Upstream| {
-            let (task, now) = (one.place.choice.task, self.proxy.clock.now());
-            one.destination == destination && shared.pool().may_reuse(task, now)
+        let fits = |upstream: &Upstream| {
+            let (task, now) = (upstream.place.choice.task, self.proxy.clock.now());
+            upstream.destination == destination && shared.pool().may_reuse(task, now)
         };
         let divides = shared.pool().limits().current_percent.is_some();
-        self.state().spare.take_if(|one| !divides || !fits(one));
+        self.state()
+            .spare
+            .take_if(|upstream| !divides || !fits(upstream));
         let mut next = self.state().upstream.take();
         for _ in 0..2 {
-            let mut one = next.filter(fits)?;
-            let ready = self.proxy.clock.timeout(REUSE_MAX, one.sender.ready());
+            let mut upstream = next.filter(fits)?;
+            let ready = self.proxy.clock.timeout(REUSE_MAX, upstream.sender.ready());
             ready.await.ok()?.ok()?;
-            let task = one.place.choice.task;
+            let task = upstream.place.choice.task;
             if shared.pool().takes_turn(task, destination.1) {
                 shared.pool().budget.earn();
-                return Some(one);
+                return Some(upstream);
             }
-            next = self.state().spare.replace(one);
+            next = self.state().spare.replace(upstream);
         }
         None
     }

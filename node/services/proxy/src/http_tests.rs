@@ -115,7 +115,7 @@ async fn the_share_of_a_version_holds_for_the_requests_of_one_connection() {
         assert_eq!(got, 8 * percent / 100);
     }
     let tasks = world.proxy.counts().remove(0).tasks;
-    let connections = Vec::from_iter(tasks.iter().map(|one| one.counts.connections));
+    let connections = Vec::from_iter(tasks.iter().map(|task| task.counts.connections));
     assert_eq!(connections, [1, 1], "each version keeps its connection");
     let (attempts, latency) = world.outcomes().tasks[&id];
     assert_eq!(

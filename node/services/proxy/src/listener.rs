@@ -302,7 +302,7 @@ impl Proxy {
         let (table, services) = (self.table(), self.lock_services());
         let shown = services.iter().filter(|(id, shared)| {
             let known = table.services.get(id);
-            known.is_some_and(|one| !one.ports.is_empty() || !one.routes.is_empty())
+            known.is_some_and(|service| !service.ports.is_empty() || !service.routes.is_empty())
                 || shared.callers().is_called()
         });
         let counts = shown.map(|(id, shared)| {

@@ -176,7 +176,10 @@ mod tests {
             call.end(true);
             let summary = call.shared.outcomes().summary(call.clock.now());
             assert_eq!(summary.ended, Tally::of(true));
-            assert_eq!(summary.tasks.get(&TaskId(1)).map(|one| one.0), expected);
+            assert_eq!(
+                summary.tasks.get(&TaskId(1)).map(|counts| counts.0),
+                expected
+            );
         }
     }
 }

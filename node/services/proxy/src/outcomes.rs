@@ -85,7 +85,7 @@ impl Outcomes {
 
     /// Decides on a call. `feature` is that of its route.
     pub(crate) fn admit(&mut self, feature: Option<&Feature>) -> Result<(), SwitchedOff> {
-        let why = if feature.is_some_and(|one| self.policy.features_off.contains(one)) {
+        let why = if feature.is_some_and(|feature| self.policy.features_off.contains(feature)) {
             SwitchedOff::Feature
         } else if self.share.next(self.policy.admitted_percent.unwrap_or(100)) {
             return Ok(());
@@ -106,21 +106,21 @@ impl Outcomes {
     /// A call has ended for its caller. It has a `latency` if a task has responded.
     pub(crate) fn end(&mut self, is_error: bool, latency: Option<Duration>, now: Instant) {
         self.ended += Tally::of(is_error);
-        if let Some(one) = latency.map(Histogram::of) {
-            self.latency += one;
-            self.recent_latency.add(one, RECENT, now);
+        if let Some(sample) = latency.map(Histogram::of) {
+            self.latency += sample;
+            self.recent_latency.add(sample, RECENT, now);
         }
         let (Some(slo), Some(budget)) = (self.policy.slo, &mut self.budget) else {
             return;
         };
         let limit = slo.latency_ms.map(Duration::from_millis);
         let is_slow = limit.is_some_and(|limit| latency > Some(limit));
-        let one = Tally::of(is_error || is_slow);
-        budget.total += one;
+        let tally = Tally::of(is_error || is_slow);
+        budget.total += tally;
         let window = Duration::from_millis(slo.window_ms);
-        budget.window.add(one, window, now);
+        budget.window.add(tally, window, now);
         for (recent, (_, ms)) in budget.recent.iter_mut().zip(BURN_WINDOWS) {
-            recent.add(one, Duration::from_millis(ms), now);
+            recent.add(tally, Duration::from_millis(ms), now);
         }
     }
 
@@ -166,7 +166,7 @@ mod tests {
         }
         let bad = |outcomes: &Outcomes, at| {
             let budget = outcomes.summary(minute(at)).budget.unwrap();
-            (budget.recent.map(|one| one.bad), budget.window.bad)
+            (budget.recent.map(|tally| tally.bad), budget.window.bad)
         };
         assert_eq!(bad(&outcomes, 4), ([2, 2, 2], 2));
         assert_eq!(bad(&outcomes, 5), ([0, 2, 2], 2));
@@ -175,7 +175,7 @@ mod tests {
         let summary = outcomes.summary(minute(5));
         assert_eq!(summary.ended, Tally { calls: 3, bad: 1 });
         assert_eq!(
-            [summary.latency, summary.recent_latency].map(|one| one.count()),
+            [summary.latency, summary.recent_latency].map(|histogram| histogram.count()),
             [2, 0]
         );
 

@@ -114,8 +114,12 @@ impl Outliers {
         let tasks = tasks.map(|task| (task, known.remove(&task).unwrap_or_default()));
         self.tasks = tasks.collect();
         let most = self.ejected_max();
-        let mut held: Vec<_> = self.tasks.values_mut().filter(|one| one.is_held).collect();
-        held.sort_by_key(|one| Reverse(one.ejected_until));
+        let mut held: Vec<_> = self
+            .tasks
+            .values_mut()
+            .filter(|record| record.is_held)
+            .collect();
+        held.sort_by_key(|record| Reverse(record.ejected_until));
         for record in held.into_iter().skip(most) {
             record.is_held = false;
         }
@@ -147,7 +151,7 @@ impl Outliers {
             }
         };
         let others = self.tasks.iter().filter(|(other, _)| **other != task);
-        let out = others.filter(|(other, one)| one.is_ejected(now) || is_stopped(**other));
+        let out = others.filter(|(other, record)| record.is_ejected(now) || is_stopped(**other));
         if out.count() >= self.ejected_max() {
             return None;
         }
@@ -156,20 +160,22 @@ impl Outliers {
     }
 
     pub fn is_ejected(&self, task: TaskId, now: Instant) -> bool {
-        self.tasks.get(&task).is_some_and(|one| one.is_ejected(now))
+        self.tasks
+            .get(&task)
+            .is_some_and(|record| record.is_ejected(now))
     }
 
     pub fn ejected(&self, now: Instant) -> impl Iterator<Item = TaskId> + '_ {
         let ejected = self
             .tasks
             .iter()
-            .filter(move |(_, one)| one.is_ejected(now));
+            .filter(move |(_, record)| record.is_ejected(now));
         ejected.map(|(task, _)| *task)
     }
 
     /// Whether the task is slow enough for a comparison with the others. They need calls for that.
     pub fn is_slow(&self, task: TaskId, now: Instant) -> bool {
-        let latency = self.tasks.get(&task).and_then(|one| one.latency(now));
+        let latency = self.tasks.get(&task).and_then(|record| record.latency(now));
         latency.zip(self.rules).is_some_and(|(latency, rules)| {
             rules.latency_factor > 0 && latency > millis(rules.latency_min_ms)
         })
@@ -190,7 +196,9 @@ impl Outliers {
 
     fn latency_of_others(&self, task: TaskId, now: Instant) -> Option<Duration> {
         let others = self.tasks.iter().filter(|(other, _)| **other != task);
-        let mut latencies: Vec<_> = others.filter_map(|(_, one)| one.latency(now)).collect();
+        let mut latencies: Vec<_> = others
+            .filter_map(|(_, record)| record.latency(now))
+            .collect();
         median(&mut latencies)
     }
 }

@@ -248,7 +248,10 @@ impl Pool {
         Ok(Choice {
             task,
             address,
-            is_local: member.backend.as_ref().is_some_and(|one| one.is_local),
+            is_local: member
+                .backend
+                .as_ref()
+                .is_some_and(|backend| backend.is_local),
             epoch,
         })
     }
@@ -262,7 +265,9 @@ impl Pool {
             .values()
             .filter_map(|member| member.backend.as_ref());
         let usable = backends.filter(|backend| target.real_port(backend).is_some());
-        let kinds: BTreeSet<bool> = usable.map(|one| one.version == self.version).collect();
+        let kinds: BTreeSet<bool> = usable
+            .map(|backend| backend.version == self.version)
+            .collect();
         (kinds.len() == 2).then(|| self.share.next(percent))
     }
 
@@ -273,8 +278,11 @@ impl Pool {
         let Some(turn) = self.turn_of_current(Target::any(port), &BTreeSet::new()) else {
             return true;
         };
-        let backend = self.members.get(&task).and_then(|one| one.backend.as_ref());
-        let takes = backend.is_some_and(|one| turn == (one.version == self.version));
+        let backend = self
+            .members
+            .get(&task)
+            .and_then(|member| member.backend.as_ref());
+        let takes = backend.is_some_and(|backend| turn == (backend.version == self.version));
         if !takes {
             self.share = before;
         }
@@ -338,7 +346,7 @@ impl Pool {
                 .members
                 .get(&other)
                 .filter(|_| self.limits.breaker.is_some());
-            member.is_some_and(|one| one.breaker.closed_epoch().is_none())
+            member.is_some_and(|member| member.breaker.closed_epoch().is_none())
         };
         self.outliers.observe(task, sample, now, is_stopped)
     }
@@ -383,9 +391,12 @@ impl Pool {
     /// Whether calls from outside may open the breaker of this task. A stranger may know a request
     /// that no task answers, so half of the tasks stay in service. Ejected ones are not.
     fn may_blame(&self, task: TaskId, now: Instant) -> bool {
-        let tasks = self.members.iter().filter(|(_, one)| one.backend.is_some());
+        let tasks = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.backend.is_some());
         let others = tasks.clone().filter(|(other, _)| **other != task);
-        let closed = others.filter(|(_, one)| one.breaker.closed_epoch().is_some());
+        let closed = others.filter(|(_, member)| member.breaker.closed_epoch().is_some());
         let closed = closed.filter(|(other, _)| !self.outliers.is_ejected(**other, now));
         // Without a breaker, a failing task is only tried last.
         self.limits.breaker.is_none() || closed.count() * 2 >= tasks.count()
@@ -472,7 +483,7 @@ mod tests {
 
     fn open(pool: &Pool) -> Vec<(u64, u64)> {
         pool.tasks()
-            .map(|one| (one.task.0, one.counts.open))
+            .map(|listed| (listed.task.0, listed.counts.open))
             .collect()
     }
 
@@ -581,7 +592,7 @@ mod tests {
     }
 
     fn open_breakers(pool: &Pool) -> usize {
-        let is_open = |one: &Listed| matches!(one.breaker, State::Open { .. });
+        let is_open = |listed: &Listed| matches!(listed.breaker, State::Open { .. });
         pool.tasks().filter(is_open).count()
     }
 
@@ -595,7 +606,10 @@ mod tests {
                 pool.closed(choice.task, (0, 0));
             }
             assert_eq!(open_breakers(&pool) as u64, count / 2);
-            assert_eq!(pool.tasks().map(|one| one.counts.errors).sum::<u64>(), 100);
+            assert_eq!(
+                pool.tasks().map(|listed| listed.counts.errors).sum::<u64>(),
+                100
+            );
         }
     }
 

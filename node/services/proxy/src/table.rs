@@ -111,9 +111,10 @@ impl Table {
     pub fn resolve(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let name = name.to_ascii_lowercase().replace('_', "-");
         let alias = || {
-            let is_called =
-                |one: &Service| one.stack.as_deref() == stack && one.aliases.contains(&name);
-            let found = self.services.iter().find(|(_, one)| is_called(one));
+            let is_called = |service: &Service| {
+                service.stack.as_deref() == stack && service.aliases.contains(&name)
+            };
+            let found = self.services.iter().find(|(_, service)| is_called(service));
             found.map(|(id, _)| (*id, None))
         };
         self.resolve_service(&name, stack).or_else(alias)
@@ -123,17 +124,17 @@ impl Table {
         let full = name.strip_suffix(DOMAIN);
         let stack = stack.filter(|_| full.is_none());
         let (slot, name) = slot_and_service(full.unwrap_or(name))?;
-        let is_visible = |one: &Service| stack.is_none() || one.stack.as_deref() == stack;
+        let is_visible = |service: &Service| stack.is_none() || service.stack.as_deref() == stack;
         let find = |name: &str| {
             self.services
                 .iter()
-                .find(|(_, one)| one.name == name && is_visible(one))
+                .find(|(_, service)| service.name == name && is_visible(service))
         };
         let own = stack.and_then(|stack| find(&format!("{stack}-{name}")));
         let (id, service) = own.or_else(|| find(name))?;
         let exists = |slot| {
             slot <= u64::from(service.replicas)
-                || service.tasks.values().any(|one| one.slot == slot)
+                || service.tasks.values().any(|backend| backend.slot == slot)
         };
         slot.is_none_or(exists).then_some((*id, slot))
     }
@@ -173,7 +174,7 @@ impl Table {
     /// The class of a caller's calls, unless their route has one. It never depends on what a
     /// caller sends.
     pub(crate) fn class_of(&self, caller: Caller) -> Class {
-        let known = |id| self.services.get(&id).map(|one| one.policy.class);
+        let known = |id| self.services.get(&id).map(|service| service.policy.class);
         let class = caller.and_then(|id| known(id).or(self.classes.get(&id).copied()));
         class.unwrap_or_default()
     }
@@ -201,7 +202,8 @@ impl Table {
     /// The oldest service comes last, so that it wins among equal routes.
     fn routes(&self, port: u16) -> impl Iterator<Item = (ServiceId, &Route)> {
         let services = self.services.iter().rev();
-        let all = services.flat_map(|(id, one)| one.routes.iter().map(move |route| (*id, route)));
+        let all =
+            services.flat_map(|(id, service)| service.routes.iter().map(move |route| (*id, route)));
         all.filter(move |(_, route)| route.port() == port)
     }
 

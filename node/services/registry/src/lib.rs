@@ -221,7 +221,7 @@ fn refusal(what: &str, error: &OciDistributionError) -> Error {
         Oci::ImageManifestNotFoundError(_) | Oci::UrlParseError(_) => Error::Refused(why),
         Oci::RegistryError { envelope, .. } => {
             let temporary = |code: &OciErrorCode| matches!(code, OciErrorCode::Toomanyrequests);
-            if envelope.errors.iter().any(|one| temporary(&one.code)) {
+            if envelope.errors.iter().any(|listed| temporary(&listed.code)) {
                 Error::Unreachable(why)
             } else {
                 Error::Refused(why)

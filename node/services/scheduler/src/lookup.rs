@@ -201,7 +201,10 @@ mod tests {
             let id = ServiceId(id);
             services.insert(id, Service::new(id, Spec::new(name, &["run"])));
         }
-        assert_eq!(services.named("db").map(|one| one.id), Some(ServiceId(2)));
+        assert_eq!(
+            services.named("db").map(|service| service.id),
+            Some(ServiceId(2))
+        );
         services.remove(&ServiceId(2));
         assert_eq!(services.named("db"), None);
         assert_eq!(services.len(), 1);

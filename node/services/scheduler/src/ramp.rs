@@ -70,7 +70,7 @@ impl Service {
         };
         let resumed = self
             .admitted
-            .filter(|one| one.resumed_from_percent.is_some());
+            .filter(|admitted| admitted.resumed_from_percent.is_some());
         let resume = resumed.map(|share| Hold {
             kind: RampKind::Resume,
             percent: share.percent,
@@ -214,7 +214,10 @@ mod tests {
         world.run(30_000);
         let (old, new) = (workers(&world, 1), workers(&world, 2));
         // The first slot has both versions.
-        let other = *old[1..].iter().find(|one| !new.contains(one)).unwrap();
+        let other = *old[1..]
+            .iter()
+            .find(|worker| !new.contains(worker))
+            .unwrap();
         world.worker(other).availability = Availability::Drain;
         world.run(30_000);
         assert!(!workers(&world, 1).contains(&other));
@@ -250,7 +253,8 @@ mod tests {
         world.run(30_000);
         let all = Vec::from_iter(world.view.workers.keys().copied());
         for is_connected in [false, true] {
-            all.iter().for_each(|one| world.cut(*one, is_connected));
+            all.iter()
+                .for_each(|worker| world.cut(*worker, is_connected));
             world.run(40_000);
         }
         assert_eq!(state(&world), ([1, 1], Some(10)));

@@ -146,10 +146,10 @@ impl<'a> Round<'a> {
     fn on_worker_back(&mut self, task: &'a Task, slot: &[&'a Task]) {
         self.changes.push(Change::ClearLost { task: task.id });
         let service = self.view.services.get(&task.service);
-        let ramping = service.filter(|one| one.ramp().is_some());
+        let ramping = service.filter(|service| service.ramp().is_some());
         let on_trial = ramping
-            .filter(|one| one.spec_of(task.version).is_some())
-            .map(|one| one.current.template_version)
+            .filter(|service| service.spec_of(task.version).is_some())
+            .map(|service| service.current.template_version)
             .filter(|version| *version != task.version);
         let others = slot.iter().filter(|other| other.is_live());
         let mut others = others.filter(|other| Some(other.version) != on_trial);
@@ -374,8 +374,10 @@ fn added_before(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> usiz
     if live.all(|task| task.version == service.current.template_version) {
         return 0;
     }
-    let earlier = wanted.iter().take_while(|one| one.number != slot.number);
-    earlier.filter(|one| one.tasks.is_empty()).count()
+    let earlier = wanted
+        .iter()
+        .take_while(|other| other.number != slot.number);
+    earlier.filter(|other| other.tasks.is_empty()).count()
 }
 
 /// Consecutive failures of `version` in `slot`, and when the next task may start after them.

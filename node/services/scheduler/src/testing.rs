@@ -376,7 +376,9 @@ impl SimulatedCluster {
             limits: Limits::default(),
             reported_ms: self.faults.then(|| {
                 let machines = self.machines.iter();
-                machines.map(|(&id, one)| (id, one.heard_ms)).collect()
+                machines
+                    .map(|(&id, machine)| (id, machine.heard_ms))
+                    .collect()
             }),
         }
     }
@@ -497,7 +499,7 @@ impl SimulatedCluster {
                 task.desired != Desired::Remove && !self.ever_lost.contains(&task.id)
             });
             // A ramp keeps the old task of each slot.
-            let has_ramp = |one: &ServiceVersion| one.spec.update.ramp.is_some();
+            let has_ramp = |version: &ServiceVersion| version.spec.update.ramp.is_some();
             let has_ramp = has_ramp(&service.current) || service.previous.iter().any(has_ramp);
             let most = wanted + policy.surge as usize + if has_ramp { wanted } else { 0 };
             let count = counted.count();

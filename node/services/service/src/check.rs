@@ -269,7 +269,10 @@ impl Spec {
         for (at, port) in self.ports.iter().enumerate().take(LIST_LEN_MAX) {
             if port.host == 0 {
                 faults.push("`ports` has the host port 0: it must be 1 to 65535".to_owned());
-            } else if self.ports[..at].iter().any(|one| one.repeats(*port)) {
+            } else if self.ports[..at]
+                .iter()
+                .any(|earlier| earlier.repeats(*port))
+            {
                 faults.push(format!(
                     "`ports` has the host port {} twice: use each port only once for each protocol, and with one `mode`",
                     port.host

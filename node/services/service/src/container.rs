@@ -255,9 +255,10 @@ impl Spec {
         }
         let files = self.secrets.iter().map(|mount| &mount.target);
         let files: BTreeSet<&String> = files.filter(|path| is_target(path)).collect();
-        let mut targets: BTreeSet<&String> = self.volumes.iter().map(|one| &one.target).collect();
-        let own = container.tmpfs.iter().map(|one| &one.target);
-        let own = own.chain(container.binds.iter().map(|one| &one.target));
+        let mut targets: BTreeSet<&String> =
+            self.volumes.iter().map(|mount| &mount.target).collect();
+        let own = container.tmpfs.iter().map(|mount| &mount.target);
+        let own = own.chain(container.binds.iter().map(|mount| &mount.target));
         for target in own.chain(&container.secret_dirs).chain(files.clone()) {
             if !is_target(target) {
                 faults.push(format!("`container` has the target {target:?}: it must be an absolute path without `.`, `..` or a `/` at its end"));
@@ -325,7 +326,7 @@ pub fn is_below(path: &str, dir: &str) -> bool {
 }
 
 fn is_in(words: &str, word: &str) -> bool {
-    words.split(' ').any(|one| one == word)
+    words.split(' ').any(|listed| listed == word)
 }
 
 #[cfg(test)]

@@ -26,12 +26,12 @@ pub struct Histogram {
 impl Histogram {
     /// One call.
     pub fn of(latency: Duration) -> Self {
-        let mut one = Histogram {
+        let mut histogram = Histogram {
             sum_us: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
             ..Histogram::default()
         };
-        one.buckets[BOUNDS_US.partition_point(|bound| *bound < one.sum_us)] = 1;
-        one
+        histogram.buckets[BOUNDS_US.partition_point(|bound| *bound < histogram.sum_us)] = 1;
+        histogram
     }
 
     pub fn count(&self) -> u64 {

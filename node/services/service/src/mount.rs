@@ -48,7 +48,10 @@ impl Mount {
 impl Spec {
     /// The mounts of the tasks of `slot`.
     pub fn volumes_of(&self, slot: u64) -> Vec<Mount> {
-        self.volumes.iter().map(|one| one.of_slot(slot)).collect()
+        self.volumes
+            .iter()
+            .map(|mount| mount.of_slot(slot))
+            .collect()
     }
 
     /// Whether a task mounts the volume `name` while the service has this number of replicas.

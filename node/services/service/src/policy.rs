@@ -86,7 +86,9 @@ impl FromStr for DegradationLevel {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|one| one.to_string() == text);
+        let found = Self::ALL
+            .into_iter()
+            .find(|class| class.to_string() == text);
         found.ok_or_else(|| "use normal, partial, severe or emergency".to_owned())
     }
 }
@@ -109,7 +111,9 @@ impl Feature {
     fn check(&self) -> Result<(), String> {
         check::name("the name of a feature", &self.name)?;
         let category = self.category.as_deref();
-        category.map_or(Ok(()), |one| check::name("the category of a feature", one))
+        category.map_or(Ok(()), |category| {
+            check::name("the category of a feature", category)
+        })
     }
 }
 

@@ -161,7 +161,7 @@ impl Spec {
             let published = all.ingress_ports().map(|port| (port.host, port.protocol));
             let routed = all.routes.iter().map(|route| (route.port(), Protocol::Tcp));
             let is_taken =
-                |&(host, protocol): &_| some.ports.iter().any(|one| one.takes(host, protocol));
+                |&(host, protocol): &_| some.ports.iter().any(|port| port.takes(host, protocol));
             published.chain(routed).find(is_taken).map(|(host, _)| host)
         };
         taken(self, other).or_else(|| taken(other, self))

@@ -174,7 +174,11 @@ impl Spec {
         check::not_too_many("routes", self.routes.len(), faults);
         for (at, route) in self.routes.iter().enumerate().take(check::LIST_LEN_MAX) {
             route.check(faults);
-            faults.extend(self.routes[..at].iter().find_map(|one| one.conflict(route)));
+            faults.extend(
+                self.routes[..at]
+                    .iter()
+                    .find_map(|earlier| earlier.conflict(route)),
+            );
             if self
                 .ports
                 .iter()
@@ -195,7 +199,10 @@ mod tests {
 
     fn spec(routes: &str) -> Spec {
         let mut spec = Spec::new("web", &["run"]);
-        spec.routes = routes.split(' ').map(|one| one.parse().unwrap()).collect();
+        spec.routes = routes
+            .split(' ')
+            .map(|route| route.parse().unwrap())
+            .collect();
         spec
     }
 

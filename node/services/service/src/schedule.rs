@@ -119,11 +119,11 @@ fn field(what: &str, text: &str, (min, max): (u64, u64), names: &str) -> Result<
         let values = (first..=last).step_by(step as usize);
         values
             .map(|value| 1_u64 << value)
-            .reduce(|all, one| all | one)
+            .reduce(|all, bit| all | bit)
     };
     let bits = text
         .split(',')
-        .try_fold(0, |all, one| Some(all | item(one)?));
+        .try_fold(0, |all, part| Some(all | item(part)?));
     bits.ok_or_else(|| {
         format!("the {what} must be *, or values from {min} to {max} such as 1,3-5 or */2")
     })

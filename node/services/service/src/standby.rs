@@ -29,7 +29,7 @@ impl Standby {
     }
 
     pub fn parse(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|one| one.name() == text);
+        let found = Self::ALL.into_iter().find(|mode| mode.name() == text);
         found.ok_or_else(|| "use cold, prepared or warm".to_owned())
     }
 

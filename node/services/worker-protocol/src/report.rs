@@ -145,7 +145,10 @@ impl Observation {
 
     /// Whether it is within the limits. No worker of this program exceeds them.
     pub fn is_within_limits(&self) -> bool {
-        let exposed = self.container.as_ref().map_or(0, |one| one.exposed.len());
+        let exposed = self
+            .container
+            .as_ref()
+            .map_or(0, |container| container.exposed.len());
         self.ports.len().max(exposed) <= Self::PORTS_MAX
     }
 }

@@ -598,7 +598,7 @@ impl Agent {
     /// Removes the data of tasks that no longer exist: an earlier run may have ended before it
     /// removed them.
     fn remove_stale_data(&self, kept: Vec<TaskId>, found: &[RunningAttempt]) {
-        let runs = |task: TaskId| found.iter().any(|one| one.task == task);
+        let runs = |task: TaskId| found.iter().any(|attempt| attempt.task == task);
         let is_gone = |task: &TaskId| self.worker.task(*task).is_none() && !runs(*task);
         let gone: Vec<TaskId> = kept.into_iter().filter(is_gone).collect();
         let executor = Arc::clone(&self.context.executor);

@@ -328,8 +328,9 @@ impl Broker for ClusterBroker {
             let group = find_group(view.streams(), place)?;
             let partition = view.streams().partitions.get(&group);
             let streams = view.streams();
-            let is_full =
-                |one| streams.is_full(one) || space::exceeds_quota(&self.shared, streams, one);
+            let is_full = |partition| {
+                streams.is_full(partition) || space::exceeds_quota(&self.shared, streams, partition)
+            };
             if partition.is_some_and(is_full) {
                 return Err(ErrorCode::KafkaStorageError);
             }
@@ -387,7 +388,7 @@ impl Broker for ClusterBroker {
     ) -> Pending<'a, Fetched> {
         Box::pin(async move {
             let led = self.shared.find(place)?;
-            let end = lock(&led.local.state).position().map_or(0, |one| one.end);
+            let end = lock(&led.local.state).position().map_or(0, |at| at.end);
             if offset > end {
                 // A former leader does not know the newest records. It must not tell the client to
                 // start again somewhere else.
@@ -638,10 +639,10 @@ impl Broker for ClusterBroker {
         let offsets = lock(&led.local.state).offsets.get(group).cloned();
         let mut offsets = offsets.unwrap_or_default();
         let view = self.shared.control.view();
-        offsets.retain(|place, one| {
+        offsets.retain(|place, offset| {
             // A new topic of the same name begins at 0.
             let topic = view.streams().topics.get(&place.topic);
-            topic.is_some_and(|topic| topic.id == one.topic_id)
+            topic.is_some_and(|topic| topic.id == offset.topic_id)
         });
         Ok(offsets)
     }

@@ -292,7 +292,12 @@ impl Job {
         }
         let aborted = state.partition.transactions.aborted(0..wanted.end);
         let aborted = aborted.iter();
-        let aborted = aborted.map(|one| (one.producer_id, one.first_offset..one.marker_offset));
+        let aborted = aborted.map(|transaction| {
+            (
+                transaction.producer_id,
+                transaction.first_offset..transaction.marker_offset,
+            )
+        });
         let age_ms = settings.retention_ms.filter(|_| settings.has_retention);
         let plan = Plan {
             offsets: done.end..wanted.end,

@@ -96,7 +96,10 @@ impl CoordinatorCheck {
             return Ok(());
         }
         let (view, clock) = (self.control.view(), &self.clock);
-        let node = view.streams().offsets().map(|(_, one)| one.leader);
+        let node = view
+            .streams()
+            .offsets()
+            .map(|(_, partition)| partition.leader);
         let Some(node) = node.filter(|node| view.streams().brokers.contains_key(node)) else {
             return Ok(());
         };

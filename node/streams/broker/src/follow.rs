@@ -34,8 +34,9 @@ impl ClusterBroker {
     ) -> Result<Position, ErrorCode> {
         let view = self.shared.control.view();
         let streams = view.streams();
-        let is_full =
-            |one| streams.is_full(one) || space::exceeds_quota(&self.shared, streams, one);
+        let is_full = |partition| {
+            streams.is_full(partition) || space::exceeds_quota(&self.shared, streams, partition)
+        };
         if !records.batches.is_empty() && streams.partitions.get(&group).is_some_and(is_full) {
             return Err(ErrorCode::KafkaStorageError);
         }
@@ -81,8 +82,8 @@ fn continuing(from: i64, records: &Records) -> Option<Bytes> {
         }
         Some(())
     };
-    for one in split(&records.batches)? {
-        let header = batch::check(&one).ok()?;
+    for bytes in split(&records.batches)? {
+        let header = batch::check(&bytes).ok()?;
         // The start can be inside the first batch.
         if end < header.base_offset && header.base_offset <= records.start {
             fill(&mut batches, end, header.base_offset, 0)?;
@@ -92,7 +93,7 @@ fn continuing(from: i64, records: &Records) -> Option<Bytes> {
         match header.record_count {
             // Compaction has merged it with offsets that the copy has.
             0 if is_next => fill(&mut batches, end, header.next_offset(), header.leader_epoch)?,
-            _ if header.base_offset == end => batches.extend_from_slice(&one),
+            _ if header.base_offset == end => batches.extend_from_slice(&bytes),
             _ => return None,
         }
         end = header.next_offset();
@@ -126,10 +127,10 @@ pub(crate) fn apply(
     let described = described.ok_or(ErrorCode::CorruptMessage)?;
     let epochs = partition.follow(append, &described)?;
     let (mut stamped, mut offset) = (VecDeque::new(), append.from);
-    for ((one, described), epoch) in batches.iter().zip(described).zip(epochs) {
-        let mut one = one.to_vec();
-        batch::stamp(&mut one, offset, epoch);
-        stamped.push_back(one);
+    for ((bytes, described), epoch) in batches.iter().zip(described).zip(epochs) {
+        let mut bytes = bytes.to_vec();
+        batch::stamp(&mut bytes, offset, epoch);
+        stamped.push_back(bytes);
         offset += i64::from(described.info.records);
     }
     Ok(stamped)
@@ -140,8 +141,8 @@ pub(crate) fn write(
     log: &mut StreamLog,
     batches: &mut VecDeque<Vec<u8>>,
 ) -> Result<(), stream_log::Error> {
-    while let Some(one) = batches.front() {
-        log.append(one)?;
+    while let Some(bytes) = batches.front() {
+        log.append(bytes)?;
         batches.pop_front();
     }
     Ok(())
@@ -177,9 +178,9 @@ mod tests {
     use stream_log::records::{ProducerStamp, Record, encode};
 
     fn records_at(offset: i64, count: usize) -> Vec<u8> {
-        let mut one = encode(&vec![Record::default(); count], ProducerStamp::NONE);
-        batch::stamp(&mut one, offset, 3);
-        one
+        let mut bytes = encode(&vec![Record::default(); count], ProducerStamp::NONE);
+        batch::stamp(&mut bytes, offset, 3);
+        bytes
     }
 
     fn read(start: i64, end: i64, batches: &[Vec<u8>]) -> Records {
@@ -194,10 +195,10 @@ mod tests {
     /// First offset and number of records of each batch.
     fn shapes(batches: Option<Bytes>) -> Option<Vec<(i64, i32)>> {
         let headers = split(&batches?)?.into_iter();
-        let headers = headers.map(|one| batch::check(&one).unwrap());
+        let headers = headers.map(|bytes| batch::check(&bytes).unwrap());
         Some(
             headers
-                .map(|one| (one.base_offset, one.record_count))
+                .map(|header| (header.base_offset, header.record_count))
                 .collect(),
         )
     }
@@ -231,8 +232,8 @@ mod tests {
         let mut damaged = records_at(4, 1);
         *damaged.last_mut().unwrap() ^= 1;
         let cut = records_at(4, 1)[..65].to_vec();
-        for one in [records_at(5, 1), records_at(3, 2), damaged, cut] {
-            assert_eq!(continuing(4, &read(0, 9, &[one])), None);
+        for records in [records_at(5, 1), records_at(3, 2), damaged, cut] {
+            assert_eq!(continuing(4, &read(0, 9, &[records])), None);
         }
         assert_eq!(continuing(0, &read(i64::MAX, i64::MAX, &[])), None);
     }

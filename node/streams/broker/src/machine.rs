@@ -157,7 +157,10 @@ impl Machine {
                 .as_ref()
                 .is_none_or(|unwritten| unwritten.index == index)
         );
-        let prepared = self.unwritten.take().filter(|one| one.index == index);
+        let prepared = self
+            .unwritten
+            .take()
+            .filter(|unwritten| unwritten.index == index);
         let mut unwritten = match prepared {
             Some(unwritten) => unwritten,
             None => self.prepare(index, data)?,
@@ -378,7 +381,7 @@ impl Machine {
         let mut records = lock(&self.local.log);
         let generation = lock(&self.local.state).generation;
         let handover = lock(&self.local.handover).take();
-        let handover = handover.filter(|one| one.generation == generation);
+        let handover = handover.filter(|handover| handover.generation == generation);
         let (Some(handover), Some(log)) = (handover, records.as_mut()) else {
             return Ok(());
         };
@@ -489,7 +492,7 @@ impl StateMachine for Machine {
         while let Some(committed) = entries.next() {
             let again = committed.clone();
             match self.apply_entry(committed) {
-                Ok(one) => applied.push(one),
+                Ok(result) => applied.push(result),
                 Err(Failure::Broken(reason)) => return Err(reason),
                 Err(Failure::Full(reason)) => {
                     rest = std::iter::once(again).chain(entries).collect();

@@ -55,8 +55,8 @@ impl Markers {
     /// Delays the markers of the transactions that are decided after `transactions`.
     pub(crate) fn pause(&self, transactions: &Transactions, until: Instant) {
         let open = transactions.open.values();
-        let decided = open.filter(|one| one.is_committed.is_some());
-        let decided = decided.map(|one| one.number).collect();
+        let decided = open.filter(|transaction| transaction.is_committed.is_some());
+        let decided = decided.map(|transaction| transaction.number).collect();
         *lock(&self.pause) = Pause { until, decided };
     }
 
@@ -184,11 +184,11 @@ async fn end(
                 .map(drop);
         }
         let (now, view) = (shared.clock.now(), shared.control.view());
-        if let Some(one) = view.streams().partitions.get(&GroupId(left[0]))
+        if let Some(partition) = view.streams().partitions.get(&GroupId(left[0]))
             && now.since(began) >= WARN_AFTER
             && markers.may_warn(now)
         {
-            let (number, topic) = (one.number, &one.topic);
+            let (number, topic) = (partition.number, &partition.topic);
             tracing::warn!(
                 ?id,
                 "a transaction cannot end without partition {number} of topic {topic}: start its managers, or delete the topic"
@@ -204,7 +204,9 @@ async fn end(
 async fn disown_in_copies(shared: &Shared, groups: &mut Vec<u64>) -> Vec<(u64, ErrorCode)> {
     let view = shared.control.view();
     let version = view.site().map(|site| site.state.version);
-    let (copies, own): (Vec<u64>, _) = groups.iter().partition(|one| view.is_copy(GroupId(**one)));
+    let (copies, own): (Vec<u64>, _) = groups
+        .iter()
+        .partition(|group| view.is_copy(GroupId(**group)));
     *groups = own;
     // No partition ends there, so it appends nothing.
     let op = Command::Follow(Append {

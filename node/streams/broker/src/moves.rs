@@ -61,7 +61,10 @@ impl Reconciler {
                 continue;
             }
             self.last_moved = group;
-            let stays = streams.brokers.iter().filter(|(_, one)| !one.is_leaving);
+            let stays = streams
+                .brokers
+                .iter()
+                .filter(|(_, broker)| !broker.is_leaving);
             let brokers = stays.map(|(node, _)| *node).collect();
             let partition = partition.clone();
             let (shared, moving) = (Arc::clone(&self.shared), Arc::clone(&self.moving));
@@ -85,9 +88,9 @@ fn absent(status: &GroupStatus, partition: &Partition) -> Vec<NodeId> {
 }
 
 /// Whether both have the same nodes, in any order.
-fn is_same(one: &[NodeId], other: &[NodeId]) -> bool {
+fn is_same(nodes: &[NodeId], other: &[NodeId]) -> bool {
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
-    set(one) == set(other)
+    set(nodes) == set(other)
 }
 
 /// Does the next step for a group that this node leads in `term`.
@@ -195,14 +198,15 @@ fn next_step(
             Step::Wait
         };
     }
-    let is_active = |node: &NodeId| *node == me || peers.get(node).is_some_and(|one| one.is_active);
+    let is_active =
+        |node: &NodeId| *node == me || peers.get(node).is_some_and(|peer| peer.is_active);
     let has_majority = |voters: &[NodeId]| {
         let active = voters.iter().filter(|node| is_active(node)).count();
         active * 2 > voters.len()
     };
     let without = |node: NodeId| -> Vec<NodeId> {
         let others = voters.iter().copied();
-        others.filter(|one| *one != node).collect()
+        others.filter(|voter| *voter != node).collect()
     };
     let is_wanted = |node: &NodeId| replicas.contains(node);
     let can_remove = |node: &NodeId| *node != me && has_majority(&without(*node));
@@ -221,7 +225,7 @@ fn next_step(
     }
     let is_ready = |node: &&NodeId| {
         let peer = peers.get(node);
-        peer.is_some_and(|one| one.has_caught_up && one.has_state)
+        peer.is_some_and(|peer| peer.has_caught_up && peer.has_state)
     };
     if let Some(node) = learners().find(is_ready) {
         let more = [&voters[..], &[*node]].concat();
@@ -239,8 +243,8 @@ fn next_step(
     }
     // A good copy stays while a replica that responds is still getting its own.
     let state_of = |node: &NodeId| {
-        let peer = peers.get(node).filter(|one| one.is_active);
-        peer.map(|one| one.has_state)
+        let peer = peers.get(node).filter(|peer| peer.is_active);
+        peer.map(|peer| peer.has_state)
     };
     let is_copying = replicas.iter().any(|node| state_of(node) == Some(false));
     match extra.next() {
@@ -322,10 +326,10 @@ mod tests {
             match &step {
                 Step::Add(node) => learners.push(*node),
                 Step::Promote(node) => {
-                    learners.retain(|one| one != node);
+                    learners.retain(|learner| learner != node);
                     voters.push(*node);
                 }
-                Step::Remove(node) => voters.retain(|one| one != node),
+                Step::Remove(node) => voters.retain(|voter| voter != node),
                 Step::Report => {
                     partition.voters.clone_from(&voters);
                     if !partition.is_moving() {

@@ -33,6 +33,10 @@ fn next_command(control: &dyn ControlGroup) -> Option<Command> {
     if broker.details != details {
         return Some(Command::BrokerUpdate { node, details });
     }
-    let groups: Vec<_> = broker.removing.iter().map(|one| one.group).collect();
+    let groups: Vec<_> = broker
+        .removing
+        .iter()
+        .map(|replica| replica.group)
+        .collect();
     (!groups.is_empty()).then_some(Command::ReplicasRemoved { node, groups })
 }

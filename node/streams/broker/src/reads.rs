@@ -74,7 +74,7 @@ impl Reads {
         let remote = {
             let state = lock(&led.local.state);
             let segments = state.partition.remote.segments().iter();
-            segments.map(|one| one.max_time).max()
+            segments.map(|segment| segment.max_time).max()
         };
         match local.max(remote) {
             Some(time_ms) => self.find_time(place, time_ms).await,

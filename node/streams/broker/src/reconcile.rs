@@ -186,8 +186,8 @@ impl Reconciler {
         let me = status.id;
         let is_full = self.shared.is_full.load(Ordering::Relaxed);
         let known = streams.brokers.get(&me);
-        if known.is_none_or(|one| (&one.address, one.is_full) != (&self.address, is_full))
-            || known.is_some_and(|one| one.zone != self.zone)
+        if known.is_none_or(|broker| (&broker.address, broker.is_full) != (&self.address, is_full))
+            || known.is_some_and(|broker| broker.zone != self.zone)
         {
             let command = Command::BrokerRegister {
                 node: me,
@@ -201,7 +201,7 @@ impl Reconciler {
             is_at_quota: self.shared.is_at_quota.load(Ordering::Relaxed),
             listeners: self.listeners.clone(),
         };
-        if known.is_some_and(|one| one.details != details) {
+        if known.is_some_and(|broker| broker.details != details) {
             let command = Command::BrokerUpdate { node: me, details };
             self.shared.control.propose("", &command).await?;
         }
@@ -243,7 +243,11 @@ impl Reconciler {
         let pause = self.return_leaderships(streams, status).await;
         // Last, because it fails while the control group has no leader.
         if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
-            let groups = broker.removing.iter().map(|one| one.group).collect();
+            let groups = broker
+                .removing
+                .iter()
+                .map(|replica| replica.group)
+                .collect();
             let command = Command::ReplicasRemoved { node: me, groups };
             self.shared.control.propose("", &command).await?;
         }
@@ -307,14 +311,14 @@ impl Reconciler {
         let is_gone = |group: GroupId| is_removed(streams, group, me);
         let must_confirm = |group: GroupId| {
             let partition = streams.partitions.get(&group);
-            partition.is_some_and(|one| one.awaits_deletion(me))
+            partition.is_some_and(|partition| partition.awaits_deletion(me))
         };
         let mut groups = self.shared.groups.list().await?;
         groups.append(&mut self.leftovers);
         groups.retain(|group| is_gone(*group));
         // The list misses them while the log is closed, or if only files are left.
         let moved = streams.partitions.iter();
-        let moved = moved.filter(|(_, one)| one.awaits_deletion(me));
+        let moved = moved.filter(|(_, partition)| partition.awaits_deletion(me));
         groups.extend(moved.map(|(group, _)| *group));
         let now = self.shared.clock.now();
         let mut due = BTreeSet::from_iter(self.removals.update(now, is_gone, must_confirm));
@@ -405,13 +409,16 @@ impl Reconciler {
     /// whether there are any.
     async fn report_leaderships(&self, streams: &Streams, me: NodeId) -> Result<bool, Error> {
         let roles = self.shared.roles.borrow().clone();
-        let led = roles.iter().filter(|(_, one)| one.role == Role::Leader);
+        let led = roles
+            .iter()
+            .filter(|(_, status)| status.role == Role::Leader);
         let is_new = |group: &GroupId, term: Term| {
             let partition = streams.partitions.get(group);
-            partition.is_some_and(|one| one.term < term)
+            partition.is_some_and(|partition| partition.term < term)
         };
-        let new = led.filter(|(group, one)| is_new(group, one.term));
-        let terms: Vec<(GroupId, Term)> = new.map(|(group, one)| (*group, one.term)).collect();
+        let new = led.filter(|(group, status)| is_new(group, status.term));
+        let terms: Vec<(GroupId, Term)> =
+            new.map(|(group, status)| (*group, status.term)).collect();
         if terms.is_empty() {
             return Ok(false);
         }
@@ -427,7 +434,10 @@ impl Reconciler {
         let changed = roles.into_iter().filter(|(group, role)| {
             let partition = streams.partitions.get(group);
             let is_led = role.role == Role::Leader;
-            is_led && partition.is_some_and(|one| one.leader == me && one.behind != role.behind)
+            is_led
+                && partition.is_some_and(|partition| {
+                    partition.leader == me && partition.behind != role.behind
+                })
         });
         let partitions: Vec<(GroupId, Vec<NodeId>)> =
             changed.map(|(group, role)| (group, role.behind)).collect();
@@ -518,7 +528,7 @@ impl Reconciler {
 fn is_removed(streams: &Streams, group: GroupId, me: NodeId) -> bool {
     let partition = streams.partitions.get(&group);
     let was_known = (1..=streams.counters.groups).contains(&group.0);
-    was_known && !partition.is_some_and(|one| one.has_replica(me))
+    was_known && !partition.is_some_and(|partition| partition.has_replica(me))
 }
 
 #[cfg(test)]

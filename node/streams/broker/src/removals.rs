@@ -80,7 +80,9 @@ impl Removals {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.0.values().any(|one| matches!(one, State::Running(_)))
+        self.0
+            .values()
+            .any(|state| matches!(state, State::Running(_)))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

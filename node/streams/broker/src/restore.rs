@@ -114,7 +114,7 @@ impl Restorer {
     /// The partitions of the new cluster, in the order in which they must be written.
     pub fn groups(&self) -> Vec<GroupId> {
         let mut partitions: Vec<_> = self.new.streams.partitions.iter().collect();
-        partitions.sort_by_key(|(_, one)| one.topic != OFFSETS);
+        partitions.sort_by_key(|(_, partition)| partition.topic != OFFSETS);
         partitions.into_iter().map(|(group, _)| *group).collect()
     }
 
@@ -146,7 +146,7 @@ impl Restorer {
             if self.partition(group).topic == OFFSETS {
                 self.coordinator.as_ref().map(|(_, contents)| *contents)
             } else {
-                self.done.get(&group).map(|one| one.contents)
+                self.done.get(&group).map(|restored| restored.contents)
             }
         })
     }
@@ -196,7 +196,8 @@ impl Restorer {
             let missing = (Checkpoint::default(), Contents::Missing);
             let (mut checkpoint, contents) = self.coordinator.take().unwrap_or(missing);
             let topics = self.new.streams.topics.values();
-            let topics: BTreeMap<u64, _> = topics.map(|one| (one.id, &one.partitions)).collect();
+            let topics: BTreeMap<u64, _> =
+                topics.map(|topic| (topic.id, &topic.partitions)).collect();
             checkpoint.offsets = checkpoint.offsets_within(|topic, number| {
                 let group = topics.get(&topic)?.get(usize::try_from(number).ok()?)?;
                 Some(self.done.get(group)?.end)
@@ -222,12 +223,12 @@ impl Restorer {
     /// `contents` returns none for a partition without a copy.
     fn losses_by(&self, contents: impl Fn(GroupId) -> Option<Contents>) -> Vec<PartitionLoss> {
         let all = self.new.streams.partitions.iter();
-        let all = all.map(|(group, one)| PartitionLoss {
-            topic: one.topic.clone(),
-            number: one.number,
+        let all = all.map(|(group, partition)| PartitionLoss {
+            topic: partition.topic.clone(),
+            number: partition.number,
             contents: contents(*group).unwrap_or(Contents::Missing),
         });
-        all.filter(|one| one.contents != Contents::Complete)
+        all.filter(|loss| loss.contents != Contents::Complete)
             .collect()
     }
 
@@ -280,7 +281,8 @@ impl Restorer {
         let mut log = take_records(self.log.take(), (&dir, self.options), &checkpoint.partition)?;
         let new = self.partition(group).clone();
         let coordinator = self.coordinator.as_ref();
-        let committed: &[Serial] = coordinator.map_or(&[], |(one, _)| &one.committed);
+        let committed: &[Serial] =
+            coordinator.map_or(&[], |(coordinator, _)| &coordinator.committed);
         let (partition, markers) = checkpoint.restart(new.epoch, committed);
         for (offset, end) in markers {
             let (time_ms, op) = (self.now_ms, Some(Op::End(end)));
@@ -323,7 +325,7 @@ fn append(
 ) -> Result<(), Failure> {
     while !batches.is_empty() {
         let header = Header::parse(batches).map_err(|error| error.to_string())?;
-        let (one, rest) = batches.split_at(header.bytes.min(batches.len()));
+        let (bytes, rest) = batches.split_at(header.bytes.min(batches.len()));
         let offset = header.base_offset;
         let log = match log {
             Some(log) => log,
@@ -332,7 +334,7 @@ fn append(
         if offset != log.end() {
             return Err(format!("the batch at offset {} is missing", log.end()).into());
         }
-        log.append(one)?;
+        log.append(bytes)?;
         batches = rest;
     }
     // A segment that is not synced stays open.

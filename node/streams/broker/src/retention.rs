@@ -137,8 +137,8 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
         // A copy begins where the primary site's partition does. A primary without its lease may
         // have to export its records.
         let has_refusal = !shared.control.is_primary();
-        let is_kept = |one| view.is_copy(one) || has_refusal && view.site_of(one).is_some();
-        for group in topic.partitions.iter().filter(|one| !is_kept(**one)) {
+        let is_kept = |group| view.is_copy(group) || has_refusal && view.site_of(group).is_some();
+        for group in topic.partitions.iter().filter(|group| !is_kept(**group)) {
             let Ok(led) = shared.led(*group) else {
                 continue;
             };

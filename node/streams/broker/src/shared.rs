@@ -75,8 +75,10 @@ impl Shared {
     /// The term in which this node leads a group, if it does.
     pub(crate) fn leads(&self, group: GroupId) -> Option<Term> {
         let roles = self.roles.borrow();
-        let role = roles.get(&group).filter(|one| one.role == Role::Leader);
-        role.map(|one| one.term)
+        let role = roles
+            .get(&group)
+            .filter(|status| status.role == Role::Leader);
+        role.map(|status| status.term)
     }
 
     /// A partition that this node leads. It has applied everything that other leaders have
@@ -166,7 +168,9 @@ impl Shared {
         let view = self.control.view();
         let partition = view.streams().partitions.get(&group);
         // The files of a partition that has left this node are being removed.
-        let Some(partition) = partition.filter(|one| one.has_replica(self.control.id())) else {
+        let Some(partition) =
+            partition.filter(|partition| partition.has_replica(self.control.id()))
+        else {
             return;
         };
         let (topic, number) = (&partition.topic, partition.number);

@@ -34,7 +34,10 @@ impl SiteFeed for ClusterBroker {
         fence: Option<u64>,
     ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>> {
         Box::pin(async move {
-            let groups: Vec<GroupId> = partitions.iter().map(|one| GroupId(one.0)).collect();
+            let groups: Vec<GroupId> = partitions
+                .iter()
+                .map(|partition| GroupId(partition.0))
+                .collect();
             let current = futures::stream::iter(groups).map(|group| self.current(group, fence));
             let current: Vec<_> = current.buffered(PARALLEL_MAX).collect().await;
             let (mut results, mut left) = (Vec::new(), bytes_max);
@@ -43,7 +46,8 @@ impl SiteFeed for ClusterBroker {
                     Ok(led) => self.read_for_site(&led, partitions[at].1, left).await,
                     Err(code) => Err(code),
                 };
-                left = left.saturating_sub(read.as_ref().map_or(0, |one| one.batches.len()));
+                left =
+                    left.saturating_sub(read.as_ref().map_or(0, |records| records.batches.len()));
                 results.push(read);
             }
             results
@@ -87,7 +91,7 @@ impl ClusterBroker {
         let are_complete = |_: &()| {
             let state = lock(&led.local.state);
             let mut open = state.transactions.open.values();
-            open.all(|one| one.is_committed != Some(true))
+            open.all(|transaction| transaction.is_committed != Some(true))
         };
         let mut completed = self.markers.completed.subscribe();
         let waiting = async { completed.wait_for(are_complete).await.is_ok() };

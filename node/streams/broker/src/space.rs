@@ -126,7 +126,7 @@ impl FullPartitions {
         let mut full = BTreeSet::new();
         if streams.brokers.values().any(|broker| broker.is_full) {
             let partitions = streams.partitions.iter();
-            let partitions = partitions.filter(|(_, one)| streams.is_full(one));
+            let partitions = partitions.filter(|(_, partition)| streams.is_full(partition));
             full.extend(partitions.map(|(group, _)| *group));
         }
         (full != self.0).then(|| {

@@ -184,7 +184,7 @@ impl ClusterBroker {
             let streams = view.streams();
             let has_leader = |group| {
                 let partition = streams.partitions.get(group);
-                partition.is_some_and(|one| one.leader.0 != 0)
+                partition.is_some_and(|partition| partition.leader.0 != 0)
             };
             let topic = streams.topics.get(name);
             topic.is_some_and(|topic| topic.partitions.iter().all(has_leader))
@@ -208,21 +208,26 @@ pub(crate) fn info(
     live: &BTreeSet<NodeId>,
 ) -> Option<TopicInfo> {
     let me = shared.control.id();
-    let partition = |(group, one): (&GroupId, &Partition)| {
+    let partition = |(group, partition): (&GroupId, &Partition)| {
         // A new replica does not vote before it has caught up.
-        let is_current = |node: &NodeId| one.voters.contains(node) && !one.behind.contains(node);
+        let is_current =
+            |node: &NodeId| partition.voters.contains(node) && !partition.behind.contains(node);
         let is_in_sync = |node: &&NodeId| live.contains(node) && is_current(node);
-        let replicas = one.current_replicas(|node| live.contains(node));
+        let replicas = partition.current_replicas(|node| live.contains(node));
         let in_sync = replicas.iter().filter(is_in_sync);
-        let is_ready = one.leader != me || shared.led(*group).is_ok();
-        let votes = one.voters.iter().filter(|node| live.contains(node)).count();
-        let has_majority = votes * 2 > one.voters.len();
+        let is_ready = partition.leader != me || shared.led(*group).is_ok();
+        let votes = partition
+            .voters
+            .iter()
+            .filter(|node| live.contains(node))
+            .count();
+        let has_majority = votes * 2 > partition.voters.len();
         PartitionInfo {
-            leader: leader_of(one).filter(|_| is_ready && has_majority),
-            leader_epoch: one.epoch,
+            leader: leader_of(partition).filter(|_| is_ready && has_majority),
+            leader_epoch: partition.epoch,
             replicas: replicas.iter().copied().map(broker_id).collect(),
             in_sync: in_sync.copied().map(broker_id).collect(),
-            wanted: streams.wanted_replicas(one) as usize,
+            wanted: streams.wanted_replicas(partition) as usize,
         }
     };
     let topic = streams.topics.get(name)?;

@@ -133,7 +133,7 @@ impl Caller {
         log: &Arc<RefusalLog>,
     ) -> Result<Caller, String> {
         let mode = accounts.mode();
-        let (user, grants) = match credential.map(|one| one.check(accounts)) {
+        let (user, grants) = match credential.map(|credential| credential.check(accounts)) {
             Some(Ok(principal)) => (principal.user, principal.grants),
             _ if mode != AuthMode::Required => Default::default(),
             Some(Err(refused)) => return Err(refused.to_string()),

@@ -96,7 +96,7 @@ async fn open_tls(context: &Context, stream: Stream) -> Result<(Stream, bool), F
         Err(tls::Error::Failed(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(Failure::Gone)
         }
-        accepted => Ok(accepted.map(|one| (one.stream, one.encrypted))?),
+        accepted => Ok(accepted.map(|accepted| (accepted.stream, accepted.encrypted))?),
     }
 }
 

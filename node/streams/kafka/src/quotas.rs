@@ -102,7 +102,10 @@ impl Buckets {
         }
         let waits = client.rates(resource).map(|(id, rate)| {
             let key = (client.user.to_owned(), id.map(str::to_owned), resource);
-            let before = self.buckets.get(&key).map_or(0.0, |one| one.used_at(now));
+            let before = self
+                .buckets
+                .get(&key)
+                .map_or(0.0, |bucket| bucket.used_at(now));
             let (used, per_s) = (before + amount as f64, rate.get() as f64);
             self.buckets.insert(
                 key,

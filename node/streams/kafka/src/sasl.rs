@@ -94,7 +94,7 @@ mod tests {
         let exchange = |nonce| {
             let mut scram = Scram::read_first(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
             scram.challenge(nonce, &salt, 4096);
-            scram.read_last(last.as_bytes()).map(|one| one.proof)
+            scram.read_last(last.as_bytes()).map(|last| last.proof)
         };
         assert!(exchange("another").is_none());
         let Some(Proof::Scram { messages, proof }) = exchange(nonce) else {

@@ -456,7 +456,9 @@ impl Connection {
         };
         let length = i32::from_be_bytes(*length);
         let longest = self.context.limits.request_bytes_max;
-        let length = usize::try_from(length).ok().filter(|one| *one <= longest);
+        let length = usize::try_from(length)
+            .ok()
+            .filter(|length| *length <= longest);
         let length =
             length.ok_or("a request is longer than the limit, or this is no Kafka client")?;
         let key = self.received.get(4..6);

@@ -305,7 +305,7 @@ impl<T: Wire> Wire for Vec<T> {
     }
 
     fn refusal(code: i16, why: &str) -> Option<Self> {
-        T::refusal(code, why).map(|one| vec![one])
+        T::refusal(code, why).map(|item| vec![item])
     }
 }
 

@@ -151,14 +151,16 @@ impl Pass {
             return log.discard_replacement();
         };
         log.check_kept(rewrite.offsets.start)?;
-        let at = log.segments.partition_point(|one| one.next <= self.next);
+        let at = log
+            .segments
+            .partition_point(|segment| segment.next <= self.next);
         (self.piece, self.next) = read_piece(log, self.next)?;
         // The new segment gets a new checksum, which would hide damage.
         rewrite.checksum = crc32c::crc32c_append(rewrite.checksum, &self.piece);
-        let one = &log.segments[at];
-        if self.next >= one.next {
+        let segment = &log.segments[at];
+        if self.next >= segment.next {
             let checksum = std::mem::take(&mut rewrite.checksum);
-            compare_checksums(one.base, checksum, one.checksum)?;
+            compare_checksums(segment.base, checksum, segment.checksum)?;
         }
         Ok(())
     }
@@ -192,25 +194,30 @@ impl Pass {
 
     /// Begins to write the next segment again, with as many following ones as fit.
     fn choose_segments(&mut self, log: &StreamLog) -> Result<Phase, Error> {
-        let at = log.segments.partition_point(|one| one.next <= self.next);
+        let at = log
+            .segments
+            .partition_point(|segment| segment.next <= self.next);
         let end = self.filter.result.end;
-        let mut due = log.segments.range(at..).take_while(|one| one.base < end);
+        let mut due = log
+            .segments
+            .range(at..)
+            .take_while(|segment| segment.base < end);
         let Some(first) = due.next() else {
             return Ok(Phase::Done);
         };
         // A segment without records has no time.
-        let period = |one: &Known| {
-            let length = self.period_ms.filter(|_| one.max_time >= 0);
-            length.map(|length| one.max_time / length.max(1))
+        let period = |segment: &Known| {
+            let length = self.period_ms.filter(|_| segment.max_time >= 0);
+            length.map(|length| segment.max_time / length.max(1))
         };
         let (mut last, mut bytes, mut common) = (first, first.bytes, period(first));
-        for one in due {
-            bytes += one.bytes;
-            let is_apart = common.zip(period(one)).is_some_and(|(a, b)| a != b);
+        for segment in due {
+            bytes += segment.bytes;
+            let is_apart = common.zip(period(segment)).is_some_and(|(a, b)| a != b);
             if bytes > log.options.segment_bytes || is_apart {
                 break;
             }
-            (last, common) = (one, common.or(period(one)));
+            (last, common) = (segment, common.or(period(segment)));
         }
         if last.base == log.last().base {
             return Err(damaged(last.next, 0, "the segment is missing"));
@@ -256,7 +263,10 @@ impl Filter {
             return;
         };
         let offsets = from..self.result.end;
-        for record in opened.records().filter(|one| offsets.contains(&one.offset)) {
+        for record in opened
+            .records()
+            .filter(|record| offsets.contains(&record.offset))
+        {
             let Some(key) = record.key.map(digest) else {
                 continue;
             };
@@ -336,7 +346,9 @@ fn digest(key: &[u8]) -> [u8; 16] {
 fn read_piece(log: &mut StreamLog, offset: i64) -> Result<(Bytes, i64), Error> {
     let piece = log.read_segment(offset, PIECE_BYTES)?;
     let next = batch::before(&piece, i64::MAX).map(|(_, next)| next);
-    let at = log.segments.partition_point(|one| one.next <= offset);
+    let at = log
+        .segments
+        .partition_point(|segment| segment.next <= offset);
     let missing = || damaged(log.segments[at].base, 0, "the segment ends too early");
     Ok((piece, next.ok_or_else(missing)?))
 }

@@ -223,14 +223,14 @@ impl StreamLog {
 
     /// Bytes of all segments.
     pub fn bytes(&self) -> u64 {
-        self.segments.iter().map(|one| one.bytes).sum()
+        self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
     /// Bytes of the batches before `offset`. An estimate within its segment.
     pub fn bytes_before(&self, offset: i64) -> u64 {
-        let share = |one: &Known| {
-            let part = (offset.clamp(one.base, one.next) - one.base) as u128;
-            (u128::from(one.bytes) * part / (one.next - one.base).max(1) as u128) as u64
+        let share = |segment: &Known| {
+            let part = (offset.clamp(segment.base, segment.next) - segment.base) as u128;
+            (u128::from(segment.bytes) * part / (segment.next - segment.base).max(1) as u128) as u64
         };
         self.segments.iter().map(share).sum()
     }
@@ -292,7 +292,9 @@ impl StreamLog {
 
     /// Batches of the segment that has `offset`.
     fn read_segment(&mut self, offset: i64, bytes_max: usize) -> Result<Bytes, Error> {
-        let at = self.segments.partition_point(|one| one.next <= offset);
+        let at = self
+            .segments
+            .partition_point(|segment| segment.next <= offset);
         debug_assert!((self.segments[at].base..self.segments[at].next).contains(&offset));
         self.use_segment(at)?.read(offset, bytes_max)
     }
@@ -301,8 +303,8 @@ impl StreamLog {
     /// batch, those of its first record.
     pub fn find_time(&mut self, time_ms: i64) -> Result<Option<(i64, i64)>, Error> {
         for at in 0..self.segments.len() {
-            let one = &self.segments[at];
-            if one.max_time < time_ms || one.next <= self.start {
+            let segment = &self.segments[at];
+            if segment.max_time < time_ms || segment.next <= self.start {
                 continue;
             }
             if let Some((offset, time)) = self.use_segment(at)?.find_time(time_ms)? {
@@ -314,8 +316,8 @@ impl StreamLog {
 
     /// The latest timestamp of all records; `None` if there are none.
     pub fn latest_time(&self) -> Option<i64> {
-        let kept = self.segments.iter().filter(|one| one.bytes > 0);
-        kept.map(|one| one.max_time).max()
+        let kept = self.segments.iter().filter(|segment| segment.bytes > 0);
+        kept.map(|segment| segment.max_time).max()
     }
 
     /// Begins a new segment if the last one has records before `offset`. Compaction changes only
@@ -333,12 +335,12 @@ impl StreamLog {
         self.complete_swap()?;
         let writing = |source| Error::io("writing an index", source);
         let mut changed = false;
-        for one in self.segments.iter_mut().filter(|one| one.dirty) {
-            let segment = one.open.as_ref().expect("a dirty segment is open");
+        for known in self.segments.iter_mut().filter(|segment| segment.dirty) {
+            let segment = known.open.as_ref().expect("a dirty segment is open");
             segment.file.sync().map_err(Error::sync)?;
             let index = segment.index.encode();
             self.dir
-                .replace(&index_name(one.base), &index)
+                .replace(&index_name(known.base), &index)
                 .map_err(writing)?;
             changed = true;
         }
@@ -347,10 +349,10 @@ impl StreamLog {
         }
         self.dir.sync().map_err(Error::sync)?;
         let last = self.segments.len() - 1;
-        for (at, one) in self.segments.iter_mut().enumerate() {
-            one.dirty = false;
-            if at != last && self.read_last != Some(one.base) {
-                one.open = None;
+        for (at, segment) in self.segments.iter_mut().enumerate() {
+            segment.dirty = false;
+            if at != last && self.read_last != Some(segment.base) {
+                segment.open = None;
             }
         }
         if cfg!(debug_assertions) {
@@ -366,18 +368,18 @@ impl StreamLog {
             None => 0,
         };
         let mut from = self.start;
-        for (at, one) in self.segments.iter().enumerate() {
+        for (at, segment) in self.segments.iter().enumerate() {
             let is_last = at + 1 == self.segments.len();
             let is_old = retention
                 .age_ms
-                .is_some_and(|age| one.max_time < now_ms.saturating_sub(age));
+                .is_some_and(|age| segment.max_time < now_ms.saturating_sub(age));
             // By size, the last segment stays.
-            let is_excess = !is_last && excess >= one.bytes;
-            if one.bytes == 0 || !(is_old || is_excess) {
+            let is_excess = !is_last && excess >= segment.bytes;
+            if segment.bytes == 0 || !(is_old || is_excess) {
                 break;
             }
-            excess = excess.saturating_sub(one.bytes);
-            from = from.max(one.next);
+            excess = excess.saturating_sub(segment.bytes);
+            from = from.max(segment.next);
         }
         debug_assert!((self.start..=self.end()).contains(&from));
         from
@@ -450,14 +452,14 @@ impl StreamLog {
         if self.segments[at].open.is_none() {
             let last = self.segments.len() - 1;
             let before = self.read_last.take();
-            for (at, one) in self.segments.iter_mut().enumerate() {
-                if before == Some(one.base) && !one.dirty && at != last {
-                    one.open = None;
+            for (at, segment) in self.segments.iter_mut().enumerate() {
+                if before == Some(segment.base) && !segment.dirty && at != last {
+                    segment.open = None;
                 }
             }
-            let one = &mut self.segments[at];
-            one.open = Some(Segment::open(&self.dir, one.base, one.next)?);
-            self.read_last = Some(one.base);
+            let segment = &mut self.segments[at];
+            segment.open = Some(Segment::open(&self.dir, segment.base, segment.next)?);
+            self.read_last = Some(segment.base);
         }
         let open = self.segments[at].open.as_ref();
         Ok(open.expect("the segment was opened"))

@@ -49,18 +49,20 @@ pub struct Block {
 impl StreamLog {
     /// Opens the segment that has `offset`; `None` if that is not a closed one.
     pub fn open_closed(&self, offset: i64) -> Result<Option<ClosedSegment>, Error> {
-        let at = self.segments.partition_point(|one| one.next <= offset);
+        let at = self
+            .segments
+            .partition_point(|segment| segment.next <= offset);
         // During a swap, the files are not those of the segments.
         if offset < self.start || at + 1 >= self.segments.len() || self.swap.is_some() {
             return Ok(None);
         }
-        let one = &self.segments[at];
-        let file = self.dir.open(&log_name(one.base));
+        let segment = &self.segments[at];
+        let file = self.dir.open(&log_name(segment.base));
         Ok(Some(ClosedSegment {
             file: file.map_err(|source| Error::io("opening a segment", source))?,
-            base: one.base,
-            bytes: one.bytes,
-            checksum: one.checksum,
+            base: segment.base,
+            bytes: segment.bytes,
+            checksum: segment.checksum,
         }))
     }
 }
@@ -169,7 +171,7 @@ pub fn read_block(block: &[u8], offset: i64, bytes_max: usize) -> Bytes {
 
 /// As [`StreamLog::find_time`], in a checked block of a partition that begins at `start`.
 pub fn find_time(block: &[u8], start: i64, time_ms: i64) -> Option<(i64, i64)> {
-    let found = batches_after(block, start).find_map(|one| records::first_since(one, time_ms));
+    let found = batches_after(block, start).find_map(|batch| records::first_since(batch, time_ms));
     found.map(|(offset, time)| (offset.max(start), time))
 }
 
@@ -219,14 +221,20 @@ mod tests {
             }
             assert!((40..60).contains(&end), "the last segment stays: {end}");
             for offset in start..end {
-                let (_, bytes) = blocks.iter().find(|(one, _)| one.next > offset).unwrap();
+                let (_, bytes) = blocks
+                    .iter()
+                    .find(|(block, _)| block.next > offset)
+                    .unwrap();
                 assert_eq!(read_block(bytes, offset, 1), log.read(offset, 1).unwrap());
                 let all = read_block(bytes, offset, usize::MAX);
                 assert!(bytes.ends_with(&all));
                 assert!(log.read(offset, usize::MAX).unwrap().starts_with(&all));
             }
             for time in 110..400 {
-                let (_, bytes) = blocks.iter().find(|(one, _)| one.max_time >= time).unwrap();
+                let (_, bytes) = blocks
+                    .iter()
+                    .find(|(block, _)| block.max_time >= time)
+                    .unwrap();
                 assert_eq!(find_time(bytes, start, time), log.find_time(time).unwrap());
             }
         }

@@ -104,7 +104,11 @@ impl StreamLog {
     pub fn replace(&mut self, Replacement(segment): Replacement) -> Result<(), Error> {
         let offsets = segment.index.base..segment.index.next;
         self.check_kept(offsets.start)?;
-        let position = |base| self.segments.iter().position(|one| one.base == base);
+        let position = |base| {
+            self.segments
+                .iter()
+                .position(|segment| segment.base == base)
+        };
         let places = position(offsets.start).zip(position(offsets.end));
         let (first, after) = places.expect("a replacement has the offsets of closed segments");
         self.complete_swap()?;

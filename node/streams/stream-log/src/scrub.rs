@@ -45,34 +45,36 @@ impl StreamLog {
     /// the next segment.
     pub fn scrub(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         let Cursor { offset, begun } = std::mem::take(&mut self.scrubbing);
-        let at = self.segments.partition_point(|one| one.next <= offset);
+        let at = self
+            .segments
+            .partition_point(|segment| segment.next <= offset);
         // During a swap, the files are not those of the segments.
-        let Some(one) = self.segments.get(at).filter(|_| self.swap.is_none()) else {
+        let Some(segment) = self.segments.get(at).filter(|_| self.swap.is_none()) else {
             return Ok(Scrubbed {
                 bytes: 0,
                 is_done: true,
             });
         };
         // Retention may have removed the one that was begun.
-        let begun = begun.filter(|begun| begun.base == one.base);
+        let begun = begun.filter(|begun| begun.base == segment.base);
         let mut begun = begun.unwrap_or(Begun {
-            base: one.base,
-            bytes: one.bytes,
-            expected: one.checksum,
+            base: segment.base,
+            bytes: segment.bytes,
+            expected: segment.checksum,
             position: 0,
             checksum: 0,
         });
         // The last segment grows, so it is read only once.
         let is_last = at + 1 == self.segments.len();
-        self.scrubbing.offset = if is_last { i64::MAX } else { one.next };
-        let file = self.dir.open(&log_name(one.base));
+        self.scrubbing.offset = if is_last { i64::MAX } else { segment.next };
+        let file = self.dir.open(&log_name(segment.base));
         let file = file.map_err(|source| Error::io("opening a segment", source))?;
         let bytes = bytes_max.min(begun.bytes - begun.position);
-        let piece = read_exact(&file, one.base, begun.position, bytes)?;
+        let piece = read_exact(&file, segment.base, begun.position, bytes)?;
         begun.position += bytes;
         begun.checksum = crc32c::crc32c_append(begun.checksum, &piece);
         if begun.position == begun.bytes {
-            compare_checksums(one.base, begun.checksum, begun.expected)?;
+            compare_checksums(segment.base, begun.checksum, begun.expected)?;
         } else {
             let begun = Some(begun);
             self.scrubbing = Cursor { offset, begun };

@@ -51,11 +51,13 @@ impl Checkpoint {
         transactions: &Transactions,
     ) -> Checkpoint {
         let open = transactions.open.values();
-        let undecided = open.clone().filter(|one| one.is_committed.is_none());
-        let committed = open.filter(|one| one.is_committed == Some(true));
-        let serials = committed.map(|one| Serial {
+        let undecided = open
+            .clone()
+            .filter(|transaction| transaction.is_committed.is_none());
+        let committed = open.filter(|transaction| transaction.is_committed == Some(true));
+        let serials = committed.map(|transaction| Serial {
             coordinator: group,
-            number: one.number,
+            number: transaction.number,
         });
         Checkpoint {
             group,
@@ -64,7 +66,7 @@ impl Checkpoint {
             offsets,
             committed: serials.collect(),
             last_number: transactions.last_number,
-            undecided: undecided.map(|one| one.number).collect(),
+            undecided: undecided.map(|transaction| transaction.number).collect(),
         }
     }
 
@@ -224,7 +226,12 @@ mod tests {
         let markers = markers.map(|(offset, end)| (*offset, end.producer.id, end.commit));
         assert!(markers.eq([(2, 101, true), (3, 102, false)]));
         let aborted = new.transactions.aborted(0..new.end);
-        assert!(aborted.iter().map(|one| one.producer_id).eq([102]));
+        assert!(
+            aborted
+                .iter()
+                .map(|transaction| transaction.producer_id)
+                .eq([102])
+        );
         assert_eq!(new.end_of_epoch(9), Some((9, 2)), "the markers are new");
         assert_eq!(new.leader_epoch, 70);
         assert_eq!(begin(&mut new, 101, 1), Outcome::Done);
@@ -267,7 +274,7 @@ mod tests {
         let new = Offsets::load(&old.offsets_within(|_, number| (number < 2).then_some(10)));
         assert!(new.groups().eq(["g"]));
         let kept = new.get("g").unwrap().values();
-        let kept = kept.map(|one| (one.offset, one.leader_epoch));
+        let kept = kept.map(|offset| (offset.offset, offset.leader_epoch));
         assert!(kept.eq([(10, 3), (10, -1)]));
     }
 

@@ -43,7 +43,7 @@ impl Progress {
     pub fn record(&mut self, done: Compaction, has_tombstones: bool, time_ms: i64) {
         assert!(self.done.end <= done.end && self.done.tombstones_end <= done.tombstones_end);
         self.done = done;
-        self.passes.retain(|one| one.end > done.tombstones_end);
+        self.passes.retain(|pass| pass.end > done.tombstones_end);
         if has_tombstones {
             let end = done.end;
             self.passes.push(Passed { end, time_ms });
@@ -58,15 +58,15 @@ impl Progress {
 
     /// The offset before which consumers of this replica had `retention_ms` to see the tombstones.
     pub fn expired_end(&mut self, retention_ms: i64, now_ms: i64) -> i64 {
-        for one in &mut self.passes {
+        for pass in &mut self.passes {
             // The clock was set back.
-            one.time_ms = one.time_ms.min(now_ms);
+            pass.time_ms = pass.time_ms.min(now_ms);
         }
         let passes = self.passes.iter();
-        let expired = passes.take_while(|one| now_ms - one.time_ms >= retention_ms);
+        let expired = passes.take_while(|pass| now_ms - pass.time_ms >= retention_ms);
         expired
             .last()
-            .map_or(self.done.tombstones_end, |one| one.end)
+            .map_or(self.done.tombstones_end, |pass| pass.end)
     }
 }
 

@@ -168,7 +168,7 @@ impl Partition {
         // After a failover, the epochs of this site must be the later ones.
         if batches
             .iter()
-            .any(|one| one.leader_epoch >= self.leader_epoch)
+            .any(|batch| batch.leader_epoch >= self.leader_epoch)
         {
             return Err(ErrorCode::FencedLeaderEpoch);
         }
@@ -203,8 +203,8 @@ impl Partition {
     /// Returns the leader epoch of the batch. An empty one for a gap continues the last epoch.
     fn add_copied(&mut self, batch: &CopiedBatch, append: &Append) -> i32 {
         let (offset, info) = (self.end, batch.info);
-        self.epochs.pop_if(|one| one.offset == offset);
-        let last = self.epochs.last().map(|one| one.epoch);
+        self.epochs.pop_if(|start| start.offset == offset);
+        let last = self.epochs.last().map(|start| start.epoch);
         let epoch = batch.leader_epoch.max(last.unwrap_or(0));
         if last != Some(epoch) {
             self.begin_epoch(epoch);

@@ -254,11 +254,14 @@ impl Groups {
 
     /// Checks the limits for additions to members, instead of `before` bytes.
     fn check_bytes(&self, added: &[usize], before: usize) -> Result<(), ErrorCode> {
-        if added.iter().any(|one| *one > self.options.member_bytes_max) {
+        if added
+            .iter()
+            .any(|bytes| *bytes > self.options.member_bytes_max)
+        {
             return Err(ErrorCode::MessageTooLarge);
         }
         let groups = self.groups.iter();
-        let held: usize = groups.map(|(name, one)| name.len() + one.bytes()).sum();
+        let held: usize = groups.map(|(name, group)| name.len() + group.bytes()).sum();
         if held - before + added.iter().sum::<usize>() > self.options.bytes_max {
             Err(ErrorCode::CoordinatorNotAvailable)
         } else {
@@ -281,7 +284,10 @@ impl Groups {
         now: u64,
     ) -> Answers {
         let mut answers = Vec::new();
-        let bytes: Vec<usize> = assignments.iter().map(|(_, one)| one.len()).collect();
+        let bytes: Vec<usize> = assignments
+            .iter()
+            .map(|(_, assignment)| assignment.len())
+            .collect();
         let checked = self.check_bytes(&bytes, 0);
         let group = match checked.and_then(|()| self.member_of(sender)) {
             Ok(group) => group,
@@ -360,7 +366,7 @@ impl Groups {
     /// Forgets a group without members. `Err` if it has members.
     pub fn remove(&mut self, group: &str) -> Result<(), ErrorCode> {
         match self.groups.get(group) {
-            Some(one) if !one.members.is_empty() => Err(ErrorCode::NonEmptyGroup),
+            Some(group) if !group.members.is_empty() => Err(ErrorCode::NonEmptyGroup),
             _ => {
                 self.groups.remove(group);
                 Ok(())

@@ -96,7 +96,10 @@ pub struct Aborted {
 impl PartitionTransactions {
     /// The first offset of all open transactions.
     pub(crate) fn first_open(&self) -> Option<i64> {
-        self.open.values().filter_map(|one| one.first_offset).min()
+        self.open
+            .values()
+            .filter_map(|transaction| transaction.first_offset)
+            .min()
     }
 
     pub(crate) fn is_open(&self, producer_id: i64) -> bool {
@@ -104,7 +107,7 @@ impl PartitionTransactions {
     }
 
     pub fn open(&self) -> impl Iterator<Item = Begin> {
-        self.open.values().map(|one| one.begin)
+        self.open.values().map(|transaction| transaction.begin)
     }
 
     /// Whether one of `serials`, or a transaction after `last`, may have committed here. Only the
@@ -120,15 +123,15 @@ impl PartitionTransactions {
     /// The aborted transactions that overlap `offsets`, by their first offsets.
     pub fn aborted(&self, offsets: Range<i64>) -> Vec<Aborted> {
         let later = self.aborted[self.aborted_before(offsets.start)..].iter();
-        let near = later.take_while(|one| one.stable_offset < offsets.end);
-        let found = near.filter(|one| one.first_offset < offsets.end);
+        let near = later.take_while(|transaction| transaction.stable_offset < offsets.end);
+        let found = near.filter(|transaction| transaction.first_offset < offsets.end);
         let mut found: Vec<Aborted> = found.copied().collect();
         // A transaction that the search misses would be read as committed.
         debug_assert!(
             self.aborted.len() > SEARCH_CHECK_LEN_MAX
                 || found.len() == self.count_overlapping(&offsets)
         );
-        found.sort_by_key(|one| one.first_offset);
+        found.sort_by_key(|transaction| transaction.first_offset);
         found
     }
 
@@ -168,7 +171,7 @@ impl PartitionTransactions {
 
     fn aborted_before(&self, offset: i64) -> usize {
         self.aborted
-            .partition_point(|one| one.marker_offset < offset)
+            .partition_point(|transaction| transaction.marker_offset < offset)
     }
 
     /// Number of the aborted transactions that end at or after `offset`.
@@ -261,10 +264,10 @@ impl PartitionTransactions {
             self.ended.insert(end.producer.id, end);
         }
         if self.ended.len() > ENDED_MAX {
-            let mut serials: Vec<Serial> = self.ended.values().map(|one| one.serial).collect();
+            let mut serials: Vec<Serial> = self.ended.values().map(|ended| ended.serial).collect();
             serials.sort_unstable();
             self.forgotten = serials[ENDED_MAX / 10];
-            self.ended.retain(|_, one| one.serial > self.forgotten);
+            self.ended.retain(|_, ended| ended.serial > self.forgotten);
         }
     }
 
@@ -289,7 +292,11 @@ impl PartitionTransactions {
 
     /// On a standby site: a marker of the primary ends the transaction of its producer.
     pub(crate) fn follow_marker(&mut self, producer_id: i64, commit: bool, offset: i64) {
-        if let Some(Begin { serial, producer }) = self.open.get(&producer_id).map(|one| one.begin) {
+        if let Some(Begin { serial, producer }) = self
+            .open
+            .get(&producer_id)
+            .map(|transaction| transaction.begin)
+        {
             let end = End {
                 serial,
                 producer,
@@ -302,9 +309,9 @@ impl PartitionTransactions {
     /// Takes the open transactions from their coordinator, because the site has become a standby.
     /// The primary ends those that have records. A failover aborts them if it has not.
     pub(crate) fn disown(&mut self) {
-        self.open.retain(|_, one| {
-            one.begin.serial.coordinator = 0;
-            one.first_offset.is_some()
+        self.open.retain(|_, transaction| {
+            transaction.begin.serial.coordinator = 0;
+            transaction.first_offset.is_some()
         });
     }
 

@@ -158,7 +158,11 @@ impl Offsets {
 
     /// After removals in many groups.
     fn count_bytes(&mut self) {
-        self.bytes = self.groups.iter().map(|(name, one)| one.bytes(name)).sum();
+        self.bytes = self
+            .groups
+            .iter()
+            .map(|(name, group)| group.bytes(name))
+            .sum();
     }
 
     /// Panics if the memory that limits commits was counted wrongly. Reads all offsets.
@@ -179,15 +183,15 @@ impl Offsets {
     /// Removes a group's offsets. `false` if there are none.
     pub fn remove_group(&mut self, group: &str) -> bool {
         let removed = self.groups.remove(group);
-        self.bytes -= removed.as_ref().map_or(0, |one| one.bytes(group));
+        self.bytes -= removed.as_ref().map_or(0, |stored| stored.bytes(group));
         removed.is_some()
     }
 
     pub fn remove(&mut self, group: &str, places: &[TopicPartition]) {
-        if let Some(one) = self.groups.get_mut(group) {
-            self.bytes -= one.bytes(group);
-            one.offsets.retain(|place, _| !places.contains(place));
-            self.bytes += one.bytes(group);
+        if let Some(stored) = self.groups.get_mut(group) {
+            self.bytes -= stored.bytes(group);
+            stored.offsets.retain(|place, _| !places.contains(place));
+            self.bytes += stored.bytes(group);
         }
     }
 
@@ -196,7 +200,7 @@ impl Offsets {
         let old = self
             .groups
             .iter()
-            .filter(|(_, one)| one.used_ms < expire.before_ms);
+            .filter(|(_, group)| group.used_ms < expire.before_ms);
         let mut unused = old.filter(|(name, _)| !expire.used.contains(name));
         unused.next().is_some() || !expire.used.is_empty()
     }
@@ -224,13 +228,15 @@ impl Offsets {
             .groups
             .values()
             .flat_map(|group| group.offsets.values());
-        offsets.map(|one| one.topic_id).collect()
+        offsets.map(|offset| offset.topic_id).collect()
     }
 
     /// Removes the offsets of deleted topics.
     pub fn remove_topics(&mut self, ids: &[u64]) {
         for group in self.groups.values_mut() {
-            group.offsets.retain(|_, one| !ids.contains(&one.topic_id));
+            group
+                .offsets
+                .retain(|_, offset| !ids.contains(&offset.topic_id));
         }
         self.groups.retain(|_, group| !group.offsets.is_empty());
         self.count_bytes();
@@ -240,10 +246,10 @@ impl Offsets {
     /// `end_of` gets the id of a topic and the number of a partition.
     pub(crate) fn limit(&mut self, end_of: impl Fn(u64, i32) -> Option<i64>) {
         for group in self.groups.values_mut() {
-            group.offsets.retain(|place, one| {
-                let end = end_of(one.topic_id, place.partition);
-                if let Some(end) = end.filter(|end| *end < one.offset) {
-                    (one.offset, one.leader_epoch) = (end, -1);
+            group.offsets.retain(|place, offset| {
+                let end = end_of(offset.topic_id, place.partition);
+                if let Some(end) = end.filter(|end| *end < offset.offset) {
+                    (offset.offset, offset.leader_epoch) = (end, -1);
                 }
                 end.is_some()
             });
@@ -260,7 +266,7 @@ impl Offsets {
         let (mut groups, mut last, mut bytes) = (Vec::new(), None, 0);
         for (name, group) in self.groups.range((start, Bound::Unbounded)) {
             let offsets = group.offsets.iter();
-            let offsets = offsets.filter(|(_, one)| wanted.contains(&one.topic_id));
+            let offsets = offsets.filter(|(_, offset)| wanted.contains(&offset.topic_id));
             let group = GroupCommits {
                 name: name.clone(),
                 commits: offsets.map(to_commit).collect(),
@@ -288,12 +294,12 @@ impl Offsets {
         self.groups.retain(|name, group| {
             if page.covers(name) {
                 let offsets = &mut group.offsets;
-                offsets.retain(|_, one| !topics.contains(&one.topic_id));
+                offsets.retain(|_, offset| !topics.contains(&offset.topic_id));
             }
             !group.offsets.is_empty()
         });
         self.count_bytes();
-        for group in page.groups.iter().filter(|one| !one.commits.is_empty()) {
+        for group in page.groups.iter().filter(|group| !group.commits.is_empty()) {
             self.insert(&group.name, &group.commits);
         }
     }
@@ -335,7 +341,7 @@ impl Offsets {
 impl GroupOffsets {
     fn bytes(&self, name: &str) -> usize {
         let offsets = self.offsets.iter();
-        let offsets = offsets.map(|(place, one)| offset_bytes(&place.topic, one));
+        let offsets = offsets.map(|(place, offset)| offset_bytes(&place.topic, offset));
         OVERHEAD_BYTES + name.len() + offsets.sum::<usize>()
     }
 }

@@ -295,15 +295,18 @@ impl Partition {
         if epoch > self.leader_epoch {
             return None;
         }
-        let after = self.epochs.partition_point(|one| one.epoch <= epoch);
-        let end = self.epochs.get(after).map_or(self.end, |one| one.offset);
+        let after = self.epochs.partition_point(|start| start.epoch <= epoch);
+        let end = self
+            .epochs
+            .get(after)
+            .map_or(self.end, |start| start.offset);
         let found = after.checked_sub(1).map(|at| self.epochs[at].epoch);
         Some((found.unwrap_or(epoch), end))
     }
 
     /// The epoch in which the record at `offset` was written.
     pub fn epoch_at(&self, offset: i64) -> i32 {
-        let after = self.epochs.partition_point(|one| one.offset <= offset);
+        let after = self.epochs.partition_point(|start| start.offset <= offset);
         after
             .checked_sub(1)
             .map_or(self.leader_epoch, |at| self.epochs[at].epoch)
@@ -311,7 +314,7 @@ impl Partition {
 
     /// False if it is known that the record at `offset` was not written in `epoch`.
     pub fn may_have_epoch(&self, offset: i64, epoch: i32) -> bool {
-        match self.epochs.partition_point(|one| one.offset <= offset) {
+        match self.epochs.partition_point(|start| start.offset <= offset) {
             0 => true,
             // Later epochs may have been merged into the first one.
             1 if self.epochs.len() == EPOCHS_MAX => {
@@ -335,7 +338,7 @@ impl Partition {
                     }
                     self.remember(batch, base_offset, time_ms);
                     let producer = self.producers.entry(batch.producer_id);
-                    producer.and_modify(|one| one.is_continued = true);
+                    producer.and_modify(|producer| producer.is_continued = true);
                 }
                 Err(Outcome::Duplicate { base_offset: None })
                     if self.producers[&batch.producer_id].is_continued =>
@@ -391,7 +394,7 @@ impl Partition {
         // A restore may have lost batches that a running producer knows as written. Until its first
         // batch after that, a gap says as little as that of an unknown producer.
         let newest = producer.batches.last();
-        let gap = if newest.is_some_and(|one| one.base_offset < self.restored_end) {
+        let gap = if newest.is_some_and(|batch| batch.base_offset < self.restored_end) {
             ErrorCode::UnknownProducerId
         } else {
             ErrorCode::OutOfOrderSequenceNumber
@@ -406,13 +409,16 @@ impl Partition {
                 _ => refused(gap),
             };
         }
-        let last = producer.batches.last().map_or(-1, |one| one.last_sequence);
+        let last = producer
+            .batches
+            .last()
+            .map_or(-1, |batch| batch.last_sequence);
         if batch.first_sequence == plus(last, 1) {
             return Ok(());
         }
         let last_sequence = plus(batch.first_sequence, batch.records - 1);
-        let same = producer.batches.iter().find(|one| {
-            (one.first_sequence, one.last_sequence) == (batch.first_sequence, last_sequence)
+        let same = producer.batches.iter().find(|stored| {
+            (stored.first_sequence, stored.last_sequence) == (batch.first_sequence, last_sequence)
         });
         if let Some(same) = same {
             return Err(Outcome::Duplicate {
@@ -480,7 +486,11 @@ impl Partition {
     pub(crate) fn begin_epoch(&mut self, epoch: i32) {
         debug_assert!(self.epochs.last().is_none_or(|last| last.epoch <= epoch));
         // An epoch without records needs no place.
-        if self.epochs.last().is_some_and(|one| one.offset == self.end) {
+        if self
+            .epochs
+            .last()
+            .is_some_and(|start| start.offset == self.end)
+        {
             self.epochs.pop();
         }
         self.epochs.push(EpochStart {
@@ -497,7 +507,7 @@ impl Partition {
         self.start = self.start.max(offset.min(self.end));
         let gone = self
             .epochs
-            .partition_point(|one| one.offset <= self.start)
+            .partition_point(|start| start.offset <= self.start)
             .saturating_sub(1);
         self.epochs.drain(..gone);
         self.transactions.forget_aborted(self.start);
@@ -599,67 +609,79 @@ mod tests {
 
     #[test]
     fn a_repeated_batch_gets_its_first_offset() {
-        let mut one = Partition::default();
+        let mut partition = Partition::default();
         for at in 0..7 {
-            let outcome = append(&mut one, from_producer(0, at * 2, 2));
+            let outcome = append(&mut partition, from_producer(0, at * 2, 2));
             assert_eq!(outcome, appended(i64::from(at) * 2));
         }
         let same = |offset| Outcome::Duplicate {
             base_offset: offset,
         };
-        assert_eq!(append(&mut one, from_producer(0, 12, 2)), same(Some(12)));
-        assert_eq!(append(&mut one, from_producer(0, 4, 2)), same(Some(4)));
-        assert_eq!(append(&mut one, from_producer(0, 2, 2)), same(None));
-        assert_eq!(one.end, 14);
-        let gap = append(&mut one, from_producer(0, 15, 1));
+        assert_eq!(
+            append(&mut partition, from_producer(0, 12, 2)),
+            same(Some(12))
+        );
+        assert_eq!(
+            append(&mut partition, from_producer(0, 4, 2)),
+            same(Some(4))
+        );
+        assert_eq!(append(&mut partition, from_producer(0, 2, 2)), same(None));
+        assert_eq!(partition.end, 14);
+        let gap = append(&mut partition, from_producer(0, 15, 1));
         assert_eq!(gap, Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber));
     }
 
     #[test]
     fn an_older_producer_epoch_is_fenced() {
-        let mut one = Partition::default();
-        let skips = append(&mut one, from_producer(1, 3, 1));
+        let mut partition = Partition::default();
+        let skips = append(&mut partition, from_producer(1, 3, 1));
         assert_eq!(skips, Outcome::Refused(ErrorCode::NotEnoughReplicas));
-        append(&mut one, from_producer(1, 0, 1));
-        let old = append(&mut one, from_producer(0, 1, 1));
+        append(&mut partition, from_producer(1, 0, 1));
+        let old = append(&mut partition, from_producer(0, 1, 1));
         assert_eq!(old, Outcome::Refused(ErrorCode::InvalidProducerEpoch));
-        let skips = append(&mut one, from_producer(2, 5, 1));
+        let skips = append(&mut partition, from_producer(2, 5, 1));
         assert_eq!(skips, Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber));
-        assert_eq!(append(&mut one, from_producer(2, 0, 1)), appended(1));
+        assert_eq!(append(&mut partition, from_producer(2, 0, 1)), appended(1));
     }
 
     #[test]
     fn sequence_numbers_continue_at_zero() {
-        let mut one = Partition::default();
-        append(&mut one, from_producer(0, 0, i32::MAX));
-        one.end = 0;
-        append(&mut one, from_producer(0, i32::MAX, 2));
-        assert_eq!(one.producers[&7].batches[1].last_sequence, 0);
-        assert_eq!(append(&mut one, from_producer(0, 1, 1)), appended(2));
-        let old = append(&mut one, from_producer(0, i32::MAX - 4, 2));
+        let mut partition = Partition::default();
+        append(&mut partition, from_producer(0, 0, i32::MAX));
+        partition.end = 0;
+        append(&mut partition, from_producer(0, i32::MAX, 2));
+        assert_eq!(partition.producers[&7].batches[1].last_sequence, 0);
+        assert_eq!(append(&mut partition, from_producer(0, 1, 1)), appended(2));
+        let old = append(&mut partition, from_producer(0, i32::MAX - 4, 2));
         assert_eq!(old, Outcome::Duplicate { base_offset: None });
     }
 
     #[test]
     fn leader_epochs_never_go_back() {
-        let mut one = Partition::default();
-        lead(&mut one, 5);
-        append(&mut one, plain(10));
-        lead(&mut one, 3);
-        assert_eq!(one.leader_epoch, 5);
-        lead(&mut one, 6);
-        lead(&mut one, 9);
-        append(&mut one, plain(10));
-        assert_eq!(one.end_of_epoch(5), Some((5, 10)));
-        assert_eq!(one.end_of_epoch(6), Some((5, 10)));
-        assert_eq!(one.end_of_epoch(9), Some((9, 20)));
-        assert_eq!(one.end_of_epoch(10), None);
-        assert_eq!((one.epoch_at(9), one.epoch_at(10)), (5, 9));
-        run(&mut one, Op::AdvanceStart(AdvanceStart { offset: 15 }));
-        assert_eq!((one.start, one.epochs.len()), (15, 1));
-        assert_eq!(one.end_of_epoch(5), Some((5, 10)));
-        run(&mut one, Op::AdvanceStart(AdvanceStart { offset: 99 }));
-        assert_eq!(one.start, 20);
+        let mut partition = Partition::default();
+        lead(&mut partition, 5);
+        append(&mut partition, plain(10));
+        lead(&mut partition, 3);
+        assert_eq!(partition.leader_epoch, 5);
+        lead(&mut partition, 6);
+        lead(&mut partition, 9);
+        append(&mut partition, plain(10));
+        assert_eq!(partition.end_of_epoch(5), Some((5, 10)));
+        assert_eq!(partition.end_of_epoch(6), Some((5, 10)));
+        assert_eq!(partition.end_of_epoch(9), Some((9, 20)));
+        assert_eq!(partition.end_of_epoch(10), None);
+        assert_eq!((partition.epoch_at(9), partition.epoch_at(10)), (5, 9));
+        run(
+            &mut partition,
+            Op::AdvanceStart(AdvanceStart { offset: 15 }),
+        );
+        assert_eq!((partition.start, partition.epochs.len()), (15, 1));
+        assert_eq!(partition.end_of_epoch(5), Some((5, 10)));
+        run(
+            &mut partition,
+            Op::AdvanceStart(AdvanceStart { offset: 99 }),
+        );
+        assert_eq!(partition.start, 20);
     }
 
     /// Begins a transaction of the producer 7, and writes one record.
@@ -690,51 +712,51 @@ mod tests {
 
     #[test]
     fn compaction_stops_at_an_open_transaction_and_never_goes_back() {
-        let mut one = Partition::default();
-        append(&mut one, plain(10));
-        let end = begin(&mut one, 0);
-        append(&mut one, plain(10));
-        assert_eq!(compact(&mut one, 99), (10, 10));
-        assert_eq!(compact(&mut one, 5), (10, 10));
-        run(&mut one, Op::End(end));
-        assert_eq!(compact(&mut one, 99), (22, 22));
+        let mut partition = Partition::default();
+        append(&mut partition, plain(10));
+        let end = begin(&mut partition, 0);
+        append(&mut partition, plain(10));
+        assert_eq!(compact(&mut partition, 99), (10, 10));
+        assert_eq!(compact(&mut partition, 5), (10, 10));
+        run(&mut partition, Op::End(end));
+        assert_eq!(compact(&mut partition, 99), (22, 22));
     }
 
     /// Replicas forget them at different times, and must give the same answers.
     #[test]
     fn compacted_transactions_do_not_count_as_aborted() {
-        let (mut one, most) = (Partition::default(), crate::isolation::ABORTED_MAX as i32);
+        let (mut partition, most) = (Partition::default(), crate::isolation::ABORTED_MAX as i32);
         for number in 0..most {
-            let end = begin(&mut one, number);
-            run(&mut one, Op::End(end));
+            let end = begin(&mut partition, number);
+            run(&mut partition, Op::End(end));
         }
-        begin(&mut one, most);
-        assert_eq!(one.transactions.open().count(), 0);
-        compact(&mut one, 2);
-        begin(&mut one, most);
-        assert_eq!(one.transactions.open().count(), 1);
+        begin(&mut partition, most);
+        assert_eq!(partition.transactions.open().count(), 0);
+        compact(&mut partition, 2);
+        begin(&mut partition, most);
+        assert_eq!(partition.transactions.open().count(), 1);
     }
 
     #[test]
     fn producers_and_epochs_have_a_bound() {
-        let mut one = Partition::default();
+        let mut partition = Partition::default();
         for id in 0..2 * PRODUCERS_MAX as i64 {
             let batch = BatchInfo {
                 producer_id: id,
                 ..from_producer(0, 0, 1)
             };
-            append(&mut one, batch);
+            append(&mut partition, batch);
         }
-        assert!(one.producers.len() <= PRODUCERS_MAX);
+        assert!(partition.producers.len() <= PRODUCERS_MAX);
         for epoch in 1..2 * EPOCHS_MAX {
-            lead(&mut one, epoch as i32);
-            append(&mut one, plain(1));
+            lead(&mut partition, epoch as i32);
+            append(&mut partition, plain(1));
         }
-        assert_eq!(one.epochs.len(), EPOCHS_MAX);
+        assert_eq!(partition.epochs.len(), EPOCHS_MAX);
         for epoch in 1..2 * EPOCHS_MAX as i32 {
             let offset = 2 * PRODUCERS_MAX as i64 + i64::from(epoch) - 1;
-            assert!(one.may_have_epoch(offset, epoch), "{epoch}");
-            assert!(!one.may_have_epoch(offset, epoch + 1_024), "{epoch}");
+            assert!(partition.may_have_epoch(offset, epoch), "{epoch}");
+            assert!(!partition.may_have_epoch(offset, epoch + 1_024), "{epoch}");
         }
     }
 
@@ -753,7 +775,7 @@ mod tests {
         let read = Command::decode(&bytes[..]).unwrap();
         assert_eq!(read, command);
         let unknown = Command::decode(&[0xa2, 0x06, 0][..]).unwrap();
-        let mut one = Partition::default();
-        assert_eq!(one.apply(&unknown, |_| None), Err(UnknownOperation));
+        let mut partition = Partition::default();
+        assert_eq!(partition.apply(&unknown, |_| None), Err(UnknownOperation));
     }
 }

@@ -81,13 +81,15 @@ impl Remote {
 
     /// The segments that end after `offset`.
     pub fn after(&self, offset: i64) -> &[RemoteSegment] {
-        let before = self.segments.partition_point(|one| one.id.next <= offset);
+        let before = self
+            .segments
+            .partition_point(|segment| segment.id.next <= offset);
         &self.segments[before..]
     }
 
     /// Length of all batches.
     pub fn bytes(&self) -> u64 {
-        self.segments.iter().map(|one| one.bytes).sum()
+        self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
     /// The first offset that is only local, in a partition that begins at `start`. Only rises.
@@ -103,7 +105,10 @@ impl Remote {
     /// Whether an object is not used, and never will be. That stays true, so an old state may
     /// decide it.
     pub fn is_garbage(&self, id: ObjectId, start: i64, leader_epoch: i32) -> bool {
-        let is_used = self.after(id.base).first().is_some_and(|one| one.id == id);
+        let is_used = self
+            .after(id.base)
+            .first()
+            .is_some_and(|segment| segment.id == id);
         let is_late = id.leader_epoch < leader_epoch || id.next <= self.end(start);
         !is_used && is_late
     }
@@ -111,12 +116,12 @@ impl Remote {
     /// The offset after the segments that retention removes: those without a record since
     /// `since_ms`, and those that fit into `excess_bytes`. `None` if it removes none.
     pub fn expired_end(&self, since_ms: Option<i64>, mut excess_bytes: u64) -> Option<i64> {
-        let expired = self.segments.iter().take_while(|one| {
-            let is_excess = excess_bytes >= one.bytes;
-            excess_bytes = excess_bytes.saturating_sub(one.bytes);
-            is_excess || since_ms.is_some_and(|since_ms| one.max_time < since_ms)
+        let expired = self.segments.iter().take_while(|segment| {
+            let is_excess = excess_bytes >= segment.bytes;
+            excess_bytes = excess_bytes.saturating_sub(segment.bytes);
+            is_excess || since_ms.is_some_and(|since_ms| segment.max_time < since_ms)
         });
-        expired.last().map(|one| one.id.next)
+        expired.last().map(|segment| segment.id.next)
     }
 
     pub(crate) fn add(&mut self, segment: RemoteSegment, start: i64) -> Result<(), ErrorCode> {
@@ -206,11 +211,14 @@ mod tests {
             (random >> 33).cast_signed() % limit
         };
         for _ in 0..100 {
-            let (mut one, mut uploaded) = (with_end(10), vec![segment(0, 3, 0)]);
+            let (mut partition, mut uploaded) = (with_end(10), vec![segment(0, 3, 0)]);
             let mut deleted = Vec::new();
             for _ in 0..100 {
-                let (end, epoch) = (one.remote.end(one.start), one.leader_epoch);
-                let offset = one.start + below(8);
+                let (end, epoch) = (
+                    partition.remote.end(partition.start),
+                    partition.leader_epoch,
+                );
+                let offset = partition.start + below(8);
                 let op = match below(10) {
                     0 => Op::AdvanceStart(AdvanceStart { offset }),
                     1 => Op::AdvanceLocalStart(AdvanceStart { offset: offset + 9 }),
@@ -221,7 +229,7 @@ mod tests {
                     3..6 => {
                         let base = (end - 1 + below(3)).max(0);
                         uploaded.push(segment(base, base + 1 + below(6), epoch));
-                        one.end += below(4);
+                        partition.end += below(4);
                         continue;
                     }
                     _ => {
@@ -230,20 +238,24 @@ mod tests {
                     }
                 };
                 let is_add = matches!(op, Op::AddRemote(_));
-                added += u32::from(run(&mut one, op) && is_add);
-                for offset in one.start..one.local_start() {
-                    assert!(one.remote.after(offset)[0].id.base <= offset);
+                added += u32::from(run(&mut partition, op) && is_add);
+                for offset in partition.start..partition.local_start() {
+                    assert!(partition.remote.after(offset)[0].id.base <= offset);
                 }
-                assert!(one.remote.end(one.start) <= one.end);
+                assert!(partition.remote.end(partition.start) <= partition.end);
                 let ids = uploaded.iter().map(|segment| segment.id);
-                deleted.extend(ids.filter(|id| one.is_garbage(*id)));
-                let mut used = one.remote.segments().iter();
+                deleted.extend(ids.filter(|id| partition.is_garbage(*id)));
+                let mut used = partition.remote.segments().iter();
                 assert!(!used.any(|segment| deleted.contains(&segment.id)));
             }
-            one.end += 10;
-            let offset = one.end;
-            run(&mut one, Op::AdvanceStart(AdvanceStart { offset }));
-            assert!(uploaded.iter().all(|segment| one.is_garbage(segment.id)));
+            partition.end += 10;
+            let offset = partition.end;
+            run(&mut partition, Op::AdvanceStart(AdvanceStart { offset }));
+            assert!(
+                uploaded
+                    .iter()
+                    .all(|segment| partition.is_garbage(segment.id))
+            );
         }
         assert!(added > 300, "{added}");
     }
@@ -254,11 +266,11 @@ mod tests {
             end: 5,
             tombstones_end: 0,
         });
-        let mut one = with_end(20);
-        run(&mut one, compact.clone());
-        assert!(!run(&mut one, Op::AddRemote(segment(0, 10, 0))));
-        run(&mut one, Op::AdvanceStart(AdvanceStart { offset: 5 }));
-        assert!(run(&mut one, Op::AddRemote(segment(0, 10, 0))));
+        let mut partition = with_end(20);
+        run(&mut partition, compact.clone());
+        assert!(!run(&mut partition, Op::AddRemote(segment(0, 10, 0))));
+        run(&mut partition, Op::AdvanceStart(AdvanceStart { offset: 5 }));
+        assert!(run(&mut partition, Op::AddRemote(segment(0, 10, 0))));
         let mut other = with_end(20);
         assert!(run(&mut other, Op::AddRemote(segment(0, 10, 0))));
         assert!(!run(&mut other, compact));
@@ -266,11 +278,11 @@ mod tests {
 
     #[test]
     fn segments_have_a_bound_and_expire_by_age_or_size() {
-        let mut one = with_end(i64::MAX);
-        let add = |base: &i64| run(&mut one, Op::AddRemote(segment(*base, base + 1, 0)));
+        let mut partition = with_end(i64::MAX);
+        let add = |base: &i64| run(&mut partition, Op::AddRemote(segment(*base, base + 1, 0)));
         assert_eq!((0..).take_while(add).count(), SEGMENTS_MAX);
-        assert_eq!(one.remote.expired_end(None, 99), None);
-        assert_eq!(one.remote.expired_end(None, 250), Some(2));
-        assert_eq!(one.remote.expired_end(Some(5), 250), Some(4));
+        assert_eq!(partition.remote.expired_end(None, 99), None);
+        assert_eq!(partition.remote.expired_end(None, 250), Some(2));
+        assert_eq!(partition.remote.expired_end(Some(5), 250), Some(4));
     }
 }

@@ -180,7 +180,10 @@ impl Transactions {
 
     /// The partitions for which an undecided transaction has offsets of `group`.
     pub fn unstable(&self, group: &str) -> BTreeSet<TopicPartition> {
-        let staged = self.open.values().flat_map(|one| &one.staged);
+        let staged = self
+            .open
+            .values()
+            .flat_map(|transaction| &transaction.staged);
         let staged = staged.filter(|stage| stage.group == group);
         let commits = staged.flat_map(|stage| &stage.commits);
         let places = commits.map(|commit| TopicPartition {
@@ -192,12 +195,16 @@ impl Transactions {
 
     /// Drops staged offsets for which `group` has committed others since, without a transaction.
     pub fn supersede(&mut self, group: &str, commits: &[Commit]) {
-        let newer = BTreeSet::from_iter(commits.iter().map(|one| (&one.topic, one.partition)));
+        let newer = BTreeSet::from_iter(
+            commits
+                .iter()
+                .map(|commit| (&commit.topic, commit.partition)),
+        );
         for open in self.open.values_mut() {
             for stage in open.staged.iter_mut().filter(|stage| stage.group == group) {
                 stage
                     .commits
-                    .retain(|one| !newer.contains(&(&one.topic, one.partition)));
+                    .retain(|commit| !newer.contains(&(&commit.topic, commit.partition)));
             }
             open.staged.retain(|stage| !stage.commits.is_empty());
         }
@@ -254,10 +261,11 @@ impl Transactions {
         let all = self.producers.iter();
         let idle = all.filter(|(id, _)| !self.open.contains_key(*id));
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        for (_, one) in idle.clone() {
-            *counts.entry(&one.user).or_default() += 1;
+        for (_, producer) in idle.clone() {
+            *counts.entry(&producer.user).or_default() += 1;
         }
-        let oldest = idle.min_by_key(|(_, one)| (Reverse(counts[one.user.as_str()]), one.used));
+        let oldest = idle
+            .min_by_key(|(_, producer)| (Reverse(counts[producer.user.as_str()]), producer.used));
         if let Some(id) = oldest.map(|(id, _)| id.clone()) {
             self.producers.remove(&id);
         }
@@ -269,7 +277,10 @@ impl Transactions {
         if user.is_empty() {
             return left;
         }
-        let own = self.open.values().filter(|one| one.user == user);
+        let own = self
+            .open
+            .values()
+            .filter(|transaction| transaction.user == user);
         left.min((limit / USER_SHARE as u64).saturating_sub(own.map(size).sum()))
     }
 
@@ -326,7 +337,9 @@ impl Transactions {
         offsets: &Offsets,
     ) -> Result<Outcome, ErrorCode> {
         let user = self.check(id, sender)?.user;
-        let room = self.room(&user, ALL_STAGED_BYTES_MAX, |one| one.staged_bytes);
+        let room = self.room(&user, ALL_STAGED_BYTES_MAX, |transaction| {
+            transaction.staged_bytes
+        });
         let open = self.undecided(id).ok_or(ErrorCode::InvalidTxnState)?;
         if stage.commits.is_empty() {
             return Ok(Outcome::Done);
@@ -334,15 +347,17 @@ impl Transactions {
         // The decision cannot be refused, so the limits apply now.
         offsets.check_room(&stage.group)?;
         let mut staged = open.staged.clone();
-        let at = staged.iter().position(|one| one.group == stage.group);
+        let at = staged
+            .iter()
+            .position(|earlier| earlier.group == stage.group);
         let earlier = at.map(|at| staged.remove(at).commits).unwrap_or_default();
         let commits = earlier.into_iter().chain(stage.commits);
-        let latest = commits.map(|one| ((one.topic.clone(), one.partition), one));
+        let latest = commits.map(|commit| ((commit.topic.clone(), commit.partition), commit));
         staged.push(Stage {
             group: stage.group,
             commits: BTreeMap::from_iter(latest).into_values().collect(),
         });
-        let bytes: u64 = staged.iter().map(|one| one.encoded_len() as u64).sum();
+        let bytes: u64 = staged.iter().map(|stage| stage.encoded_len() as u64).sum();
         if bytes > STAGED_BYTES_MAX.min(open.staged_bytes + room) || staged.len() > GROUPS_MAX {
             return Err(ErrorCode::InvalidCommitOffsetSize);
         }

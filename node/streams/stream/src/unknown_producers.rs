@@ -39,9 +39,10 @@ impl UnknownProducers {
         if self.refused.contains(&new) {
             return true;
         }
-        let is_earlier = |one: &RefusedBatch| (one.epoch, one.sequence) < (new.epoch, new.sequence);
+        let is_earlier =
+            |refused: &RefusedBatch| (refused.epoch, refused.sequence) < (new.epoch, new.sequence);
         self.refused
-            .retain(|one| one.producer_id != new.producer_id || is_earlier(one));
+            .retain(|refused| refused.producer_id != new.producer_id || is_earlier(refused));
         if self.refused.len() == BATCHES_MAX {
             self.refused.clear();
         }
@@ -50,7 +51,8 @@ impl UnknownProducers {
     }
 
     pub(crate) fn forget(&mut self, producer_id: i64) {
-        self.refused.retain(|one| one.producer_id != producer_id);
+        self.refused
+            .retain(|refused| refused.producer_id != producer_id);
     }
 }
 
@@ -86,40 +88,43 @@ mod tests {
 
     #[test]
     fn a_producer_continues_in_a_new_topic_with_its_oldest_batch() {
-        let mut one = Partition::default();
+        let mut partition = Partition::default();
         // A delayed request, then a round whose first batch was refused elsewhere.
         for sequence in [12, 21, 22, 20, 21, 22] {
-            assert_eq!(append(&mut one, 7, sequence), RETRY, "{sequence}");
+            assert_eq!(append(&mut partition, 7, sequence), RETRY, "{sequence}");
         }
         for (offset, sequence) in (0..).zip(20..23) {
-            assert_eq!(append(&mut one, 7, sequence), appended(offset));
+            assert_eq!(append(&mut partition, 7, sequence), appended(offset));
         }
-        assert_eq!(one.unknown_producers, UnknownProducers::default());
+        assert_eq!(partition.unknown_producers, UnknownProducers::default());
         let base_offset = Some(1);
-        assert_eq!(append(&mut one, 7, 21), Outcome::Duplicate { base_offset });
+        assert_eq!(
+            append(&mut partition, 7, 21),
+            Outcome::Duplicate { base_offset }
+        );
         // This one was never written here, so it must not be acknowledged.
         let skipped = Outcome::Refused(ErrorCode::OutOfOrderSequenceNumber);
-        assert_eq!(append(&mut one, 7, 12), skipped);
+        assert_eq!(append(&mut partition, 7, 12), skipped);
     }
 
     #[test]
     fn a_forgotten_producer_does_not_write_a_batch_twice() {
-        let mut one = Partition::default();
-        append(&mut one, 0, 0);
-        append(&mut one, 0, 1);
+        let mut partition = Partition::default();
+        append(&mut partition, 0, 0);
+        append(&mut partition, 0, 1);
         for id in 1..6_000 {
-            append(&mut one, id, 0);
+            append(&mut partition, id, 0);
         }
         let unknown = Outcome::Refused(ErrorCode::UnknownProducerId);
-        assert_eq!([1, 1].map(|at| append(&mut one, 0, at)), [unknown; 2]);
+        assert_eq!([1, 1].map(|at| append(&mut partition, 0, at)), [unknown; 2]);
     }
 
     #[test]
     fn refused_batches_have_a_bound() {
-        let mut one = Partition::default();
+        let mut partition = Partition::default();
         for id in 0..=BATCHES_MAX as i64 {
-            append(&mut one, id, 1);
+            append(&mut partition, id, 1);
         }
-        assert_eq!(one.unknown_producers.refused.len(), 1);
+        assert_eq!(partition.unknown_producers.refused.len(), 1);
     }
 }

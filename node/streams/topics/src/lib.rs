@@ -305,7 +305,7 @@ impl Streams {
             .topics
             .get(topic)
             .into_iter()
-            .flat_map(|one| &one.partitions);
+            .flat_map(|topic| &topic.partitions);
         let partitions = groups.filter_map(|group| self.partitions.get(group));
         partitions.filter(is_full).count() as u32
     }
@@ -323,8 +323,8 @@ impl Streams {
     /// The group with the committed offsets; none before the first topic or transaction.
     pub fn offsets(&self) -> Option<(GroupId, &Partition)> {
         let mut partitions = self.partitions.iter();
-        let found = partitions.find(|(_, one)| one.topic == OFFSETS);
-        found.map(|(group, one)| (*group, one))
+        let found = partitions.find(|(_, partition)| partition.topic == OFFSETS);
+        found.map(|(group, partition)| (*group, partition))
     }
 
     /// Replicas of a topic that asks for no number: three, or one with fewer brokers.
@@ -336,7 +336,10 @@ impl Streams {
     }
 
     fn undrained(&self) -> usize {
-        self.brokers.values().filter(|one| !one.is_drained).count()
+        self.brokers
+            .values()
+            .filter(|broker| !broker.is_drained)
+            .count()
     }
 
     /// Whether the topic could be created.
@@ -374,7 +377,7 @@ impl Streams {
 
     /// Whether no earlier topic of this name can acknowledge records any more.
     pub fn check_removed(&self, name: &str) -> Result<(), Refusal> {
-        let is_late = |broker: &Broker| broker.removing.iter().any(|one| one.topic == name);
+        let is_late = |broker: &Broker| broker.removing.iter().any(|replica| replica.topic == name);
         let late = self.brokers.iter().filter(|(_, broker)| is_late(broker));
         let late: Vec<String> = late.map(|(node, _)| node.to_string()).collect();
         if late.is_empty() {
@@ -414,7 +417,7 @@ impl Streams {
         let removing = self
             .brokers
             .iter()
-            .map(|(node, one)| (one.removing.len(), node));
+            .map(|(node, broker)| (broker.removing.len(), node));
         if let Some((count, node)) = removing.max().filter(|(count, _)| *count > PARTITIONS_MAX) {
             let message = format!(
                 "manager {node} has not confirmed the removal of {count} partitions: start it, or remove it from the cluster"

@@ -16,13 +16,16 @@ pub type Assignments = Vec<(GroupId, Vec<NodeId>)>;
 impl Streams {
     /// The replicas that even out zones, replicas and leaders. Only partitions that change.
     pub fn plan_rebalance(&self) -> Assignments {
-        let can_change = |one: &Partition| {
-            one.replicas.iter().all(|node| self.is_active(*node))
-                && one.survives(|node| !self.brokers.contains_key(&node))
+        let can_change = |partition: &Partition| {
+            partition.replicas.iter().all(|node| self.is_active(*node))
+                && partition.survives(|node| !self.brokers.contains_key(&node))
         };
-        let partitions = self.partitions.iter().filter(|(_, one)| can_change(one));
+        let partitions = self
+            .partitions
+            .iter()
+            .filter(|(_, partition)| can_change(partition));
         let mut plan: Assignments = partitions
-            .map(|(group, one)| (*group, one.replicas.clone()))
+            .map(|(group, partition)| (*group, partition.replicas.clone()))
             .collect();
         let mut loads = Loads::new(self);
         let total: usize = self.active().map(|node| loads.of(node).replicas).sum();
@@ -47,7 +50,7 @@ impl Streams {
         }
         plan.retain(|(group, new)| {
             let partition = self.partitions.get(group);
-            partition.is_some_and(|one| one.replicas != *new)
+            partition.is_some_and(|partition| partition.replicas != *new)
         });
         plan
     }
@@ -74,7 +77,11 @@ impl Streams {
     /// The replicas that partitions should have instead of those of removed and drained brokers,
     /// and in addition if there are fewer than their topic asks for. Only partitions that change.
     pub(crate) fn replace_missing(&self) -> Assignments {
-        let stays = |node: &NodeId| self.brokers.get(node).is_some_and(|one| !one.is_leaving);
+        let stays = |node: &NodeId| {
+            self.brokers
+                .get(node)
+                .is_some_and(|broker| !broker.is_leaving)
+        };
         let mut loads = Loads::new(self);
         let mut changed = Vec::new();
         for (group, partition) in self.partitions.iter() {
@@ -134,7 +141,7 @@ impl Streams {
 
     pub(crate) fn is_active(&self, node: NodeId) -> bool {
         let broker = self.brokers.get(&node);
-        broker.is_some_and(|one| !one.is_leaving && !one.is_drained)
+        broker.is_some_and(|broker| !broker.is_leaving && !broker.is_drained)
     }
 
     /// The best of `nodes` for a partition that has the replicas `others`.
@@ -153,13 +160,20 @@ impl Streams {
 
     fn has_space(&self, node: NodeId) -> bool {
         let broker = self.brokers.get(&node);
-        broker.is_some_and(|one| !one.is_full && !one.details.is_at_quota)
+        broker.is_some_and(|broker| !broker.is_full && !broker.details.is_at_quota)
     }
 
     /// How many of `nodes` are in the zone of `node`.
     fn in_zone_of(&self, node: NodeId, nodes: &[NodeId]) -> usize {
-        let zone = |node: &NodeId| self.brokers.get(node).and_then(|one| one.zone.as_ref());
-        nodes.iter().filter(|one| zone(one) == zone(&node)).count()
+        let zone = |node: &NodeId| {
+            self.brokers
+                .get(node)
+                .and_then(|broker| broker.zone.as_ref())
+        };
+        nodes
+            .iter()
+            .filter(|other| zone(other) == zone(&node))
+            .count()
     }
 
     /// Moves the replica of a partition that helps most, if any does.

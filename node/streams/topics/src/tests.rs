@@ -82,13 +82,15 @@ fn replicas_and_leaders_are_spread() {
     let partitions = &streams.partitions;
     assert_eq!(partitions.len(), 15, "one is for offsets");
     for node in (1..=5).map(NodeId) {
-        let has = |one: &&crate::Partition| one.replicas.contains(&node);
+        let has = |partition: &&crate::Partition| partition.replicas.contains(&node);
         assert_eq!(partitions.values().filter(has).count(), 9);
-        let leads = partitions.values().filter(|one| one.replicas[0] == node);
+        let leads = partitions
+            .values()
+            .filter(|partition| partition.replicas[0] == node);
         assert!((2..=4).contains(&leads.count()), "{partitions:?}");
     }
-    for one in partitions.values() {
-        assert_eq!(one.replicas.iter().collect::<BTreeSet<_>>().len(), 3);
+    for partition in partitions.values() {
+        assert_eq!(partition.replicas.iter().collect::<BTreeSet<_>>().len(), 3);
     }
     assert!(run(&mut streams, &create("b", 1, 6)).is_err());
 }
@@ -261,10 +263,12 @@ fn replicas_of_a_removed_broker_move_to_others() {
         let topic = streams.topics.get(topic).unwrap();
         let partition = |group| streams.partitions.get(group).unwrap();
         let partitions = topic.partitions.iter().map(partition);
-        partitions.map(|one| one.replicas.clone()).collect()
+        partitions
+            .map(|partition| partition.replicas.clone())
+            .collect()
     };
-    for one in replicas(&streams, "a") {
-        assert_eq!(one.len(), 2, "there is no other broker");
+    for nodes in replicas(&streams, "a") {
+        assert_eq!(nodes.len(), 2, "there is no other broker");
     }
     // The only replica may still be on the disk of its broker.
     assert!(replicas(&streams, "alone").contains(&vec![NodeId(3)]));
@@ -275,12 +279,12 @@ fn replicas_of_a_removed_broker_move_to_others() {
         zone: None,
     };
     run(&mut streams, &register).unwrap();
-    for one in replicas(&streams, "a") {
-        assert!(one.len() == 3 && one.contains(&NodeId(4)), "{one:?}");
+    for nodes in replicas(&streams, "a") {
+        assert!(nodes.len() == 3 && nodes.contains(&NodeId(4)), "{nodes:?}");
     }
     let leads = replicas(&streams, "a")
         .iter()
-        .filter(|one| one[0].0 == 4)
+        .filter(|nodes| nodes[0].0 == 4)
         .count();
     assert!(
         (1..=3).contains(&leads),

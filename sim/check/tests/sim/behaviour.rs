@@ -22,8 +22,8 @@ fn command_defines_what_a_task_does() {
 #[test]
 fn task_is_refused_on_all_workers_or_on_one() {
     assert!(parse("sim refuse").unwrap().is_refused_on("w1"));
-    let one = parse("sim refuse-on w2").unwrap();
-    assert!(one.is_refused_on("w2") && !one.is_refused_on("w1"));
+    let on_one_worker = parse("sim refuse-on w2").unwrap();
+    assert!(on_one_worker.is_refused_on("w2") && !on_one_worker.is_refused_on("w1"));
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn forbidden_system_call_ends_the_run_and_is_named() {
     let printed = String::from_utf8(child.stdout).unwrap();
     let names: Vec<_> = fs::read_dir(&real)
         .unwrap()
-        .map(|one| one.unwrap().file_name())
+        .map(|entry| entry.unwrap().file_name())
         .collect();
     let content = fs::read(real.join("there"));
     fs::remove_dir_all(&real).unwrap();

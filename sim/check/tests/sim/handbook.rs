@@ -18,8 +18,12 @@ fn moment(at_us: u64, place: &str, state: State) -> StateChange {
 
 /// A good run of `scenario`, in which every measure is `value`.
 fn good(scenario: &scenarios::Scenario, seed: u64, value: f64) -> Report {
-    let one =
-        |one: &scenarios::Expectation| (one.key(), if one.unit == "ms" { value } else { 0.0 });
+    let measure = |expectation: &scenarios::Expectation| {
+        (
+            expectation.key(),
+            if expectation.unit == "ms" { value } else { 0.0 },
+        )
+    };
     let profiles = &scenario.cluster.profiles;
     let timeline = Timeline {
         start_us: 1_000_000,
@@ -63,7 +67,7 @@ fn good(scenario: &scenarios::Scenario, seed: u64, value: f64) -> Report {
         seed,
         nodes: 3,
         profile: profiles[usize::try_from(seed).unwrap() % profiles.len()].clone(),
-        measures: scenario.expect.iter().map(one).collect(),
+        measures: scenario.expect.iter().map(measure).collect(),
         hash: format!("{seed:032x}"),
         timeline: Some(timeline),
         lines: vec![
@@ -140,7 +144,7 @@ fn resumed_node_has_its_state_from_before_the_pause() {
 #[test]
 fn equal_runs_give_equal_bytes_in_any_order() {
     for scenario in scenarios::with_handbook_page() {
-        let one = page_of(&scenario, runs(&scenario, 12));
+        let page = page_of(&scenario, runs(&scenario, 12));
         let mut shuffled = runs(&scenario, 12);
         shuffled.reverse();
         shuffled.swap(2, 7);
@@ -149,7 +153,7 @@ fn equal_runs_give_equal_bytes_in_any_order() {
             run.cpu_us = 123;
         }
         let other = page_of(&scenario, shuffled);
-        assert_eq!(files::files(&[one]), files::files(&[other]));
+        assert_eq!(files::files(&[page]), files::files(&[other]));
     }
 }
 
@@ -174,9 +178,9 @@ fn failed_run_or_missing_measure_prevents_the_page() {
 #[test]
 fn median_above_its_bound_prevents_the_page() {
     let mut scenario = scenarios::find("leader-crash").unwrap();
-    scenario
-        .expect
-        .retain(|one| one.unit == "ms" && one.profile.as_deref() == Some("lan"));
+    scenario.expect.retain(|expectation| {
+        expectation.unit == "ms" && expectation.profile.as_deref() == Some("lan")
+    });
     scenario.expect[0].median_max = Some(30.0);
     let wrong = summarise(&scenario, runs(&scenario, 12)).unwrap_err();
     assert!(wrong[0].contains("the median is"), "{wrong:?}");
@@ -185,15 +189,15 @@ fn median_above_its_bound_prevents_the_page() {
 #[test]
 fn page_shows_live_runs_and_rejects_outdated_ones() {
     let scenario = scenarios::find("leader-crash").unwrap();
-    let one = &scenario.expect[1];
+    let expectation = &scenario.expect[1];
     let text = format!(
         r#"{{"scenario":"leader-crash","runs":[{{"seed":7,"date":"2026-11-21","machine":"2 cores of X","load":1.25,"worst_sync_ms":12.5,
         "version":"0.1.0","build":"release","commit":"abc+","nodes":3,"profile":"lan","seconds":40.5,"clients":2,"operations":9,
         "acknowledged":8,"errors":{{}},"differences":["no power"],"measures":[{{"id":{:?},"text":{:?},"unit":"ms","value":412.3,
         "max":{},"min":null}}]}}]}}"#,
-        one.id,
-        one.text,
-        one.max.unwrap()
+        expectation.id,
+        expectation.text,
+        expectation.max.unwrap()
     );
     let mut model = page_of(&scenario, runs(&scenario, 12));
     assert!(!page::write_evidence(&model).contains("## Live runs"));
@@ -201,7 +205,7 @@ fn page_shows_live_runs_and_rejects_outdated_ones() {
     let page = page::write_evidence(&model);
     let row = format!(
         "| 7 | 3 nodes, lan | {} | {} | 412 ms | at most 1 s |",
-        one.id, one.text
+        expectation.id, expectation.text
     );
     for part in [
         "## Live runs",

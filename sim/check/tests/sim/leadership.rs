@@ -7,7 +7,7 @@ use std::time::Duration;
 const BOUND: Duration = Duration::from_secs(10);
 
 fn ids(numbers: &[u64]) -> Vec<NodeId> {
-    numbers.iter().map(|one| NodeId(*one)).collect()
+    numbers.iter().map(|number| NodeId(*number)).collect()
 }
 
 fn at(seconds: u64) -> Duration {

@@ -95,8 +95,11 @@ fn draw_alternates_between_parts_and_depends_only_on_the_seed() {
         .collect();
     let names = |seed| -> Vec<String> {
         let drawn = draw(all.clone(), 10, seed);
-        assert_eq!(drawn.iter().filter(|one| one.part == "log").count(), 5);
-        drawn.into_iter().map(|one| one.name).collect()
+        assert_eq!(
+            drawn.iter().filter(|mutant| mutant.part == "log").count(),
+            5
+        );
+        drawn.into_iter().map(|mutant| mutant.name).collect()
     };
     assert_eq!(names(1), names(1));
     assert_ne!(names(1), names(2));
@@ -104,7 +107,9 @@ fn draw_alternates_between_parts_and_depends_only_on_the_seed() {
     // A new mutant replaces at most one other.
     let more = [vec![of("log", 40)], all.clone()].concat();
     let drawn = draw(more, 10, 1);
-    let kept = drawn.iter().filter(|one| names(1).contains(&one.name));
+    let kept = drawn
+        .iter()
+        .filter(|mutant| names(1).contains(&mutant.name));
     assert!(kept.count() >= 9);
 }
 
@@ -124,7 +129,10 @@ fn names_have_no_lines_and_differ() {
     ];
     name_without_lines(&mut mutants);
     let name = "wal/src/lib.rs: replace < with > in open";
-    assert_eq!(mutants.map(|one| one.name), [name, &format!("{name} (2)")]);
+    assert_eq!(
+        mutants.map(|mutant| mutant.name),
+        [name, &format!("{name} (2)")]
+    );
 }
 
 #[test]

@@ -56,7 +56,10 @@ fn invalid_plan_is_rejected_with_a_reason() {
 fn failing_plan_shrinks_to_the_cause() {
     let scenario = scenarios::find("disk-stall").unwrap();
     let has_rot = |plan: &Plan| {
-        let mut labels = plan.steps.iter().map(|one| one.step.label.as_deref());
+        let mut labels = plan
+            .steps
+            .iter()
+            .map(|planned| planned.step.label.as_deref());
         labels.any(|label| label == Some("rot"))
     };
     let whole = (1..100)
@@ -82,7 +85,13 @@ fn failing_plan_shrinks_to_the_cause() {
     assert!(small.duration.as_millis() <= 1_400, "{:?}", small.duration);
     let action = &small.steps[0].step.action;
     assert!(matches!(action, scenarios::Action::BitRot { down_s, .. } if down_s.high <= 0.4));
-    assert!(small.scenario.expect.iter().all(|one| one.after.is_none()));
+    assert!(
+        small
+            .scenario
+            .expect
+            .iter()
+            .all(|expectation| expectation.after.is_none())
+    );
     // Without runs to spend, the plan is unchanged.
     assert_eq!(shrink(&whole, &kind, 0, run).steps.len(), whole.steps.len());
 }

@@ -80,7 +80,7 @@ async fn serve(
     options: &Dev,
 ) -> Result<Exit, Error> {
     let mut stop = StopSignals::new()?;
-    let handles: Vec<Handle> = nodes.iter().map(|one| one.handle.clone()).collect();
+    let handles: Vec<Handle> = nodes.iter().map(|node| node.handle.clone()).collect();
     let tasks = TaskGroup::default();
     let mut ends = watch_ends(nodes, &tasks);
     let mut workers = Vec::new();
@@ -369,7 +369,7 @@ fn welcome_text(
 fn next_steps(members: &[MemberConfig], has_workers: bool) -> String {
     let urls: Vec<String> = members
         .iter()
-        .map(|one| format!("http://{}", one.http))
+        .map(|member| format!("http://{}", member.http))
         .collect();
     let urls = urls.join(",");
     let preface = if urls == cli::args::ENDPOINTS {

@@ -69,7 +69,7 @@ pub(crate) async fn start(
                 },
                 ..MachineInfo::default()
             },
-            join: members.iter().map(|one| one.http.clone()).collect(),
+            join: members.iter().map(|member| member.http.clone()).collect(),
             token: Some(token.clone()),
             data_dir: home.join(name),
             listen: address(number, base),

@@ -94,7 +94,11 @@ async fn wait_for_assignments(node: &Handle) -> Result<(), String> {
 
 /// The services with a task that has no worker, or that lack the tasks which they need now.
 fn without_workers(fleet: &Fleet) -> Vec<String> {
-    let services = fleet.view.services.values().filter(|one| !one.removing);
+    let services = fleet
+        .view
+        .services
+        .values()
+        .filter(|service| !service.removing);
     let waiting = services.filter(|service| {
         let spec = &service.current.spec;
         let tasks = || fleet.view.tasks.of_service(service.id);
@@ -103,7 +107,9 @@ fn without_workers(fleet: &Fleet) -> Vec<String> {
         needs_task && tasks().next().is_none()
             || tasks().any(|task| task.desired == Desired::Run && task.worker.is_none())
     });
-    waiting.map(|one| one.current.spec.name.clone()).collect()
+    waiting
+        .map(|service| service.current.spec.name.clone())
+        .collect()
 }
 
 async fn open_secrets(node: &Handle, cluster: &ClusterState) -> Result<(), String> {
@@ -116,7 +122,11 @@ async fn open_secrets(node: &Handle, cluster: &ClusterState) -> Result<(), Strin
 }
 
 fn volume_note(fleet: &Fleet) -> Option<String> {
-    let specs = fleet.view.services.values().map(|one| &one.current.spec);
+    let specs = fleet
+        .view
+        .services
+        .values()
+        .map(|service| &service.current.spec);
     let stateful = specs.filter(|spec| !spec.volumes.is_empty());
     let names: Vec<&str> = stateful.map(|spec| spec.name.as_str()).collect();
     (!names.is_empty()).then(|| {
@@ -148,7 +158,7 @@ async fn run_check(
     let last: Vec<&str> = printed.lines().rev().take(OUTPUT_LINES_MAX).collect();
     for line in last.into_iter().rev() {
         failure += "\n    ";
-        let printable = line.chars().filter(|one| !one.is_control());
+        let printable = line.chars().filter(|character| !character.is_control());
         failure.extend(printable.take(OUTPUT_CHARS_MAX));
     }
     Err(failure)

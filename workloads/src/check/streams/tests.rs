@@ -165,7 +165,9 @@ fn retention_leaves_what_the_topic_keeps() {
 #[test]
 fn committed_offsets_do_not_go_back() {
     let mut history = history();
-    history.reads = (0..3).map(|one| read(one.into(), one, Some("g"))).collect();
+    history.reads = (0..3)
+        .map(|number| read(number.into(), number, Some("g")))
+        .collect();
     history.commits = vec![offset(3, span(5, 6))];
     history.committed = vec![offset(3, span(7, 8))];
     let all = partition(&[0, 1, 2]);
@@ -219,7 +221,9 @@ fn compacted(written: &[u32], kept: &[i64], edit: impl Fn(&mut FinalPartition)) 
     history.sent = sent.collect();
     let mut partition = partition(written);
     partition.place = place;
-    partition.records.retain(|one| kept.contains(&one.offset));
+    partition
+        .records
+        .retain(|record| kept.contains(&record.offset));
     edit(&mut partition);
     let found = streams(&history, &[partition]);
     let rules = found
@@ -236,7 +240,9 @@ fn compaction_may_remove_only_superseded_records() {
     assert!(check(&written, &[1, 3]).is_empty() && check(&written, &[0, 1, 2, 3]).is_empty());
     assert_eq!(check(&written, &[3]), ["records_lost"]);
     assert_eq!(check(&written, &[1, 2]), ["records_lost"]);
-    let moved = compacted(&written, &[1, 3], |one| one.records[1].offset = 4);
+    let moved = compacted(&written, &[1, 3], |partition| {
+        partition.records[1].offset = 4
+    });
     assert_eq!(moved, ["wrong_answers"]);
     // 18 deletes the key of 2 and 26.
     assert!(check(&[2, 18], &[]).is_empty() && check(&[2, 18], &[1]).is_empty());

@@ -479,7 +479,7 @@ pub fn conf_entry(entry: &Entry, conf: ConfState) -> Result<ConfEntry, store::Er
         index: Index(entry.index),
         term: Term(entry.term),
         conf,
-        add: member.filter(|one| one.id != 0 && !removed),
+        add: member.filter(|member| member.id != 0 && !removed),
         remove: removed.then_some(NodeId(change.node_id)),
     })
 }
@@ -497,19 +497,23 @@ fn record_effects(data: &Bytes, outcome: &Outcome, leases: &mut Vec<LeaseId>, me
     // decoding.
     match &outcome.done {
         Some(Done::Lease(lease)) => leases.push(LeaseId(lease.id)),
-        Some(Done::Nothing(_)) => match Command::decode(data.clone()).ok().and_then(|one| one.op) {
-            Some(Op::LeaseRevoke(one)) => leases.push(LeaseId(one.id)),
+        Some(Done::Nothing(_)) => match Command::decode(data.clone())
+            .ok()
+            .and_then(|command| command.op)
+        {
+            Some(Op::LeaseRevoke(revoke)) => leases.push(LeaseId(revoke.id)),
             Some(Op::LeaseExpire(many)) => {
-                leases.extend(many.leases.iter().map(|one| LeaseId(one.id)));
+                leases.extend(many.leases.iter().map(|lease| LeaseId(lease.id)));
             }
             Some(Op::MemberUpdate(_)) => *members = true,
             _ => {}
         },
         // The site may be the primary again at the end of this batch: the timers must restart.
         Some(Done::Refused(refused)) if refused.reason() == base::error::Refusal::NotPrimary => {
-            if let Ok(Some(Op::LeaseExpire(many))) = Command::decode(data.clone()).map(|one| one.op)
+            if let Ok(Some(Op::LeaseExpire(many))) =
+                Command::decode(data.clone()).map(|command| command.op)
             {
-                leases.extend(many.leases.iter().map(|one| LeaseId(one.id)));
+                leases.extend(many.leases.iter().map(|lease| LeaseId(lease.id)));
             }
         }
         _ => {}
@@ -520,9 +524,9 @@ fn all_leases(store: &Store) -> Result<Vec<LeaseChange>, store::Error> {
     let all = kv::leases(store)?;
     Ok(all
         .into_iter()
-        .map(|(id, one)| LeaseChange {
+        .map(|(id, lease)| LeaseChange {
             id,
-            alive: Some(time_left(one)),
+            alive: Some(time_left(lease)),
         })
         .collect())
 }

@@ -33,7 +33,12 @@ impl Control {
             let error = conflict(format!("member {id} is the last voter"));
             return Err(error.hint("promote another member first"));
         }
-        if let Some(next) = self.members.all.iter().find(|one| one.replaces == id.0) {
+        if let Some(next) = self
+            .members
+            .all
+            .iter()
+            .find(|member| member.replaces == id.0)
+        {
             let error = conflict(format!("member {} is replacing member {id}", next.id));
             return Err(error.hint("demote the new member when it has become a voter"));
         }
@@ -76,7 +81,8 @@ pub(super) fn check_caught_up(
     progress: &BTreeMap<NodeId, Progress>,
     last: Index,
 ) -> Result<(), Error> {
-    let has_caught_up = |one: &Progress| one.has_caught_up(last) && one.requested.0 == 0;
+    let has_caught_up =
+        |follower: &Progress| follower.has_caught_up(last) && follower.requested.0 == 0;
     let is_ready = |id: &&NodeId| **id == leader || progress.get(id).is_some_and(has_caught_up);
     let (ready, all) = (voters.iter().filter(is_ready).count(), voters.len());
     if ready * 2 > all {

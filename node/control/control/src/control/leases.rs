@@ -99,7 +99,7 @@ impl Leases {
             None => self
                 .timers
                 .iter()
-                .map(|(id, one)| (*id, left(one)))
+                .map(|(id, timer)| (*id, left(timer)))
                 .collect(),
         }
     }
@@ -109,7 +109,7 @@ impl Leases {
         let due = self
             .timers
             .iter_mut()
-            .filter(|(_, one)| !one.proposed && one.deadline <= now);
+            .filter(|(_, timer)| !timer.proposed && timer.deadline <= now);
         due.take(limit)
             .map(|(id, timer)| {
                 timer.proposed = true;

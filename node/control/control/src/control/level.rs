@@ -66,18 +66,18 @@ impl Control {
         };
         let releases = host.shared.transport.releases(host.identity.id);
         if raise.level == 0 {
-            let newest = releases.values().map(|one| one.level_max).max();
+            let newest = releases.values().map(|release| release.level_max).max();
             raise.level = newest.unwrap_or(0).max(self.level.current);
         }
         let level = raise.level;
-        let missing = |one: &Member| {
-            let text = match releases.get(&NodeId(one.id)) {
+        let missing = |member: &Member| {
+            let text = match releases.get(&NodeId(member.id)) {
                 Some(release) if release.reads(level) => return None,
                 Some(release) => release.to_string(),
-                None if one.incarnation == 0 => "has not started yet".to_owned(),
+                None if member.incarnation == 0 => "has not started yet".to_owned(),
                 None => "does not respond".to_owned(),
             };
-            Some(format!("manager {} ({text})", one.name))
+            Some(format!("manager {} ({text})", member.name))
         };
         let mut behind: Vec<String> = self.members.all.iter().filter_map(missing).collect();
         behind.extend(workers_behind(&self.shared.cluster.cluster(), level));

@@ -258,12 +258,12 @@ fn lease_status(
         }
     };
     let alive = leases.into_iter().filter(|(_, lease)| !lease.ending);
-    let status = alive.map(|(one, lease)| {
+    let status = alive.map(|(lease_id, lease)| {
         Ok(LeaseStatus {
-            id: one,
+            id: lease_id,
             ttl_ms: lease.ttl_ms,
             remaining_ms: remaining
-                .get(&one)
+                .get(&lease_id)
                 .map_or(lease.ttl_ms, |left| millis(*left)),
             keys: match id {
                 Some(id) => kv::lease_keys(view, id)?,

@@ -69,7 +69,7 @@ pub(super) struct Members {
 impl Members {
     /// An older member with the name of `learner`. It must be removed before the promotion.
     fn replaced_by(&self, learner: &Member) -> Option<&Member> {
-        let is_older = |one: &&Member| one.name == learner.name && one.id < learner.id;
+        let is_older = |member: &&Member| member.name == learner.name && member.id < learner.id;
         self.all.iter().find(is_older)
     }
 
@@ -88,7 +88,7 @@ impl Members {
     }
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Member> {
-        self.all.iter().find(|one| one.id == id.0)
+        self.all.iter().find(|member| member.id == id.0)
     }
 
     /// Refuses commands and new members if an older cluster has this node as a member. With one
@@ -109,7 +109,7 @@ impl Control {
         }
         let incarnations = members
             .iter()
-            .map(|one| (NodeId(one.id), Incarnation(one.incarnation)));
+            .map(|member| (NodeId(member.id), Incarnation(member.incarnation)));
         self.shared
             .peer_policy
             .set_members(incarnations.collect(), NodeId(self.members.next_id));
@@ -118,18 +118,19 @@ impl Control {
         let book: BTreeMap<NodeId, PeerAddress> = members
             .iter()
             // An older id of this node has the same name and address: no other node answers there.
-            .filter(|one| {
-                one.id != host.identity.id.0 && (&one.name, &one.peer) != (&own.name, &own.peer)
+            .filter(|member| {
+                member.id != host.identity.id.0
+                    && (&member.name, &member.peer) != (&own.name, &own.peer)
             })
-            .map(|one| {
-                let listed = listed.iter().find(|listed| listed.name == one.name);
+            .map(|member| {
+                let listed = listed.iter().find(|listed| listed.name == member.name);
                 let address = PeerAddress {
-                    name: one.name.clone(),
-                    peer: one.peer.clone(),
+                    name: member.name.clone(),
+                    peer: member.peer.clone(),
                     listed: listed.map(|listed| listed.peer.clone()).unwrap_or_default(),
-                    incarnation: Incarnation(one.incarnation),
+                    incarnation: Incarnation(member.incarnation),
                 };
-                (NodeId(one.id), address)
+                (NodeId(member.id), address)
             })
             .collect();
         host.shared.transport.set_peers(book);
@@ -202,7 +203,7 @@ impl Control {
             .members
             .all
             .iter()
-            .find(|one| one.name == name || one.peer == peer)
+            .find(|member| member.name == name || member.peer == peer)
         {
             if self.raft().has_pending_change() {
                 // A new leader may not have applied a removal that was reported as done.
@@ -231,7 +232,7 @@ impl Control {
             return Err(self.same_role_error(id, "voter"));
         }
         let progress = self.progress(host).get(&id).copied();
-        if !progress.is_some_and(|one| self.has_caught_up(&one)) {
+        if !progress.is_some_and(|follower| self.has_caught_up(&follower)) {
             let message = format!("member {id} has not caught up yet");
             return Err(Error::new(Code::Conflict, message)
                 .hint("see LAG in `seaworthy cluster members`; retry when it is below 100"));
@@ -278,8 +279,8 @@ impl Control {
         let rest = voters.len() - 1;
         let alive = voters
             .iter()
-            .filter(|one| **one != id.0)
-            .filter(|one| **one == host.identity.id.0 || is_active(&progress, NodeId(**one)))
+            .filter(|voter| **voter != id.0)
+            .filter(|voter| **voter == host.identity.id.0 || is_active(&progress, NodeId(**voter)))
             .count();
         if alive * 2 <= rest {
             let message = format!(
@@ -288,7 +289,7 @@ impl Control {
             return Err(Error::new(Code::Conflict, message)
                 .hint("restart other members, or add and promote a new one first"));
         }
-        let rest = voters.into_iter().map(NodeId).filter(|one| *one != id);
+        let rest = voters.into_iter().map(NodeId).filter(|voter| *voter != id);
         let last = self.raft().log().last().0;
         super::demotion::check_caught_up(rest.collect(), host.identity.id, &progress, last)
     }
@@ -299,7 +300,7 @@ impl Control {
             // that removes that member would take "not found" for done.
             return Err(super::demotion::change_in_progress());
         }
-        let known = self.members.all.iter().find(|one| one.id == id.0);
+        let known = self.members.all.iter().find(|member| member.id == id.0);
         known.ok_or_else(|| {
             Error::new(Code::NotFound, format!("there is no member {id}"))
                 .hint("run `seaworthy cluster members`")
@@ -347,7 +348,7 @@ impl Control {
             .members
             .all
             .iter()
-            .find(|one| one.id == self.raft().leader().0)
+            .find(|member| member.id == self.raft().leader().0)
         else {
             let error = Error::new(
                 Code::NoLeader,
@@ -374,7 +375,7 @@ impl Control {
             .members
             .all
             .iter()
-            .find(|one| one.incarnation == join.incarnation);
+            .find(|member| member.incarnation == join.incarnation);
         if let Some(known) = known {
             if known.name != join.name {
                 let message = format!("this data directory belongs to member '{}'", known.name);
@@ -399,7 +400,7 @@ impl Control {
         // replaces the first.
         self.members
             .waiting
-            .retain(|(one, _)| one.incarnation != join.incarnation);
+            .retain(|(waiting, _)| waiting.incarnation != join.incarnation);
         self.members.waiting.push((join, reply));
         self.advance_joins(host);
     }
@@ -423,7 +424,8 @@ impl Control {
             return;
         }
         let addresses = host.shared.transport.addresses(host.identity.id);
-        let moved = |one: &Member| with_new_addresses(one, addresses.get(&NodeId(one.id))?);
+        let moved =
+            |member: &Member| with_new_addresses(member, addresses.get(&NodeId(member.id))?);
         let moved: Vec<Member> = self.members.all.iter().filter_map(moved).collect();
         for member in moved {
             let deadline = now.plus(OWN_CHANGE_TIMEOUT);
@@ -444,7 +446,7 @@ impl Control {
                 .members
                 .all
                 .iter()
-                .any(|one| one.incarnation == join.incarnation)
+                .any(|member| member.incarnation == join.incarnation)
             {
                 self.admit(host, join, reply);
                 continue;
@@ -481,7 +483,7 @@ impl Control {
             .members
             .all
             .iter()
-            .find(|one| one.name == join.name && one.incarnation == 0)
+            .find(|member| member.name == join.name && member.incarnation == 0)
             .cloned();
         // Only an admission lets a token get a certificate.
         let needs_admission = !join.signing_request.is_empty();
@@ -500,9 +502,15 @@ impl Control {
             return Ok(());
         }
         let progress = self.progress(host);
-        let named = || self.members.all.iter().filter(|one| one.name == join.name);
-        let is_alive =
-            |one: &Member| is_active(&progress, NodeId(one.id)) || one.id == host.identity.id.0;
+        let named = || {
+            self.members
+                .all
+                .iter()
+                .filter(|member| member.name == join.name)
+        };
+        let is_alive = |member: &Member| {
+            is_active(&progress, NodeId(member.id)) || member.id == host.identity.id.0
+        };
         if named().any(is_alive) {
             let message = format!(
                 "a member named '{}' is active with another data directory",
@@ -511,13 +519,13 @@ impl Control {
             return Err(Error::new(Code::Conflict, message)
                 .hint("two nodes are configured with the same name"));
         }
-        let token = if named().any(|one| one.peer == join.peer) {
+        let token = if named().any(|member| member.peer == join.peer) {
             if self.shared.cluster.cluster().access.settings.mode != AuthMode::Off {
                 // A name and an address are no secrets, and a member can create any key.
                 check_token(&self.shared, join)?;
             }
             // A node that lost its disk before it became a voter still becomes one.
-            let earlier = named().map(|one| one.token).find(|token| *token != 0);
+            let earlier = named().map(|member| member.token).find(|token| *token != 0);
             if needs_admission && self.admission(host, join)?.is_none() {
                 return Ok(());
             }
@@ -558,7 +566,12 @@ impl Control {
                  or add it first: seaworthy cluster members add NAME --peer ... --http ...",
             ));
         }
-        if let Some(known) = self.members.all.iter().find(|one| one.peer == join.peer) {
+        if let Some(known) = self
+            .members
+            .all
+            .iter()
+            .find(|member| member.peer == join.peer)
+        {
             let message = format!(
                 "member {} already exists: '{}' at {}",
                 known.id, known.name, known.peer
@@ -597,11 +610,11 @@ impl Control {
             .members
             .all
             .iter()
-            .filter(|one| conf.learners.contains(&one.id));
+            .filter(|member| conf.learners.contains(&member.id));
         let ready: Vec<Member> = learners
-            .filter(|one| {
+            .filter(|member| {
                 progress
-                    .get(&NodeId(one.id))
+                    .get(&NodeId(member.id))
                     .is_some_and(|p| self.has_caught_up(p))
             })
             .cloned()
@@ -630,12 +643,12 @@ impl Control {
     /// may fail before it promotes the new member.
     fn replaced_voter(&self, name: &str) -> u64 {
         let voters = self.raft().configuration().voters;
-        let named = self.members.all.iter().filter(|one| one.name == name);
-        let place = |one: &Member| {
-            if voters.contains(&one.id) {
-                one.id
+        let named = self.members.all.iter().filter(|member| member.name == name);
+        let place = |member: &Member| {
+            if voters.contains(&member.id) {
+                member.id
             } else {
-                one.replaces
+                member.replaces
             }
         };
         named.map(place).find(|id| *id != 0).unwrap_or(0)
@@ -696,7 +709,7 @@ fn with_new_addresses(member: &Member, named: &Addresses) -> Option<Member> {
     moved.etcd.clone_from(&named.etcd);
     let fits = [&moved.peer, &moved.http, &moved.etcd]
         .iter()
-        .all(|one| one.len() <= FIELD_LEN_MAX);
+        .all(|address| address.len() <= FIELD_LEN_MAX);
     (fits && member.incarnation != 0 && moved != *member).then_some(moved)
 }
 
@@ -723,5 +736,5 @@ fn other_address_error(known: &Member, join: &Join) -> Error {
 
 /// Whether the leader was recently in contact with a member.
 fn is_active(progress: &BTreeMap<NodeId, Progress>, id: NodeId) -> bool {
-    progress.get(&id).is_some_and(|one| one.active)
+    progress.get(&id).is_some_and(|follower| follower.active)
 }

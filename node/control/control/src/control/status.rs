@@ -68,8 +68,8 @@ impl Control {
         });
         let detailed = members.is_some();
         if let Some(members) = &members {
-            let of_leader = members.iter().find(|one| one.role == Role::Leader);
-            let is_unconnected = of_leader.is_some_and(|one| one.release.is_none());
+            let of_leader = members.iter().find(|member| member.role == Role::Leader);
+            let is_unconnected = of_leader.is_some_and(|leader| leader.release.is_none());
             let since = self.status.unconnected_since.unwrap_or(now);
             self.status.unconnected_since = is_unconnected.then_some(since);
         }
@@ -154,9 +154,10 @@ impl Control {
                 MemberStatus {
                     member: member.clone(),
                     role,
-                    match_index: known.map(|one| one.matched),
-                    replication_lag: known.map(|one| last.0.saturating_sub(one.matched.0)),
-                    active: known.map(|one| one.active || id == host.identity.id),
+                    match_index: known.map(|progress| progress.matched),
+                    replication_lag: known
+                        .map(|progress| last.0.saturating_sub(progress.matched.0)),
+                    active: known.map(|progress| progress.active || id == host.identity.id),
                     release: releases.get(&id).cloned(),
                     refusal: refusals.get(&id).cloned(),
                 }

@@ -106,7 +106,10 @@ async fn bootstrap_or_join(
     let config = &shared.host.config;
     let me = shared.host.config.as_member();
     let founders = founding_members(shared);
-    let others: Vec<&MemberConfig> = founders.iter().filter(|one| one.name != me.name).collect();
+    let others: Vec<&MemberConfig> = founders
+        .iter()
+        .filter(|founder| founder.name != me.name)
+        .collect();
     let wait = caller_timeout(shared, &others);
     let mut founds_from = shared.host.env.clock.now().plus(wait);
     let mut has_tls_call = false;
@@ -123,7 +126,8 @@ async fn bootstrap_or_join(
         }
         for caller in &callers {
             // A caller that is starting does not know its members yet.
-            let has_members = |one: &ProbeAnswer| one.cluster_id != 0 && !one.members.is_empty();
+            let has_members =
+                |answer: &ProbeAnswer| answer.cluster_id != 0 && !answer.members.is_empty();
             let Some(mut answer) = probe(shared, caller).await.ok().filter(has_members) else {
                 continue;
             };
@@ -133,7 +137,7 @@ async fn bootstrap_or_join(
             }
             // Some nodes only call this address because another node had it before: use the answer
             // only if it lists this node as a member.
-            let is_listed = answer.members.iter().any(|one| one.name == me.name);
+            let is_listed = answer.members.iter().any(|member| member.name == me.name);
             listings.send_modify(|listings| {
                 let listing = listings.entry(caller.peer.clone()).or_default();
                 *listing = is_listed
@@ -216,7 +220,7 @@ fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
 /// one. A caller that has fallen silent still counts: it may only be restarting.
 fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
     let mut callers = outside_callers(shared).into_iter();
-    let caller = callers.find(|one| listings.get(&one.peer) != Some(&None));
+    let caller = callers.find(|caller| listings.get(&caller.peer) != Some(&None));
     let tls_calls = shared.peer_policy.tls_calls();
     let sign = match caller {
         Some(caller) if !may_join_callers(shared) => needs_token(&caller),
@@ -239,7 +243,7 @@ fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
 
 /// Whether a caller has listed this node as a member of another cluster than `cluster`.
 fn is_listed_elsewhere(shared: &Shared, listings: &Listings, cluster: ClusterId) -> bool {
-    let listing = |one: MemberConfig| *listings.get(&one.peer)?;
+    let listing = |caller: MemberConfig| *listings.get(&caller.peer)?;
     let mut clusters = outside_callers(shared).into_iter().filter_map(listing);
     clusters.any(|theirs| theirs != cluster)
 }
@@ -249,10 +253,10 @@ fn outside_callers(shared: &Shared) -> Vec<MemberConfig> {
     let founders = founding_members(shared);
     let others = founders
         .iter()
-        .filter(|one| one.name != shared.host.config.name);
+        .filter(|founder| founder.name != shared.host.config.name);
     let others: Vec<&MemberConfig> = others.collect();
     let mut callers = callers(shared, &others);
-    callers.retain(|caller| !others.iter().any(|one| one.name == caller.name));
+    callers.retain(|caller| !others.iter().any(|other| other.name == caller.name));
     callers
 }
 
@@ -274,7 +278,7 @@ fn needs_token(caller: &MemberConfig) -> String {
 /// anyway.
 fn callers(shared: &Shared, others: &[&MemberConfig]) -> Vec<MemberConfig> {
     let callers = shared.peer_policy.callers().into_iter();
-    let callers = callers.filter(|(_, peer)| !others.iter().any(|one| one.peer == *peer));
+    let callers = callers.filter(|(_, peer)| !others.iter().any(|other| other.peer == *peer));
     callers
         .map(|(name, peer)| MemberConfig {
             name,
@@ -294,18 +298,21 @@ pub(crate) async fn find_older_cluster(
 ) -> Option<String> {
     // Another founding member can have another cluster id after an interrupted bootstrap.
     let is_other_founder =
-        |name: &str| name != me.name && founders.iter().any(|one| one.name == name);
+        |name: &str| name != me.name && founders.iter().any(|founder| founder.name == name);
     let mut callers = callers(shared, &[]);
-    callers.retain(|one| !is_other_founder(&one.name));
+    callers.retain(|caller| !is_other_founder(&caller.name));
     for caller in callers {
         let Ok(answer) = probe(shared, &caller).await else {
             continue;
         };
         let theirs = ClusterId(answer.cluster_id);
-        let counts = answer.members.iter().any(|one| one.name == me.name);
+        let counts = answer.members.iter().any(|member| member.name == me.name);
         if theirs.0 != 0 && theirs != me.cluster_id && counts {
             let (ours, name, other, peer) = (me.cluster_id, &me.name, &caller.name, &caller.peer);
-            let all: Vec<&str> = founders.iter().map(|one| one.name.as_str()).collect();
+            let all: Vec<&str> = founders
+                .iter()
+                .map(|founder| founder.name.as_str())
+                .collect();
             let all = all.join("', '");
             return Some(format!(
                 "this node started without data and created cluster {ours}, but {other} at {peer} has '{name}' as a member of cluster {theirs}. \
@@ -325,7 +332,7 @@ fn founding_members(shared: &Shared) -> Vec<MemberConfig> {
     if !cluster.join
         && !founders
             .iter()
-            .any(|one| one.name == shared.host.config.name)
+            .any(|founder| founder.name == shared.host.config.name)
     {
         founders.push(shared.host.config.as_member());
     }
@@ -338,7 +345,10 @@ fn bootstrap_obstacle(
     founders: &[MemberConfig],
     answers: &[(&MemberConfig, ProbeAnswer)],
 ) -> Option<String> {
-    let mut ours: Vec<&str> = founders.iter().map(|one| one.name.as_str()).collect();
+    let mut ours: Vec<&str> = founders
+        .iter()
+        .map(|founder| founder.name.as_str())
+        .collect();
     ours.sort_unstable();
     // That cluster may be alive: the advice for lost data would stop or destroy it.
     let mut reports = answers.iter();
@@ -357,7 +367,7 @@ fn bootstrap_obstacle(
             let (peer, found) = (&other.peer, &answer.name);
             return Some(format!("{name}, but the node at {peer} is named {found}"));
         }
-        let theirs = answer.founders.iter().map(|one| one.name.as_str());
+        let theirs = answer.founders.iter().map(|founder| founder.name.as_str());
         let mut theirs: Vec<&str> = theirs.collect();
         theirs.sort_unstable();
         (theirs != ours).then(|| {
@@ -401,10 +411,9 @@ fn own_identity(
     incarnation: Incarnation,
     answer: &ProbeAnswer,
 ) -> Option<ClusterIdentity> {
-    let own = answer
-        .founders
-        .iter()
-        .find(|one| one.name == shared.host.config.name && one.incarnation == incarnation.0)?;
+    let own = answer.founders.iter().find(|founder| {
+        founder.name == shared.host.config.name && founder.incarnation == incarnation.0
+    })?;
     Some(ClusterIdentity {
         cluster: ClusterId(answer.cluster_id),
         id: NodeId(own.id),
@@ -418,7 +427,7 @@ fn own_identity(
 }
 
 fn origin_of(members: &[Member], at_ms: u64) -> ClusterOrigin {
-    let by = members.iter().map(|one| one.name.clone()).collect();
+    let by = members.iter().map(|member| member.name.clone()).collect();
     ClusterOrigin {
         at_ms,
         by,
@@ -488,16 +497,18 @@ fn compute_identity(
     answers: &[(&MemberConfig, ProbeAnswer)],
     now_ms: u64,
 ) -> ClusterIdentity {
-    let member = |one: &MemberConfig| {
-        let answer = answers.iter().find(|(founder, _)| founder.name == one.name);
+    let member = |config: &MemberConfig| {
+        let answer = answers
+            .iter()
+            .find(|(founder, _)| founder.name == config.name);
         let (incarnation, own) = answer.map_or((incarnation.0, None), |(_, answer)| {
-            let own = answer.founders.iter().find(|own| own.name == one.name);
+            let own = answer.founders.iter().find(|own| own.name == config.name);
             (answer.incarnation, own)
         });
         Member {
-            name: one.name.clone(),
-            peer: own.map_or(&one.peer, |own| &own.peer).clone(),
-            http: own.map_or(&one.http, |own| &own.http).clone(),
+            name: config.name.clone(),
+            peer: own.map_or(&config.peer, |own| &own.peer).clone(),
+            http: own.map_or(&config.http, |own| &own.http).clone(),
             incarnation,
             ..Member::default()
         }
@@ -516,7 +527,7 @@ fn compute_identity(
     let cluster = ClusterId(xxhash_rust::xxh3::xxh3_64(&map) | 1);
     let own = members
         .iter()
-        .find(|one| one.name == me)
+        .find(|member| member.name == me)
         .expect("this node is a founding member");
     ClusterIdentity {
         cluster,
@@ -560,10 +571,10 @@ fn startup_probe_answer(
     incarnation: Incarnation,
     lost: Option<&str>,
 ) -> ProbeAnswer {
-    let founder = |one: MemberConfig| Member {
-        name: one.name,
-        peer: one.peer,
-        http: one.http,
+    let founder = |founder: MemberConfig| Member {
+        name: founder.name,
+        peer: founder.peer,
+        http: founder.http,
         ..Member::default()
     };
     let founders = if shared.host.config.cluster.join {
@@ -606,10 +617,10 @@ mod tests {
 
     /// Response of a new node called `name` whose configuration lists `founders`.
     fn new_node_answer(name: &str, founders: &[MemberConfig]) -> ProbeAnswer {
-        let member = |one: &MemberConfig| Member {
-            name: one.name.clone(),
-            peer: one.peer.clone(),
-            http: one.http.clone(),
+        let member = |founder: &MemberConfig| Member {
+            name: founder.name.clone(),
+            peer: founder.peer.clone(),
+            http: founder.http.clone(),
             ..Member::default()
         };
         ProbeAnswer {

@@ -449,7 +449,8 @@ fn a_node_without_a_state_accepts_members_that_joined_later() {
         name: "n1".to_owned(),
     });
     let incarnations = rebuilt.members.iter();
-    let incarnations = incarnations.map(|one| (NodeId(one.id), Incarnation(one.incarnation)));
+    let incarnations =
+        incarnations.map(|member| (NodeId(member.id), Incarnation(member.incarnation)));
     policy.set_members(incarnations.collect(), NodeId(rebuilt.next_id));
     let hears = |from| {
         let hello = Hello {

@@ -216,7 +216,7 @@ async fn managers_find_each_other_after_all_addresses_changed() {
         }
         for node in &nodes {
             let right = wait_for_status(node, |status| {
-                let recorded = status.members.iter().map(|one| &one.member.peer);
+                let recorded = status.members.iter().map(|member| &member.member.peer);
                 status.leader.0 != 0 && recorded.eq(&peers)
             });
             let found = right.await.cluster_id;
@@ -260,8 +260,8 @@ async fn three_managers(home: &Path) -> (Vec<MemberConfig>, Vec<Running>) {
         members.push(founder(name, &free()));
     }
     let mut nodes = Vec::new();
-    for one in &members {
-        nodes.push(start(home, (&one.name, &one.peer), &members, false).await);
+    for member in &members {
+        nodes.push(start(home, (&member.name, &member.peer), &members, false).await);
     }
     let mut leader = NodeId(0);
     for node in &nodes {

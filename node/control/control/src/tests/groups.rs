@@ -53,7 +53,11 @@ async fn open(node: &Running, group: GroupId) -> Arc<Mutex<TextMap>> {
 
 async fn try_open(node: &Running, group: GroupId) -> Result<Arc<Mutex<TextMap>>, Error> {
     let status = node.handle.subscribe_status().borrow().clone();
-    let ids: Vec<u64> = status.members.iter().map(|one| one.member.id).collect();
+    let ids: Vec<u64> = status
+        .members
+        .iter()
+        .map(|member| member.member.id)
+        .collect();
     let founders = ids.iter().copied().map(NodeId).collect();
     let conf = ConfState::from((ids, Vec::new()));
     let machine = TextMap::new(status.cluster_id, BOOTSTRAP_POSITION, conf);

@@ -99,8 +99,8 @@ async fn start_all(home: &Path, names: &[&str], knobs: Knobs) -> Vec<(Running, A
         members.push(founder(name, &free()));
     }
     let mut nodes = Vec::new();
-    for one in &members {
-        nodes.push(start(home, one, &members, knobs.clone()).await);
+    for member in &members {
+        nodes.push(start(home, member, &members, knobs.clone()).await);
     }
     for (node, _) in &nodes {
         wait_for_status(node, |status| {
@@ -114,7 +114,7 @@ async fn start_all(home: &Path, names: &[&str], knobs: Knobs) -> Vec<(Running, A
 async fn wait_until_replicated(leader: &Running) {
     wait_for_status(leader, |status| {
         let mut members = status.members.iter();
-        members.all(|one| one.replication_lag.is_none_or(|lag| lag == 0))
+        members.all(|member| member.replication_lag.is_none_or(|lag| lag == 0))
     })
     .await;
 }

@@ -20,11 +20,11 @@ struct Sum {
 
 impl Budgets {
     pub fn add(&mut self, report: &WorkerTraffic) {
-        for one in &report.services {
-            let Some(counts) = &one.outcomes.budget else {
+        for service in &report.services {
+            let Some(counts) = &service.outcomes.budget else {
                 continue;
             };
-            let sum = self.0.entry(one.service).or_default();
+            let sum = self.0.entry(service.service).or_default();
             sum.counted_ms = Some(counts.counted_ms.min(sum.counted_ms.unwrap_or(u64::MAX)));
             sum.window += counts.window;
             for (sum, calls) in sum.recent.iter_mut().zip(counts.recent) {
@@ -62,15 +62,15 @@ mod tests {
     fn counts_are_added_before_the_budget_is_computed() {
         let (slo, mut budgets) = (Slo::new("99".parse().unwrap()), Budgets::default());
         for (calls, bad, counted_ms) in [(990, 0, 7_000), (10, 5, 9_000)] {
-            let (window, mut one) = (Tally { calls, bad }, ServiceTraffic::default());
-            one.outcomes.budget = Some(BudgetCounts {
+            let (window, mut traffic) = (Tally { calls, bad }, ServiceTraffic::default());
+            traffic.outcomes.budget = Some(BudgetCounts {
                 slo,
                 counted_ms,
                 total: window,
                 window,
                 recent: [Tally::default(), Tally::of(bad > 0), window],
             });
-            let services = vec![one];
+            let services = vec![traffic];
             budgets.add(&WorkerTraffic { services });
         }
         let mut spec = Spec::new("web", &["a"]);

@@ -47,9 +47,10 @@ struct Failure {
 impl CallMap {
     pub fn add(&mut self, report: &WorkerTraffic) {
         for called in &report.services {
-            for one in &called.callers {
-                *self.recent.entry(called.service).or_default() += one.recent;
-                self.edges.extend(one.caller.map(|id| (id, called.service)));
+            for caller in &called.callers {
+                *self.recent.entry(called.service).or_default() += caller.recent;
+                self.edges
+                    .extend(caller.caller.map(|id| (id, called.service)));
             }
         }
     }
@@ -100,8 +101,11 @@ fn failure(fleet: &Fleet, service: &Service, recent: Tally, is_needed: bool) -> 
     let mut reasons = Vec::new();
     reasons.extend(has_errors.then(|| format!("{bad} of {calls} calls failed in the last minute")));
     reasons.extend(is_down.then(|| "no task runs".to_owned()));
-    for one in fleet.switches.restrictions(service) {
-        reasons.push(format!("{} % are let in: {}", one.percent, one.reason));
+    for restriction in fleet.switches.restrictions(service) {
+        reasons.push(format!(
+            "{} % are let in: {}",
+            restriction.percent, restriction.reason
+        ));
     }
     let reason = reasons.join("; ");
     (has_errors || is_down && is_needed).then_some(Failure { reason, is_down })

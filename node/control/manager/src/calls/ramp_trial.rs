@@ -67,10 +67,10 @@ impl Trial {
         let last = self.last.entry(worker.to_owned()).or_default();
         let Some(report) = report else { return };
         let attempts = report.outcomes.tasks.iter();
-        let attempts = attempts.map(|one| (Counter::Attempts(one.task), one.attempts));
-        let failed = report.tasks.iter().map(|one| {
-            let (calls, bad) = (one.errors, one.errors);
-            (Counter::FailedConnections(one.task), Tally { calls, bad })
+        let attempts = attempts.map(|task| (Counter::Attempts(task.task), task.attempts));
+        let failed = report.tasks.iter().map(|task| {
+            let (calls, bad) = (task.errors, task.errors);
+            (Counter::FailedConnections(task.task), Tally { calls, bad })
         });
         for (counter, now) in attempts.chain(failed) {
             let (Counter::Attempts(task) | Counter::FailedConnections(task)) = counter;
@@ -78,7 +78,7 @@ impl Trial {
                 continue;
             }
             // Lower numbers are those of a new proxy.
-            let is_continued = |one: &Tally| one.calls <= now.calls && one.bad <= now.bad;
+            let is_continued = |before: &Tally| before.calls <= now.calls && before.bad <= now.bad;
             let before = last.insert(counter, now).filter(is_continued);
             let before = before.unwrap_or_default();
             if !is_first {
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(script.sample(100, Some((0, 0))), None);
         assert_eq!(script.sample(200, Some((9, 0))), None, "too few calls");
         assert_eq!(
-            script.sample(210, Some((10, 0))).map(|one| one.0),
+            script.sample(210, Some((10, 0))).map(|verdict| verdict.0),
             Some(true)
         );
         assert_eq!(script.sample(220, None), None, "no report");
@@ -310,7 +310,10 @@ mod tests {
         script.is_silent = true;
         let mut seconds = (10..200).step_by(10);
         let ended = seconds.find_map(|at| Some((at, script.sample(at, Some((at, at)))?)));
-        assert_eq!(ended.map(|(at, one)| (at, one.0)), Some((100, false)));
+        assert_eq!(
+            ended.map(|(at, verdict)| (at, verdict.0)),
+            Some((100, false))
+        );
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub async fn run(handle: Handle, clock: Clock, workers: Arc<dyn Workers>) {
     loop {
         let cluster = Arc::clone(&states.borrow_and_update());
         let services = cluster.fleet.view.services.values();
-        let holds = services.flat_map(|one| one.holds().map(|hold| (one.id, hold)));
+        let holds = services.flat_map(|service| service.holds().map(|hold| (service.id, hold)));
         let holds: Vec<(ServiceId, Hold)> = holds.collect();
         let (status, mut before) = (handle.status(), std::mem::take(&mut trials));
         for (service, hold) in holds.iter().filter(|_| status.role == Role::Leader) {
@@ -89,7 +89,10 @@ async fn sample(
             continue;
         };
         for (service, _, of, trial) in &mut subjects {
-            let own = report.services.iter().find(|one| one.service == service.id);
+            let own = report
+                .services
+                .iter()
+                .find(|traffic| traffic.service == service.id);
             trial.add(&worker, own, of);
         }
         read.insert(worker);
@@ -143,13 +146,18 @@ fn subject<'a>(fleet: &'a Fleet, service: &'a Service, hold: Hold) -> Subject<'a
 pub fn controls(cluster: &ClusterState, service: &Service) -> Vec<String> {
     let restrictions = cluster.fleet.switches.restrictions(service).into_iter();
     let mut lines: Vec<String> = restrictions
-        .map(|one| format!("{} % of the calls are let in: {}", one.percent, one.reason))
+        .map(|restriction| {
+            format!(
+                "{} % of the calls are let in: {}",
+                restriction.percent, restriction.reason
+            )
+        })
         .collect();
     for route in &service.current.spec.routes {
         if let Some(off) = route
             .feature
             .as_ref()
-            .filter(|one| cluster.fleet.switches.is_off(one))
+            .filter(|feature| cluster.fleet.switches.is_off(feature))
         {
             let name = &off.name;
             lines.push(format!(

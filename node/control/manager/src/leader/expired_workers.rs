@@ -45,7 +45,7 @@ impl LeaderState {
         let expired: Vec<_> = expired
             .iter()
             .copied()
-            .filter(|one| still.contains(one))
+            .filter(|worker| still.contains(worker))
             .collect();
         let suspects = self.liveness.expired(now, bound / SUSPECT_DIVISOR).len();
         let heard = self.liveness.ready().len().saturating_sub(suspects);

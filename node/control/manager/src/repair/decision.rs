@@ -88,8 +88,9 @@ impl Replicas {
         is_silent: impl Fn(NodeId) -> bool,
     ) -> Option<Replicas> {
         let (movable, needed): (Vec<&Partition>, Vec<&Partition>) =
-            held.partition(|one| one.survives(|node| node == failed));
-        let is_stalled = |one: &&Partition| !one.survives(|node| node == failed || is_silent(node));
+            held.partition(|partition| partition.survives(|node| node == failed));
+        let is_stalled =
+            |partition: &&Partition| !partition.survives(|node| node == failed || is_silent(node));
         if movable.iter().any(is_stalled) {
             Some(Replicas::Stalled)
         } else if movable.is_empty() && !needed.is_empty() {
@@ -114,7 +115,10 @@ impl Situation {
             return self.start();
         };
         let spare = self.member(repair.spare);
-        match (self.member(repair.failed), spare.filter(|one| one.is_voter)) {
+        match (
+            self.member(repair.failed),
+            spare.filter(|spare| spare.is_voter),
+        ) {
             (None, Some(_)) => complete(None),
             (Some(failed), Some(spare)) if failed.is_voter => self.demote(failed, spare),
             (Some(failed), Some(_)) => self.remove(failed),
@@ -154,7 +158,7 @@ impl Situation {
         let Some(settings) = &self.state.settings else {
             return Step::Wait(None);
         };
-        let voter = |contact| self.voters().find(|one| one.contact == contact);
+        let voter = |contact| self.voters().find(|voter| voter.contact == contact);
         let Some(failed) = voter(Contact::Down).or_else(|| voter(Contact::Unconfirmed)) else {
             return Step::Wait(None);
         };
@@ -165,7 +169,7 @@ impl Situation {
             return blocked(failed, "the pause after the last repair has not ended");
         }
         let mut spares = settings.spares.iter().filter_map(|id| self.member(*id));
-        match spares.find(|one| !one.is_voter && one.contact == Contact::CaughtUp) {
+        match spares.find(|spare| !spare.is_voter && spare.contact == Contact::CaughtUp) {
             None => blocked(failed, "no spare responds and has caught up"),
             Some(spare) => Step::Record(RepairChange::Start(Repair {
                 failed: failed.id,
@@ -178,7 +182,7 @@ impl Situation {
 
     fn promote(&self, repair: &Repair, failed: &Member) -> Step {
         let settings = self.state.settings.as_ref();
-        let is_listed = settings.is_some_and(|one| one.spares.contains(&repair.spare));
+        let is_listed = settings.is_some_and(|settings| settings.spares.contains(&repair.spare));
         let Some(spare) = self.member(repair.spare).filter(|_| is_listed) else {
             return cancel("an operator has withdrawn the spare");
         };
@@ -208,12 +212,12 @@ impl Situation {
         } else {
             [failed, spare]
         };
-        let may_leave = |one: &&Member| {
-            let rest = self.voters().filter(|other| other.id != one.id);
-            has_majority(rest) && self.successor(one).is_none()
+        let may_leave = |member: &&Member| {
+            let rest = self.voters().filter(|other| other.id != member.id);
+            has_majority(rest) && self.successor(member).is_none()
         };
         match leaving.into_iter().find(may_leave) {
-            Some(one) => Step::Change(MemberChange::Demote { id: one.id }),
+            Some(member) => Step::Change(MemberChange::Demote { id: member.id }),
             None => blocked(failed, "too few voters have caught up"),
         }
     }
@@ -234,7 +238,7 @@ impl Situation {
         if let Some(reason) = self.hold {
             return blocked(failed, reason);
         }
-        let is_next_due = self.voters().any(|one| one.contact == Contact::Down);
+        let is_next_due = self.voters().any(|voter| voter.contact == Contact::Down);
         match self.replicas {
             Replicas::None => Step::Change(MemberChange::Remove { id: failed.id }),
             Replicas::Needed => complete(Some(&format!(
@@ -256,7 +260,7 @@ impl Situation {
 
     /// Why no spare may become a voter in the place of `failed` now.
     fn obstacle(&self, failed: &Member) -> Option<String> {
-        let is_coming = |one: &Member| one.is_joining && one.contact.responds();
+        let is_coming = |member: &Member| member.is_joining && member.contact.responds();
         if failed.contact != Contact::Down {
             Some(UNCONFIRMED.to_owned())
         } else if let Some(hold) = self.hold {
@@ -280,15 +284,15 @@ impl Situation {
     /// The learner that replaces `voter`. While there is one, the voter cannot be demoted.
     fn successor(&self, voter: &Member) -> Option<&Member> {
         let mut members = self.members.iter();
-        members.find(|one| one.replaces == Some(voter.id))
+        members.find(|member| member.replaces == Some(voter.id))
     }
 
     fn member(&self, id: NodeId) -> Option<&Member> {
-        self.members.iter().find(|one| one.id == id)
+        self.members.iter().find(|member| member.id == id)
     }
 
     fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
-        self.members.iter().filter(|one| one.is_voter)
+        self.members.iter().filter(|member| member.is_voter)
     }
 }
 
@@ -305,7 +309,7 @@ fn has_deleted(failed: &Member) -> String {
 /// Whether a majority of `voters` can commit now.
 fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {
     let all = voters.clone().count();
-    let ready = voters.filter(|one| one.contact == Contact::CaughtUp);
+    let ready = voters.filter(|voter| voter.contact == Contact::CaughtUp);
     ready.count() * 2 > all
 }
 

@@ -107,7 +107,7 @@ impl Silence {
 
 fn is_long(silence: Duration, state: &RepairState) -> bool {
     let settings = state.settings.as_ref();
-    settings.is_some_and(|one| silence >= Duration::from_millis(one.down_after_ms))
+    settings.is_some_and(|settings| silence >= Duration::from_millis(settings.down_after_ms))
 }
 
 impl Repairer<'_> {
@@ -189,8 +189,12 @@ impl Repairer<'_> {
         let passed = now.since(self.observed_at).min(OBSERVED_MAX);
         self.observed_at = now;
         let mut before = std::mem::take(&mut self.silence);
-        for one in status.members.iter().filter(|one| one.active != Some(true)) {
-            let id = NodeId(one.member.id);
+        for member in status
+            .members
+            .iter()
+            .filter(|member| member.active != Some(true))
+        {
+            let id = NodeId(member.member.id);
             let longer = |known: Silence| Silence {
                 length: known.length + passed,
                 unreached: known.unreached + passed,
@@ -204,10 +208,11 @@ impl Repairer<'_> {
 
     /// The members that do not respond, and matter for a repair.
     fn silent(&self, status: &Status, state: &RepairState) -> Vec<NodeId> {
-        let matters = |one: &MemberStatus| {
-            let (id, current) = (NodeId(one.member.id), state.current.as_ref());
-            let is_involved = current.is_some_and(|one| [one.failed, one.spare].contains(&id));
-            let matters = is_involved || one.role != Role::Learner;
+        let matters = |member: &MemberStatus| {
+            let (id, current) = (NodeId(member.member.id), state.current.as_ref());
+            let is_involved =
+                current.is_some_and(|repair| [repair.failed, repair.spare].contains(&id));
+            let matters = is_involved || member.role != Role::Learner;
             (matters && self.silence.contains_key(&id)).then_some(id)
         };
         status.members.iter().filter_map(matters).collect()
@@ -219,10 +224,10 @@ impl Repairer<'_> {
         let (handle, silence) = (self.handle, &self.silence);
         let now = handle.clock().now();
         let is_known = |id: &NodeId| {
-            let probe = silence.get(id).and_then(|one| one.probe);
+            let probe = silence.get(id).and_then(|silence| silence.probe);
             probe.is_some_and(|(at, _)| now.since(at) < PROBE_AGE_MAX)
         };
-        let ids = status.members.iter().map(|one| NodeId(one.member.id));
+        let ids = status.members.iter().map(|member| NodeId(member.member.id));
         let others: Vec<NodeId> = ids
             .filter(|id| *id != status.id && !silence.contains_key(id))
             .collect();
@@ -286,7 +291,7 @@ impl Repairer<'_> {
         let members = status
             .members
             .iter()
-            .map(|one| self.member(one, &cluster.repair));
+            .map(|member| self.member(member, &cluster.repair));
         Ok(Some(Situation {
             state: (*cluster.repair).clone(),
             members: members.collect(),
@@ -296,21 +301,21 @@ impl Repairer<'_> {
         }))
     }
 
-    fn member(&self, one: &MemberStatus, state: &RepairState) -> Member {
-        let (id, is_voter) = (NodeId(one.member.id), one.role != Role::Learner);
-        let has_entries = one.match_index.is_some_and(|index| index.0 > 0);
-        let is_close = one.replication_lag.is_some_and(|lag| lag <= LAG_MAX);
+    fn member(&self, status: &MemberStatus, state: &RepairState) -> Member {
+        let (id, is_voter) = (NodeId(status.member.id), status.role != Role::Learner);
+        let has_entries = status.match_index.is_some_and(|index| index.0 > 0);
+        let is_close = status.replication_lag.is_some_and(|lag| lag <= LAG_MAX);
         let contact = match self.silence.get(&id) {
-            None if one.role == Role::Leader || has_entries && is_close => Contact::CaughtUp,
+            None if status.role == Role::Leader || has_entries && is_close => Contact::CaughtUp,
             None => Contact::Behind,
             Some(silence) => silence.contact(state),
         };
         Member {
             id,
-            name: one.member.name.clone(),
+            name: status.member.name.clone(),
             is_voter,
-            is_joining: !is_voter && (one.member.token != 0 || one.member.replaces != 0),
-            replaces: (one.member.replaces != 0).then_some(NodeId(one.member.replaces)),
+            is_joining: !is_voter && (status.member.token != 0 || status.member.replaces != 0),
+            replaces: (status.member.replaces != 0).then_some(NodeId(status.member.replaces)),
             contact,
         }
     }

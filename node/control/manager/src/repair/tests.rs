@@ -45,13 +45,16 @@ fn cluster(voters: u64) -> Situation {
 
 impl Situation {
     fn get(&mut self, id: u64) -> &mut Member {
-        self.members.iter_mut().find(|one| one.id.0 == id).unwrap()
+        self.members
+            .iter_mut()
+            .find(|member| member.id.0 == id)
+            .unwrap()
     }
 
     /// Voters that have caught up, and all voters.
     fn count(&self) -> (usize, usize) {
-        let voters = self.members.iter().filter(|one| one.is_voter);
-        let ready = |one: &&Member| one.contact == Contact::CaughtUp;
+        let voters = self.members.iter().filter(|member| member.is_voter);
+        let ready = |member: &&Member| member.contact == Contact::CaughtUp;
         (voters.clone().filter(ready).count(), voters.count())
     }
 
@@ -85,7 +88,7 @@ impl Situation {
                 format!("demote {id}")
             }
             Step::Change(MemberChange::Remove { id }) => {
-                self.members.retain(|one| one.id != id);
+                self.members.retain(|member| member.id != id);
                 format!("remove {id}")
             }
             Step::MoveReplicas(id) => {
@@ -259,7 +262,7 @@ proptest! {
                 _ => {}
             }
         }
-        cluster.members.iter_mut().for_each(|one| one.contact = Contact::CaughtUp);
+        cluster.members.iter_mut().for_each(|member| member.contact = Contact::CaughtUp);
         for _ in 0..2 {
             cluster.advance();
         }

@@ -672,8 +672,8 @@ async fn slow_plan_does_not_delay_valid_leases() {
 #[tokio::test]
 async fn heartbeats_with_a_wrong_incarnation_do_not_count() {
     let world = TestManager::new(knobs());
-    let one = world.join("w1").await;
-    let mut forged = world.heartbeat(one);
+    let worker = world.join("w1").await;
+    let mut forged = world.heartbeat(worker);
     if let Call::Heartbeat(HeartbeatCall { incarnation, .. }) = &mut forged {
         incarnation.0 += 1;
     }
@@ -685,6 +685,6 @@ async fn heartbeats_with_a_wrong_incarnation_do_not_count() {
             "{reply:?}"
         );
     }
-    assert_eq!(world.status_of(one.0), Status::Down);
+    assert_eq!(world.status_of(worker.0), Status::Down);
     world.end().await;
 }

@@ -68,7 +68,9 @@ impl ClusterState {
     ) {
         let own = &mut site.state;
         let is_following = source.pair == own.pair && own.role == SiteRole::Follower;
-        let failover = source.failover.filter(|one| one.epoch > own.epoch);
+        let failover = source
+            .failover
+            .filter(|failover| failover.epoch > own.epoch);
         let Some(failover) = failover.filter(|_| is_following) else {
             return;
         };

@@ -93,7 +93,8 @@ impl ClusterState {
     /// The reason for a repair, if the settings allow it now.
     fn start_message(&self, repair: &Repair, at: EntryContext) -> Result<String, Refused> {
         let settings = self.repair.settings.as_ref();
-        let Some(settings) = settings.filter(|one| one.spares.contains(&repair.spare)) else {
+        let Some(settings) = settings.filter(|settings| settings.spares.contains(&repair.spare))
+        else {
             return refuse(Refusal::Conflict, "this manager is no spare any more");
         };
         if self.repair.is_paused(at.time_ms) {

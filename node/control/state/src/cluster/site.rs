@@ -263,7 +263,8 @@ impl ClusterState {
             return refuse(Refusal::Conflict, message);
         }
         let mut services = self.fleet.view.services.values();
-        let stateful = services.find(|one| !one.removing && !one.current.spec.volumes.is_empty());
+        let stateful =
+            services.find(|service| !service.removing && !service.current.spec.volumes.is_empty());
         if let Some(service) = stateful.filter(|_| !promotion.accept_local_volumes) {
             let message = format!(
                 "service {} has volumes, whose data is not copied: on site {name} they are empty or old; add --accept-local-volumes",

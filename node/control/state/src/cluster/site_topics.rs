@@ -76,7 +76,11 @@ impl ClusterState {
     fn put_followed(&mut self, topic: &FollowedTopic, at: EntryContext) -> Result<(), Refused> {
         let FollowedTopic { name, settings, .. } = topic;
         let Some(own) = self.streams.topics.get(name).cloned() else {
-            let brokers = self.streams.brokers.values().filter(|one| !one.is_drained);
+            let brokers = self
+                .streams
+                .brokers
+                .values()
+                .filter(|broker| !broker.is_drained);
             let brokers = u32::try_from(brokers.count()).unwrap_or(u32::MAX);
             let shape = (topic.partitions, topic.replicas.min(brokers).max(1));
             self.streams.create_topic(name, shape, settings, at)?;

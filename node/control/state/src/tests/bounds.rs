@@ -245,8 +245,8 @@ fn leases_that_expire_together_share_one_entrys_bound() {
         leases: leases.clone(),
     }));
     assert_eq!(keys(&m), 2);
-    let state = |id| lease(&m.0, LeaseId(id)).unwrap().map(|one| one.ending);
-    let states = leases.iter().map(|one| state(one.id));
+    let state = |id| lease(&m.0, LeaseId(id)).unwrap().map(|lease| lease.ending);
+    let states = leases.iter().map(|lease| state(lease.id));
     assert_eq!(states.collect::<Vec<_>>(), [Some(true), Some(true), None]);
     m.op(Op::LeaseExpire(LeaseExpire { leases }));
     assert_eq!(keys(&m), 0);
@@ -432,7 +432,7 @@ fn the_ranges_of_a_transaction_pass_each_deleted_key_once() {
     let Some(Done::Txn(done)) = outcome.done else {
         panic!("{outcome:?}");
     };
-    let counts = done.results.iter().filter_map(|one| match &one.step {
+    let counts = done.results.iter().filter_map(|result| match &result.step {
         Some(Step::Get(get)) => Some(get.count),
         _ => None,
     });

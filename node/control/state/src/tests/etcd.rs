@@ -77,19 +77,19 @@ fn a_key_is_written_once_by_what_is_executed() {
             failure: vec![op(failure)],
         })
     };
-    let one = || TxnStep::Put(put("a", "1"));
+    let put_a = || TxnStep::Put(put("a", "1"));
     let other = || TxnStep::Put(put("b", "1"));
     // Only one of the branches is executed.
-    assert_eq!(refusal(&m.op(txn(vec![nested(one(), one())]))), None);
+    assert_eq!(refusal(&m.op(txn(vec![nested(put_a(), put_a())]))), None);
     for steps in [
-        vec![one(), nested(other(), one())],
-        vec![nested(other(), one()), nested(one(), other())],
-        vec![nested(TxnStep::Delete(delete("a")), other()), one()],
+        vec![put_a(), nested(other(), put_a())],
+        vec![nested(other(), put_a()), nested(put_a(), other())],
+        vec![nested(TxnStep::Delete(delete("a")), other()), put_a()],
     ] {
         let outcome = m.op(txn(steps));
         assert_eq!(refusal(&outcome), Some(Refusal::DuplicateKey));
     }
-    let mut deep = one();
+    let mut deep = put_a();
     for _ in 0..TXN_DEPTH_MAX {
         deep = nested(deep, other());
     }

@@ -11,7 +11,7 @@ impl Copies<'_> {
     fn copy(&self, value: &[u8]) -> Bytes {
         let copy = Bytes::copy_from_slice(value);
         let mut copies = self.1.borrow_mut();
-        copies.retain(|one| !one.is_unique());
+        copies.retain(|held| !held.is_unique());
         copies.push(copy.clone());
         copy
     }
@@ -19,7 +19,7 @@ impl Copies<'_> {
     /// Size of the copies that are still in use.
     fn held_bytes(&self) -> usize {
         let copies = self.1.borrow();
-        let held = copies.iter().filter(|one| !one.is_unique());
+        let held = copies.iter().filter(|held| !held.is_unique());
         held.map(Bytes::len).sum()
     }
 }

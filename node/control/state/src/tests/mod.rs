@@ -561,7 +561,11 @@ fn members_follow_the_configuration() {
     batch.apply_conf(&entry).unwrap();
     let writes = batch.finish();
     m.0.write(&writes);
-    let ids: Vec<_> = members(&m.0).unwrap().iter().map(|one| one.id).collect();
+    let ids: Vec<_> = members(&m.0)
+        .unwrap()
+        .iter()
+        .map(|member| member.id)
+        .collect();
     assert_eq!(ids, [1, 3, 4]);
     let meta = meta(&m.0).unwrap().unwrap();
     assert_eq!(

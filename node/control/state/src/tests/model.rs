@@ -141,10 +141,10 @@ impl Model {
                 })
             }
             Op::LeaseExpire(expire) => {
-                for one in &expire.leases {
-                    if self.leases.get(&one.id) == Some(&one.renewals) {
-                        self.leases.remove(&one.id);
-                        writer.end_lease(one.id);
+                for lease in &expire.leases {
+                    if self.leases.get(&lease.id) == Some(&lease.renewals) {
+                        self.leases.remove(&lease.id);
+                        writer.end_lease(lease.id);
                     }
                 }
                 Done::Nothing(Nothing {})
@@ -559,7 +559,10 @@ impl Action {
         };
         if let Some((pick, ahead)) = self.session {
             command.session = pick_of(model.sessions.keys(), pick);
-            let last = model.sessions.get(&command.session).map_or(0, |one| one.0);
+            let last = model
+                .sessions
+                .get(&command.session)
+                .map_or(0, |session| session.0);
             command.seq = (last + ahead).saturating_sub(1).max(1);
         }
         command
@@ -605,7 +608,7 @@ fn compare(memory: &Memory, model: &Model) {
     let leases = leases(memory).unwrap();
     let leases: BTreeMap<_, _> = leases
         .iter()
-        .map(|(id, one)| (id.0, one.renewals))
+        .map(|(id, lease)| (id.0, lease.renewals))
         .collect();
     assert_eq!(leases, model.leases);
 }

@@ -224,7 +224,7 @@ fn standby_has_no_rollout_and_pulls_only_for_prepared_services() {
                 .view
                 .services
                 .values()
-                .all(|one| one.previous.is_none())
+                .all(|service| service.previous.is_none())
         );
         let worker = scheduler::model::Worker {
             containers,

@@ -56,7 +56,7 @@ impl Access {
     /// and perhaps nobody else has the data key.
     pub(super) fn join_keyring(&mut self, node: NodeId, public_key: PublicKey) -> CommandResult {
         let known = self.keyring.managers.get(&node);
-        let is_known = known.is_some_and(|one| one.public_key == public_key);
+        let is_known = known.is_some_and(|holder| holder.public_key == public_key);
         if self.keyring.id > 0 && !is_known {
             let holder = Holder {
                 public_key,
@@ -92,7 +92,7 @@ impl Access {
         share: &Sealed,
         at: EntryContext,
     ) -> CommandResult {
-        let waits = |one: &Holder| one.public_key == public_key && one.share.is_none();
+        let waits = |holder: &Holder| holder.public_key == public_key && holder.share.is_none();
         let known = self.keyring.managers.get(&node);
         if self.keyring.id != key || !known.is_some_and(waits) || share.len() > SEALED_LEN_MAX {
             return CommandResult::Nothing;

@@ -225,9 +225,10 @@ impl Access {
         if self.revocations.contains_key(serial) {
             return Ok(CommandResult::Nothing);
         }
-        let is_over = |one: &Revocation| one.until_ms.is_some_and(|end| end < at.time_ms);
+        let is_over =
+            |revocation: &Revocation| revocation.until_ms.is_some_and(|end| end < at.time_ms);
         let all = self.revocations.iter();
-        let over = all.filter(|(_, one)| is_over(one));
+        let over = all.filter(|(_, revocation)| is_over(revocation));
         let over: Vec<Serial> = over.map(|(serial, _)| serial.clone()).collect();
         if self.revocations.len() - over.len() >= REVOCATIONS_MAX {
             let message = format!(

@@ -144,7 +144,8 @@ impl Access {
         let named = self.tokens.iter().find(|(_, token)| token.hash == hash);
         let (&id, token) = named?;
         let mut admitted = token.admitted.iter();
-        let is_in = admitted.any(|one| one.name == name && one.incarnation == incarnation);
+        let is_in =
+            admitted.any(|admitted| admitted.name == name && admitted.incarnation == incarnation);
         is_in.then_some(id)
     }
 
@@ -164,7 +165,7 @@ impl Access {
         }
         let id = self.valid_token(hash, TokenRole::Manager, time_ms)?;
         let removed = self.tokens.get(&id).map(|token| &token.removed);
-        if removed.is_some_and(|removed| removed.iter().any(|one| one == name)) {
+        if removed.is_some_and(|removed| removed.iter().any(|removed| removed == name)) {
             let message = format!(
                 "manager {name} was removed after token {id} was created: to let it join again, {}",
                 create_token_hint(TokenRole::Manager)
@@ -184,12 +185,12 @@ impl Access {
             let Some(token) = self.tokens.get_mut(&id) else {
                 continue;
             };
-            token.removed.retain(|one| one != name);
+            token.removed.retain(|removed| removed != name);
             token.removed.push(name.to_owned());
             if token.removed.len() > REMOVED_MAX {
                 token.removed.remove(0);
             }
-            token.admitted.retain(|one| one.name != name);
+            token.admitted.retain(|admitted| admitted.name != name);
             self.mark_dirty(Key::Token(id));
         }
     }

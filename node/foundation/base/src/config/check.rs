@@ -216,7 +216,7 @@ impl Config {
         self.cluster
             .members
             .iter()
-            .find(|one| one.name == self.name)
+            .find(|member| member.name == self.name)
     }
 
     fn check_members(&self, found: &mut Vec<Finding>) {
@@ -630,8 +630,8 @@ mod tests {
         let found = findings(&config);
         let errors: Vec<&str> = found
             .iter()
-            .filter(|one| one.0 == Level::Error)
-            .map(|one| one.1.as_str())
+            .filter(|finding| finding.0 == Level::Error)
+            .map(|finding| finding.1.as_str())
             .collect();
         assert_eq!(
             errors,

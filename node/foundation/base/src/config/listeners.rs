@@ -40,8 +40,9 @@ impl Listen {
         let fixed = [&self.http, &self.peer].into_iter();
         let fixed = fixed.chain(&self.kafka).chain(&self.etcd).cloned();
         let named = self.named_kafka_listeners().into_iter();
-        let all = fixed.chain(named.map(|one| one.address));
-        all.filter(|one| !is_loopback_address(one)).collect()
+        let all = fixed.chain(named.map(|listener| listener.address));
+        all.filter(|address| !is_loopback_address(address))
+            .collect()
     }
 
     pub(super) fn check_kafka_listeners(&self, found: &mut Vec<Finding>) {

@@ -366,8 +366,8 @@ fn parse_value(kind: Kind, text: &str) -> Option<Value> {
 /// Parses members written `name=peer/http,...`.
 fn parse_members(text: &str) -> Option<Value> {
     let mut members = Vec::new();
-    for one in text.split(',').filter(|one| !one.trim().is_empty()) {
-        let (name, addresses) = one.trim().split_once('=')?;
+    for member in text.split(',').filter(|member| !member.trim().is_empty()) {
+        let (name, addresses) = member.trim().split_once('=')?;
         let (peer, http) = addresses.split_once('/')?;
         let member = [("name", name), ("peer", peer), ("http", http)]
             .map(|(key, text)| (key.to_owned(), Value::String(text.to_owned())));
@@ -396,8 +396,8 @@ fn format_value(value: Option<&Value>) -> String {
         Some(Value::Array(members)) if members.is_empty() => "-".to_owned(),
         Some(Value::Array(members)) => members
             .iter()
-            .map(|one| {
-                let text = |key| one.get(key).and_then(Value::as_str).unwrap_or("?");
+            .map(|member| {
+                let text = |key| member.get(key).and_then(Value::as_str).unwrap_or("?");
                 format!("{}={}/{}", text("name"), text("peer"), text("http"))
             })
             .collect::<Vec<_>>()
@@ -450,8 +450,8 @@ http = "127.0.0.1:8001"
     #[test]
     fn flags_win_over_environment_over_file() {
         let mut sources = sources(FILE);
-        let one = load(&sources).unwrap();
-        assert_eq!(one.config.listen.http, "127.0.0.1:8001");
+        let loaded = load(&sources).unwrap();
+        assert_eq!(loaded.config.listen.http, "127.0.0.1:8001");
         let variable = ("SEAWORTHY_LISTEN__HTTP".to_owned(), "h:2".to_owned());
         sources.variables.extend([variable]);
         let two = load(&sources).unwrap();
@@ -476,7 +476,11 @@ http = "127.0.0.1:8001"
             found[0],
             "error: node.toml:6:1: unknown key `listen.htpp`\n  did you mean `listen.http`?"
         );
-        assert!(found.iter().any(|one| one.contains("listen.http: missing")));
+        assert!(
+            found
+                .iter()
+                .any(|finding| finding.contains("listen.http: missing"))
+        );
     }
 
     #[test]

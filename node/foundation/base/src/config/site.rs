@@ -41,7 +41,7 @@ mod tests {
         let places = |text: &str| {
             let mut found = Vec::new();
             toml::from_str::<Site>(text).unwrap().check(&mut found);
-            Vec::from_iter(found.into_iter().map(|one| one.place))
+            Vec::from_iter(found.into_iter().map(|finding| finding.place))
         };
         assert_eq!(places("hook = '/bin/true'\nhook_timeout_ms = 100"), [""; 0]);
         assert_eq!(places("hook = 'dns.sh'"), ["site.hook"]);

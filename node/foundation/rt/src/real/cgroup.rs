@@ -347,7 +347,7 @@ fn find_v2(mount: &Path, own: &str) -> Result<Groups, String> {
 fn enable(parent: &Path) -> Result<(), Failed> {
     let (control, enabled) = (parent.join("cgroup.subtree_control"), enabled(parent));
     let mut missing = vec!["memory", "cpu"];
-    missing.retain(|one| !enabled.split_whitespace().any(|known| known == *one));
+    missing.retain(|controller| !enabled.split_whitespace().any(|known| known == *controller));
     // In a group with processes the kernel refuses `+memory`, but accepts `+cpu`. That makes the
     // group threaded, and no process can enter a group below it. The root of the hierarchy is
     // exempt; only it has no type.
@@ -357,7 +357,7 @@ fn enable(parent: &Path) -> Result<(), Failed> {
     }
     missing
         .iter()
-        .map(|one| write(&control, &format!("+{one}")))
+        .map(|controller| write(&control, &format!("+{controller}")))
         .fold(Ok(()), Result::and)
 }
 
@@ -539,7 +539,7 @@ fn path_of<'a>(lines: &'a str, controller: &str) -> Option<&'a str> {
         let (controllers, path) = rest.split_once(':')?;
         controllers
             .split(',')
-            .any(|one| one == controller)
+            .any(|listed| listed == controller)
             .then_some(path)
     })
 }

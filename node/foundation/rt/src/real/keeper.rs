@@ -126,7 +126,9 @@ fn try_keep(arguments: &[String]) -> io::Result<WaitStatus> {
         // Before a process can be awaited, its children have become children of this program.
         let left = children(std::process::id())?;
         let is_in_grace_period = is_stopping.load(Ordering::SeqCst)
-            && left.iter().any(|(_, one)| groups.contains(&one.group));
+            && left
+                .iter()
+                .any(|(_, process)| groups.contains(&process.group));
         if !is_in_grace_period {
             left.iter().for_each(|(pid, _)| send(*pid, Signal::KILL));
         }

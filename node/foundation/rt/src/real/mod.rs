@@ -271,7 +271,8 @@ impl NetDriver for Tcp {
         Box::pin(async move {
             // Resolved only once: a second answer of the name server could be another one.
             let found = lookup_host(address.as_str()).await?;
-            let allowed: Vec<SocketAddr> = found.filter(|one| is_allowed(one.ip())).collect();
+            let allowed: Vec<SocketAddr> =
+                found.filter(|address| is_allowed(address.ip())).collect();
             if allowed.is_empty() {
                 let message = format!("connections to {address} are not allowed");
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));

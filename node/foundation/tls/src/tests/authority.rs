@@ -16,7 +16,7 @@ fn verify(trust: &TrustBundle, credentials: &Credentials, now_ms: u64) -> Result
     let others: Vec<CertificateDer<'_>> = credentials
         .trust()
         .chain()
-        .map(|one| one.der().into())
+        .map(|certificate| certificate.der().into())
         .collect();
     trust.verify(
         credentials.certificate().der(),
@@ -194,7 +194,10 @@ fn everybody_accepts_everybody_during_a_rotation() {
         }
     }
     let token = old_trust.root.fingerprint();
-    let others: Vec<CertificateDer<'_>> = new_trust.chain().map(|one| one.der().into()).collect();
+    let others: Vec<CertificateDer<'_>> = new_trust
+        .chain()
+        .map(|certificate| certificate.der().into())
+        .collect();
     let joined = verify_by_fingerprint(token, new.certificate().der(), &others, NOW_MS);
     assert!(
         joined.is_ok(),
@@ -262,12 +265,16 @@ fn credentials_survive_their_file() {
         assert_eq!(read.trust(), credentials.trust());
         assert_eq!(read.to_pem(), file);
     }
-    let (one, other) = (
+    let (first, other) = (
         cluster.issue("worker/1", NOW_MS),
         cluster.issue("worker/2", NOW_MS),
     );
-    let mixed =
-        Credentials::new(one.key().clone(), other.certificate().clone(), other.trust).unwrap_err();
+    let mixed = Credentials::new(
+        first.key().clone(),
+        other.certificate().clone(),
+        other.trust,
+    )
+    .unwrap_err();
     assert!(mixed.to_string().contains("another key"), "{mixed}");
 }
 

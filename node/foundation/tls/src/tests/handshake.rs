@@ -30,9 +30,9 @@ async fn meet(
     (server, policy): (&Tls, AcceptPolicy),
     (client, expected): (&Tls, Expected),
 ) -> (Result<Accepted, Error>, Connected) {
-    let (one, other) = duplex(1 << 16);
+    let (server_end, other) = duplex(1 << 16);
     tokio::join!(
-        server.accept(Box::new(one), policy),
+        server.accept(Box::new(server_end), policy),
         client.connect(Box::new(other), expected)
     )
 }
@@ -236,7 +236,7 @@ async fn open_connection_ends_with_the_authority_of_the_peer() {
         let mut cluster = Cluster::new(1);
         let old = cluster.issue("manager/2", NOW_MS);
         cluster.rotate();
-        let one = node(&cluster.issue("manager/1", NOW_MS));
+        let first = node(&cluster.issue("manager/1", NOW_MS));
         let other = if has_new_certificate {
             cluster.issue("manager/2", NOW_MS)
         } else {
@@ -244,11 +244,11 @@ async fn open_connection_ends_with_the_authority_of_the_peer() {
         };
         let other = node(&other);
         let (accepted, _caller) =
-            meet((&one, MANAGERS), (&other, Expected::Manager(NodeId(1)))).await;
+            meet((&first, MANAGERS), (&other, Expected::Manager(NodeId(1)))).await;
         let (_server, connected) =
-            meet((&other, MANAGERS), (&one, Expected::Manager(NodeId(2)))).await;
+            meet((&other, MANAGERS), (&first, Expected::Manager(NodeId(2)))).await;
         let (mut accepted, mut connected) = (accepted.unwrap().stream, connected.unwrap().0);
-        one.install(&cluster.issue("manager/1", NOW_MS)).unwrap();
+        first.install(&cluster.issue("manager/1", NOW_MS)).unwrap();
         accepted
             .write_u8(1)
             .await
@@ -258,7 +258,7 @@ async fn open_connection_ends_with_the_authority_of_the_peer() {
             .await
             .expect("the old authority is accepted");
         cluster.record = cluster.record.finish_rotation();
-        one.install(&cluster.issue("manager/1", NOW_MS)).unwrap();
+        first.install(&cluster.issue("manager/1", NOW_MS)).unwrap();
         assert_eq!(accepted.write_u8(1).await.is_ok(), has_new_certificate);
         assert_eq!(connected.write_u8(1).await.is_ok(), has_new_certificate);
         if !has_new_certificate {
@@ -305,13 +305,13 @@ async fn joining_node_finds_its_cluster_by_the_token() {
 async fn frame_that_starts_like_tls_is_plaintext() {
     let manager = node(&Cluster::new(1).issue("manager/1", NOW_MS));
     let frame = [&22_u32.to_le_bytes()[..], &[7; 26]].concat();
-    let (one, mut other) = duplex(1 << 10);
+    let (stream, mut other) = duplex(1 << 10);
     other.write_all(&frame).await.unwrap();
     let policy = AcceptPolicy {
         allow_plaintext: true,
         ..ANYONE
     };
-    let mut accepted = manager.accept(Box::new(one), policy).await.unwrap();
+    let mut accepted = manager.accept(Box::new(stream), policy).await.unwrap();
     let mut read = vec![0; frame.len()];
     accepted.stream.read_exact(&mut read).await.unwrap();
     assert!(!accepted.encrypted && read == frame);
@@ -321,7 +321,7 @@ async fn frame_that_starts_like_tls_is_plaintext() {
 #[tokio::test]
 async fn managers_reach_each_other_with_certificates_that_are_out_of_date() {
     let mut cluster = Cluster::new(1);
-    let (one, other) = (
+    let (first, other) = (
         cluster.issue("manager/1", NOW_MS),
         cluster.issue("manager/2", NOW_MS),
     );
@@ -332,7 +332,7 @@ async fn managers_reach_each_other_with_certificates_that_are_out_of_date() {
             tls
         };
         let expected = Expected::Manager(NodeId(1));
-        let (accepted, connected) = meet((&at(&one), MANAGERS), (&at(&other), expected)).await;
+        let (accepted, connected) = meet((&at(&first), MANAGERS), (&at(&other), expected)).await;
         assert!(!accepted.unwrap().peer.unwrap().is_current(now_ms));
         assert!(connected.is_ok());
     }
@@ -361,13 +361,13 @@ async fn plaintext_is_accepted_only_where_it_is_allowed() {
     let mut cluster = Cluster::new(1);
     let manager = node(&cluster.issue("manager/1", NOW_MS));
     for allow_plaintext in [true, false] {
-        let (one, mut other) = duplex(1 << 10);
+        let (stream, mut other) = duplex(1 << 10);
         other.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
         let policy = AcceptPolicy {
             allow_plaintext,
             ..ANYONE
         };
-        let accepted = manager.accept(Box::new(one), policy).await;
+        let accepted = manager.accept(Box::new(stream), policy).await;
         if !allow_plaintext {
             assert!(matches!(accepted, Err(Error::Plaintext)));
             continue;
@@ -393,13 +393,15 @@ async fn half_a_handshake_ends_with_the_timeout() {
     );
     impatient.install(&credentials).unwrap();
     for sent in [&b""[..], &[0x16], &[0x16, 3, 1, 2, 0, 1]] {
-        let (one, mut silent) = duplex(1 << 10);
+        let (stream, mut silent) = duplex(1 << 10);
         silent.write_all(sent).await.unwrap();
-        let found = impatient.accept(Box::new(one), ANYONE).await;
+        let found = impatient.accept(Box::new(stream), ANYONE).await;
         assert!(matches!(found, Err(Error::Timeout)), "{sent:?}");
     }
-    let (one, _silent) = duplex(1 << 16);
-    let found = impatient.connect(Box::new(one), Expected::AnyManager).await;
+    let (stream, _silent) = duplex(1 << 16);
+    let found = impatient
+        .connect(Box::new(stream), Expected::AnyManager)
+        .await;
     assert!(matches!(found, Err(Error::Timeout)));
 }
 
@@ -410,8 +412,8 @@ async fn without_credentials_nothing_is_accepted() {
     let fresh = Tls::new(clock(NOW_MS), nobody());
     let (accepted, _) = meet((&fresh, ANYONE), (&caller, Expected::AnyManager)).await;
     assert!(matches!(accepted, Err(Error::NotReady)));
-    let (one, _other) = duplex(1 << 10);
-    let connected = fresh.connect(Box::new(one), Expected::AnyManager).await;
+    let (stream, _other) = duplex(1 << 10);
+    let connected = fresh.connect(Box::new(stream), Expected::AnyManager).await;
     assert!(matches!(connected, Err(Error::NotReady)));
 }
 
@@ -422,14 +424,14 @@ fn rubbish_is_refused() {
     let runtime = { runtime }.build().unwrap();
     let manager = node(&Cluster::new(1).issue("manager/1", NOW_MS));
     let refuses = async |garbage: &[u8], accepts: bool| {
-        let (one, mut outsider) = duplex(1 << 16);
+        let (stream, mut outsider) = duplex(1 << 16);
         outsider.write_all(garbage).await.unwrap();
         outsider.shutdown().await.unwrap();
         if accepts {
-            manager.accept(Box::new(one), ANYONE).await.is_err()
+            manager.accept(Box::new(stream), ANYONE).await.is_err()
         } else {
             manager
-                .connect(Box::new(one), Expected::AnyManager)
+                .connect(Box::new(stream), Expected::AnyManager)
                 .await
                 .is_err()
         }

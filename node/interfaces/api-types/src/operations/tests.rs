@@ -15,7 +15,10 @@ fn ids_are_positions_in_the_list() {
 #[test]
 fn names_of_parameters_are_unique_and_match_the_path() {
     for route in ROUTES {
-        let names: Vec<_> = route.params().map(|one| (one.place, one.name)).collect();
+        let names: Vec<_> = route
+            .params()
+            .map(|param| (param.place, param.name))
+            .collect();
         for (at, name) in names.iter().enumerate() {
             assert!(
                 !names[..at].contains(name),

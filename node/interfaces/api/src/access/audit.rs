@@ -223,7 +223,13 @@ fn entry(call: &ApiRequest, kind: &str, text: &str) -> AuditEntry {
 
 /// The beginning of a caller's text, without anything that could forge lines on a terminal.
 fn printable(text: &str) -> String {
-    let plain = |one: char| if matches!(one, ' '..='~') { one } else { '?' };
+    let plain = |character: char| {
+        if matches!(character, ' '..='~') {
+            character
+        } else {
+            '?'
+        }
+    };
     text.chars().take(TEXT_CHARS_MAX).map(plain).collect()
 }
 

@@ -68,7 +68,9 @@ async fn every_administrative_change_is_recorded_with_its_user() {
         let is_recorded = |audit: &AuditLog| {
             let new = audit.changes.differences(&before.audit.changes);
             let mut new = new.into_iter().map(|key| &audit.changes[key]);
-            new.any(|one| one.user.as_deref() == Some("shop") && one.kind != "request.received")
+            new.any(|entry| {
+                entry.user.as_deref() == Some("shop") && entry.kind != "request.received"
+            })
         };
         let changes_nothing = || {
             let user = world.replica.lock().unwrap().user.clone();
@@ -128,7 +130,7 @@ async fn a_backup_without_a_leader_is_recorded_later() {
         audit
             .changes
             .values()
-            .any(|one| one.kind == "backup.started")
+            .any(|entry| entry.kind == "backup.started")
     };
     assert!(wait_for(&world, has_backup).await);
     world.stop().await;

@@ -142,7 +142,10 @@ pub(crate) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Er
     if !is_required(&cluster) {
         return Ok(by_address());
     }
-    if let Some(owner) = identify(&cluster, call).ok().and_then(|one| one.owner()) {
+    if let Some(owner) = identify(&cluster, call)
+        .ok()
+        .and_then(|caller| caller.owner())
+    {
         return Ok(Some(owner));
     }
     cluster = caller::deciding_fleet(call).await?;
@@ -277,7 +280,7 @@ fn service_name(fleet: &Fleet, call: &ApiRequest) -> Result<Option<String>, Erro
     if call.route.has(&TASK.info) {
         let task = fleet.view.tasks.get(&call.required(&TASK));
         let service = task.and_then(|task| fleet.view.services.get(&task.service));
-        return Ok(service.map(|one| one.current.spec.name.clone()));
+        return Ok(service.map(|service| service.current.spec.name.clone()));
     }
     if call.route.has(&OF_SERVICE.info) {
         // An id would name another service than the one with this name.

@@ -15,15 +15,16 @@ const WEB: [u16; 2] = [80, 443];
 /// The first port of `spec` that is privileged, or that a manager or worker uses.
 pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16> {
     let status = api.handle.status();
-    let members = status.members.iter().map(|one| &one.member);
-    let managers = members.flat_map(|one| [&one.http, &one.peer, &one.etcd]);
+    let members = status.members.iter().map(|member| &member.member);
+    let managers = members.flat_map(|member| [&member.http, &member.peer, &member.etcd]);
     let brokers = cluster.streams.brokers.values();
-    let brokers = brokers.flat_map(|one| one.details.listeners.values().chain([&one.address]));
+    let brokers =
+        brokers.flat_map(|broker| broker.details.listeners.values().chain([&broker.address]));
     let workers = cluster
         .fleet
         .worker_details
         .values()
-        .map(|one| &one.address);
+        .map(|details| &details.address);
     let of_nodes: Vec<u16> = (managers.chain(brokers).chain(workers))
         .chain(&api.options.listen)
         .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())

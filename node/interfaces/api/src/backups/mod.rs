@@ -62,7 +62,10 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
     let done = handle.snapshot().await?;
     handle.hold_snapshot((done.index, done.term)).await?;
     let (status, cluster) = (handle.status(), handle.cluster());
-    let members = status.members.iter().map(|one| one.member.name.clone());
+    let members = status
+        .members
+        .iter()
+        .map(|member| member.member.name.clone());
     let key = cluster.backup.recovery_key;
     reply(BackupSnapshot {
         cluster_id: status.cluster_id,

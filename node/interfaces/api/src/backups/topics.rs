@@ -16,12 +16,12 @@ use topics::{OFFSETS, Streams};
 
 pub(crate) fn partitions(call: &ApiRequest, streams: &Streams) -> Vec<BackupPartition> {
     let members = call.api.handle.status().members;
-    let partitions = streams.partitions.iter().map(|(group, one)| {
-        let mut members = members.iter().map(|one| &one.member);
-        let leader = members.find(|member| member.id == one.leader.0);
+    let partitions = streams.partitions.iter().map(|(group, partition)| {
+        let mut members = members.iter().map(|member| &member.member);
+        let leader = members.find(|member| member.id == partition.leader.0);
         BackupPartition {
-            topic: one.topic.clone(),
-            partition: one.number,
+            topic: partition.topic.clone(),
+            partition: partition.number,
             group: group.0,
             leader_http: leader.map(|member| member.http.clone()),
         }

@@ -71,7 +71,7 @@ pub(crate) async fn observe(api: Arc<Api>) {
         let usage = Purpose::ALL.map(|purpose| api.options.budget.usage(purpose));
         let sample = Sample {
             requests: RequestKind::ALL.map(|kind| api.metrics.outcomes(kind)),
-            shortages: usage.iter().map(|one| one.shortages).sum(),
+            shortages: usage.iter().map(|usage| usage.shortages).sum(),
         };
         let (mut found, mut without_tasks) =
             (of_all_but_services(&api, &cluster, &none), BTreeMap::new());
@@ -92,8 +92,8 @@ pub(crate) async fn observe(api: Arc<Api>) {
             observed.samples.pop_front();
         }
         observed.counts.clear();
-        for one in found {
-            *observed.counts.entry(one.kind).or_default() += 1;
+        for condition in found {
+            *observed.counts.entry(condition.kind).or_default() += 1;
         }
     }
 }
@@ -110,7 +110,7 @@ pub(crate) fn counted(api: &Api) -> Vec<HealthCondition> {
 /// Sets the metric of conditions.
 pub(crate) fn report(api: &Api) {
     let mut counts = observed(api).counts.clone();
-    counts.extend(of_manager(api).iter().map(|one| (one.kind, 1)));
+    counts.extend(of_manager(api).iter().map(|condition| (condition.kind, 1)));
     for kind in Kind::ALL {
         let (info, count) = (kind.info(), counts.get(kind).copied().unwrap_or(0));
         let is_failure = info.severity == api_types::conditions::Severity::Failure;
@@ -182,7 +182,7 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     for (kind, message) in of_samples(&observed(api).samples) {
         add(kind, message);
     }
-    found.sort_by_key(|one| one.kind);
+    found.sort_by_key(|condition| condition.kind);
     found
 }
 
@@ -236,9 +236,12 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
         Condition::Poisoned { reason } => add(Kind::ManagerFailed, reason.clone()),
         Condition::Stopping => add(Kind::ManagerFailed, "stopping".to_owned()),
         Condition::Running if status.leader.0 == 0 => {
-            let refused = status.members.iter().filter_map(|one| {
-                let reason = one.refusal.as_ref()?;
-                Some(format!("; no connection to {}: {reason}", one.member.name))
+            let refused = status.members.iter().filter_map(|member| {
+                let reason = member.refusal.as_ref()?;
+                Some(format!(
+                    "; no connection to {}: {reason}",
+                    member.member.name
+                ))
             });
             let refused: String = refused.collect();
             let message = format!("no leader: writes and linearizable reads are blocked{refused}");
@@ -298,7 +301,7 @@ fn of_all_but_services(
     let members = api.handle.status().members;
     let voters = members
         .iter()
-        .filter(|one| one.role != base::types::Role::Learner);
+        .filter(|member| member.role != base::types::Role::Learner);
     if voters.count() == 2 {
         let message = "the cluster has two voters: it accepts no writes if one of them fails";
         found.push(Kind::TwoVoters.of("", message));

@@ -119,14 +119,14 @@ fn difference(before: &[ThreadUsage], after: Vec<ThreadUsage>) -> Vec<ThreadProf
         let since = |ms: fn(&ThreadUsage) -> u64| ms(&thread).saturating_sub(old.map_or(0, ms));
         ThreadProfile {
             id: thread.id,
-            user_ms: since(|one| one.user_ms),
-            system_ms: since(|one| one.system_ms),
-            delayed_ms: since(|one| one.delayed_ms),
+            user_ms: since(|thread| thread.user_ms),
+            system_ms: since(|thread| thread.system_ms),
+            delayed_ms: since(|thread| thread.delayed_ms),
             name: thread.name,
         }
     };
     let mut threads: Vec<ThreadProfile> = after.into_iter().map(used).collect();
-    threads.sort_by_key(|one| (Reverse(one.user_ms + one.system_ms), one.id));
+    threads.sort_by_key(|thread| (Reverse(thread.user_ms + thread.system_ms), thread.id));
     threads
 }
 
@@ -147,7 +147,10 @@ mod tests {
         };
         let before = [thread(1, 900), thread(2, 50)];
         let threads = difference(&before, vec![thread(1, 910), thread(3, 40)]);
-        let used: Vec<_> = threads.iter().map(|one| (one.id, one.user_ms)).collect();
+        let used: Vec<_> = threads
+            .iter()
+            .map(|thread| (thread.id, thread.user_ms))
+            .collect();
         assert_eq!(used, [(3, 40), (1, 10)]);
     }
 

@@ -138,11 +138,11 @@ pub(crate) fn answer(status: &Status, conditions: Vec<HealthCondition>) -> Healt
     let component = |subject: Subject, healthy: String| {
         let mut own = conditions
             .iter()
-            .filter(|one| one.kind.info().subject == subject);
-        let worst = own.find(|one| one.severity == Severity::Failure);
+            .filter(|condition| condition.kind.info().subject == subject);
+        let worst = own.find(|condition| condition.severity == Severity::Failure);
         Component {
             status: status_of(worst),
-            message: worst.map_or(healthy, |one| one.message.clone()),
+            message: worst.map_or(healthy, |condition| condition.message.clone()),
         }
     };
     let (role, term, leader) = (status.role, status.term, status.leader);
@@ -189,7 +189,7 @@ pub(crate) fn not_ready(status: &Status) -> Option<Error> {
             let first = conditions::of_status(status).into_iter().next();
             return refuse(
                 Code::TooStale,
-                first.map(|one| one.message).unwrap_or_default(),
+                first.map(|condition| condition.message).unwrap_or_default(),
             );
         }
     }

@@ -28,14 +28,14 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswer>, Error> {
     let (api, status) = (&call.api, call.api.handle.status());
-    let asked = status.members.iter().map(async |one| {
-        let id = NodeId(one.member.id);
+    let asked = status.members.iter().map(async |member| {
+        let id = NodeId(member.member.id);
         let health = if id == status.id {
             Ok(own_health(api))
         } else {
-            ask(api, &one.member.http).await
+            ask(api, &member.member.http).await
         };
-        let name = one.member.name.clone();
+        let name = member.member.name.clone();
         let (health, unreachable) = match health {
             Ok(health) => (Some(health), String::new()),
             Err(reason) => (None, reason),
@@ -61,7 +61,7 @@ pub(crate) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
         &contacts.silent(),
     ));
     found.extend(failing.into_iter().chain(of_workers));
-    found.sort_by_key(|one| one.kind);
+    found.sort_by_key(|condition| condition.kind);
     let (headline, kinds) = (
         headline(&found, status.leader.0 != 0),
         found.chunk_by(|a, b| a.kind == b.kind),

@@ -109,8 +109,10 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         let status = handle.status();
         let is_gone = |node: NodeId| node == id || !status.is_connected(node);
         let concerned = streams.with_replica(id);
-        let concerned = concerned.filter(|one| !is_lost || !one.survives(is_gone));
-        let names: BTreeSet<&str> = concerned.map(|one| one.topic.as_str()).collect();
+        let concerned = concerned.filter(|partition| !is_lost || !partition.survives(is_gone));
+        let names: BTreeSet<&str> = concerned
+            .map(|partition| partition.topic.as_str())
+            .collect();
         names.into_iter().collect::<Vec<_>>().join(", ")
     };
     let mut unreachable_since = handle.clock().now();
@@ -189,7 +191,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
 fn deleted_topics(streams: &Streams, id: NodeId) -> String {
     let broker = streams.brokers.get(&id);
     let replicas = broker.into_iter().flat_map(|broker| &broker.removing);
-    let names: BTreeSet<&str> = replicas.map(|one| one.topic.as_str()).collect();
+    let names: BTreeSet<&str> = replicas.map(|replica| replica.topic.as_str()).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
@@ -263,10 +265,10 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<SnapshotAnswer>, 
 
 pub(crate) async fn nodes(call: ApiRequest) -> Result<Reply<RunbookNodes>, Error> {
     let status = call.api.handle.status();
-    let nodes = status.members.iter().map(|one| RunbookNode {
-        id: one.member.id,
-        address: one.member.peer.clone(),
-        suffrage: match one.role {
+    let nodes = status.members.iter().map(|member| RunbookNode {
+        id: member.member.id,
+        address: member.member.peer.clone(),
+        suffrage: match member.role {
             Role::Learner => Suffrage::Nonvoter,
             Role::Leader | Role::Follower | Role::Candidate => Suffrage::Voter,
         },

@@ -23,7 +23,7 @@ pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error>
     let (status, cluster) = (handle.status(), handle.cluster());
     let workers: Vec<WorkerId> = cluster.fleet.view.workers.keys().copied().collect();
     let ids: Vec<NodeId> = (status.members.iter())
-        .map(|one| NodeId(one.member.id))
+        .map(|member| NodeId(member.member.id))
         .collect();
     let probes = join_all(ids.iter().map(|id| handle.probe(*id, &workers))).await;
     let mut last_calls: BTreeMap<WorkerId, (u64, NodeId)> = BTreeMap::new();
@@ -34,12 +34,12 @@ pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error>
         }
     }
     let members = status.members.iter().zip(probes);
-    let members = members.map(|(one, probe)| MemberLink {
-        id: NodeId(one.member.id),
-        name: one.member.name.clone(),
-        http: one.member.http.clone(),
-        is_voter: one.role != Role::Learner,
-        error: (probe.err()).map(|error| one.refusal.clone().unwrap_or(error.message)),
+    let members = members.map(|(member, probe)| MemberLink {
+        id: NodeId(member.member.id),
+        name: member.member.name.clone(),
+        http: member.member.http.clone(),
+        is_voter: member.role != Role::Learner,
+        error: (probe.err()).map(|error| member.refusal.clone().unwrap_or(error.message)),
     });
     let workers = cluster
         .fleet
@@ -81,11 +81,11 @@ pub(crate) async fn verify(
         .partitions
         .iter()
         .filter(|_| body.partitions);
-    let partitions = partitions.map(|(group, one)| VerifyPartition {
-        topic: one.topic.clone(),
-        partition: one.number,
+    let partitions = partitions.map(|(group, partition)| VerifyPartition {
+        topic: partition.topic.clone(),
+        partition: partition.number,
         group: group.0,
-        voters: one.voters.clone(),
+        voters: partition.voters.clone(),
     });
     let status = handle.status();
     reply(VerifyAnswer {
@@ -153,13 +153,17 @@ pub(crate) async fn set(
 }
 
 fn check_spare(status: &Status, id: NodeId) -> Result<(), Error> {
-    let Some(one) = status.members.iter().find(|one| one.member.id == id.0) else {
+    let Some(member) = status
+        .members
+        .iter()
+        .find(|member| member.member.id == id.0)
+    else {
         let error = Error::new(Code::NotFound, format!("there is no member {id}"));
         return Err(error.hint("run `seaworthy cluster members`"));
     };
-    let name = &one.member.name;
-    let problem = match one.role {
-        Role::Learner if one.member.token == 0 && one.member.replaces == 0 => return Ok(()),
+    let name = &member.member.name;
+    let problem = match member.role {
+        Role::Learner if member.member.token == 0 && member.member.replaces == 0 => return Ok(()),
         Role::Learner => "is about to become a voter",
         _ => "is a voter",
     };

@@ -54,7 +54,10 @@ pub fn txn_command(request: &TxnRequest, limits: &Limits) -> Result<command::Txn
         );
         return Err(Error::new(Code::TooLarge, message).hint("split the transaction"));
     }
-    let compare = request.compare.iter().map(|one| comparison(one, limits));
+    let compare = request
+        .compare
+        .iter()
+        .map(|compare| comparison(compare, limits));
     let success = request.success.iter().map(|step| operation(step, limits));
     let failure = request.failure.iter().map(|step| operation(step, limits));
     Ok(command::Txn {
@@ -64,24 +67,24 @@ pub fn txn_command(request: &TxnRequest, limits: &Limits) -> Result<command::Txn
     })
 }
 
-fn comparison(one: &Compare, limits: &Limits) -> Result<command::Compare, Error> {
-    let key = key(&one.key, &one.key_base64, limits)?;
-    let value = from_text("value", one.value.clone(), one.value_base64.clone())?;
-    let by_value = one.target == TargetName::Value;
-    if by_value != value.is_some() || by_value == one.number.is_some() {
+fn comparison(compare: &Compare, limits: &Limits) -> Result<command::Compare, Error> {
+    let key = key(&compare.key, &compare.key_base64, limits)?;
+    let value = from_text("value", compare.value.clone(), compare.value_base64.clone())?;
+    let by_value = compare.target == TargetName::Value;
+    if by_value != value.is_some() || by_value == compare.number.is_some() {
         return Err(Error::new(
             Code::InvalidArgument,
             "a comparison needs `value` for target `value`, and `number` for every other target",
         ));
     }
-    let target = match one.target {
+    let target = match compare.target {
         TargetName::Version => Target::Version,
         TargetName::CreateRevision => Target::CreateRevision,
         TargetName::ModRevision => Target::ModRevision,
         TargetName::Value => Target::Value,
         TargetName::Lease => Target::Lease,
     };
-    let relation = match one.relation {
+    let relation = match compare.relation {
         RelationName::Equal => Relation::Equal,
         RelationName::Greater => Relation::Greater,
         RelationName::Less => Relation::Less,
@@ -91,7 +94,7 @@ fn comparison(one: &Compare, limits: &Limits) -> Result<command::Compare, Error>
         key,
         target: target as i32,
         relation: relation as i32,
-        number: one.number.unwrap_or_default(),
+        number: compare.number.unwrap_or_default(),
         value: value.unwrap_or_default(),
         range_end: Bytes::new(),
     })

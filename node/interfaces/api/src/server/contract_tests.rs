@@ -60,7 +60,7 @@ fn mismatch(document: &Value, schema: &Value, value: &Value) -> Option<String> {
     let types = match &schema["type"] {
         Value::Array(types) => types.clone(),
         Value::Null => Vec::new(),
-        one => vec![one.clone()],
+        single => vec![single.clone()],
     };
     let is = |name: &Value| match name.as_str().unwrap() {
         "object" => value.is_object(),
@@ -246,8 +246,8 @@ fn document_has_common_errors_and_required_parameters() {
     assert_eq!(responses["413"]["description"], json!("too_large"));
     let route = &document["paths"]["/v1/workers/{id}/assignments"]["get"];
     let parameters = route["parameters"].as_array().unwrap().iter();
-    let required = parameters.filter(|one| one["required"] == json!(true));
-    let names: Vec<&Value> = required.map(|one| &one["name"]).collect();
+    let required = parameters.filter(|parameter| parameter["required"] == json!(true));
+    let names: Vec<&Value> = required.map(|parameter| &parameter["name"]).collect();
     assert_eq!(names, ["id", "cluster", "epoch", "assignments_version"]);
 }
 

@@ -85,8 +85,10 @@ impl hyper::body::Body for Pieces {
             };
             this.chunk = frame?.into_data().unwrap_or_default();
             // Only a stream of events can fail here. Its client continues after the last one.
-            if let Some(Err(exhausted)) =
-                this.memory.as_ref().map(|one| one.settle(this.chunk.len()))
+            if let Some(Err(exhausted)) = this
+                .memory
+                .as_ref()
+                .map(|memory| memory.settle(this.chunk.len()))
             {
                 (this.body, this.chunk) = (None, last_event(&exhausted.into()).into());
             }

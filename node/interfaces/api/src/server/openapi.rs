@@ -147,7 +147,7 @@ fn rename_references(schema: &mut Value, renamed: &BTreeSet<String>) {
 fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     let sent = route
         .params()
-        .filter(|one| one.place != ParamLocation::ResponseHeader);
+        .filter(|param| param.place != ParamLocation::ResponseHeader);
     json!({
         "operationId": operation_id(route.name),
         "summary": route.summary.trim(),
@@ -221,11 +221,11 @@ fn responses(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         Content::Metrics => json!({ "text/plain": { "schema": { "type": "string" } } }),
     };
     let headers = route.params();
-    let headers = headers.filter(|one| one.place == ParamLocation::ResponseHeader);
+    let headers = headers.filter(|param| param.place == ParamLocation::ResponseHeader);
     let headers: Map<String, Value> = headers
-        .map(|one| {
-            let about = json!({ "description": one.about.trim(), "schema": (one.schema)() });
-            (one.name.to_owned(), about)
+        .map(|header| {
+            let about = json!({ "description": header.about.trim(), "schema": (header.schema)() });
+            (header.name.to_owned(), about)
         })
         .collect();
     let mut responses = Map::new();

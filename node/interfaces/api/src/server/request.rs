@@ -133,7 +133,9 @@ impl ApiRequest {
     /// Counts the connection for the owner of this request, if it has one.
     fn account_of(&self, owner: Option<String>) -> Result<Account, Error> {
         let connection = &self.connected.connection;
-        let account = owner.map_or(Ok(connection.account()), |one| connection.identify(&one));
+        let account = owner.map_or(Ok(connection.account()), |owner| {
+            connection.identify(&owner)
+        });
         account.map_err(|refused| {
             let hint =
                 "close idle connections, use another node, or raise `limits.connections_max`";

@@ -241,8 +241,11 @@ fn summary(
         None => lines.extend(rollout(service)),
     }
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
-    for one in tasks.iter().filter(|one| one.task.state == State::Pending) {
-        *reasons.entry(&one.reason).or_default() += 1;
+    for explained in tasks
+        .iter()
+        .filter(|explained| explained.task.state == State::Pending)
+    {
+        *reasons.entry(&explained.reason).or_default() += 1;
     }
     let mut reasons: Vec<(&str, usize)> = reasons.into_iter().collect();
     reasons.sort_by_key(|&(_, count)| Reverse(count));
@@ -254,14 +257,16 @@ fn summary(
         0 => {}
         others => lines.push(format!("{others} pending for other reasons")),
     }
-    let unended = tasks.iter().filter(|one| !one.task.state.is_end());
+    let unended = tasks
+        .iter()
+        .filter(|explained| !explained.task.state.is_end());
     let unended = u64::try_from(unended.count()).unwrap_or(u64::MAX);
     let missing = info
         .desired_tasks
         .saturating_sub(unended + info.completed_tasks);
     if missing > 0 && !service.removing {
         let has_failed = |state| matches!(state, State::Failed | State::Rejected);
-        lines.push(match tasks.iter().find(|one| has_failed(one.task.state)) {
+        lines.push(match tasks.iter().find(|explained| has_failed(explained.task.state)) {
             Some(failed) => format!(
                 "{missing} missing: waiting for the restart delay, which doubles with each failure; task {}: {}",
                 failed.task.id, failed.reason

@@ -70,7 +70,7 @@ async fn lists_have_pages_and_filters() {
     }
     let names = |page: &Value| {
         let services = page["services"].as_array().unwrap().iter();
-        let names = services.map(|one| one["name"].as_str().unwrap().to_owned());
+        let names = services.map(|service| service["name"].as_str().unwrap().to_owned());
         names.collect::<Vec<_>>()
     };
     let (_, first) = world
@@ -82,8 +82,8 @@ async fn lists_have_pages_and_filters() {
     let (_, last) = world.json("GET", &target, "").await;
     assert_eq!(names(&last), ["a3"]);
     assert_eq!(last.get("continue"), None);
-    let (_, one) = world.json("GET", "/v1/services?label=of=b1", "").await;
-    assert_eq!(names(&one), ["b1"]);
+    let (_, selected) = world.json("GET", "/v1/services?label=of=b1", "").await;
+    assert_eq!(names(&selected), ["b1"]);
     for wrong in ["limit=0", "continue=x"] {
         let (status, error) = world
             .json("GET", &format!("/v1/services?{wrong}"), "")

@@ -112,7 +112,7 @@ pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>,
         let kept: Vec<String> = cluster
             .fleet
             .versions(service.id)
-            .map(|one| one.to_string())
+            .map(|version| version.to_string())
             .collect();
         let message = format!("service {name} cannot return to version {wanted}");
         let hint = format!("these versions are kept: {}", kept.join(", "));
@@ -149,7 +149,10 @@ pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, E
         return Err(error.hint("to end a run, scale the service to 0 and back"));
     }
     // With the number of the previous version, its remaining tasks would be up to date again.
-    let previous = service.previous.as_ref().map_or(0, |one| one.spec.restarts);
+    let previous = service
+        .previous
+        .as_ref()
+        .map_or(0, |previous| previous.spec.restarts);
     let restarts = spec.restarts.max(previous).checked_add(1);
     spec.restarts = restarts
         .ok_or_else(|| invalid(format!("`restarts` of service {name} is at its maximum")))?;
@@ -261,11 +264,11 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Erro
     let (cluster, fresh) = read(&call).await?;
     let filter = ServiceFilter::of(&call);
     let services = cluster.fleet.view.services.values();
-    let services = services.filter(|one| filter.matches(one));
-    let (services, next_page) = page(&call, services.map(|one| ([one.id.0], one)))?;
+    let services = services.filter(|service| filter.matches(service));
+    let (services, next_page) = page(&call, services.map(|service| ([service.id.0], service)))?;
     let services = services
         .into_iter()
-        .map(|one| service_info(&cluster.fleet, one));
+        .map(|service| service_info(&cluster.fleet, service));
     reply(ServicesAnswer {
         services: services.collect(),
         next_page,

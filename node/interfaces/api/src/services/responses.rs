@@ -172,7 +172,10 @@ pub(crate) fn task_info(cluster: &ClusterState, task: &Task) -> TaskInfo {
 /// The name of a service, or its id if it was removed.
 pub(crate) fn service_name(cluster: &ClusterState, id: ServiceId) -> String {
     let service = cluster.fleet.view.services.get(&id);
-    service.map_or_else(|| id.to_string(), |one| one.current.spec.name.clone())
+    service.map_or_else(
+        || id.to_string(),
+        |service| service.current.spec.name.clone(),
+    )
 }
 
 /// The name of a worker, even if it was removed.
@@ -333,16 +336,16 @@ pub(crate) fn secret_info(cluster: &ClusterState, name: &str, secret: &Secret) -
         let task = task.id;
         Some(SecretUse { task, version })
     });
-    let newest = secret.versions.last_key_value().map(|(_, one)| one);
+    let newest = secret.versions.last_key_value().map(|(_, version)| version);
     let keyring = &cluster.access.keyring;
     let readable = |key: u64| keyring.can_open(key);
     SecretInfo {
         name: name.to_owned(),
         version: secret.newest(),
-        bytes: newest.map_or(0, |one| one.bytes),
+        bytes: newest.map_or(0, |version| version.bytes),
         created_ms: secret.created_ms,
         updated_ms: secret.updated_ms,
-        readable: newest.is_some_and(|one| readable(one.key)),
+        readable: newest.is_some_and(|version| readable(version.key)),
         services: cluster
             .fleet
             .secret_users(name)

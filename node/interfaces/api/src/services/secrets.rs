@@ -94,7 +94,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error
         .iter()
         .filter(|(name, _)| *name != cluster_types::site::PEER_KEY_SECRET);
     let secrets = secrets.filter(|(name, _)| name.starts_with(&prefix));
-    let (secrets, next_page) = page(&call, secrets.map(|one| (one.0.clone(), one)))?;
+    let (secrets, next_page) = page(&call, secrets.map(|secret| (secret.0.clone(), secret)))?;
     let secrets = secrets.into_iter();
     let secrets = secrets.map(|(name, secret)| secret_info(&cluster, name, secret));
     reply(SecretsAnswer {

@@ -408,7 +408,7 @@ async fn token_is_returned_once_and_stored_as_hash() {
     assert_eq!(managers["role"], "manager");
     let (_, listed) = world.json("GET", "/v1/tokens", "").await;
     let roles = listed["tokens"].as_array().unwrap().iter();
-    let roles: Vec<&Value> = roles.map(|one| &one["role"]).collect();
+    let roles: Vec<&Value> = roles.map(|token| &token["role"]).collect();
     assert_eq!(roles, ["worker", "worker", "manager"]);
     let path = format!("/v1/tokens/{}", managers["id"]);
     assert_eq!(world.json("DELETE", &path, "").await.0, 200);

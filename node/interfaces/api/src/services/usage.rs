@@ -58,6 +58,6 @@ async fn of_worker(
         Call::<ShowUsage>::new().into_parts().target,
     );
     let mut answer: UsageAnswer = ask_json(call, (worker, &node, address), target).await?;
-    answer.tasks.retain(|one| tasks.remove(&one.task));
+    answer.tasks.retain(|usage| tasks.remove(&usage.task));
     Ok(answer)
 }

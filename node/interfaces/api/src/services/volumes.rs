@@ -16,17 +16,18 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error
     let (cluster, fresh) = read(&call).await?;
     let users = VolumeUsers::of(&cluster);
     let volumes = cluster.fleet.view.volumes.values();
-    let volumes = volumes.map(|one| volume_info(&cluster.fleet, &users, &one.name, one.worker));
+    let volumes =
+        volumes.map(|volume| volume_info(&cluster.fleet, &users, &volume.name, volume.worker));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let node = call.get(&ON_NODE);
     let is_on = |volume: &VolumeInfo, wanted: &String| match (volume.node_id, &volume.node) {
         (Some(id), Some(name)) => is_called(wanted, id.0, name),
         _ => false,
     };
-    let volumes = volumes.filter(|one| {
-        one.name.starts_with(&prefix) && node.as_ref().is_none_or(|node| is_on(one, node))
+    let volumes = volumes.filter(|volume| {
+        volume.name.starts_with(&prefix) && node.as_ref().is_none_or(|node| is_on(volume, node))
     });
-    let (volumes, next_page) = page(&call, volumes.map(|one| (one.name.clone(), one)))?;
+    let (volumes, next_page) = page(&call, volumes.map(|volume| (volume.name.clone(), volume)))?;
     reply(VolumesAnswer {
         volumes,
         next_page,

@@ -189,8 +189,8 @@ fn changed_services(before: &ClusterState, now: &ClusterState) -> BTreeSet<Servi
     if !before.fleet.view.workers.is_shared(&now.fleet.view.workers) {
         // A global service has a task on each suitable worker.
         let services = now.fleet.view.services.values();
-        let global = services.filter(|one| one.current.spec.mode == Mode::Global);
-        found.extend(global.map(|one| one.id));
+        let global = services.filter(|service| service.current.spec.mode == Mode::Global);
+        found.extend(global.map(|service| service.id));
     }
     found
 }

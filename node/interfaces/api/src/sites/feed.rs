@@ -100,10 +100,17 @@ pub(crate) async fn catalog(
 
 /// Kind and name of each object, and a number that changes with it.
 fn stamps(fleet: &Fleet) -> impl Iterator<Item = (&'static str, &str, u64)> {
-    let services = fleet.view.services.values().filter(|one| !one.removing);
-    let services = services.map(|one| {
-        let stamp = record_hash(&one.id.0.to_le_bytes(), &one.current.version.to_le_bytes());
-        (SERVICE_PREFIX, one.current.spec.name.as_str(), stamp)
+    let services = fleet
+        .view
+        .services
+        .values()
+        .filter(|service| !service.removing);
+    let services = services.map(|service| {
+        let stamp = record_hash(
+            &service.id.0.to_le_bytes(),
+            &service.current.version.to_le_bytes(),
+        );
+        (SERVICE_PREFIX, service.current.spec.name.as_str(), stamp)
     });
     let secrets = fleet
         .secrets
@@ -139,7 +146,8 @@ pub(crate) async fn objects(
                 .fleet
                 .service(name)
                 .filter(|service| !service.removing);
-            services.extend(service.map(|one| (name.to_owned(), (*one.current.spec).clone())));
+            services
+                .extend(service.map(|service| (name.to_owned(), (*service.current.spec).clone())));
             continue;
         }
         let Some(name) = name.strip_prefix(SECRET_PREFIX) else {

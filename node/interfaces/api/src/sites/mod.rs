@@ -126,7 +126,7 @@ fn check_pair(body: &PairRequest) -> Result<(), String> {
         return Err("a follower is no primary, and has no lease".to_owned());
     }
     let is_plain = |text: &String| {
-        (1..=TEXT_LEN_MAX).contains(&text.len()) && text.bytes().all(|one| one.is_ascii_graphic())
+        (1..=TEXT_LEN_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
     };
     if !(1..=ENDPOINTS_MAX).contains(&peer.endpoints.len()) || !peer.endpoints.iter().all(is_plain)
     {

@@ -32,9 +32,9 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, 
             .view
             .services
             .values()
-            .filter(|one| !one.removing)
+            .filter(|service| !service.removing)
     };
-    let has_images = services().any(|one| one.current.spec.image.is_some());
+    let has_images = services().any(|service| service.current.spec.image.is_some());
     let mut asking = Vec::new();
     for worker in cluster.fleet.view.workers.values() {
         if has_images && worker.containers && worker.status != Status::Down {

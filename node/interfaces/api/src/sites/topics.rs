@@ -64,7 +64,11 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteTopicsAnswer>, Er
     let shared = cluster.site.as_ref().map(|site| site.topics.clone());
     let shared = shared.unwrap_or_default();
     let partition = |group: &GroupId| {
-        let leader = cluster.streams.partitions.get(group).map(|one| one.leader);
+        let leader = cluster
+            .streams
+            .partitions
+            .get(group)
+            .map(|partition| partition.leader);
         SitePartition {
             group: *group,
             leader: leader.unwrap_or_default(),
@@ -104,7 +108,10 @@ pub(crate) async fn records(
     let broker = broker(&call)?;
     let (_, source) = current(&call.api.handle).await?;
     check_fence(&source, body.fence)?;
-    let partitions = body.partitions.iter().map(|one| (one.group.0, one.offset));
+    let partitions = body
+        .partitions
+        .iter()
+        .map(|partition| (partition.group.0, partition.offset));
     let partitions: Vec<(u64, i64)> = partitions.collect();
     let bytes_max = body.bytes_max.min(RECORDS_BYTES_MAX) as usize;
     let reading = feed(&*broker)?.records(&partitions, bytes_max, body.fence);
@@ -158,7 +165,9 @@ fn other_manager(call: &ApiRequest, id: Option<NodeId>) -> Result<Option<Leader>
 
 /// Only the site's own role stops its writes, never a request.
 fn check_fence(source: &SiteSource, fence: Option<u64>) -> Result<(), Error> {
-    let yielding = source.state.filter(|one| one.role == SiteRole::Yielding);
+    let yielding = source
+        .state
+        .filter(|state| state.role == SiteRole::Yielding);
     if fence.is_none() || fence == yielding.map(|state| state.version) {
         Ok(())
     } else {

@@ -23,9 +23,9 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error
     let (streams, status) = (&cluster.streams, call.api.handle.status());
     let partitions = || streams.partitions.values();
     let brokers = streams.brokers.iter().map(|(&id, broker)| {
-        let replicas = partitions().filter(|one| one.has_replica(id));
-        let (replicas, leaders) = replicas.fold((0, 0), |(replicas, leaders), one| {
-            (replicas + 1, leaders + usize::from(one.leader == id))
+        let replicas = partitions().filter(|partition| partition.has_replica(id));
+        let (replicas, leaders) = replicas.fold((0, 0), |(replicas, leaders), partition| {
+            (replicas + 1, leaders + usize::from(partition.leader == id))
         });
         BrokerInfo {
             id,
@@ -44,7 +44,9 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error
     });
     reply(BrokersAnswer {
         brokers: brokers.collect(),
-        moving: partitions().filter(|one| one.is_moving()).count(),
+        moving: partitions()
+            .filter(|partition| partition.is_moving())
+            .count(),
         unbalanced: plan(streams).len(),
         fresh,
     })
@@ -101,7 +103,8 @@ pub(crate) async fn cancel_rebalance(call: ApiRequest) -> Result<Reply<WriteHead
 fn check_targets(status: &Status, streams: &Streams, plan: &Assignments) -> Result<(), Error> {
     for (group, replicas) in plan {
         let partition = streams.partitions.get(group);
-        let is_new = |node: &&NodeId| partition.is_some_and(|one| !one.replicas.contains(node));
+        let is_new =
+            |node: &&NodeId| partition.is_some_and(|partition| !partition.replicas.contains(node));
         if let Some(node) = replicas
             .iter()
             .filter(is_new)
@@ -126,8 +129,8 @@ fn plan(streams: &Streams) -> Assignments {
 
 fn remaining(streams: &Streams) -> Assignments {
     let partitions = streams.partitions.iter();
-    let planned = partitions.filter(|(_, one)| !one.planned.is_empty());
-    let planned = planned.map(|(group, one)| (*group, one.planned.clone()));
+    let planned = partitions.filter(|(_, partition)| !partition.planned.is_empty());
+    let planned = planned.map(|(group, partition)| (*group, partition.planned.clone()));
     planned.collect()
 }
 
@@ -135,26 +138,31 @@ fn describe(call: &ApiRequest, streams: &Streams, plan: Assignments) -> Rebalanc
     let status = call.api.handle.status();
     let names = |nodes: &[NodeId]| nodes.iter().map(|id| name_of(&status, *id)).collect();
     let moves = plan.iter().filter_map(|(group, replicas)| {
-        let one = streams.partitions.get(group)?;
+        let partition = streams.partitions.get(group)?;
         Some(PartitionMove {
-            topic: one.topic.clone(),
-            partition: one.number,
-            from: names(&one.current_replicas(|_| true)),
+            topic: partition.topic.clone(),
+            partition: partition.number,
+            from: names(&partition.current_replicas(|_| true)),
             to: names(replicas),
-            started: one.is_rebalancing(),
+            started: partition.is_rebalancing(),
         })
     });
     let rebalance = streams.counters.rebalance;
     RebalanceAnswer {
         in_progress: rebalance.is_some(),
-        max_moves: rebalance.map(|one| one.max_moves),
-        completed: rebalance.map_or(0, |one| one.partitions.saturating_sub(plan.len())),
+        max_moves: rebalance.map(|rebalance| rebalance.max_moves),
+        completed: rebalance.map_or(0, |rebalance| {
+            rebalance.partitions.saturating_sub(plan.len())
+        }),
         moves: moves.collect(),
     }
 }
 
 /// The name of a manager; its id if it is no member any more.
 fn name_of(status: &Status, id: NodeId) -> String {
-    let member = status.members.iter().find(|one| one.member.id == id.0);
-    member.map_or_else(|| id.to_string(), |one| one.member.name.clone())
+    let member = status
+        .members
+        .iter()
+        .find(|member| member.member.id == id.0);
+    member.map_or_else(|| id.to_string(), |member| member.member.name.clone())
 }

@@ -129,8 +129,8 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<GroupAnswer>, Error> 
         }
     });
     let offsets: Vec<GroupOffset> = offsets.collect();
-    let behind = offsets.iter().filter(|one| one.offset.is_some());
-    let lag = behind.map(|one| one.lag).sum();
+    let behind = offsets.iter().filter(|offset| offset.offset.is_some());
+    let lag = behind.map(|offset| offset.lag).sum();
     let members = group.members.iter().map(|member| GroupMember {
         id: member.member_id.clone(),
         instance_id: member.instance_id.clone(),
@@ -176,11 +176,11 @@ pub(crate) async fn reset(
         });
     }
     if !body.dry_run {
-        let commits = offsets.iter().map(|one| Commit {
-            topic: one.topic.clone(),
-            partition: one.partition.cast_signed(),
+        let commits = offsets.iter().map(|offset| Commit {
+            topic: offset.topic.clone(),
+            partition: offset.partition.cast_signed(),
             committed: Committed {
-                offset: one.offset,
+                offset: offset.offset,
                 leader_epoch: -1,
                 ..Committed::default()
             },
@@ -226,7 +226,7 @@ fn selected(
     } else {
         body.partitions.clone()
     };
-    if let Some(wrong) = wanted.iter().find(|one| !all.contains(one)) {
+    if let Some(wrong) = wanted.iter().find(|partition| !all.contains(partition)) {
         let message = format!("topic {name} has no partition {wrong}");
         return Err(Error::new(Code::NotFound, message)
             .hint(format!("it has {}, from 0", topic.partitions.len())));

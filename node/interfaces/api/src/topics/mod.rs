@@ -67,9 +67,9 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TopicsAnswer>, Error>
     let (_, fresh) = read(&call).await?;
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let topics = broker.topics(None).into_iter();
-    let topics = topics.filter(|one| one.name.starts_with(&prefix));
+    let topics = topics.filter(|topic| topic.name.starts_with(&prefix));
     let cluster = call.api.handle.cluster();
-    let topics = topics.map(|one| (one.name.clone(), topic_info(&cluster, &one)));
+    let topics = topics.map(|topic| (topic.name.clone(), topic_info(&cluster, &topic)));
     let (topics, next_page) = page(&call, topics)?;
     reply(TopicsAnswer {
         topics,
@@ -111,9 +111,10 @@ pub(crate) async fn set(
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
     let settings_now = broker.settings(&name).map_err(refused)?.into_iter();
-    let own = settings_now.filter(|one| !one.is_default);
-    let mut own: BTreeMap<String, String> =
-        own.map(|one| (one.name.to_owned(), one.value)).collect();
+    let own = settings_now.filter(|setting| !setting.is_default);
+    let mut own: BTreeMap<String, String> = own
+        .map(|setting| (setting.name.to_owned(), setting.value))
+        .collect();
     for (setting, value) in body.settings {
         match value {
             Some(value) => own.insert(setting, value),
@@ -232,9 +233,9 @@ pub(crate) async fn runbook_partitions_of(
     let id = call.required(&MEMBER).0;
     let member = i32::try_from(id).ok().and_then(|id| manager(&call, id));
     // A replica on a removed manager has its id as its name.
-    let name = member.map_or_else(|| id.to_string(), |one| one.name);
+    let name = member.map_or_else(|| id.to_string(), |member| member.name);
     let mut partitions = all_partitions(&call)?;
-    partitions.retain(|one| one.replicas.contains(&name));
+    partitions.retain(|partition| partition.replicas.contains(&name));
     let count = partitions.len() as u32;
     reply(RunbookPartitions { count, partitions })
 }
@@ -243,8 +244,9 @@ pub(crate) async fn runbook_health(
     call: ApiRequest,
 ) -> Result<Reply<RunbookPartitionHealth>, Error> {
     let partitions = all_partitions(&call)?.into_iter();
-    let (healthy, unhealthy): (Vec<_>, Vec<_>) = partitions
-        .partition(|one| !one.leader.is_empty() && one.in_sync.len() == one.replicas.len());
+    let (healthy, unhealthy): (Vec<_>, Vec<_>) = partitions.partition(|partition| {
+        !partition.leader.is_empty() && partition.in_sync.len() == partition.replicas.len()
+    });
     reply(RunbookPartitionHealth {
         healthy: healthy.len() as u32,
         unhealthy,
@@ -268,7 +270,9 @@ pub(crate) async fn runbook_metadata(call: ApiRequest) -> Result<Reply<RunbookMe
             name: name.clone(),
             replicas: topic.replicas,
             settings: topic.settings.clone(),
-            partitions: partitions.map(|one| one.replicas.clone()).collect(),
+            partitions: partitions
+                .map(|partition| partition.replicas.clone())
+                .collect(),
         }
     });
     reply(RunbookMetadata {
@@ -367,18 +371,21 @@ pub(crate) async fn extents(
 pub(crate) fn topic_info(cluster: &state::ClusterState, topic: &broker::TopicInfo) -> TopicInfo {
     let partitions = &topic.partitions;
     let count = |is_so: fn(&broker::PartitionInfo) -> bool| {
-        partitions.iter().filter(|one| is_so(one)).count() as u32
+        partitions
+            .iter()
+            .filter(|partition| is_so(partition))
+            .count() as u32
     };
     let replicas = partitions
         .iter()
-        .map(|one| one.replicas.len().max(one.wanted));
+        .map(|partition| partition.replicas.len().max(partition.wanted));
     let replicas = replicas.max();
     TopicInfo {
         name: topic.name.clone(),
         partitions: partitions.len() as u32,
         replicas: replicas.unwrap_or(0) as u32,
         under_replicated: count(broker::PartitionInfo::is_under_replicated),
-        without_leader: count(|one| one.leader.is_none()),
+        without_leader: count(|partition| partition.leader.is_none()),
         full: cluster.streams.count_full(&topic.name),
     }
 }
@@ -389,7 +396,7 @@ fn partition_info(
     info: &broker::PartitionInfo,
     extent: Option<Extent>,
 ) -> PartitionInfo {
-    let name = |id: &i32| manager(call, *id).map_or_else(|| id.to_string(), |one| one.name);
+    let name = |id: &i32| manager(call, *id).map_or_else(|| id.to_string(), |member| member.name);
     PartitionInfo {
         partition: partition.cast_unsigned(),
         leader: info.leader.and_then(|id| manager(call, id)),
@@ -405,11 +412,11 @@ fn partition_info(
 
 fn settings(broker: &dyn Broker, topic: &str) -> Result<Vec<SettingInfo>, Error> {
     let settings = broker.settings(topic).map_err(refused)?.into_iter();
-    let settings = settings.map(|one| SettingInfo {
-        name: one.name.to_owned(),
-        value: one.value,
-        is_default: one.is_default,
-        about: one.about.to_owned(),
+    let settings = settings.map(|setting| SettingInfo {
+        name: setting.name.to_owned(),
+        value: setting.value,
+        is_default: setting.is_default,
+        about: setting.about.to_owned(),
     });
     Ok(settings.collect())
 }

@@ -121,7 +121,7 @@ fn choose_partition(
     }
     let here = i32::try_from(call.api.handle.status().id.0).ok();
     let is_here = |(_, leader): &(u32, Option<i32>)| leader.is_some() && *leader == here;
-    let all = (0..).zip(topic.partitions.iter().map(|one| one.leader));
+    let all = (0..).zip(topic.partitions.iter().map(|partition| partition.leader));
     let mut choices: Vec<u32> = all.clone().filter(is_here).map(|(at, _)| at).collect();
     if choices.is_empty() {
         choices = all.map(|(at, _)| at).collect();
@@ -196,8 +196,10 @@ pub(crate) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
 fn is_aborted(batch: &Header, aborted: &[Aborted]) -> bool {
     let mut own = aborted
         .iter()
-        .filter(|one| one.producer_id == batch.producer_id);
-    own.any(|one| (one.first_offset..one.marker_offset).contains(&batch.base_offset))
+        .filter(|transaction| transaction.producer_id == batch.producer_id);
+    own.any(|transaction| {
+        (transaction.first_offset..transaction.marker_offset).contains(&batch.base_offset)
+    })
 }
 
 /// The memory of a record, without what the number of records bounds.

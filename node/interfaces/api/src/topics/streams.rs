@@ -41,7 +41,7 @@ pub(crate) fn manager(call: &ApiRequest, id: i32) -> Option<Leader> {
     let members = call.api.handle.status().members;
     let found = members
         .into_iter()
-        .find(|one| i32::try_from(one.member.id) == Ok(id))?;
+        .find(|member| i32::try_from(member.member.id) == Ok(id))?;
     Some(Leader {
         id: base::types::NodeId(found.member.id),
         name: found.member.name,

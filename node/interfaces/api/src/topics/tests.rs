@@ -79,7 +79,9 @@ async fn error(world: &TestServer, method: &str, target: &str, body: Value) -> (
 
 fn values(answer: &Value) -> Vec<&str> {
     let records = answer["records"].as_array().unwrap().iter();
-    records.map(|one| one["value"].as_str().unwrap()).collect()
+    records
+        .map(|record| record["value"].as_str().unwrap())
+        .collect()
 }
 
 #[tokio::test]
@@ -113,7 +115,9 @@ async fn topic_is_created_changed_and_deleted() {
     assert_eq!(grown.await["partitions"], 3);
     let shown = get(&world, "/v1/topics/orders").await;
     let settings = shown["settings"].as_array().unwrap().iter();
-    let own: Vec<&Value> = settings.filter(|one| one["is_default"] == false).collect();
+    let own: Vec<&Value> = settings
+        .filter(|setting| setting["is_default"] == false)
+        .collect();
     assert_eq!(own.len(), 1);
     assert_eq!(
         (&own[0]["name"], &own[0]["value"]),
@@ -252,7 +256,12 @@ async fn partition_of_another_manager_names_it() {
     assert_eq!(all["partitions"][2]["leader"], "n2");
     for (id, name) in [(1, "n1"), (2, "n2"), (9, "none")] {
         let mut expected = all["partitions"].as_array().unwrap().clone();
-        expected.retain(|one| one["replicas"].as_array().unwrap().contains(&json!(name)));
+        expected.retain(|partition| {
+            partition["replicas"]
+                .as_array()
+                .unwrap()
+                .contains(&json!(name))
+        });
         let found = get(&world, &format!("/admin/brokers/{id}/partitions")).await;
         assert_eq!(found["count"], expected.len());
         assert_eq!(found["partitions"], json!(expected));

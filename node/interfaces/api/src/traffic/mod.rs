@@ -62,7 +62,7 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
         let traffic = response
             .services
             .into_iter()
-            .find(|one| one.service == service);
+            .find(|traffic| traffic.service == service);
         nodes.push(NodeTraffic {
             node,
             traffic,
@@ -73,8 +73,8 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
     let may_read = readable_services(&call)?;
     let calls = sums.named(|id| name_of(&cluster.fleet, id).filter(|name| may_read(name)));
     let mut latency = Histogram::default();
-    for one in nodes.iter().flat_map(|node| &node.traffic) {
-        latency += one.outcomes.recent_latency;
+    for traffic in nodes.iter().flat_map(|node| &node.traffic) {
+        latency += traffic.outcomes.recent_latency;
     }
     reply(TrafficAnswer {
         nodes,
@@ -138,7 +138,7 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
     reply(CallsAnswer {
         calls,
         problems,
-        budgets: services.filter_map(|one| budgets.of(one)).collect(),
+        budgets: services.filter_map(|service| budgets.of(service)).collect(),
         roots: map.roots(&cluster, None, |_| true),
     })
 }
@@ -161,7 +161,7 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
             .into_iter()
             .chain(port.map(|why| (ConditionKind::WorkerDegraded, why)))
         {
-            let why = why.chars().filter(|one| !one.is_control());
+            let why = why.chars().filter(|character| !character.is_control());
             let why: String = why.take(PROBLEM_CHARS_MAX).collect();
             found.push(kind.of(&name, format!("worker {name}: {why}")));
         }
@@ -178,7 +178,7 @@ pub(crate) async fn failing_services(api: &Api, cluster: &ClusterState) -> Vec<H
         .view
         .services
         .values()
-        .map(|one| &one.current.spec);
+        .map(|service| &service.current.spec);
     if !specs.any(|spec| spec.is_reachable()) {
         return Vec::new();
     }
@@ -222,11 +222,11 @@ async fn count_calls(
     while let Some((worker, report)) = reports.next().await {
         for called in report.unwrap_or_default().services {
             let (all, recent, hangs) = counts.entry((worker.clone(), called.service)).or_default();
-            for one in &called.callers {
-                let (calls, bad) = (one.calls, one.errors);
+            for caller in &called.callers {
+                let (calls, bad) = (caller.calls, caller.errors);
                 *all += Tally { calls, bad };
-                *recent += one.recent;
-                *hangs |= one.errors_in_row >= FAILED_CALLS_MIN;
+                *recent += caller.recent;
+                *hangs |= caller.errors_in_row >= FAILED_CALLS_MIN;
             }
         }
     }
@@ -293,10 +293,10 @@ struct Sums(BTreeMap<(Option<ServiceId>, ServiceId), (u64, u64)>);
 impl Sums {
     fn add(&mut self, response: &WorkerTraffic) {
         for called in &response.services {
-            for one in &called.callers {
-                let (calls, errors) = self.0.entry((one.caller, called.service)).or_default();
-                *calls = calls.saturating_add(one.calls);
-                *errors = errors.saturating_add(one.errors);
+            for caller in &called.callers {
+                let (calls, errors) = self.0.entry((caller.caller, called.service)).or_default();
+                *calls = calls.saturating_add(caller.calls);
+                *errors = errors.saturating_add(caller.errors);
             }
         }
     }

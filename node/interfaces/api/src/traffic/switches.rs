@@ -101,7 +101,12 @@ fn info(fleet: &Fleet) -> SwitchesInfo {
     let switches = &fleet.switches;
     let mut users: BTreeMap<Feature, BTreeSet<String>> = BTreeMap::new();
     let mut degraded = Vec::new();
-    for spec in fleet.view.services.values().map(|one| &one.current.spec) {
+    for spec in fleet
+        .view
+        .services
+        .values()
+        .map(|service| &service.current.spec)
+    {
         for feature in spec.features() {
             let services = users.entry(feature.clone()).or_default();
             services.insert(spec.name.clone());
@@ -114,7 +119,7 @@ fn info(fleet: &Fleet) -> SwitchesInfo {
             });
         }
     }
-    let named = users.keys().map(|one| one.name.clone()).collect();
+    let named = users.keys().map(|feature| feature.name.clone()).collect();
     for name in switches.features_off.difference(&named).cloned() {
         let category = None;
         users.insert(Feature { name, category }, BTreeSet::new());

@@ -67,7 +67,10 @@ pub(crate) fn check_incarnation(
     fleet: &Fleet,
     worker: WorkerId,
 ) -> Result<(), Error> {
-    let known = fleet.worker_details.get(&worker).map(|one| one.incarnation);
+    let known = fleet
+        .worker_details
+        .get(&worker)
+        .map(|details| details.incarnation);
     if call.api.handle.auth_mode() != AuthMode::Required || call.get(&INCARNATION) == known {
         return Ok(());
     }

@@ -31,12 +31,12 @@ pub(crate) fn check_address(
     fleet: &Fleet,
 ) -> Result<bool, Error> {
     let (machine, identity) = (&call.machine, call.worker_state.identity);
-    let is_manager = |from| managers.iter().any(|one| ip(one) == Some(from));
+    let is_manager = |from| managers.iter().any(|manager| ip(manager) == Some(from));
     let is_remote = ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from));
     // A worker that has joined over loopback learns the other addresses of the managers.
     let details = fleet.worker_details.get(&identity.worker);
-    let is_known = details.is_some_and(|one| {
-        one.incarnation == identity.incarnation && one.address == machine.address
+    let is_known = details.is_some_and(|details| {
+        details.incarnation == identity.incarnation && details.address == machine.address
     });
     if !is_remote || is_known {
         return Ok(false);

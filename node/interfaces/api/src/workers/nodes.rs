@@ -106,18 +106,21 @@ impl LastContacts {
             Some(LAST_CONTACT_TIMEOUT),
         );
         match asked.await {
-            Ok(worker_protocol::Reply::LastContacts { workers }) => {
-                LastContacts(workers.into_iter().map(|one| (one.worker, one)).collect())
-            }
+            Ok(worker_protocol::Reply::LastContacts { workers }) => LastContacts(
+                workers
+                    .into_iter()
+                    .map(|contact| (contact.worker, contact))
+                    .collect(),
+            ),
             _ => LastContacts::default(),
         }
     }
 
     /// The workers that are suspected, each with the time since its last contact.
     pub(crate) fn silent(&self) -> BTreeMap<WorkerId, Duration> {
-        let silent = self.0.values().filter(|one| one.suspected);
+        let silent = self.0.values().filter(|contact| contact.suspected);
         silent
-            .map(|one| (one.worker, Duration::from_millis(one.ago_ms)))
+            .map(|contact| (contact.worker, Duration::from_millis(contact.ago_ms)))
             .collect()
     }
 
@@ -133,8 +136,8 @@ impl LastContacts {
     /// Adds the time without contact to a task whose node is suspected.
     pub(crate) fn of_task(&self, mut task: TaskInfo) -> TaskInfo {
         let silence = task.node_id.and_then(|node| self.0.get(&node));
-        let silence = silence.filter(|one| one.suspected && !task.state.is_end());
-        task.node_last_seen_ms_ago = silence.map(|one| one.ago_ms);
+        let silence = silence.filter(|contact| contact.suspected && !task.state.is_end());
+        task.node_last_seen_ms_ago = silence.map(|contact| contact.ago_ms);
         task
     }
 }
@@ -142,11 +145,18 @@ impl LastContacts {
 /// The manager with this name.
 fn manager(fleet: &Fleet, status: &Status, name: &str) -> Result<NodeInfo, Error> {
     let mut members = status.members.iter();
-    let found = members.find(|one| one.member.name == name);
+    let found = members.find(|member| member.member.name == name);
     found.map(manager_info).ok_or_else(|| {
-        let members = status.members.iter().map(|one| one.member.name.as_str());
+        let members = status
+            .members
+            .iter()
+            .map(|member| member.member.name.as_str());
         let workers = fleet.view.workers.values();
-        not_found("node", name, members.chain(workers.map(|one| &*one.name)))
+        not_found(
+            "node",
+            name,
+            members.chain(workers.map(|worker| &*worker.name)),
+        )
     })
 }
 
@@ -158,12 +168,12 @@ pub(crate) fn worker<'a>(
 ) -> Result<&'a Worker, Error> {
     fleet.worker(name).ok_or_else(|| {
         let mut members = status.members.iter();
-        if members.any(|one| one.member.name == name) {
+        if members.any(|member| member.member.name == name) {
             return Error::new(Code::Conflict, format!("{name} is a manager, not a worker"))
                 .hint("use `seaworthy cluster members` for managers");
         }
         let workers = fleet.view.workers.values();
-        not_found("worker", name, workers.map(|one| one.name.as_str()))
+        not_found("worker", name, workers.map(|worker| worker.name.as_str()))
     })
 }
 

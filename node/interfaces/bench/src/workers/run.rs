@@ -68,8 +68,10 @@ pub async fn run(
 ) -> Result<Report, Error> {
     refuse_services(remote).await?;
     let (_, members) = remote.members().await?;
-    let http = members.iter().filter_map(|one| one.get("http")?.as_str());
-    let nodes: Vec<String> = http.filter_map(|one| address(one).ok()).collect();
+    let http = members
+        .iter()
+        .filter_map(|member| member.get("http")?.as_str());
+    let nodes: Vec<String> = http.filter_map(|http| address(http).ok()).collect();
     let request = TokenRequest {
         ttl_ms: Some(TOKEN_MS),
         ..TokenRequest::default()
@@ -127,7 +129,7 @@ async fn refuse_services(remote: &Remote) -> Result<(), Error> {
 async fn services(remote: &Remote, consistency: ConsistencyName) -> Result<Vec<String>, Error> {
     let call = Call::<ListServices>::new().with(&CONSISTENCY, consistency);
     let (answer, _) = remote.list(call).await?;
-    let names = answer.services.into_iter().map(|one| one.name);
+    let names = answer.services.into_iter().map(|service| service.name);
     Ok(names.collect())
 }
 
@@ -348,7 +350,7 @@ impl FleetBench<'_> {
         let prefix = format!("{}-", self.pool.tag);
         let call = Call::<ListNodes>::new().with(&NAME_PREFIX, prefix);
         let (answer, _) = self.remote.list(call).await?;
-        let names = answer.nodes.into_iter().map(|one| one.name);
+        let names = answer.nodes.into_iter().map(|node| node.name);
         Ok(names.collect())
     }
 

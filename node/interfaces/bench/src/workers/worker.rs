@@ -329,21 +329,21 @@ impl WorkerState {
     /// Applies assignments immediately.
     fn apply(&mut self, given: Assignments) {
         let mut before = std::mem::take(&mut self.tasks);
-        for one in given.tasks {
-            let state = match one.desired {
+        for assignment in given.tasks {
+            let state = match assignment.desired {
                 Desired::Run => State::Running,
                 Desired::Stop | Desired::Remove => State::Stopped,
             };
-            let state = match before.remove(&one.task) {
+            let state = match before.remove(&assignment.task) {
                 // A stopped task never runs again.
                 Some(State::Stopped) => State::Stopped,
                 Some(was) if was == state => was,
                 _ => {
-                    self.report(one.task, state);
+                    self.report(assignment.task, state);
                     state
                 }
             };
-            self.tasks.insert(one.task, state);
+            self.tasks.insert(assignment.task, state);
         }
         // Tasks that are no longer assigned are dropped, with their reports.
         self.unacknowledged

@@ -69,8 +69,8 @@ async fn create(role: TokenRole, ttl_ms: u64, remote: &Remote) -> Result<Command
 /// token exists already, so this must not fail.
 async fn manager_start_command(token: &str, remote: &Remote) -> String {
     let (_, members) = remote.members().await.unwrap_or_default();
-    let member = |one: &Value| {
-        let field = |key| table::field(one, key);
+    let member = |member: &Value| {
+        let field = |key| table::field(member, key);
         let (name, peer, http) = (field("name"), field("peer"), field("http"));
         format!("--member {name}={peer}/{http}")
     };
@@ -90,19 +90,19 @@ async fn manager_start_command(token: &str, remote: &Remote) -> String {
 async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.list(Call::<ListTokens>::new()).await?;
     let now_ms = context.env.clock.wall_ms();
-    let rows = answer.tokens.iter().map(|one| {
-        let state = if one.expires_ms <= now_ms {
+    let rows = answer.tokens.iter().map(|token| {
+        let state = if token.expires_ms <= now_ms {
             "expired"
         } else {
             "valid"
         };
         vec![
-            one.id.to_string(),
-            one.role.word().to_owned(),
+            token.id.to_string(),
+            token.role.word().to_owned(),
             state.to_owned(),
-            table::time(one.expires_ms),
-            one.used.to_string(),
-            table::time(one.created_ms),
+            table::time(token.expires_ms),
+            token.used.to_string(),
+            table::time(token.created_ms),
         ]
     });
     let text = table::table(&["id", "role", "state", "expires", "used", "created"], rows);

@@ -103,10 +103,10 @@ pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
 }
 
 pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput {
-    let row = |one: &ListedBackup| {
-        let name = one.object.name.clone();
-        let size = table::size(one.object.bytes);
-        match &one.manifest {
+    let row = |backup: &ListedBackup| {
+        let name = backup.object.name.clone();
+        let size = table::size(backup.object.bytes);
+        match &backup.manifest {
             Ok(manifest) => vec![
                 name,
                 table::time(manifest.time_ms),
@@ -139,14 +139,17 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
         "secrets",
         "tag",
     ];
-    let json = listed.iter().map(|one| match &one.manifest {
-        Ok(manifest) => to_json(manifest, one.object.bytes),
-        Err(error) => json!({ "name": one.object.name, "damaged": error.to_string() }),
+    let json = listed.iter().map(|backup| match &backup.manifest {
+        Ok(manifest) => to_json(manifest, backup.object.bytes),
+        Err(error) => json!({ "name": backup.object.name, "damaged": error.to_string() }),
     });
     let mut text = table::table(&heading, listed.iter().map(row));
     // The last archived entry after the newest backup of each cluster.
     let mut newest = BTreeMap::new();
-    for manifest in listed.iter().filter_map(|one| one.manifest.as_ref().ok()) {
+    for manifest in listed
+        .iter()
+        .filter_map(|backup| backup.manifest.as_ref().ok())
+    {
         let known = newest.entry(manifest.cluster).or_insert(manifest.index);
         *known = manifest.index.max(*known);
     }
@@ -186,8 +189,8 @@ fn keys_of(manifest: &Manifest) -> String {
 /// A line that names the topics whose transactions a restore may have in part; empty if none.
 fn transactions_warning(manifest: &Manifest) -> String {
     let all = manifest.topics.iter().flat_map(|topics| &topics.partitions);
-    let later = all.filter(|one| one.has_later_commits);
-    let names: BTreeSet<&str> = later.map(|one| &*one.topic).collect();
+    let later = all.filter(|partition| partition.has_later_commits);
+    let names: BTreeSet<&str> = later.map(|partition| &*partition.topic).collect();
     if names.is_empty() {
         return String::new();
     }
@@ -203,7 +206,11 @@ fn topics_of(manifest: &Manifest) -> String {
     let Some(topics) = &manifest.topics else {
         return "none".to_owned();
     };
-    let bytes = topics.partitions.iter().map(|one| one.bytes).sum();
+    let bytes = topics
+        .partitions
+        .iter()
+        .map(|partition| partition.bytes)
+        .sum();
     let text = format!(
         "{} ({})",
         names(&topics.partitions).len(),

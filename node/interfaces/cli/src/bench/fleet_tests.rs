@@ -55,7 +55,7 @@ async fn all_phases_are_measured_and_cleaned_up() {
     let all = lines(&terminal.run(line).await);
     let counts: Vec<_> = all
         .iter()
-        .map(|one| one["count"].as_u64().unwrap())
+        .map(|line| line["count"].as_u64().unwrap())
         .collect();
     assert_eq!(counts[0], 5, "{all:?}");
     assert!(
@@ -64,20 +64,20 @@ async fn all_phases_are_measured_and_cleaned_up() {
     );
     assert_eq!(counts[2..6], [20, 20, 12, 12], "{all:?}");
     assert_eq!(counts[6..12], [6; 6], "{all:?}");
-    assert!(all.iter().all(|one| one["errors"] == 0), "{all:?}");
+    assert!(all.iter().all(|line| line["errors"] == 0), "{all:?}");
     assert!(all[4]["p50_ms"].as_f64().unwrap() > 0.0);
     assert_eq!(left(&handle).await, (0, 0, 0));
 
     let requests =
         "bench fleet --workers 1 --tasks 1 --services 6 --replicas 0 --duration 1s --output json";
     let requests = lines(&terminal.run(requests).await);
-    let whats: Vec<_> = requests[4..7].iter().map(|one| &one["what"]).collect();
+    let whats: Vec<_> = requests[4..7].iter().map(|line| &line["what"]).collect();
     assert_eq!(
         whats,
         ["services created", "services updated", "services removed"]
     );
     assert!(
-        requests[4..7].iter().all(|one| one["count"] == 6),
+        requests[4..7].iter().all(|line| line["count"] == 6),
         "{requests:?}"
     );
     assert_eq!(left(&handle).await, (0, 0, 0));

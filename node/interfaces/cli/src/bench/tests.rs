@@ -61,19 +61,21 @@ async fn closed_loop_counts_responses() {
     let asked = fake.requests.lock().unwrap();
     let puts: Vec<_> = asked
         .iter()
-        .filter(|one| one.line.starts_with("PUT"))
+        .filter(|request| request.line.starts_with("PUT"))
         .collect();
     assert!(puts[0].line.starts_with("PUT /v1/kv/bench/00000000"));
     assert_eq!(puts[0].body.len(), 256);
     assert_ne!(puts[0].body, puts[20].body, "values differ");
-    let filled: std::collections::BTreeSet<_> =
-        puts[..10].iter().map(|one| one.line.clone()).collect();
+    let filled: std::collections::BTreeSet<_> = puts[..10]
+        .iter()
+        .map(|request| request.line.clone())
+        .collect();
     assert_eq!(filled.len(), 10, "every key is written before the reads");
     assert!(
         asked
             .iter()
-            .any(|one| one.line.starts_with("GET /v1/kv/bench/")
-                && one.line.ends_with("?consistency=linearizable"))
+            .any(|request| request.line.starts_with("GET /v1/kv/bench/")
+                && request.line.ends_with("?consistency=linearizable"))
     );
 }
 

@@ -43,12 +43,12 @@ pub(crate) async fn run(
     let (cluster, members) = remote.members().await.unwrap_or_default();
     let mut managers: Vec<(String, String)> = members
         .iter()
-        .map(|one| (table::field(one, "name"), table::field(one, "http")))
+        .map(|member| (table::field(member, "name"), table::field(member, "http")))
         .collect();
     if managers.is_empty() {
         let endpoints = remote.endpoints.iter();
         managers = endpoints
-            .map(|one| (one.replace(':', "-"), one.clone()))
+            .map(|endpoint| (endpoint.replace(':', "-"), endpoint.clone()))
             .collect();
     }
     let mut asked: Vec<(String, String, ClientRequest)> = Vec::new();

@@ -42,8 +42,12 @@ struct MemberHealth {
 impl MemberHealth {
     /// The conditions of this manager itself.
     fn conditions(&self) -> impl Iterator<Item = &HealthCondition> {
-        let all = self.found.health.iter().flat_map(|one| &one.conditions);
-        all.filter(|one| one.kind.info().subject.is_own())
+        let all = self
+            .found
+            .health
+            .iter()
+            .flat_map(|health| &health.conditions);
+        all.filter(|condition| condition.kind.info().subject.is_own())
     }
 
     fn status(&self) -> &'static str {
@@ -105,10 +109,10 @@ async fn check_all(remote: &Remote) -> Findings {
     };
     let (cluster, members) = listed.unwrap_or_default();
     let asked: Vec<(String, Value)> = if members.is_empty() {
-        let unknown = |one: &String| (one.clone(), Value::Null);
+        let unknown = |endpoint: &String| (endpoint.clone(), Value::Null);
         remote.endpoints.iter().map(unknown).collect()
     } else {
-        let known = |one: &Value| (table::field(one, "http"), one.clone());
+        let known = |member: &Value| (table::field(member, "http"), member.clone());
         members.iter().map(known).collect()
     };
     let checks = asked
@@ -120,26 +124,29 @@ async fn check_all(remote: &Remote) -> Findings {
         read_fleet(&patient, &cluster),
         read_conditions(&patient, &cluster, leader.as_ref()),
     );
-    let found: Vec<ManagerHealth> = checked.iter().map(|one| one.found.clone()).collect();
+    let found: Vec<ManagerHealth> = checked.iter().map(|member| member.found.clone()).collect();
     let mut problems = conditions::of_managers(&found);
     // Without the right to read names, the newest manager tells how many objects have problems.
-    let answers = found.iter().filter_map(|one| one.health.as_ref());
+    let answers = found.iter().filter_map(|manager| manager.health.as_ref());
     let newest = answers.max_by_key(|health| health.applied_index);
     let of_cluster = of_cluster.or_else(|| Some(newest?.conditions.clone()));
-    let is_of_cluster = |one: &HealthCondition| {
+    let is_of_cluster = |condition: &HealthCondition| {
         let is_probed = matches!(
-            one.kind,
+            condition.kind,
             ConditionKind::ManagerUnreachable | ConditionKind::ManagerBehind
         );
-        !is_probed && !one.kind.info().subject.is_own()
+        !is_probed && !condition.kind.info().subject.is_own()
     };
     problems.extend(of_cluster.into_iter().flatten().filter(is_of_cluster));
-    problems.sort_by_key(|one| one.kind);
+    problems.sort_by_key(|condition| condition.kind);
     let leader = leader.map(|leader| table::field(&leader, "name"));
     let is_led = leader.is_some() || refusal.is_some();
     let well = is_led && conditions::status_of(&problems) == HealthStatus::Healthy;
-    let is_removed = |one: &MemberHealth| {
-        !one.member.is_null() && one.conditions().any(|one| one.message == REMOVED)
+    let is_removed = |member: &MemberHealth| {
+        !member.member.is_null()
+            && member
+                .conditions()
+                .any(|condition| condition.message == REMOVED)
     };
     Findings {
         page: report(&checked, &fleet, &problems, (leader, refusal), well),
@@ -243,14 +250,16 @@ fn report(
     (leader, refusal): (Option<String>, Option<String>),
     well: bool,
 ) -> CommandOutput {
-    let disks = checked.iter().filter_map(|one| Some((one, one.disk()?)));
+    let disks = checked
+        .iter()
+        .filter_map(|member| Some((member, member.disk()?)));
     let fullest = disks.max_by_key(|(_, disk)| disk.used_percent());
     let mut rows = match refusal {
         Some(_) => Vec::new(),
         None => vec![("raft", quorum(checked, leader.as_deref()))],
     };
-    if let Some((one, disk)) = fullest {
-        let name = table::field(&one.member, "name");
+    if let Some((member, disk)) = fullest {
+        let name = table::field(&member.member, "name");
         rows.push(("disks", format!("{}, fullest: {name}", describe_disk(disk))));
     }
     match fleet {
@@ -264,21 +273,21 @@ fn report(
         }
         Err(reason) => rows.push(("workers", format!("unknown: {reason}"))),
     }
-    let members = checked.iter().map(|one| {
+    let members = checked.iter().map(|member| {
         vec![
-            table::field(&one.member, "name"),
-            table::field(&one.member, "role"),
-            one.status().to_owned(),
-            one.disk().map_or("-".to_owned(), describe_disk),
-            one.http.clone(),
+            table::field(&member.member, "name"),
+            table::field(&member.member, "role"),
+            member.status().to_owned(),
+            member.disk().map_or("-".to_owned(), describe_disk),
+            member.http.clone(),
         ]
     });
     let members = table::table(&["name", "role", "status", "disk", "http"], members);
     let mut text = format!("{}\n{members}\n", table::pairs(&rows));
-    for kind in problems.chunk_by(|one, other| one.kind == other.kind) {
+    for kind in problems.chunk_by(|problem, other| problem.kind == other.kind) {
         let listed = &kind[..kind.len().min(PROBLEMS_MAX)];
-        for alike in listed.chunk_by(|one, other| one.next == other.next) {
-            text.extend(alike.iter().map(|one| format!("{}\n", one.message)));
+        for alike in listed.chunk_by(|problem, other| problem.next == other.next) {
+            text.extend(alike.iter().map(|problem| format!("{}\n", problem.message)));
             text += &format!("    {}\n", alike[0].next);
         }
         if kind.len() > listed.len() {
@@ -298,14 +307,14 @@ fn report(
     text += &format!("{headline}\n");
     let members: Vec<Value> = checked
         .iter()
-        .map(|one| {
+        .map(|member| {
             json!({
-                "name": one.member.get("name"),
-                "id": one.member.get("id"),
-                "role": one.member.get("role"),
-                "http": one.http,
-                "status": one.status(),
-                "health": one.found.health,
+                "name": member.member.get("name"),
+                "id": member.member.get("id"),
+                "role": member.member.get("role"),
+                "http": member.http,
+                "status": member.status(),
+                "health": member.found.health,
             })
         })
         .collect();
@@ -321,9 +330,9 @@ fn report(
 
 /// Whether a majority of the voters responds.
 fn quorum(checked: &[MemberHealth], leader: Option<&str>) -> String {
-    let is_voter = |one: &&MemberHealth| table::field(&one.member, "role") != "learner";
+    let is_voter = |member: &&MemberHealth| table::field(&member.member, "role") != "learner";
     let voters: Vec<_> = checked.iter().filter(is_voter).collect();
-    let alive = voters.iter().filter(|one| one.found.health.is_some());
+    let alive = voters.iter().filter(|voter| voter.found.health.is_some());
     let (alive, all) = (alive.count(), voters.len());
     let word = match (alive * 2 > all, leader) {
         (true, Some(_)) => "quorum OK",

@@ -131,21 +131,21 @@ fn creation_text(created: &Value) -> String {
 }
 
 fn listing(members: &[Value]) -> String {
-    let row = |one: &Value| {
-        let active = match one.get("active").and_then(Value::as_bool) {
+    let row = |member: &Value| {
+        let active = match member.get("active").and_then(Value::as_bool) {
             Some(true) => "yes",
             Some(false) => "no",
             None => "-",
         };
         vec![
-            table::field(one, "id"),
-            table::field(one, "name"),
-            table::field(one, "role"),
-            table::field(one, "replication_lag"),
+            table::field(member, "id"),
+            table::field(member, "name"),
+            table::field(member, "role"),
+            table::field(member, "replication_lag"),
             active.to_owned(),
-            crate::table::release(one.get("release")),
-            table::field(one, "http"),
-            table::field(one, "peer"),
+            crate::table::release(member.get("release")),
+            table::field(member, "http"),
+            table::field(member, "peer"),
         ]
     };
     table::table(

@@ -58,11 +58,14 @@ impl Network {
         let mut remote = remote.clone();
         remote.timeout = ANSWER_TIMEOUT_MIN.max(remote.timeout / 2);
         let mut found = remote.endpoints.clone();
-        found.extend(cluster.members.iter().map(|one| one.http.clone()));
+        found.extend(cluster.members.iter().map(|member| member.http.clone()));
         let (mut asked, mut pending) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut answers, mut failure) = (BTreeMap::new(), None);
         loop {
-            for address in found.drain(..).filter(|one| asked.insert(one.clone())) {
+            for address in found
+                .drain(..)
+                .filter(|address| asked.insert(address.clone()))
+            {
                 let (remote, call) = (remote.clone(), Call::<ShowLinks>::new());
                 pending.push(async move { remote.send_at(&address, call).await });
             }
@@ -71,7 +74,7 @@ impl Network {
             };
             match answer.and_then(client::remote::decode::<LinksAnswer>) {
                 Ok(answer) if answer.cluster_id == cluster.cluster_id => {
-                    found.extend(answer.members.iter().map(|one| one.http.clone()));
+                    found.extend(answer.members.iter().map(|member| member.http.clone()));
                     answers.insert(answer.id, answer);
                 }
                 Ok(_) => {} // A node of another cluster uses the address now.
@@ -85,7 +88,7 @@ impl Network {
     }
 
     fn new(answers: BTreeMap<NodeId, LinksAnswer>) -> Option<Network> {
-        let newest = answers.values().max_by_key(|one| one.applied_index)?;
+        let newest = answers.values().max_by_key(|answer| answer.applied_index)?;
         let members = newest.members.clone();
         Some(Network { members, answers })
     }
@@ -93,7 +96,7 @@ impl Network {
     /// What `from` reports about `to`; none if nothing.
     fn link(&self, from: NodeId, to: NodeId) -> Option<&MemberLink> {
         let mut links = self.answers.get(&from)?.members.iter();
-        links.find(|one| one.id == to)
+        links.find(|link| link.id == to)
     }
 
     fn reaches(&self, from: NodeId, to: NodeId) -> Option<bool> {
@@ -101,23 +104,25 @@ impl Network {
     }
 
     /// Raft needs both directions. One that is unknown counts as the other one.
-    fn is_linked(&self, one: NodeId, other: NodeId) -> bool {
-        let both = [self.reaches(one, other), self.reaches(other, one)];
-        one == other || both.contains(&Some(true)) && !both.contains(&Some(false))
+    fn is_linked(&self, node: NodeId, other: NodeId) -> bool {
+        let both = [self.reaches(node, other), self.reaches(other, node)];
+        node == other || both.contains(&Some(true)) && !both.contains(&Some(false))
     }
 
     /// The sides, and the members about which nothing is known.
     fn groups(&self) -> (Vec<Vec<&MemberLink>>, Vec<&MemberLink>) {
         let (mut rest, mut groups) = (Vec::from_iter(&self.members), Vec::new());
-        let has_answered = |one: &&MemberLink| self.answers.contains_key(&one.id);
+        let has_answered = |member: &&MemberLink| self.answers.contains_key(&member.id);
         while let Some(first) = rest.iter().position(has_answered) {
             let mut group = vec![rest.remove(first)];
-            while let Some(next) = (rest.iter())
-                .position(|one| group.iter().any(|other| self.is_linked(one.id, other.id)))
-            {
+            while let Some(next) = (rest.iter()).position(|member| {
+                group
+                    .iter()
+                    .any(|other| self.is_linked(member.id, other.id))
+            }) {
                 group.push(rest.remove(next));
             }
-            group.sort_by_key(|one| one.id);
+            group.sort_by_key(|member| member.id);
             groups.push(group);
         }
         (groups, rest)
@@ -126,7 +131,7 @@ impl Network {
     /// For each worker, the manager that it has called last, if that was recently.
     fn workers(&self) -> BTreeMap<&str, Option<(u64, NodeId)>> {
         let mut workers: BTreeMap<&str, Option<(u64, NodeId)>> = BTreeMap::new();
-        for worker in self.answers.values().flat_map(|one| &one.workers) {
+        for worker in self.answers.values().flat_map(|answer| &answer.workers) {
             let call = worker.silent_ms.zip(worker.manager);
             let call = call.filter(|(silent_ms, _)| *silent_ms <= WORKER_SILENCE_MS_MAX);
             let last = workers.entry(&worker.name).or_default();
@@ -140,19 +145,21 @@ impl Network {
     }
 
     fn side(&self, group: &[&MemberLink]) -> Side {
-        let can_lead = |one: &&MemberLink| {
+        let can_lead = |member: &&MemberLink| {
             let linked = self.members.iter();
-            let linked = linked.filter(|other| self.is_linked(one.id, other.id));
-            one.is_voter && self.is_majority(count_voters(linked))
+            let linked = linked.filter(|other| self.is_linked(member.id, other.id));
+            member.is_voter && self.is_majority(count_voters(linked))
         };
-        let leader = |one: &&MemberLink| {
-            let answer = self.answers.get(&one.id)?;
-            (answer.role == Role::Leader).then(|| (one.name.clone(), answer.term.0))
+        let leader = |member: &&MemberLink| {
+            let answer = self.answers.get(&member.id)?;
+            (answer.role == Role::Leader).then(|| (member.name.clone(), answer.term.0))
         };
         let mut workers = self.workers();
-        workers.retain(|_, last| last.is_some_and(|(_, id)| group.iter().any(|one| one.id == id)));
+        workers.retain(|_, last| {
+            last.is_some_and(|(_, id)| group.iter().any(|member| member.id == id))
+        });
         Side {
-            managers: group.iter().map(|one| one.name.clone()).collect(),
+            managers: group.iter().map(|member| member.name.clone()).collect(),
             voters: count_voters(group.iter().copied()),
             has_majority: group.iter().any(can_lead),
             leaders: group.iter().filter_map(leader).collect(),
@@ -162,11 +169,14 @@ impl Network {
 
     /// Links that fail within a side, or in one direction only.
     fn broken_links(&self, groups: &[Vec<&MemberLink>]) -> Vec<String> {
-        let group_of = |id| (groups.iter()).position(|all| all.iter().any(|one| one.id == id));
+        let group_of =
+            |id| (groups.iter()).position(|all| all.iter().any(|member| member.id == id));
         let mut found = Vec::new();
         for from in &self.members {
             for to in &self.members {
-                let error = self.link(from.id, to.id).and_then(|one| one.error.as_ref());
+                let error = self
+                    .link(from.id, to.id)
+                    .and_then(|link| link.error.as_ref());
                 let is_one_way = self.reaches(to.id, from.id) == Some(true);
                 if let Some(error) = error
                     && (is_one_way || group_of(from.id) == group_of(to.id))
@@ -182,14 +192,16 @@ impl Network {
         let names: Vec<String> = self
             .members
             .iter()
-            .map(|one| format!("to {}", one.name))
+            .map(|member| format!("to {}", member.name))
             .collect();
         let mut heading = vec!["from", "role", "term"];
         heading.extend(names.iter().map(String::as_str));
         let rows = self.members.iter().map(|from| {
             let own = self.answers.get(&from.id);
-            let role = own.map_or("?".to_owned(), |one| table::field(&json!(one), "role"));
-            let term = own.map_or("?".to_owned(), |one| one.term.to_string());
+            let role = own.map_or("?".to_owned(), |answer| {
+                table::field(&json!(answer), "role")
+            });
+            let term = own.map_or("?".to_owned(), |answer| answer.term.to_string());
             let cell = |to: &MemberLink| match self.reaches(from.id, to.id) {
                 _ if from.id == to.id => "-",
                 Some(true) => "yes",
@@ -205,10 +217,10 @@ impl Network {
 
     fn problems(&self, sides: &[Side], unknown: &[&MemberLink]) -> Vec<String> {
         let mut problems = leader_problems(sides);
-        let is_unasked = |one: &&MemberLink| !self.answers.contains_key(&one.id);
-        for one in self.members.iter().filter(is_unasked) {
-            let (name, http) = (&one.name, &one.http);
-            problems.push(if unknown.iter().any(|other| other.id == one.id) {
+        let is_unasked = |member: &&MemberLink| !self.answers.contains_key(&member.id);
+        for member in self.members.iter().filter(is_unasked) {
+            let (name, http) = (&member.name, &member.http);
+            problems.push(if unknown.iter().any(|other| other.id == member.id) {
                 format!("nobody reaches {name}: it is down, or on another side")
             } else {
                 format!("{name} cannot be asked at {http}, but other managers reach it")
@@ -266,10 +278,10 @@ impl Network {
         } else {
             Exit::CheckFailed
         };
-        let managers = self.members.iter().map(|one| {
-            let own = self.answers.get(&one.id);
+        let managers = self.members.iter().map(|member| {
+            let own = self.answers.get(&member.id);
             json!({
-                "id": one.id, "name": one.name, "role": own.map(|own| own.role),
+                "id": member.id, "name": member.name, "role": own.map(|own| own.role),
                 "term": own.map(|own| own.term), "links": own.map(|own| &own.members),
             })
         });
@@ -301,7 +313,7 @@ fn leader_problems(sides: &[Side]) -> Vec<String> {
 }
 
 fn count_voters<'a>(members: impl IntoIterator<Item = &'a MemberLink>) -> usize {
-    members.into_iter().filter(|one| one.is_voter).count()
+    members.into_iter().filter(|member| member.is_voter).count()
 }
 
 fn listed(names: &[String]) -> String {
@@ -338,7 +350,7 @@ mod tests {
                 manager: Some(NodeId(id)),
                 silent_ms: [(id, 100), (id - 1, 5_000)]
                     .iter()
-                    .find_map(|(one, ms)| (*one == of).then_some(*ms)),
+                    .find_map(|(manager, ms)| (*manager == of).then_some(*ms)),
             };
             let answer = LinksAnswer {
                 cluster_id: ClusterId(1),

@@ -77,7 +77,7 @@ async fn settings(verb: Repair, remote: &Remote) -> Result<Option<RepairSettings
 
 /// The name of a spare, and why it cannot be used.
 fn spare(id: NodeId, members: &[Value]) -> String {
-    let Some(member) = members.iter().find(|one| one["id"] == id.0) else {
+    let Some(member) = members.iter().find(|member| member["id"] == id.0) else {
         return format!("{id} (no member any more)");
     };
     let name = table::field(member, "name");

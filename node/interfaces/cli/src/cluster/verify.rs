@@ -26,7 +26,7 @@ fn report(state: &Comparison, partitions: &[Comparison]) -> (CommandOutput, Exit
     let count = |result| {
         partitions
             .iter()
-            .filter(|one| one.result() == result)
+            .filter(|partition| partition.result() == result)
             .count()
     };
     let (managers, index) = (state.hashes.len(), state.index.unwrap_or_default());
@@ -34,10 +34,12 @@ fn report(state: &Comparison, partitions: &[Comparison]) -> (CommandOutput, Exit
     let summary = format!("{}; {managers} at entry {index}", state.result());
     let mut rows = vec![("state", summary)];
     if !partitions.is_empty() {
-        let counts = ["equal", "different", "not verified"].map(|one| (count(one), one));
+        let counts = ["equal", "different", "not verified"].map(|word| (count(word), word));
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         let counts: Vec<String> = counts.map(|(n, word)| format!("{n} {word}")).collect();
-        let ranges = partitions.iter().filter_map(|one| one.offsets.as_ref());
+        let ranges = partitions
+            .iter()
+            .filter_map(|partition| partition.offsets.as_ref());
         let offsets: i64 = ranges.map(|range| range.end - range.start).sum();
         rows.push(("partitions", counts.join(", ")));
         rows.push(("offsets read", offsets.to_string()));

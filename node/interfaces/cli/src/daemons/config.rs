@@ -30,7 +30,7 @@ pub async fn serve(server: &Server, context: &Context) -> Result<Exit, Error> {
     }
     let loaded = load(&sources(settings, context)?).map_err(|found| invalid_config(&found))?;
     let found = loaded.config.validate();
-    if found.iter().any(|one| one.level == Level::Error) {
+    if found.iter().any(|finding| finding.level == Level::Error) {
         return Err(invalid_config(&found));
     }
     for warning in &found {
@@ -50,7 +50,7 @@ pub(crate) fn of_file(file: Option<String>, context: &Context) -> Result<BaseCon
     };
     let loaded = load(&sources(&settings, context)?).map_err(|found| invalid_config(&found))?;
     let found = loaded.config.validate();
-    if found.iter().any(|one| one.level == Level::Error) {
+    if found.iter().any(|finding| finding.level == Level::Error) {
         Err(invalid_config(&found))
     } else {
         Ok(loaded.config)
@@ -126,8 +126,11 @@ fn flags(settings: &Settings) -> Result<Vec<(String, String, String)>, Error> {
 
 /// One error for all findings of an invalid configuration.
 fn invalid_config(found: &[Finding]) -> Error {
-    let count = found.iter().filter(|one| one.level == Level::Error).count();
-    let indented = |one: &Finding| format!("  {}", one.to_string().replace('\n', "\n  "));
+    let count = found
+        .iter()
+        .filter(|finding| finding.level == Level::Error)
+        .count();
+    let indented = |finding: &Finding| format!("  {}", finding.to_string().replace('\n', "\n  "));
     let lines: Vec<String> = found.iter().map(indented).collect();
     let plural = if count == 1 { "error" } else { "errors" };
     Error::usage(
@@ -144,9 +147,14 @@ fn check(settings: &Settings, output: Output, context: &Context) -> Result<Exit,
         Ok(loaded) => loaded.config.validate(),
         Err(found) => found,
     };
-    let count = |level| found.iter().filter(|one| one.level == level).count();
+    let count = |level| {
+        found
+            .iter()
+            .filter(|finding| finding.level == level)
+            .count()
+    };
     let (errors, warnings) = (count(Level::Error), count(Level::Warning));
-    let mut text: String = found.iter().map(|one| format!("{one}\n")).collect();
+    let mut text: String = found.iter().map(|finding| format!("{finding}\n")).collect();
     text += &format!("{errors} errors, {warnings} warnings\n");
     if found.is_empty() {
         text = "the configuration is valid\n".to_owned();
@@ -171,8 +179,8 @@ fn settings_table(loaded: &Loaded) -> CommandOutput {
     let json: serde_json::Map<String, Value> = rows
         .iter()
         .map(|(key, value, origin)| {
-            let one = json!({ "value": value, "from": origin.to_string() });
-            ((*key).to_owned(), one)
+            let setting = json!({ "value": value, "from": origin.to_string() });
+            ((*key).to_owned(), setting)
         })
         .collect();
     let rows = rows

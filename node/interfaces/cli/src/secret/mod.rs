@@ -86,40 +86,40 @@ fn value(source: &Source, context: &Context) -> Result<Plaintext, Error> {
 }
 
 fn listing(secrets: &[SecretInfo]) -> String {
-    let rows = secrets.iter().map(|one| {
+    let rows = secrets.iter().map(|secret| {
         vec![
-            one.name.clone(),
-            one.version.to_string(),
-            one.bytes.to_string(),
-            table::time(one.updated_ms),
-            or_dash(one.services.join(", ")),
-            state(one).to_owned(),
+            secret.name.clone(),
+            secret.version.to_string(),
+            secret.bytes.to_string(),
+            table::time(secret.updated_ms),
+            or_dash(secret.services.join(", ")),
+            state(secret).to_owned(),
         ]
     });
     let header = ["name", "version", "bytes", "updated", "services", "state"];
     table::table(&header, rows)
 }
 
-fn details(one: &SecretInfo) -> String {
-    let tasks = one.tasks.iter();
+fn details(secret: &SecretInfo) -> String {
+    let tasks = secret.tasks.iter();
     let tasks: Vec<String> = tasks
         .map(|user| format!("{} (version {})", user.task, user.version))
         .collect();
     let rows = [
-        ("name", one.name.clone()),
-        ("version", one.version.to_string()),
-        ("bytes", one.bytes.to_string()),
-        ("created", table::time(one.created_ms)),
-        ("updated", table::time(one.updated_ms)),
-        ("services", or_dash(one.services.join(", "))),
+        ("name", secret.name.clone()),
+        ("version", secret.version.to_string()),
+        ("bytes", secret.bytes.to_string()),
+        ("created", table::time(secret.created_ms)),
+        ("updated", table::time(secret.updated_ms)),
+        ("services", or_dash(secret.services.join(", "))),
         ("tasks", or_dash(tasks.join(", "))),
-        ("state", state(one).to_owned()),
+        ("state", state(secret).to_owned()),
     ];
     table::pairs(&rows)
 }
 
-fn state(one: &SecretInfo) -> &'static str {
-    if one.readable {
+fn state(secret: &SecretInfo) -> &'static str {
+    if secret.readable {
         "ok"
     } else {
         "unreadable: set it again with `secret update`"

@@ -24,19 +24,19 @@ pub(crate) async fn explain(options: &Explain, remote: &Remote) -> Result<Comman
     if !answer.roots.is_empty() {
         text += crate::traffic::ROOTS_CAVEAT;
     }
-    for one in &answer.tasks {
-        let task = &one.task;
-        if task.state.is_end() && !options.all && !one.is_latest(&answer) {
+    for explained in &answer.tasks {
+        let task = &explained.task;
+        if task.state.is_end() && !options.all && !explained.is_latest(&answer) {
             continue;
         }
         text += &format!(
             "\n{}.{} (task {}): {}\n",
-            task.service, task.slot, task.id, one.reason
+            task.service, task.slot, task.id, explained.reason
         );
-        for node in &one.nodes {
+        for node in &explained.nodes {
             text += &format!("  {}: {}\n", node.node, node.reason);
         }
-        text += &event_lines(&one.events, options.all);
+        text += &event_lines(&explained.events, options.all);
     }
     if answer.left_out > 0 {
         text += &format!("\n{} more tasks not shown\n", answer.left_out);

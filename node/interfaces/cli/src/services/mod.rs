@@ -581,14 +581,14 @@ pub(crate) async fn show(name: &str, remote: &Remote) -> Result<ServiceInfo, Err
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.list(Call::<ListServices>::new()).await?;
-    let rows = answer.services.iter().map(|one| {
+    let rows = answer.services.iter().map(|service| {
         vec![
-            one.name.clone(),
-            mode(one.spec.mode).to_owned(),
-            format!("{}/{}", one.running_tasks, one.desired_tasks),
-            one.version.to_string(),
-            state_text(one).to_owned(),
-            image_and_command(&one.spec),
+            service.name.clone(),
+            mode(service.spec.mode).to_owned(),
+            format!("{}/{}", service.running_tasks, service.desired_tasks),
+            service.version.to_string(),
+            state_text(service).to_owned(),
+            image_and_command(&service.spec),
         ]
     });
     let heading = [
@@ -610,14 +610,14 @@ fn mode(mode: Mode) -> &'static str {
     }
 }
 
-fn state_text(one: &ServiceInfo) -> &'static str {
-    match one.rollout.phase {
-        _ if one.removing => "removing",
-        _ if one.rebalancing => "rebalancing",
-        _ if one.spec.schedule.is_some() => "scheduled",
-        _ if one.converged => "converged",
+fn state_text(service: &ServiceInfo) -> &'static str {
+    match service.rollout.phase {
+        _ if service.removing => "removing",
+        _ if service.rebalancing => "rebalancing",
+        _ if service.spec.schedule.is_some() => "scheduled",
+        _ if service.converged => "converged",
         Phase::Running | Phase::Paused | Phase::RollingBack => {
-            phase(one.rollout.phase).unwrap_or("converging")
+            phase(service.rollout.phase).unwrap_or("converging")
         }
         _ => "converging",
     }
@@ -638,46 +638,47 @@ fn image_and_command(spec: &Spec) -> String {
 
 async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.call(of::<ShowService>(name)).await?;
-    let one = answer.service;
-    let states: Vec<String> = one
+    let service = answer.service;
+    let states: Vec<String> = service
         .tasks_by_state
         .iter()
         .map(|(state, n)| format!("{n} {state}"))
         .collect();
     let mut rows = vec![
-        ("name", one.name.clone()),
-        ("id", one.id.to_string()),
-        ("version", one.version.to_string()),
-        ("state", state_text(&one).to_owned()),
+        ("name", service.name.clone()),
+        ("id", service.id.to_string()),
+        ("version", service.version.to_string()),
+        ("state", state_text(&service).to_owned()),
         (
             "running",
-            format!("{} of {}", one.running_tasks, one.desired_tasks),
+            format!("{} of {}", service.running_tasks, service.desired_tasks),
         ),
         ("tasks", states.join(", ")),
         (
             "rollout",
-            phase(one.rollout.phase).unwrap_or("-").to_owned(),
+            phase(service.rollout.phase).unwrap_or("-").to_owned(),
         ),
-        ("failures", one.rollout.failures.to_string()),
-        ("created", table::time(one.created_ms)),
-        ("updated", table::time(one.updated_ms)),
+        ("failures", service.rollout.failures.to_string()),
+        ("created", table::time(service.created_ms)),
+        ("updated", table::time(service.updated_ms)),
     ];
-    if let Some(schedule) = &one.spec.schedule {
+    if let Some(schedule) = &service.spec.schedule {
         let schedule = service::schedule::Schedule::parse(schedule).ok();
         let next_ms = schedule.and_then(|schedule| schedule.next_ms(remote.clock.wall_ms()));
         rows.extend(next_ms.map(|at_ms| ("next run", table::time(at_ms))));
     }
-    if let Some(share) = one.admitted {
+    if let Some(share) = service.admitted {
         rows.push(("calls let in", format!("{} %", share.percent)));
     }
-    if one.versions.len() > 1 {
-        let versions: Vec<String> = one.versions.iter().map(u64::to_string).collect();
+    if service.versions.len() > 1 {
+        let versions: Vec<String> = service.versions.iter().map(u64::to_string).collect();
         rows.push(("kept versions", versions.join(", ")));
     }
-    if let Some(version) = one.previous_version {
+    if let Some(version) = service.previous_version {
         rows.push(("rollback to", format!("version {version}")));
     }
-    let spec = toml::to_string(&one.spec).map_err(|error| Error::local(error.to_string(), ""))?;
+    let spec =
+        toml::to_string(&service.spec).map_err(|error| Error::local(error.to_string(), ""))?;
     let text = format!("{}\n{spec}", table::pairs(&rows));
     Ok(CommandOutput { json, text })
 }

@@ -704,7 +704,9 @@ async fn secret_value_is_read_from_its_source_and_never_printed() {
     let spec: Spec =
         serde_json::from_value(body(fake.requests.lock().unwrap().last().unwrap())).unwrap();
     let secrets = spec.secrets.iter();
-    let secrets: Vec<_> = secrets.map(|one| (&*one.secret, &*one.target)).collect();
+    let secrets: Vec<_> = secrets
+        .map(|mount| (&*mount.secret, &*mount.target))
+        .collect();
     assert_eq!(secrets, [("db", "db"), ("key", "tls.key")]);
 }
 

@@ -77,27 +77,30 @@ pub(crate) async fn run(
 
 /// The busiest first.
 fn rows(before: &[TaskUsage], after: &[TaskUsage], by: Grouping) -> Vec<Row> {
-    let before: BTreeMap<_, _> = before.iter().map(|one| (one.task, one)).collect();
+    let before: BTreeMap<_, _> = before.iter().map(|usage| (usage.task, usage)).collect();
     let mut rows: BTreeMap<_, Row> = BTreeMap::new();
-    for one in after {
+    for usage in after {
         let (name, task) = match by {
-            Grouping::Task => (format!("{}.{}", one.service, one.slot), Some(one.task)),
-            Grouping::Service => (one.service.clone(), None),
-            Grouping::Node => (one.node.clone(), None),
+            Grouping::Task => (
+                format!("{}.{}", usage.service, usage.slot),
+                Some(usage.task),
+            ),
+            Grouping::Service => (usage.service.clone(), None),
+            Grouping::Node => (usage.node.clone(), None),
         };
-        let first = before.get(&one.task).unwrap_or(&one);
-        let used_us = one
+        let first = before.get(&usage.task).unwrap_or(&usage);
+        let used_us = usage
             .cpu_ms
             .saturating_sub(first.cpu_ms)
             .saturating_mul(1_000);
-        let cpu_milli = used_us.checked_div(one.measured_ms.saturating_sub(first.measured_ms));
+        let cpu_milli = used_us.checked_div(usage.measured_ms.saturating_sub(first.measured_ms));
         let row = rows.entry((name.clone(), task)).or_default();
         row.name = name;
-        row.nodes.insert(one.node.clone());
+        row.nodes.insert(usage.node.clone());
         row.tasks += 1;
         row.cpu_milli = row.cpu_milli.saturating_add(cpu_milli.unwrap_or(0));
-        row.memory_bytes = row.memory_bytes.saturating_add(one.memory_bytes);
-        row.processes = row.processes.saturating_add(one.processes);
+        row.memory_bytes = row.memory_bytes.saturating_add(usage.memory_bytes);
+        row.processes = row.processes.saturating_add(usage.processes);
     }
     let mut rows = Vec::from_iter(rows.into_values());
     rows.sort_by_key(|row| Reverse(row.cpu_milli));

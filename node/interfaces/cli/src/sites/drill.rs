@@ -98,7 +98,7 @@ fn parse(path: &str, file: &[u8]) -> Result<Vec<Record>, Error> {
     let records = serde_json::Deserializer::from_slice(file).into_iter::<Record>();
     let records = records.collect::<Result<Vec<_>, _>>();
     let records = records.map_err(|error| error.to_string()).and_then(|all| {
-        let has_times = all.iter().all(|one| one.time_ms > 0);
+        let has_times = all.iter().all(|record| record.time_ms > 0);
         has_times
             .then_some(all)
             .ok_or("a line has no time".to_owned())
@@ -146,9 +146,9 @@ fn report(records: &[Record], month: Option<&str>) -> (CommandOutput, bool) {
     }
     let (mut rows, mut json) = (Vec::new(), Vec::new());
     for (month, all) in months {
-        let failed = all.iter().filter(|one| !one.passed).count();
-        let rto_ms = all.iter().filter_map(|one| one.rto_ms).max();
-        let rpo_ms = all.iter().filter_map(|one| one.rpo_ms).max();
+        let failed = all.iter().filter(|record| !record.passed).count();
+        let rto_ms = all.iter().filter_map(|record| record.rto_ms).max();
+        let rpo_ms = all.iter().filter_map(|record| record.rpo_ms).max();
         json.push(json!({
             "month": month, "drills": all.len(), "failed": failed,
             "rto_ms_max": rto_ms, "rpo_ms_max": rpo_ms,
@@ -162,15 +162,15 @@ fn report(records: &[Record], month: Option<&str>) -> (CommandOutput, bool) {
 }
 
 fn list(month: &str, records: &[&Record]) -> (CommandOutput, bool) {
-    let rows = records.iter().map(|one| {
-        let failed = one.checks.iter().filter(|check| check.failure.is_some());
+    let rows = records.iter().map(|record| {
+        let failed = record.checks.iter().filter(|check| check.failure.is_some());
         let failed: Vec<&str> = failed.map(|check| check.name.as_str()).collect();
         vec![
-            table::time(one.time_ms),
-            one.site.clone(),
-            seconds(one.rto_ms),
-            seconds(one.rpo_ms),
-            word(one.passed).to_owned(),
+            table::time(record.time_ms),
+            record.site.clone(),
+            seconds(record.rto_ms),
+            seconds(record.rpo_ms),
+            word(record.passed).to_owned(),
             failed.join(", "),
         ]
     });
@@ -209,7 +209,7 @@ mod tests {
             "month": "2026-12", "drills": 2, "failed": 1, "rto_ms_max": 7000, "rpo_ms_max": 6000,
         });
         assert_eq!(report(&records, None).0.json["months"][1], december);
-        let passed = ["2026-10", "2026-11", "2026-12"].map(|one| report(&records, Some(one)).1);
+        let passed = ["2026-10", "2026-11", "2026-12"].map(|month| report(&records, Some(month)).1);
         assert_eq!(passed, [false, true, false]);
         assert!(parse("other", br#"{"name": "web"}"#).is_err());
     }

@@ -17,9 +17,14 @@ pub(crate) async fn rows(remote: &Remote, json: &mut Value) -> Vec<(&'static str
     };
     json["services"] = listed["services"].take();
     let counts = Standby::ALL.into_iter().filter_map(|mode| {
-        let all = || answer.services.iter().filter(|one| one.standby == mode);
+        let all = || {
+            answer
+                .services
+                .iter()
+                .filter(|service| service.standby == mode)
+        };
         let (ready, count) = (
-            all().filter(|one| one.problem.is_none()).count(),
+            all().filter(|service| service.problem.is_none()).count(),
             all().count(),
         );
         match mode {
@@ -29,9 +34,9 @@ pub(crate) async fn rows(remote: &Remote, json: &mut Value) -> Vec<(&'static str
         }
     });
     let counts = counts.collect::<Vec<_>>().join(", ");
-    let problems = answer.services.iter().filter_map(|one| {
-        let problem = one.problem.as_ref()?;
-        Some(("not ready", format!("{}: {problem}", one.name)))
+    let problems = answer.services.iter().filter_map(|service| {
+        let problem = service.problem.as_ref()?;
+        Some(("not ready", format!("{}: {problem}", service.name)))
     });
     let summary = (!counts.is_empty()).then_some(("services", counts));
     summary

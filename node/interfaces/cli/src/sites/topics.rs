@@ -38,8 +38,14 @@ pub(crate) fn status(site: &SiteInfo) -> Vec<Row> {
 
 /// What the last failover to this site has lost of each topic.
 pub(crate) fn loss(site: &SiteInfo) -> Vec<Row> {
-    let is_forced = site.state.failover.is_some_and(|one| one.loss.is_some());
-    let takeover = site.topics.as_ref().and_then(|one| one.takeover.as_ref());
+    let is_forced = site
+        .state
+        .failover
+        .is_some_and(|failover| failover.loss.is_some());
+    let takeover = site
+        .topics
+        .as_ref()
+        .and_then(|topics| topics.takeover.as_ref());
     let lines = takeover.filter(|_| is_forced).map(describe_loss);
     let lines = lines.unwrap_or_default().into_iter();
     lines.map(|line| ("topic loss", line)).collect()
@@ -47,7 +53,11 @@ pub(crate) fn loss(site: &SiteInfo) -> Vec<Row> {
 
 /// What a forced failover would lose of the topics now, for the end of a sentence.
 pub(crate) fn risk(site: &SiteInfo) -> String {
-    let Some(copies) = site.topics.as_ref().and_then(|one| one.copies.as_ref()) else {
+    let Some(copies) = site
+        .topics
+        .as_ref()
+        .and_then(|topics| topics.copies.as_ref())
+    else {
         return String::new();
     };
     match copies.synced_ms() {

@@ -140,7 +140,7 @@ impl Run<'_> {
             }
             self.report("secret", &secret.name, "created", "");
         }
-        let removed = Vec::from_iter(self.surplus.iter().map(|one| one.name.clone()));
+        let removed = Vec::from_iter(self.surplus.iter().map(|service| service.name.clone()));
         for spec in specs.iter() {
             self.remove(|old| is_in_the_way(old, spec)).await?;
             self.put(spec).await?;
@@ -326,8 +326,9 @@ impl Run<'_> {
     /// Whether `job` has failed, and another service needs its success.
     async fn is_failed_dependency(&self, job: &ServiceInfo) -> Result<bool, Error> {
         let mut all = self.stack.dependencies.iter();
-        let is_needed =
-            all.any(|one| one.needs == job.name && one.condition == Condition::Completed);
+        let is_needed = all.any(|dependency| {
+            dependency.needs == job.name && dependency.condition == Condition::Completed
+        });
         Ok(is_needed && failed_task(job, self.remote).await?.is_some())
     }
 

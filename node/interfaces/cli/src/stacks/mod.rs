@@ -76,7 +76,7 @@ pub(crate) async fn remove_service(service: &ServiceInfo, remote: &Remote) -> Re
 
 async fn members(stack: &str, remote: &Remote) -> Result<Vec<ServiceInfo>, Error> {
     let mut services = services_with_prefix(format!("{stack}-"), remote).await?;
-    services.retain(|one| one.spec.stack.as_deref() == Some(stack));
+    services.retain(|service| service.spec.stack.as_deref() == Some(stack));
     Ok(services)
 }
 
@@ -90,21 +90,25 @@ fn not_found(stack: &str) -> Error {
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, _) = remote.list(Call::<ListServices>::new()).await?;
     let mut stacks: BTreeMap<String, Summary> = BTreeMap::new();
-    for one in answer.services {
-        let Some(name) = one.spec.stack else { continue };
+    for service in answer.services {
+        let Some(name) = service.spec.stack else {
+            continue;
+        };
         let stack = stacks.entry(name.clone()).or_default();
         stack.name = name;
         stack.services += 1;
-        stack.converged_services += u64::from(one.converged);
-        stack.running_tasks += one.running_tasks;
-        stack.desired_tasks += one.desired_tasks.saturating_sub(one.completed_tasks);
+        stack.converged_services += u64::from(service.converged);
+        stack.running_tasks += service.running_tasks;
+        stack.desired_tasks += service
+            .desired_tasks
+            .saturating_sub(service.completed_tasks);
     }
-    let rows = stacks.values().map(|one| {
+    let rows = stacks.values().map(|stack| {
         vec![
-            one.name.clone(),
-            one.services.to_string(),
-            one.converged_services.to_string(),
-            format!("{}/{}", one.running_tasks, one.desired_tasks),
+            stack.name.clone(),
+            stack.services.to_string(),
+            stack.converged_services.to_string(),
+            format!("{}/{}", stack.running_tasks, stack.desired_tasks),
         ]
     });
     let text = table::table(&["name", "services", "converged", "running"], rows);
@@ -155,10 +159,10 @@ async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<Comma
     if text.is_empty() {
         return Err(not_found(stack));
     }
-    let mounts = services.iter().flat_map(|one| &one.spec.volumes);
+    let mounts = services.iter().flat_map(|service| &service.spec.volumes);
     let volumes: BTreeSet<&String> = mounts.map(|mount| &mount.volume).collect();
     text.extend(volumes.iter().map(|name| format!("volume {name} kept\n")));
-    let names = Vec::from_iter(services.iter().map(|one| &one.name));
+    let names = Vec::from_iter(services.iter().map(|service| &service.name));
     let json = json!({ "services": names, "secrets": secrets, "kept_volumes": volumes });
     Ok(CommandOutput { json, text })
 }

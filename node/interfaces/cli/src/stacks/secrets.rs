@@ -31,7 +31,7 @@ pub(crate) async fn resolve(
     let stored = list(&stack.name, remote).await?;
     let mut number = stored
         .iter()
-        .filter_map(|one| number(&one.name))
+        .filter_map(|secret| number(&secret.name))
         .max()
         .map_or(0, u64::from);
     for (provisional, upload) in &stack.uploads {
@@ -48,18 +48,18 @@ pub(crate) async fn resolve(
             value: STANDARD.encode(&upload.value),
         };
         let mut same = None;
-        for one in &stored {
+        for secret in &stored {
             if same.is_none()
-                && one.name.starts_with(&prefix)
-                && one.bytes == upload.value.len() as u64
+                && secret.name.starts_with(&prefix)
+                && secret.bytes == upload.value.len() as u64
             {
-                let call = Call::<CompareSecret>::new().with(&SECRET, one.name.clone());
+                let call = Call::<CompareSecret>::new().with(&SECRET, secret.name.clone());
                 same = remote
                     .call(call.body(&value))
                     .await?
                     .0
                     .equal
-                    .then(|| one.name.clone());
+                    .then(|| secret.name.clone());
             }
         }
         let name = same.unwrap_or_else(|| {
@@ -86,12 +86,12 @@ pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<St
         stored => stored?,
     };
     let mut removed = Vec::new();
-    for one in stored {
-        if one.services.is_empty() && one.tasks.is_empty() {
+    for secret in stored {
+        if secret.services.is_empty() && secret.tasks.is_empty() {
             remote
-                .send(Call::<RemoveSecret>::new().with(&SECRET, one.name.clone()))
+                .send(Call::<RemoveSecret>::new().with(&SECRET, secret.name.clone()))
                 .await?;
-            removed.push(one.name);
+            removed.push(secret.name);
         }
     }
     Ok(removed)
@@ -100,7 +100,7 @@ pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<St
 async fn list(stack: &str, remote: &Remote) -> Result<Vec<SecretInfo>, Error> {
     let call = Call::<ListSecrets>::new().with(&NAME_PREFIX, format!("{stack}{MARK}"));
     let mut secrets = remote.list(call).await?.0.secrets;
-    secrets.retain(|one| number(&one.name).is_some());
+    secrets.retain(|secret| number(&secret.name).is_some());
     Ok(secrets)
 }
 

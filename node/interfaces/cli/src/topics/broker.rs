@@ -60,21 +60,21 @@ pub(crate) fn balance(answer: &BrokersAnswer) -> String {
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.call(Call::<ListBrokers>::new()).await?;
-    let rows = answer.brokers.iter().map(|one| {
-        let state = match one.state {
+    let rows = answer.brokers.iter().map(|broker| {
+        let state = match broker.state {
             BrokerState::Active => "active",
             BrokerState::Draining => "draining",
             BrokerState::Drained => "drained",
             BrokerState::Leaving => "leaving",
         };
         vec![
-            one.id.to_string(),
-            one.name.clone(),
-            one.zone.clone().unwrap_or_else(|| "-".to_owned()),
+            broker.id.to_string(),
+            broker.name.clone(),
+            broker.zone.clone().unwrap_or_else(|| "-".to_owned()),
             state.to_owned(),
-            one.replicas.to_string(),
-            one.leaders.to_string(),
-            one.address.clone(),
+            broker.replicas.to_string(),
+            broker.leaders.to_string(),
+            broker.address.clone(),
         ]
     });
     let heads = [
@@ -104,13 +104,13 @@ async fn drain(
     let mut progress = Progress::new(wait, "seaworthy broker ls", remote, context);
     loop {
         let (answer, _) = remote.call(Call::<ListBrokers>::new()).await?;
-        let broker = answer.brokers.iter().find(|one| one.id == id);
-        match broker.filter(|one| one.replicas > 0) {
-            Some(one) if one.state == BrokerState::Active => {
+        let broker = answer.brokers.iter().find(|broker| broker.id == id);
+        match broker.filter(|broker| broker.replicas > 0) {
+            Some(broker) if broker.state == BrokerState::Active => {
                 let message = format!("the drain has ended: somebody has activated {name}");
                 return Err(Error::local(message, "see: seaworthy events"));
             }
-            Some(one) => progress.pause(one.replicas).await?,
+            Some(broker) => progress.pause(broker.replicas).await?,
             None => break,
         }
     }
@@ -160,13 +160,13 @@ fn describe(answer: &RebalanceAnswer, is_status: bool) -> String {
         None if left == 0 => return "nothing to do: the brokers are balanced\n".to_owned(),
         None => format!("{left} partitions would change; nothing was changed"),
     };
-    let rows = answer.moves.iter().map(|one| {
+    let rows = answer.moves.iter().map(|planned| {
         vec![
-            one.topic.clone(),
-            one.partition.to_string(),
-            one.from.join(","),
-            one.to.join(","),
-            if one.started { "moving" } else { "planned" }.to_owned(),
+            planned.topic.clone(),
+            planned.partition.to_string(),
+            planned.from.join(","),
+            planned.to.join(","),
+            if planned.started { "moving" } else { "planned" }.to_owned(),
         ]
     });
     let table = table::table(&["topic", "partition", "from", "to", "state"], rows);

@@ -39,14 +39,14 @@ pub(crate) async fn run(
     let first = first(options, context)?;
     let call = Call::<ShowTopic>::new().with(&TOPIC, options.topic.clone());
     let (topic, _) = remote.call(call).await?;
-    let wanted = |one: &&PartitionInfo| {
-        options.partitions.is_empty() || options.partitions.contains(&one.partition)
+    let wanted = |partition: &&PartitionInfo| {
+        options.partitions.is_empty() || options.partitions.contains(&partition.partition)
     };
     let count = topic.partitions.len();
     if let Some(wrong) = options
         .partitions
         .iter()
-        .find(|one| **one as usize >= count)
+        .find(|partition| **partition as usize >= count)
     {
         let message = format!("topic {} has no partition {wrong}", options.topic);
         return Err(Error::usage(message, format!("it has {count}, from 0")));
@@ -215,8 +215,10 @@ async fn print_existing(readers: &mut [Reader<'_>], printer: &Printer<'_>) -> Re
             }
         }
         // A partition is always read in its own order, whatever the times of its records are.
-        let with_records = readers.iter_mut().filter(|one| !one.waiting.is_empty());
-        let Some(reader) = with_records.min_by_key(|one| one.waiting[0].time_ms) else {
+        let with_records = readers
+            .iter_mut()
+            .filter(|reader| !reader.waiting.is_empty());
+        let Some(reader) = with_records.min_by_key(|reader| reader.waiting[0].time_ms) else {
             return Ok(true);
         };
         let record = reader.waiting.pop_front();

@@ -50,14 +50,14 @@ pub async fn run(
 }
 
 fn listing(groups: &[GroupInfo]) -> String {
-    let rows = groups.iter().map(|one| {
-        let topics = if one.topics.is_empty() {
+    let rows = groups.iter().map(|group| {
+        let topics = if group.topics.is_empty() {
             "-".to_owned()
         } else {
-            one.topics.join(", ")
+            group.topics.join(", ")
         };
-        let members = one.members.to_string();
-        vec![one.name.clone(), one.state.clone(), members, topics]
+        let members = group.members.to_string();
+        vec![group.name.clone(), group.state.clone(), members, topics]
     });
     table::table(&["name", "state", "members", "topics"], rows)
 }
@@ -71,18 +71,18 @@ fn details(group: &GroupAnswer) -> String {
         ("members", group.members.len().to_string()),
         ("lag", or_dash(group.lag)),
     ]);
-    let rows = group.offsets.iter().map(|one| {
-        let member = one.member.as_ref();
+    let rows = group.offsets.iter().map(|offset| {
+        let member = offset.member.as_ref();
         let member = member.and_then(|id| group.members.iter().find(|member| member.id == *id));
         vec![
-            one.topic.clone(),
-            one.partition.to_string(),
-            or_dash(one.offset),
-            or_dash(one.end_offset),
-            or_dash(one.lag),
-            or_dash(member.map(|one| &one.id)),
-            or_dash(member.map(|one| &one.client_id)),
-            or_dash(member.map(|one| &one.host)),
+            offset.topic.clone(),
+            offset.partition.to_string(),
+            or_dash(offset.offset),
+            or_dash(offset.end_offset),
+            or_dash(offset.lag),
+            or_dash(member.map(|member| &member.id)),
+            or_dash(member.map(|member| &member.client_id)),
+            or_dash(member.map(|member| &member.host)),
         ]
     });
     let heading = [
@@ -111,12 +111,12 @@ async fn reset(
         dry_run: options.dry_run,
     };
     let (answer, json) = remote.call(call.body(&request)).await?;
-    let rows = answer.offsets.iter().map(|one| {
+    let rows = answer.offsets.iter().map(|offset| {
         vec![
-            one.topic.clone(),
-            one.partition.to_string(),
-            or_dash(one.before),
-            one.offset.to_string(),
+            offset.topic.clone(),
+            offset.partition.to_string(),
+            or_dash(offset.before),
+            offset.offset.to_string(),
         ]
     });
     let mut text = table::table(&["topic", "partition", "before", "after"], rows);

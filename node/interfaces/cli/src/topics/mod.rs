@@ -151,14 +151,18 @@ async fn set(
 }
 
 fn listing(topics: &[TopicInfo]) -> String {
-    let rows = topics.iter().map(|one| {
+    let rows = topics.iter().map(|topic| {
         vec![
-            one.name.clone(),
-            one.partitions.to_string(),
-            one.replicas.to_string(),
-            match (one.without_leader, one.full) {
-                (0, full @ 1..) => format!("{full} of {} refuse records", one.partitions),
-                _ => health(one.partitions, one.under_replicated, one.without_leader),
+            topic.name.clone(),
+            topic.partitions.to_string(),
+            topic.replicas.to_string(),
+            match (topic.without_leader, topic.full) {
+                (0, full @ 1..) => format!("{full} of {} refuse records", topic.partitions),
+                _ => health(
+                    topic.partitions,
+                    topic.under_replicated,
+                    topic.without_leader,
+                ),
             },
         ]
     });
@@ -176,15 +180,20 @@ fn health(partitions: u32, under_replicated: u32, without_leader: u32) -> String
 fn details(topic: &TopicAnswer) -> String {
     let partitions = &topic.partitions;
     let number = |is_so: &dyn Fn(&PartitionInfo) -> bool| {
-        partitions.iter().filter(|one| is_so(one)).count() as u32
+        partitions
+            .iter()
+            .filter(|partition| is_so(partition))
+            .count() as u32
     };
     let records: Option<i64> = partitions
         .iter()
-        .map(|one| Some(one.end_offset? - one.start_offset?))
+        .map(|partition| Some(partition.end_offset? - partition.start_offset?))
         .sum();
-    let bytes: Option<u64> = partitions.iter().map(|one| one.bytes).sum();
-    let behind = number(&|one| one.in_sync.len() < one.replicas.len().max(topic.replicas as usize));
-    let lost = number(&|one| one.leader.is_none());
+    let bytes: Option<u64> = partitions.iter().map(|partition| partition.bytes).sum();
+    let behind = number(&|partition| {
+        partition.in_sync.len() < partition.replicas.len().max(topic.replicas as usize)
+    });
+    let lost = number(&|partition| partition.leader.is_none());
     let mut pairs = vec![
         ("name", topic.name.clone()),
         ("partitions", partitions.len().to_string()),
@@ -195,20 +204,28 @@ fn details(topic: &TopicAnswer) -> String {
     ];
     pairs.extend(remote_storage(partitions).map(|text| ("remote storage", text)));
     let text = table::pairs(&pairs);
-    let settings = topic.settings.iter().map(|one| {
-        let source = if one.is_default { "default" } else { "topic" };
-        vec![one.name.clone(), one.value.clone(), source.to_owned()]
-    });
-    let rows = partitions.iter().map(|one| {
-        let leader = one.leader.as_ref().map(|leader| leader.name.clone());
+    let settings = topic.settings.iter().map(|setting| {
+        let source = if setting.is_default {
+            "default"
+        } else {
+            "topic"
+        };
         vec![
-            one.partition.to_string(),
+            setting.name.clone(),
+            setting.value.clone(),
+            source.to_owned(),
+        ]
+    });
+    let rows = partitions.iter().map(|partition| {
+        let leader = partition.leader.as_ref().map(|leader| leader.name.clone());
+        vec![
+            partition.partition.to_string(),
             or_dash(leader),
-            one.replicas.join(", "),
-            one.in_sync.join(", "),
-            or_dash(one.start_offset),
-            or_dash(one.end_offset),
-            one.bytes.map_or_else(|| "-".to_owned(), table::size),
+            partition.replicas.join(", "),
+            partition.in_sync.join(", "),
+            or_dash(partition.start_offset),
+            or_dash(partition.end_offset),
+            partition.bytes.map_or_else(|| "-".to_owned(), table::size),
         ]
     });
     let heading = [
@@ -229,11 +246,17 @@ fn details(topic: &TopicAnswer) -> String {
 
 /// The size in remote storage, and the first problem with it.
 fn remote_storage(partitions: &[PartitionInfo]) -> Option<String> {
-    let remote = partitions.iter().filter_map(|one| one.remote.as_ref());
-    let size = table::size(remote.map(|one| one.bytes).reduce(|all, one| all + one)?);
-    let mut problems = partitions.iter().filter_map(|one| {
-        let problem = one.remote.as_ref()?.problem.as_ref()?;
-        Some(format!("partition {}: {problem}", one.partition))
+    let remote = partitions
+        .iter()
+        .filter_map(|partition| partition.remote.as_ref());
+    let size = table::size(
+        remote
+            .map(|remote| remote.bytes)
+            .reduce(|all, bytes| all + bytes)?,
+    );
+    let mut problems = partitions.iter().filter_map(|partition| {
+        let problem = partition.remote.as_ref()?.problem.as_ref()?;
+        Some(format!("partition {}: {problem}", partition.partition))
     });
     Some(match (problems.next(), problems.count()) {
         (None, _) => format!("{size}, ok"),

@@ -54,13 +54,13 @@ async fn set(remote: &Remote, request: QuotaRequest, done: &str) -> Result<Comma
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.call(Call::<ShowQuotas>::new()).await?;
-    let rows = answer.quotas.into_iter().map(|one| {
+    let rows = answer.quotas.into_iter().map(|quota| {
         vec![
-            one.user.unwrap_or_else(|| "(default)".to_owned()),
-            one.client.unwrap_or_else(|| "(all)".to_owned()),
-            or_dash(one.produce_bytes_per_s),
-            or_dash(one.fetch_bytes_per_s),
-            or_dash(one.requests_per_s),
+            quota.user.unwrap_or_else(|| "(default)".to_owned()),
+            quota.client.unwrap_or_else(|| "(all)".to_owned()),
+            or_dash(quota.produce_bytes_per_s),
+            or_dash(quota.fetch_bytes_per_s),
+            or_dash(quota.requests_per_s),
         ]
     });
     let heads = [

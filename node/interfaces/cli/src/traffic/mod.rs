@@ -88,13 +88,13 @@ pub(crate) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
 }
 
 fn calls_table(calls: &[ServiceCalls]) -> String {
-    let rows = calls.iter().map(|one| {
+    let rows = calls.iter().map(|edge| {
         vec![
             // No service has parentheses in its name.
-            one.caller.as_deref().unwrap_or("(outside)").to_owned(),
-            one.service.clone(),
-            one.calls.to_string(),
-            one.errors.to_string(),
+            edge.caller.as_deref().unwrap_or("(outside)").to_owned(),
+            edge.service.clone(),
+            edge.calls.to_string(),
+            edge.errors.to_string(),
         ]
     });
     table::table(&["caller", "service", "calls", "errors"], rows)
@@ -129,8 +129,8 @@ fn text(answer: &TrafficAnswer, places: &BTreeMap<TaskId, (String, String)>) -> 
     ];
     let mut text = "connections to each task (one can carry many requests):\n".to_owned();
     text += &table::table(&heading, rows);
-    for one in &answer.nodes {
-        text += &notes(one);
+    for node in &answer.nodes {
+        text += &notes(node);
     }
     if !answer.calls.is_empty() {
         text += &format!("\n{}", calls_table(&answer.calls));
@@ -145,8 +145,8 @@ pub(crate) fn millis(us: u64) -> String {
 
 fn rows(nodes: &[NodeTraffic]) -> BTreeMap<TaskId, Row> {
     let mut rows: BTreeMap<TaskId, Row> = BTreeMap::new();
-    for one in nodes {
-        for task in one.traffic.iter().flat_map(|traffic| &traffic.tasks) {
+    for node in nodes {
+        for task in node.traffic.iter().flat_map(|traffic| &traffic.tasks) {
             let row = rows.entry(task.task).or_default();
             row.sum.open += task.open;
             row.sum.connections += task.connections;
@@ -156,7 +156,7 @@ fn rows(nodes: &[NodeTraffic]) -> BTreeMap<TaskId, Row> {
             row.sum.connect_us += task.connect_us;
             row.sum.connect_max_us = row.sum.connect_max_us.max(task.connect_max_us);
             let workers = row.workers.entry(task.reachable).or_default();
-            workers.push(one.node.clone());
+            workers.push(node.node.clone());
         }
     }
     rows

@@ -16,11 +16,11 @@ pub(crate) fn of_service(
     places: &BTreeMap<TaskId, (String, String)>,
 ) -> String {
     let mut tasks: BTreeMap<TaskId, (Tally, Histogram)> = BTreeMap::new();
-    let workers = answer.nodes.iter().flat_map(|one| &one.traffic);
-    for one in workers.flat_map(|traffic| &traffic.outcomes.tasks) {
-        let (attempts, latency) = tasks.entry(one.task).or_default();
-        *attempts += one.attempts;
-        *latency += one.latency;
+    let workers = answer.nodes.iter().flat_map(|node| &node.traffic);
+    for counts in workers.flat_map(|traffic| &traffic.outcomes.tasks) {
+        let (attempts, latency) = tasks.entry(counts.task).or_default();
+        *attempts += counts.attempts;
+        *latency += counts.latency;
     }
     let rows = tasks.into_iter().filter_map(|(task, (attempts, latency))| {
         let mut row = vec![places.get(&task)?.0.clone(), task.to_string()];
@@ -33,7 +33,7 @@ pub(crate) fn of_service(
         let heading = ["name", "task", "calls", "failed", "p50", "p95", "p99"];
         text += "\ncalls that reached each task (requests to routes, connections to ports):\n";
         text += &table::table(&heading, rows);
-        let mut workers = answer.nodes.iter().flat_map(|one| &one.traffic);
+        let mut workers = answer.nodes.iter().flat_map(|node| &node.traffic);
         if workers.any(|traffic| traffic.timeouts > 0) {
             text += "note: time-outs have no latency, and FAILED can miss those below a second\n";
         }
@@ -71,17 +71,25 @@ pub(crate) fn budgets(budgets: &[ErrorBudget]) -> String {
         return String::new();
     }
     let span = |ms| table::ago(ms, 0);
-    let rows = budgets.iter().map(|one| {
-        let limit = one.slo.latency_ms.map(|ms| format!(" within {ms} ms"));
+    let rows = budgets.iter().map(|budget| {
+        let limit = budget.slo.latency_ms.map(|ms| format!(" within {ms} ms"));
         let mut row = vec![
-            one.service.clone(),
-            format!("{}{}", one.slo.objective_percent, limit.unwrap_or_default()),
-            format!("{} of {}", span(one.covered_ms), span(one.slo.window_ms)),
-            one.window.calls.to_string(),
-            one.window.bad.to_string(),
-            left(one.left_percent),
+            budget.service.clone(),
+            format!(
+                "{}{}",
+                budget.slo.objective_percent,
+                limit.unwrap_or_default()
+            ),
+            format!(
+                "{} of {}",
+                span(budget.covered_ms),
+                span(budget.slo.window_ms)
+            ),
+            budget.window.calls.to_string(),
+            budget.window.bad.to_string(),
+            left(budget.left_percent),
         ];
-        row.extend(one.burn_rates.map(|rate| format!("{rate:.1}")));
+        row.extend(budget.burn_rates.map(|rate| format!("{rate:.1}")));
         row
     });
     let heading = [

@@ -62,7 +62,8 @@ pub(crate) async fn degradation(
     let mut text = format!("degradation level: {level}\n");
     if !degraded.is_empty() {
         let rows = degraded.into_iter();
-        let rows = rows.map(|one| vec![one.service, format!("{} %", one.admitted_percent)]);
+        let rows =
+            rows.map(|degraded| vec![degraded.service, format!("{} %", degraded.admitted_percent)]);
         text += &format!("\n{}", table::table(&["service", "calls let in"], rows));
         text += "warning: calls from critical services to these are refused too; to keep one that \
             they need: seaworthy service update NAME --class critical\n";
@@ -108,18 +109,18 @@ fn without_category(feature: String) -> String {
 
 /// All features, or those that a request concerns.
 fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> String {
-    let is_concerned = |one: &&FeatureInfo| match request {
-        Some(request) if request.is_category => one.category.as_ref() == Some(&request.name),
-        Some(request) => one.name == request.name,
+    let is_concerned = |feature: &&FeatureInfo| match request {
+        Some(request) if request.is_category => feature.category.as_ref() == Some(&request.name),
+        Some(request) => feature.name == request.name,
         None => true,
     };
     let features = switches.features.iter().filter(is_concerned);
-    let rows = features.clone().map(|one| {
+    let rows = features.clone().map(|feature| {
         vec![
-            one.name.clone(),
-            one.category.as_deref().unwrap_or("-").to_owned(),
-            if one.enabled { "on" } else { "off" }.to_owned(),
-            one.services.join(", "),
+            feature.name.clone(),
+            feature.category.as_deref().unwrap_or("-").to_owned(),
+            if feature.enabled { "on" } else { "off" }.to_owned(),
+            feature.services.join(", "),
         ]
     });
     let mut text = table::table(&["feature", "category", "state", "services"], rows);
@@ -128,17 +129,19 @@ fn features_text(switches: &SwitchesInfo, request: Option<&FeatureRequest>) -> S
         text += &format!("categories that are off: {names}\n");
     }
     if request.is_some_and(|request| request.enabled && !request.is_category) {
-        for one in features.clone() {
+        for feature in features.clone() {
             let is_off = |category: &&String| switches.categories_off.contains(category);
-            if let Some(category) = one.category.as_ref().filter(is_off) {
+            if let Some(category) = feature.category.as_ref().filter(is_off) {
                 text += &format!(
                     "{} stays off while its category is: seaworthy feature enable --category {category}\n",
-                    one.name
+                    feature.name
                 );
             }
         }
     }
-    if let Some(request) = request.filter(|_| features.clone().all(|one| one.services.is_empty())) {
+    if let Some(request) =
+        request.filter(|_| features.clone().all(|feature| feature.services.is_empty()))
+    {
         let name = &request.name;
         text +=
             &format!("no service names {name}: only programs that read the switches notice it\n");

@@ -51,8 +51,8 @@ pub async fn run(
 }
 
 fn listing(volumes: &[VolumeInfo]) -> String {
-    let rows = volumes.iter().map(|one| {
-        let tasks: Vec<String> = one.tasks.iter().map(ToString::to_string).collect();
+    let rows = volumes.iter().map(|volume| {
+        let tasks: Vec<String> = volume.tasks.iter().map(ToString::to_string).collect();
         let or_dash = |text: String| {
             if text.is_empty() {
                 "-".to_owned()
@@ -60,14 +60,14 @@ fn listing(volumes: &[VolumeInfo]) -> String {
                 text
             }
         };
-        let mut node = one.node.clone().unwrap_or_default();
-        if one.node_removed {
+        let mut node = volume.node.clone().unwrap_or_default();
+        if volume.node_removed {
             node += " (removed)";
         }
         vec![
-            one.name.clone(),
+            volume.name.clone(),
             or_dash(node),
-            or_dash(one.services.join(", ")),
+            or_dash(volume.services.join(", ")),
             or_dash(tasks.join(", ")),
         ]
     });

@@ -263,7 +263,7 @@ pub fn members_of(cluster: &Value) -> &[Value] {
 /// The HTTP addresses of the members.
 fn member_addresses(cluster: &Value) -> impl Iterator<Item = String> {
     let addresses = members_of(cluster).iter();
-    addresses.filter_map(|one| Some(one.get("http")?.as_str()?.to_owned()))
+    addresses.filter_map(|member| Some(member.get("http")?.as_str()?.to_owned()))
 }
 
 /// The id of the reported cluster; none if the node has not joined one, and so knows no members.
@@ -302,7 +302,7 @@ pub fn leader_of(cluster: &Value, members: &[Value]) -> Option<Value> {
         Some(leader @ Value::Object(_)) => Some(leader.clone()),
         Some(Value::Number(id)) if id.as_u64() != Some(0) => members
             .iter()
-            .find(|one| one.get("id") == Some(&Value::Number(id.clone())))
+            .find(|member| member.get("id") == Some(&Value::Number(id.clone())))
             .cloned(),
         _ => None,
     }
@@ -315,7 +315,7 @@ pub async fn resolve_member(member: &str, remote: &Remote) -> Result<NodeId, Err
     }
     let find = |members: &[Value]| {
         let mut members = members.iter();
-        let found = members.find(|one| one["name"] == member)?;
+        let found = members.find(|listed| listed["name"] == member)?;
         found.get("id")?.as_u64().map(NodeId)
     };
     let (cluster, members) = remote.members().await?;

@@ -297,7 +297,7 @@ async fn a_cancelled_call_leaves_the_key_of_another_call_with_its_lease() {
         for revision in [2, 3] {
             calls.push(open(&server, "lock/lock", json!({ "name": "bA==", "lease": 77 })).await);
             status
-                .wait_for(|one| one.revision.0 == revision)
+                .wait_for(|status| status.revision.0 == revision)
                 .await
                 .unwrap();
         }

@@ -385,7 +385,7 @@ async fn watches_that_share_a_read_get_only_their_own_events() {
         json!({ "key": "Yg==", "start_revision": 1, "prev_kv": true }),
         json!({ "key": "YQ==", "start_revision": 3 }),
     ];
-    let body = creates.map(|one| json!({ "create_request": one }).to_string());
+    let body = creates.map(|create| json!({ "create_request": create }).to_string());
     let mut watch = gateway::open(&server, "watch", body.concat()).await;
     for _ in 0..3 {
         assert_eq!(watch.next().await["result"]["created"], true);
@@ -398,8 +398,12 @@ async fn watches_that_share_a_read_get_only_their_own_events() {
     ] {
         let answer = watch.next().await;
         let events = answer["result"]["events"].as_array().unwrap().iter();
-        let events =
-            events.map(|one| json!([one["kv"]["mod_revision"], one["prev_kv"]["mod_revision"]]));
+        let events = events.map(|event| {
+            json!([
+                event["kv"]["mod_revision"],
+                event["prev_kv"]["mod_revision"]
+            ])
+        });
         assert_eq!(events.collect::<serde_json::Value>(), expected);
     }
     assert_eq!(server.reads.of_history.load(Ordering::Relaxed), 3 + 1);

@@ -215,7 +215,7 @@ async fn watches_return_history_and_end_when_it_is_compacted() {
     let value = |kv: &Option<KeyValue>| kv.as_ref().unwrap().value.clone();
     let values = events.events.iter();
     let values: Vec<_> = values
-        .map(|one| (value(&one.prev_kv), value(&one.kv)))
+        .map(|event| (value(&event.prev_kv), value(&event.kv)))
         .collect();
     assert_eq!(
         values,

@@ -190,7 +190,7 @@ async fn replica(
             }
             Request::Leases { id, reply } => {
                 let leases = kv::leases(&memory).unwrap().into_iter();
-                let leases = leases.filter(|(one, _)| id.is_none_or(|id| id == *one));
+                let leases = leases.filter(|(lease_id, _)| id.is_none_or(|id| id == *lease_id));
                 let leases = leases.map(|(id, lease)| LeaseStatus {
                     id,
                     ttl_ms: lease.ttl_ms,

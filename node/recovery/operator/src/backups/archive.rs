@@ -213,7 +213,9 @@ impl<'a> Archiver<'a> {
         let cluster = u64::from_str_radix(cluster, 16).map(ClusterId);
         let cluster = cluster.map_err(|_| local("the cluster has no id yet"))?;
         let backups = list(storage).await.map_err(local)?;
-        let own = backups.iter().filter_map(|one| one.manifest.as_ref().ok());
+        let own = backups
+            .iter()
+            .filter_map(|backup| backup.manifest.as_ref().ok());
         let own = own.filter(|manifest| manifest.cluster == cluster);
         let Some(newest) = own.max_by_key(|manifest| manifest.position()) else {
             return Ok(None);

@@ -115,16 +115,16 @@ async fn find(
         until.entry.is_none_or(|last| manifest.index <= last)
             && until.time_ms.is_none_or(|last| manifest.time_ms <= last)
     };
-    listed.retain(|one| one.manifest.as_ref().map_or(true, is_before));
+    listed.retain(|backup| backup.manifest.as_ref().map_or(true, is_before));
     let mut found = match &name {
         Some(name) => {
             let named = listed.into_iter();
-            named.filter(|one| one.object.name == *name).collect()
+            named.filter(|backup| backup.object.name == *name).collect()
         }
         None => newest_of_each_cluster(listed),
     };
     if found.len() > 1 {
-        let names = found.iter().map(|one| &*one.object.name);
+        let names = found.iter().map(|backup| &*backup.object.name);
         let names = names.collect::<Vec<_>>().join(", ");
         let message = format!(
             "the storage contains backups of {} clusters, and no name is given",
@@ -157,8 +157,8 @@ async fn find_gap(
     };
     // After an interruption, the archive continues with a new backup. The operator chose this one.
     let listed = list(storage).await?.into_iter();
-    let mut all = listed.filter_map(|one| one.manifest.ok());
-    let has_newer = all.any(|one| one.cluster == manifest.cluster && one.index > end);
+    let mut all = listed.filter_map(|backup| backup.manifest.ok());
+    let has_newer = all.any(|other| other.cluster == manifest.cluster && other.index > end);
     if until.entry.is_some_and(|last| last <= end) || has_newer && until == Until::default() {
         return Ok(None);
     }

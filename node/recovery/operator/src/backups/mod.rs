@@ -124,7 +124,7 @@ async fn managers(remote: &Remote, node: Option<&str>) -> Result<Vec<String>, Er
     let (_, members) = remote.members().await?;
     let mut managers: Vec<&Value> = members.iter().collect();
     if let Some(node) = node {
-        managers.retain(|one| one["name"] == node);
+        managers.retain(|manager| manager["name"] == node);
         if managers.is_empty() {
             let message = format!("there is no manager {node}");
             return Err(Error::usage(

@@ -75,7 +75,10 @@ pub(crate) async fn store(
     partitions: &[BackupPartition],
     choice: &TopicChoice,
 ) -> Result<(), Error> {
-    let names: BTreeSet<&str> = partitions.iter().map(|one| &*one.topic).collect();
+    let names: BTreeSet<&str> = partitions
+        .iter()
+        .map(|partition| &*partition.topic)
+        .collect();
     choice.check(&names, "the cluster")?;
     if partitions.is_empty() {
         return Ok(());
@@ -83,7 +86,9 @@ pub(crate) async fn store(
     // It changes the name.
     manifest.topics = Some(Topics::default());
     let name = manifest.object_name();
-    let chosen = partitions.iter().filter(|one| choice.includes(&one.topic));
+    let chosen = partitions
+        .iter()
+        .filter(|partition| choice.includes(&partition.topic));
     let sources = chosen.map(|partition| {
         let mut remote = remote.starting_with(partition.leader_http.as_deref());
         remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
@@ -98,8 +103,10 @@ pub(crate) async fn store(
             return Err(error);
         }
     };
-    stored.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
-    let is_left_out = |name: &&str| !stored.iter().any(|one| one.topic == **name);
+    stored.sort_by(|partition, other| {
+        (&partition.topic, partition.partition).cmp(&(&other.topic, other.partition))
+    });
+    let is_left_out = |name: &&str| !stored.iter().any(|partition| partition.topic == **name);
     let left_out = names.into_iter().filter(is_left_out).map(str::to_owned);
     manifest.topics = Some(Topics {
         left_out: left_out.collect(),
@@ -120,10 +127,14 @@ async fn copy_all(
         let taken = take_checkpoints(sources).await?;
         let first = taken
             .first()
-            .filter(|(one, _)| one.partition.topic == OFFSETS);
-        let coordinator = first.map(|(_, one)| one.clone()).unwrap_or_default();
-        let mut checkpoints = taken.iter().map(|(_, one)| one);
-        if rounds == ROUNDS_MAX || !checkpoints.any(|one| one.has_later_commits(&coordinator)) {
+            .filter(|(checkpoint, _)| checkpoint.partition.topic == OFFSETS);
+        let coordinator = first
+            .map(|(_, checkpoint)| checkpoint.clone())
+            .unwrap_or_default();
+        let mut checkpoints = taken.iter().map(|(_, checkpoint)| checkpoint);
+        if rounds == ROUNDS_MAX
+            || !checkpoints.any(|checkpoint| checkpoint.has_later_commits(&coordinator))
+        {
             break (taken, coordinator);
         }
         rounds += 1;
@@ -304,7 +315,9 @@ pub(crate) async fn find(
 ) -> Result<StoredTopics, Error> {
     let mut topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
     choice.check(&names(&topics.partitions), "the backup")?;
-    topics.partitions.retain(|one| choice.includes(&one.topic));
+    topics
+        .partitions
+        .retain(|partition| choice.includes(&partition.topic));
     let hint = "name an older backup, or leave the topic out with --exclude-topic";
     let checked = topics.check_complete();
     checked.map_err(|error| Error::local(error.to_string(), hint))?;
@@ -332,7 +345,7 @@ pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec
 
 /// The topics of `partitions`, without the one for the offsets of consumer groups.
 pub fn names(partitions: &[StoredPartition]) -> BTreeSet<&str> {
-    let names = partitions.iter().map(|one| &*one.topic);
+    let names = partitions.iter().map(|partition| &*partition.topic);
     names.filter(|name| *name != OFFSETS).collect()
 }
 

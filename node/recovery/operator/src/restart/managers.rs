@@ -31,8 +31,8 @@ pub(super) async fn restart(
 ) -> Result<Vec<String>, Error> {
     let ids = resolve(names, remote).await?;
     let mut members = members(remote).await?;
-    let voters = members.iter().filter(|one| one.role != Role::Learner);
-    let voters: Vec<NodeId> = voters.map(|one| one.id).collect();
+    let voters = members.iter().filter(|member| member.role != Role::Learner);
+    let voters: Vec<NodeId> = voters.map(|voter| voter.id).collect();
     let stops_voter = ids.is_empty() || ids.iter().any(|id| voters.contains(id));
     if stops_voter && voters.len() < 3 && !force {
         let message = "a cluster with fewer than three voters stops while one of them restarts";
@@ -40,9 +40,9 @@ pub(super) async fn restart(
             .hint("use --force to interrupt it for a moment")
             .into());
     }
-    members.retain(|one| ids.is_empty() || ids.contains(&one.id));
+    members.retain(|member| ids.is_empty() || ids.contains(&member.id));
     // The leader comes last, so that leadership moves only once.
-    members.sort_by_key(|one| (one.role == Role::Leader, one.id));
+    members.sort_by_key(|member| (member.role == Role::Leader, member.id));
     if force {
         // There may be no majority that could hold a lock.
         restart_all(&members, true, remote, progress).await?;
@@ -91,8 +91,8 @@ pub async fn check(names: &[String], remote: &Remote) -> Result<Vec<String>, Err
     let mut why: Vec<String> = ids.iter().flat_map(|id| obstacles(&members, *id)).collect();
     if why.is_empty() {
         // For an election timeout, the leader still reports a stopped manager as active.
-        let voters = members.iter().filter(|one| one.role != Role::Learner);
-        for other in voters.filter(|one| ids.iter().any(|id| *id != one.id)) {
+        let voters = members.iter().filter(|member| member.role != Role::Learner);
+        for other in voters.filter(|voter| ids.iter().any(|id| *id != voter.id)) {
             if !is_ready(other, remote).await {
                 why.push(format!("{} is not ready", other.name));
             }
@@ -115,11 +115,11 @@ async fn members(remote: &Remote) -> Result<Vec<MemberInfo>, Error> {
 
 /// Why the member `id` must not stop now; empty if all other voters are alive and have caught up.
 fn obstacles(members: &[MemberInfo], id: NodeId) -> Vec<String> {
-    if members.iter().all(|one| one.role != Role::Leader) {
+    if members.iter().all(|member| member.role != Role::Leader) {
         return vec!["there is no leader".to_owned()];
     }
-    let voters = members.iter().filter(|one| one.role != Role::Learner);
-    let (stopping, others): (Vec<_>, Vec<_>) = voters.partition(|one| one.id == id);
+    let voters = members.iter().filter(|member| member.role != Role::Learner);
+    let (stopping, others): (Vec<_>, Vec<_>) = voters.partition(|voter| voter.id == id);
     let mut why = Vec::new();
     let count = stopping.len() + others.len();
     if !stopping.is_empty() && others.len() * 2 <= count {
@@ -204,9 +204,9 @@ async fn has_returned(member: &MemberInfo, asked: Instant, remote: &Remote) -> b
         return false;
     }
     let known = members(remote).await.unwrap_or_default();
-    let known = known.iter().find(|one| one.id == member.id);
-    known.is_some_and(|one| {
-        one.active == Some(true) && one.replication_lag.is_some_and(|lag| lag <= LAG_MAX)
+    let known = known.iter().find(|current| current.id == member.id);
+    known.is_some_and(|current| {
+        current.active == Some(true) && current.replication_lag.is_some_and(|lag| lag <= LAG_MAX)
     })
 }
 

@@ -103,7 +103,8 @@ async fn names_managers(options: &Options, remote: &Remote) -> Result<bool, Erro
     let is_manager = |name: &String| {
         let id = name.parse::<u64>().ok();
         let mut members = members.iter();
-        members.any(|one| one["name"] == **name || id.is_some() && one["id"].as_u64() == id)
+        members
+            .any(|member| member["name"] == **name || id.is_some() && member["id"].as_u64() == id)
     };
     Ok(names.iter().all(is_manager))
 }
@@ -123,7 +124,7 @@ impl Plan {
     pub fn new(options: &Options, nodes: &[NodeInfo]) -> Result<Plan, error::Error> {
         let mut plan = Plan::default();
         let names = &options.nodes;
-        let workers = || nodes.iter().filter(|one| one.role == NodeRole::Worker);
+        let workers = || nodes.iter().filter(|node| node.role == NodeRole::Worker);
         if names.is_empty() {
             plan.managers = (!options.only_workers).then(Vec::new);
             for worker in workers() {
@@ -135,14 +136,14 @@ impl Plan {
             }
         }
         for name in names {
-            let mut managers = nodes.iter().filter(|one| one.role == NodeRole::Manager);
+            let mut managers = nodes.iter().filter(|node| node.role == NodeRole::Manager);
             let is_manager = !options.only_workers
-                && managers.any(|one| one.name == *name || one.id.to_string() == *name);
+                && managers.any(|manager| manager.name == *name || manager.id.to_string() == *name);
             if is_manager {
                 plan.managers.get_or_insert_default().push(name.clone());
             }
             // A manager and a worker on one machine often have the same name.
-            match workers().find(|one| one.name == *name) {
+            match workers().find(|worker| worker.name == *name) {
                 Some(_) if is_manager && options.workers.is_none() => {}
                 Some(worker) if is_ready(worker) => plan.workers.push(name.clone()),
                 Some(worker) => {
@@ -175,8 +176,10 @@ impl Plan {
 
 /// Refuses to drain the only worker that can run tasks.
 fn check_drain(name: &str, nodes: &[NodeInfo]) -> Result<(), error::Error> {
-    let active = nodes.iter().filter(|one| is_ready(one) && is_active(one));
-    if active.map(|one| one.name.as_str()).eq([name]) {
+    let active = nodes
+        .iter()
+        .filter(|node| is_ready(node) && is_active(node));
+    if active.map(|node| node.name.as_str()).eq([name]) {
         let message = format!("{name} is the only active worker: a drain stops all tasks");
         return Err(error::Error::new(Code::Conflict, message).hint("use --workers in-place"));
     }
@@ -298,23 +301,28 @@ struct TaskCount {
 
 async fn services(remote: &Remote) -> Result<Vec<TaskCount>, Error> {
     let (answer, _) = remote.list(Call::<ListServices>::new()).await?;
-    let count = |one: ServiceInfo| TaskCount {
-        running: one.running_tasks,
-        desired: one.desired_tasks.saturating_sub(one.completed_tasks),
-        service: one.name,
+    let count = |service: ServiceInfo| TaskCount {
+        running: service.running_tasks,
+        desired: service
+            .desired_tasks
+            .saturating_sub(service.completed_tasks),
+        service: service.name,
     };
-    let kept = answer.services.into_iter().filter(|one| !one.removing);
+    let kept = answer
+        .services
+        .into_iter()
+        .filter(|service| !service.removing);
     Ok(kept.map(count).collect())
 }
 
 /// The services that need the tasks that they had `before`, and have fewer.
 fn lacking_tasks(before: &[TaskCount], now: &[TaskCount]) -> Vec<String> {
-    let lacks = |one: &TaskCount| {
+    let lacks = |count: &TaskCount| {
         let had = before
             .iter()
-            .find(|old| old.service == one.service)?
+            .find(|old| old.service == count.service)?
             .running;
-        let (service, running, needed) = (&one.service, one.running, had.min(one.desired));
+        let (service, running, needed) = (&count.service, count.running, had.min(count.desired));
         (running < needed).then(|| format!("service {service} has {running} of {needed} tasks"))
     };
     now.iter().filter_map(lacks).collect()

@@ -180,7 +180,7 @@ async fn read(
         remote.clock.sleep(RETRY_PAUSE).await;
         let (list, _) = remote.call(Call::<ReadSiteTopics>::new()).await?;
         let all = list.topics.values().flat_map(|topic| &topic.partitions);
-        let leaders = BTreeMap::from_iter(all.map(|one| (one.group, one.leader)));
+        let leaders = BTreeMap::from_iter(all.map(|partition| (partition.group, partition.leader)));
         partition.leader = leaders.get(&group).copied().unwrap_or_default();
     }
     Err(unreadable(format!(

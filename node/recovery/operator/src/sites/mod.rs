@@ -277,7 +277,10 @@ pub fn topic_problems(site: &SiteInfo) -> Vec<String> {
     let Some(topics) = &site.topics else {
         return Vec::new();
     };
-    let incomplete = topics.copies.iter().filter(|one| one.synced_ms().is_none());
+    let incomplete = topics
+        .copies
+        .iter()
+        .filter(|copies| copies.synced_ms().is_none());
     let incomplete = incomplete.map(|_| "there is no complete copy of the topics yet".to_owned());
     let problem = topics.problem.iter();
     let problem = problem.filter(|problem| Some(*problem) != site.problem.as_ref());
@@ -288,7 +291,7 @@ pub fn topic_problems(site: &SiteInfo) -> Vec<String> {
 /// different patterns, no topic is copied.
 async fn check_standby(standby: &Remote, site: &SiteInfo, wanted: &[String]) -> Result<(), Error> {
     let followed = patterns(site);
-    if wanted.iter().all(|one| followed.contains(one)) {
+    if wanted.iter().all(|pattern| followed.contains(pattern)) {
         return Ok(());
     }
     let (list, _) = standby.list(Call::<ListTopics>::new()).await?;

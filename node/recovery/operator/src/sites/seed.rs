@@ -91,14 +91,14 @@ async fn find(
     name: Option<String>,
     site: &SiteInfo,
 ) -> Result<ListedBackup, Error> {
-    let usable = |one: &ListedBackup| {
-        let manifest = one.manifest.as_ref().ok()?;
-        let is_named = name.iter().all(|name| *name == one.object.name);
+    let usable = |backup: &ListedBackup| {
+        let manifest = backup.manifest.as_ref().ok()?;
+        let is_named = name.iter().all(|name| *name == backup.object.name);
         (is_named && manifest.cluster == site.peer.cluster_id).then_some(manifest.index)
     };
     let listed = list(storage).await.map_err(local)?.into_iter();
     let found = listed
-        .filter(|one| usable(one).is_some())
+        .filter(|backup| usable(backup).is_some())
         .max_by_key(usable);
     found.ok_or_else(|| {
         let (peer, cluster) = (&site.peer.name, site.peer.cluster_id);

@@ -74,7 +74,10 @@ pub(crate) async fn follow(context: &Context) {
 /// Writes a lasting failure, or its end, to the state.
 async fn report(context: &Context, error: Option<&Error>) {
     let problem = error.map(|error| {
-        let text = error.message.chars().filter(|one| !one.is_control());
+        let text = error
+            .message
+            .chars()
+            .filter(|character| !character.is_control());
         text.take(PROBLEM_LEN_MAX).collect::<String>()
     });
     let known = context.handle.site();

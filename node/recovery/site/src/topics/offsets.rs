@@ -116,7 +116,10 @@ impl Offsets {
             }
         }
         self.stored = Some((group, pages));
-        self.synced_ms = copied.values().map(|one| (one.id, self.read_ms)).collect();
+        self.synced_ms = copied
+            .values()
+            .map(|topic| (topic.id, self.read_ms))
+            .collect();
         Ok(())
     }
 }
@@ -125,7 +128,7 @@ impl Offsets {
 /// is by the primary's ids.
 fn within(page: &OffsetsPage, copied: &BTreeMap<u64, Copied>) -> OffsetsPage {
     let mut page = page.clone();
-    page.topics = copied.values().map(|one| one.id).collect();
+    page.topics = copied.values().map(|topic| topic.id).collect();
     for group in &mut page.groups {
         group.commits.retain_mut(|commit| {
             let committed = &mut commit.committed;

@@ -103,12 +103,12 @@ impl Progress {
 impl<'a> Partitions<'a> {
     /// Whether the last read of a partition has left records.
     pub(super) fn is_behind(&self) -> bool {
-        self.known.values().any(|one| one.lag_records > 0)
+        self.known.values().any(|progress| progress.lag_records > 0)
     }
 
     /// The end of a copy, at least.
     pub(super) fn end(&self, group: GroupId) -> Option<i64> {
-        self.known.get(&group).map(|one| one.position.end)
+        self.known.get(&group).map(|progress| progress.position.end)
     }
 
     /// Adds the progress of a topic's partitions to `copy`. The rest of the topic is at least as
@@ -118,14 +118,20 @@ impl<'a> Partitions<'a> {
         let Some(known) = known.collect::<Option<Vec<_>>>() else {
             return;
         };
-        let times = known.iter().map(|one| one.synced_ms);
+        let times = known.iter().map(|progress| progress.synced_ms);
         copy.synced_ms = copy.synced_ms.max(times.fold(others_ms, Option::min));
-        copy.offsets = known.iter().map(|one| one.position.stable).collect();
+        copy.offsets = known
+            .iter()
+            .map(|progress| progress.position.stable)
+            .collect();
         let sum = |of: fn(&Progress) -> u64| {
-            let values = known.iter().map(|one| of(one));
+            let values = known.iter().map(|progress| of(progress));
             values.fold(0, u64::saturating_add)
         };
-        (copy.lag_records, copy.lag_bytes) = (sum(|one| one.lag_records), sum(|one| one.lag_bytes));
+        (copy.lag_records, copy.lag_bytes) = (
+            sum(|progress| progress.lag_records),
+            sum(|progress| progress.lag_bytes),
+        );
     }
 
     /// Reads each partition once. The failure of one does not hold back the others.

@@ -71,7 +71,12 @@ impl Faults {
 impl State {
     fn run(&mut self, step: Step<'_>) -> io::Result<()> {
         match step {
-            Step::Rename(from, _) if self.mount_points.iter().any(|one| one == from) => {
+            Step::Rename(from, _)
+                if self
+                    .mount_points
+                    .iter()
+                    .any(|mount_point| mount_point == from) =>
+            {
                 return Err(ErrorKind::ResourceBusy.into());
             }
             Step::Rename(from, to) => {
@@ -79,7 +84,7 @@ impl State {
                 self.unsynced.push((from.into(), to.into(), dirs.into()));
             }
             Step::SyncDir(dir) => self.unsynced.retain_mut(|(_, _, dirs)| {
-                dirs.retain(|one| one != dir);
+                dirs.retain(|unsynced| unsynced != dir);
                 !dirs.is_empty()
             }),
             Step::CreateDir(_) | Step::Replace(..) => {}

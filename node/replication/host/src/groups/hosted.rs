@@ -362,10 +362,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     fn status(&self, now: Instant) -> GroupStatus {
         let (replica, raft) = (&self.group.replica, self.group.replica.raft());
         let last = raft.log().last().0;
-        let peer = |id: NodeId, one: &Progress| GroupPeer {
-            is_active: one.active,
-            has_caught_up: one.has_caught_up(last),
-            has_state: replica.peer_has_state(id, one),
+        let peer = |id: NodeId, progress: &Progress| GroupPeer {
+            is_active: progress.active,
+            has_caught_up: progress.has_caught_up(last),
+            has_state: replica.peer_has_state(id, progress),
         };
         let others = replica.progress(now).into_iter();
         let others = others.filter(|(id, _)| *id != replica.id());
@@ -386,7 +386,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 .map(NodeId)
                 .collect(),
             is_confirmed: raft.is_change_confirmed() && !raft.has_pending_change(),
-            peers: others.map(|(id, one)| (id, peer(id, &one))).collect(),
+            peers: others.map(|(id, other)| (id, peer(id, &other))).collect(),
             is_quiet: replica.is_quiet(),
         }
     }

@@ -314,7 +314,10 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
         opened = Wal::open(path, *options);
     }
     let (mut wal, mut recovered) = opened.map_err(unusable)?;
-    let found = recovered.genesis.as_ref().map(|one| one.incarnation);
+    let found = recovered
+        .genesis
+        .as_ref()
+        .map(|genesis| genesis.incarnation);
     if found != Some(me.incarnation) {
         if may_have_voted {
             return Err(NotOpened::Lost("it is missing".to_owned()));

@@ -469,7 +469,7 @@ mod tests {
         bytes[value.unwrap()] ^= 1;
         std::fs::write(&path, bytes).unwrap();
         assert_eq!(
-            [has_state(1), has_state(1)].map(|one| one == full),
+            [has_state(1), has_state(1)].map(|state| state == full),
             [true; 2]
         );
         assert!(has_state(0).is_err_and(|error| Err(error) != full));

@@ -179,7 +179,7 @@ impl SnapshotFiles {
 
     /// When a follower has last read a file, among the running transfers.
     pub(crate) fn last_read(&self) -> Option<Instant> {
-        self.sending.values().map(|one| one.get().0).max()
+        self.sending.values().map(|transfer| transfer.get().0).max()
     }
 
     pub(crate) fn set_error(&mut self, reason: String, now: Instant) {

@@ -130,7 +130,7 @@ impl SendQueue {
     ) -> Turn {
         let uses_disk = |demand: &SnapshotDemand| demand.is_writing || demand.has_file;
         // A turn is for one file. If that has failed or is gone, others are next.
-        let had_file = |one: &Ticket| uses_disk(&one.demand);
+        let had_file = |ticket: &Ticket| uses_disk(&ticket.demand);
         if !uses_disk(&demand) && self.tickets.get(&group).is_some_and(had_file) {
             self.tickets.remove(&group);
         }
@@ -169,15 +169,16 @@ impl SendQueue {
 
     /// Ends a round of reports, and gives turns. `available` is the disk space for files, bytes.
     fn admit(&mut self, available: u64, now: Instant, random: impl FnOnce() -> u32) {
-        (self.tickets).retain(|_, one| std::mem::take(&mut one.is_current));
+        (self.tickets).retain(|_, ticket| std::mem::take(&mut ticket.is_current));
         if std::mem::take(&mut self.must_pause) {
             let (least, most) = PAUSE_TIMEOUTS;
             self.paused_until = now.plus(self.timeout * (least + random() % (most - least + 1)));
         }
         let claimed = self.claimed_bytes();
-        for one in self.tickets.values_mut() {
-            let fits = one.is_granted || one.demand.bytes <= available.saturating_add(claimed);
-            one.too_large_since = (!fits).then(|| one.too_large_since.unwrap_or(now));
+        for ticket in self.tickets.values_mut() {
+            let fits =
+                ticket.is_granted || ticket.demand.bytes <= available.saturating_add(claimed);
+            ticket.too_large_since = (!fits).then(|| ticket.too_large_since.unwrap_or(now));
         }
         while now >= self.paused_until
             && let Some(group) = self.next(available, now)
@@ -193,14 +194,17 @@ impl SendQueue {
 
     /// The group whose turn begins now. None overtakes one that waits for space.
     fn next(&self, available: u64, now: Instant) -> Option<GroupId> {
-        let followers: Vec<_> = self.granted().map(|one| one.demand.follower).collect();
+        let followers: Vec<_> = self
+            .granted()
+            .map(|ticket| ticket.demand.follower)
+            .collect();
         let has_place = |ticket: &Ticket| {
             let own = followers.iter().filter(|id| **id == ticket.demand.follower);
             followers.len() < FILES_MAX && own.count() < FOLLOWER_FILES_MAX
         };
-        let order = |one: &Ticket| (self.served.get(&one.demand.follower), one.number);
-        let waiting = self.waiting(now).filter(|(_, one)| has_place(one));
-        let (group, first) = waiting.min_by_key(|(_, one)| order(one))?;
+        let order = |ticket: &Ticket| (self.served.get(&ticket.demand.follower), ticket.number);
+        let waiting = self.waiting(now).filter(|(_, ticket)| has_place(ticket));
+        let (group, first) = waiting.min_by_key(|(_, ticket)| order(ticket))?;
         let bytes_max = if followers.is_empty() {
             available
         } else {
@@ -210,17 +214,17 @@ impl SendQueue {
     }
 
     fn granted(&self) -> impl Iterator<Item = &Ticket> {
-        self.tickets.values().filter(|one| one.is_granted)
+        self.tickets.values().filter(|ticket| ticket.is_granted)
     }
 
     fn claimed_bytes(&self) -> u64 {
-        self.granted().map(|one| one.demand.bytes).sum()
+        self.granted().map(|ticket| ticket.demand.bytes).sum()
     }
 
     /// The groups that wait, except those whose files do not fit.
     fn waiting(&self, now: Instant) -> impl Iterator<Item = (&GroupId, &Ticket)> {
         let tickets = self.tickets.iter();
-        tickets.filter(move |(_, one)| !one.is_granted && !self.is_too_large(one, now))
+        tickets.filter(move |(_, ticket)| !ticket.is_granted && !self.is_too_large(ticket, now))
     }
 
     /// Not at once: the space of a removed file is known only after the next check of the disk.
@@ -231,9 +235,9 @@ impl SendQueue {
     /// What the operator must know about files that do not fit.
     fn find_too_large(&self, free: u64, reserve: u64, now: Instant) -> Option<(GroupId, String)> {
         let tickets = self.tickets.iter();
-        let too_large = tickets.filter(|(_, one)| self.is_too_large(one, now));
+        let too_large = tickets.filter(|(_, ticket)| self.is_too_large(ticket, now));
         let count = too_large.clone().count();
-        let (group, largest) = too_large.max_by_key(|(_, one)| one.demand.bytes)?;
+        let (group, largest) = too_large.max_by_key(|(_, ticket)| ticket.demand.bytes)?;
         let text = format!(
             "cannot be copied to node {}, so it lacks a replica: its snapshot needs {} MiB and a \
             reserve of {} MiB, but only {} MiB are free on this manager, its leader. Partitions \
@@ -339,11 +343,11 @@ mod tests {
                     let turn = self.queue.report(GroupId(*group), *demand, read_at, now);
                     demand.has_file = turn == Turn::Granted;
                 }
-                let files = self.groups.values().filter(|one| one.has_file);
-                let used: u64 = files.map(|one| one.bytes).sum();
+                let files = self.groups.values().filter(|demand| demand.has_file);
+                let used: u64 = files.map(|demand| demand.bytes).sum();
                 self.queue.admit(100 * MIB - used, now, || self.random);
             }
-            let files = self.groups.iter().filter(|(_, one)| one.has_file);
+            let files = self.groups.iter().filter(|(_, demand)| demand.has_file);
             files.map(|(group, _)| *group).collect()
         }
     }

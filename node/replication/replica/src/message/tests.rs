@@ -234,16 +234,16 @@ fn contradictory_members_are_refused() {
         change(wire.snapshot.as_mut().unwrap());
         assert!(matches!(open(wire), Err(Invalid::Snapshot(_))));
     };
-    refused(&|one| one.voters.clear());
-    refused(&|one| one.voters.push(0));
-    refused(&|one| one.voters.push(1));
-    refused(&|one| one.learners.push(1));
-    refused(&|one| one.learners_next.push(5));
-    refused(&|one| one.auto_leave = true);
-    refused(&|one| one.voters_outgoing.push(4));
-    refused(&|one| one.index = 0);
-    refused(&|one| one.term = 4);
-    refused(&|one| one.file = None);
+    refused(&|snapshot| snapshot.voters.clear());
+    refused(&|snapshot| snapshot.voters.push(0));
+    refused(&|snapshot| snapshot.voters.push(1));
+    refused(&|snapshot| snapshot.learners.push(1));
+    refused(&|snapshot| snapshot.learners_next.push(5));
+    refused(&|snapshot| snapshot.auto_leave = true);
+    refused(&|snapshot| snapshot.voters_outgoing.push(4));
+    refused(&|snapshot| snapshot.index = 0);
+    refused(&|snapshot| snapshot.term = 4);
+    refused(&|snapshot| snapshot.file = None);
 }
 
 /// One node of three, with storage in memory.

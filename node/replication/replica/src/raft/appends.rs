@@ -32,8 +32,8 @@ pub(super) fn correct_appends(messages: Vec<Message>, log: &Log, bytes_max: u64)
         let mut rest = std::mem::take(&mut message.entries).into_iter().peekable();
         while rest.peek().is_some() {
             let (mut part, mut bytes) = (message.clone(), 0);
-            while let Some(entry) = rest.next_if(|one| {
-                bytes += entry_bytes(one);
+            while let Some(entry) = rest.next_if(|entry| {
+                bytes += entry_bytes(entry);
                 part.entries.is_empty() || bytes <= bytes_max
             }) {
                 (message.index, message.log_term) = (entry.index, entry.term);
@@ -77,9 +77,9 @@ mod tests {
         };
         let merged = vec![append(9, &[12, 13, 14]), append(10, &[]), append(2, &[4])];
         let mended = correct_appends(merged, &log, 300);
-        let summary = mended.iter().map(|one| {
-            let entries: Vec<u64> = one.entries.iter().map(|entry| entry.index).collect();
-            (one.index, one.log_term, entries)
+        let summary = mended.iter().map(|message| {
+            let entries: Vec<u64> = message.entries.iter().map(|entry| entry.index).collect();
+            (message.index, message.log_term, entries)
         });
         let summary: Vec<_> = summary.collect();
         assert_eq!(

@@ -343,7 +343,7 @@ impl Core {
                 self.durable.1
             } else {
                 // A response leaves after the hard state of the same `Ready` is durable.
-                prs.get(**id).map_or(0, |one| one.committed_index)
+                prs.get(**id).map_or(0, |progress| progress.committed_index)
             };
             durable >= self.last_change
         };
@@ -379,7 +379,7 @@ impl Core {
     pub fn persisted(&mut self, number: u64) {
         self.durable.0 = self.durable.0.max(number);
         self.sync_ticks = 0;
-        while let Some((_, commit)) = self.unsynced.pop_front_if(|one| one.0 <= number) {
+        while let Some((_, commit)) = self.unsynced.pop_front_if(|unsynced| unsynced.0 <= number) {
             self.durable.1 = self.durable.1.max(commit);
         }
         self.raw.on_persist_ready(number);
@@ -406,7 +406,7 @@ impl Core {
         self.role() == Role::Leader
             && self.transferring_to().is_none()
             && is_done
-            && members.all(|(_, one)| one.matched == last)
+            && members.all(|(_, progress)| progress.matched == last)
     }
 
     /// Whether this member has the whole log of the leader that has sent the heartbeat `message`,
@@ -463,8 +463,8 @@ impl Core {
         let requested = self.entries_request.map(|(_, index)| Index(index + 1));
         let members = self.progress().into_values();
         members
-            .filter(|one| one.snapshot.is_none() && on_disk.contains(&one.next))
-            .map(|one| one.next)
+            .filter(|progress| progress.snapshot.is_none() && on_disk.contains(&progress.next))
+            .map(|progress| progress.next)
             .chain(requested.filter(|next| on_disk.contains(next)))
             .collect()
     }
@@ -484,7 +484,7 @@ impl Core {
             // Several appends may be in flight to one member.
             while id.0 != self.raw.raft.id && indexes.contains(&next) {
                 self.raw.raft.send_append(id.0);
-                let sent = self.raw.raft.prs().get(id.0).map_or(0, |one| one.next_idx);
+                let sent = self.raw.raft.prs().get(id.0).map_or(0, |pr| pr.next_idx);
                 if std::mem::replace(&mut next, sent) == sent {
                     break;
                 }
@@ -656,15 +656,15 @@ impl Core {
             return BTreeMap::new();
         }
         let all = self.raw.raft.prs().iter();
-        all.map(|(id, one)| {
-            let snapshot =
-                (one.state == raft::ProgressState::Snapshot).then_some(Index(one.pending_snapshot));
+        all.map(|(id, tracked)| {
+            let snapshot = (tracked.state == raft::ProgressState::Snapshot)
+                .then_some(Index(tracked.pending_snapshot));
             let progress = Progress {
-                matched: Index(one.matched),
-                next: Index(one.next_idx),
-                active: one.recent_active,
+                matched: Index(tracked.matched),
+                next: Index(tracked.next_idx),
+                active: tracked.recent_active,
                 snapshot,
-                requested: Index(one.pending_request_snapshot),
+                requested: Index(tracked.pending_request_snapshot),
             };
             (NodeId(*id), progress)
         })

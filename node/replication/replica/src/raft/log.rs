@@ -182,8 +182,8 @@ impl Log {
     /// The snapshot for member `to`. None if the snapshot is from before `to` became a member: a
     /// node must not install a state in which it does not exist.
     pub fn snapshot_for(&self, to: NodeId) -> Option<&Snapshot> {
-        self.snapshot.as_ref().filter(|one| {
-            let conf = one.get_metadata().get_conf_state();
+        self.snapshot.as_ref().filter(|snapshot| {
+            let conf = snapshot.get_metadata().get_conf_state();
             conf.voters.contains(&to.0) || conf.learners.contains(&to.0)
         })
     }
@@ -349,7 +349,7 @@ impl Storage for Log {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let offered = self.snapshot_for(NodeId(to));
         let newest = offered
-            .filter(|one| one.get_metadata().index >= request_index)
+            .filter(|snapshot| snapshot.get_metadata().index >= request_index)
             .cloned();
         // The replica takes a snapshot as soon as a follower waits for one.
         newest.ok_or(raft::Error::Store(

@@ -64,15 +64,24 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn track_catch_ups(&mut self, members: &BTreeMap<NodeId, Progress>, now: Instant) {
         let (base, last) = (self.core.log().base().0, self.core.log().last().0);
         let lagging = &mut self.catch_ups.lagging;
-        lagging.retain(|id, (at, _)| members.get(id).is_some_and(|one| one.matched == *at));
-        for (id, one) in members.iter().filter(|(_, one)| one.matched < last) {
-            lagging.entry(*id).or_insert((one.matched, now));
+        lagging.retain(|id, (at, _)| {
+            members
+                .get(id)
+                .is_some_and(|progress| progress.matched == *at)
+        });
+        for (id, progress) in members
+            .iter()
+            .filter(|(_, progress)| progress.matched < last)
+        {
+            lagging.entry(*id).or_insert((progress.matched, now));
         }
         let followers = &mut self.catch_ups.followers;
-        followers.retain(|id, one| {
-            members.contains_key(id) && one.index >= base && now.since(one.moved_at) < STALL_MAX
+        followers.retain(|id, catch_up| {
+            members.contains_key(id)
+                && catch_up.index >= base
+                && now.since(catch_up.moved_at) < STALL_MAX
         });
-        for (id, progress) in members.iter().filter(|(_, one)| one.active) {
+        for (id, progress) in members.iter().filter(|(_, progress)| progress.active) {
             if let Some(index) = progress.snapshot {
                 let new = CatchUp {
                     index,
@@ -82,15 +91,15 @@ impl<M: StateMachine> Replica<M> {
                 // It may still be installing the snapshot of an earlier offer.
                 followers.entry(*id).or_insert(new).moved_at = now;
             }
-            let Some(one) = followers.get_mut(id) else {
+            let Some(catch_up) = followers.get_mut(id) else {
                 continue;
             };
-            one.seen_at = now;
+            catch_up.seen_at = now;
             // Having caught up does not end this: the installation may still be running.
-            if progress.matched > one.index && !progress.has_caught_up(last) {
-                one.moved_at = now;
+            if progress.matched > catch_up.index && !progress.has_caught_up(last) {
+                catch_up.moved_at = now;
             }
-            one.index = one.index.max(progress.matched);
+            catch_up.index = catch_up.index.max(progress.matched);
         }
     }
 
@@ -101,13 +110,16 @@ impl<M: StateMachine> Replica<M> {
         if self.catch_ups.is_disk_short || !may_hold_log(bytes, &self.knobs) {
             return Vec::new();
         }
-        let holds = |one: &&CatchUp| {
-            one.index >= log.base().0
-                && now.since(one.seen_at) < self.knobs.snapshot_timeout
-                && now.since(one.moved_at) < STALL_MAX
+        let holds = |catch_up: &&CatchUp| {
+            catch_up.index >= log.base().0
+                && now.since(catch_up.seen_at) < self.knobs.snapshot_timeout
+                && now.since(catch_up.moved_at) < STALL_MAX
         };
         let followers = self.catch_ups.followers.values();
-        followers.filter(holds).map(|one| one.index).collect()
+        followers
+            .filter(holds)
+            .map(|catch_up| catch_up.index)
+            .collect()
     }
 
     /// The entries after which the voters of a large partition need the log, if the node's log has
@@ -122,13 +134,14 @@ impl<M: StateMachine> Replica<M> {
             return Vec::new();
         }
         let (base, voters) = (log.base().0, self.core.configuration().voters);
-        let needed = |(id, one): (NodeId, Progress)| {
+        let needed = |(id, progress): (NodeId, Progress)| {
             let lag = self.catch_ups.lagging.get(&id);
-            let is_stalled =
-                lag.is_some_and(|(at, since)| *at == one.matched && now.since(*since) >= STALL_MAX);
+            let is_stalled = lag.is_some_and(|(at, since)| {
+                *at == progress.matched && now.since(*since) >= STALL_MAX
+            });
             // A new leader does not know what a silent member has. It may need the whole log.
-            let is_unknown = one.matched == Index(0) && one.next > base;
-            let index = if is_unknown { base } else { one.matched };
+            let is_unknown = progress.matched == Index(0) && progress.next > base;
+            let index = if is_unknown { base } else { progress.matched };
             (voters.contains(&id.0) && !is_stalled && index >= base).then_some(index)
         };
         self.progress(now).into_iter().filter_map(needed).collect()
@@ -143,12 +156,15 @@ impl<M: StateMachine> Replica<M> {
         let log = self.core.log();
         let may_be_far =
             !M::SAVES_STATE && may_hold_log((log.bytes(), snapshot_bytes), &self.knobs);
-        let holds = |one: &Progress| {
-            one.active
-                && one.matched >= log.base().0
-                && (may_be_far || !is_large(log.bytes_after(one.matched), &self.knobs))
+        let holds = |progress: &Progress| {
+            progress.active
+                && progress.matched >= log.base().0
+                && (may_be_far || !is_large(log.bytes_after(progress.matched), &self.knobs))
         };
         let members = self.progress(now).into_values();
-        members.filter(holds).map(|one| one.matched).collect()
+        members
+            .filter(holds)
+            .map(|progress| progress.matched)
+            .collect()
     }
 }

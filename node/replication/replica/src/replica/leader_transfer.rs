@@ -82,8 +82,8 @@ impl TransferAttempts {
         self.tried.retain(|_, at| now.since(*at) < pause);
         let fit = targets
             .iter()
-            .filter(|one| !one.read_only && !self.tried.contains_key(&one.id));
-        let target = fit.max_by_key(|one| one.rank())?;
+            .filter(|target| !target.read_only && !self.tried.contains_key(&target.id));
+        let target = fit.max_by_key(|target| target.rank())?;
         self.tried.insert(target.id, now);
         Some(target.id)
     }
@@ -98,8 +98,9 @@ impl<M: StateMachine> Replica<M> {
         self.wake(now);
         let (members, last) = (self.progress(now), self.core.log().last().0);
         let target = members.get(&to);
-        let is_ready =
-            target.is_some_and(|one| one.has_caught_up(last) && self.peer_has_state(to, one));
+        let is_ready = target.is_some_and(|progress| {
+            progress.has_caught_up(last) && self.peer_has_state(to, progress)
+        });
         let (term, before) = (self.core.term(), self.core.transferring_to());
         let is_due = self.transfer_attempts.is_request_due(to, term, now);
         if is_ready && is_due || self.group == CONTROL_GROUP {
@@ -136,11 +137,11 @@ impl<M: StateMachine> Replica<M> {
         let requests = |id| self.transfer_attempts.requests(id, self.core.term());
         self.progress(now)
             .into_iter()
-            .filter(|(id, one)| *id != self.id && one.active && voters.contains(&id.0))
-            .filter(|(id, one)| self.peer_has_state(*id, one))
-            .map(|(id, one)| TransferTarget {
+            .filter(|(id, progress)| *id != self.id && progress.active && voters.contains(&id.0))
+            .filter(|(id, progress)| self.peer_has_state(*id, progress))
+            .map(|(id, progress)| TransferTarget {
                 id,
-                matched: one.matched,
+                matched: progress.matched,
                 read_only: self.is_read_only(id),
                 requested_at: requests(id).map(|(_, at)| at),
             })
@@ -153,8 +154,8 @@ impl<M: StateMachine> Replica<M> {
         let targets = self.transfer_targets(now).into_iter();
         let running = self.core.transferring_to();
         targets
-            .max_by_key(|one| (!one.read_only, running == Some(one.id), one.rank()))
-            .map(|one| one.id)
+            .max_by_key(|target| (!target.read_only, running == Some(target.id), target.rank()))
+            .map(|target| target.id)
     }
 }
 

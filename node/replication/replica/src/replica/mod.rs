@@ -325,10 +325,10 @@ impl<M: StateMachine> Replica<M> {
     pub fn progress(&self, now: Instant) -> BTreeMap<NodeId, Progress> {
         let timeout = self.profile.election_max() * 2;
         let mut all = self.core.progress();
-        for (id, one) in &mut all {
+        for (id, progress) in &mut all {
             let contact = self.peers.get(id);
             let is_recent = |peer: &PeerContact| now.since(peer.at) <= timeout;
-            one.active =
+            progress.active =
                 *id == self.id || contact.is_some_and(|peer| self.is_quiet() || is_recent(peer));
         }
         all
@@ -338,10 +338,10 @@ impl<M: StateMachine> Replica<M> {
     /// its leader.
     pub fn has_other_copy(&self, now: Instant) -> bool {
         let (last, voters) = (self.core.log().last().0, self.core.configuration().voters);
-        let has_copy = |(id, one): (NodeId, Progress)| {
-            let has_state = self.peer_has_state(id, &one);
+        let has_copy = |(id, progress): (NodeId, Progress)| {
+            let has_state = self.peer_has_state(id, &progress);
             let can_lead = voters.contains(&id.0) && !self.is_read_only(id);
-            id != self.id && can_lead && has_state && one.has_caught_up(last)
+            id != self.id && can_lead && has_state && progress.has_caught_up(last)
         };
         if self.leads() {
             self.progress(now).into_iter().any(has_copy)
@@ -393,7 +393,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Passes messages of a peer to Raft. Snapshots are fetched first.
     fn on_messages(&mut self, from: NodeId, messages: Vec<Message>, read_only: bool, now: Instant) {
-        let is_response = |one: &&Message| one.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        let is_response =
+            |message: &&Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
         let lacks_state = match messages.iter().rfind(is_response) {
             Some(response) => response.reject,
             None => self.lacks_state(from),
@@ -404,7 +405,8 @@ impl<M: StateMachine> Replica<M> {
             lacks_state,
         };
         // A peer that only asks for pre-votes does not hear this leader.
-        let is_pre_vote = |one: &Message| one.get_msg_type() == MessageType::MsgRequestPreVote;
+        let is_pre_vote =
+            |message: &Message| message.get_msg_type() == MessageType::MsgRequestPreVote;
         if !self.leads() || messages.is_empty() || !messages.iter().all(is_pre_vote) {
             self.peers.insert(from, contact);
         }

@@ -185,16 +185,17 @@ impl Proposals {
         now: Instant,
         effects: &mut Vec<Effect<M>>,
     ) {
-        let is_over =
-            |one: &Pending| one.deadline <= now || abandoned.binary_search(&one.request).is_ok();
-        let late = self.pending.iter().filter(|(_, one)| is_over(one));
+        let is_over = |pending: &Pending| {
+            pending.deadline <= now || abandoned.binary_search(&pending.request).is_ok()
+        };
+        let late = self.pending.iter().filter(|(_, pending)| is_over(pending));
         let late: Vec<u64> = late.map(|(sequence, _)| *sequence).collect();
         for sequence in late {
             if let Some(pending) = self.take(sequence) {
                 effects.push(failed(&pending, Failure::TimedOut));
             }
         }
-        for pending in self.unconfirmed.extract_if(.., |one| is_over(one)) {
+        for pending in self.unconfirmed.extract_if(.., |pending| is_over(pending)) {
             effects.push(failed(&pending, Failure::Unconfirmed));
         }
     }

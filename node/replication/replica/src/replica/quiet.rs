@@ -83,8 +83,9 @@ impl<M: StateMachine> Replica<M> {
         // One that waits for a snapshot keeps its place in the node's queue only while it is awake.
         // Only the response to a heartbeat tells that a member has its state again.
         let mut members = self.progress(now).into_iter();
-        let needs_nothing =
-            members.all(|(id, one)| one.active && one.requested.0 == 0 && !self.lacks_state(id));
+        let needs_nothing = members.all(|(id, progress)| {
+            progress.active && progress.requested.0 == 0 && !self.lacks_state(id)
+        });
         self.has_no_work() && self.core.is_settled() && needs_nothing
     }
 

@@ -185,7 +185,8 @@ impl Reads {
     /// Repeats all requests in a new term: requests of the previous term are not answered.
     pub(super) fn retry_all(&mut self) {
         let requests = std::mem::take(&mut self.requests).into_values();
-        self.queued.extend(requests.flat_map(|one| one.reads));
+        self.queued
+            .extend(requests.flat_map(|request| request.reads));
     }
 
     /// Repeats requests that got lost, and fails reads whose deadline has passed. `retry` is the
@@ -200,7 +201,7 @@ impl Reads {
         let wait = self.timeout.clamp(retry, retry * RETRY_FACTOR_MAX);
         let lost = self
             .requests
-            .extract_if(.., |_, one| now.since(one.started) >= wait);
+            .extract_if(.., |_, request| now.since(request.started) >= wait);
         for (_, request) in lost {
             self.queued.extend(request.reads);
             self.timeout = wait * 2;
@@ -212,8 +213,9 @@ impl Reads {
         // Requests without reads only lower the age, and would pile up while nothing is applied.
         // The first one stays, so that the age also advances on a node that is always behind.
         let first = self.waiting.keys().next().copied();
-        let is_needed =
-            |key: &_, one: &mut ReadIndexRequest| Some(*key) == first || !one.reads.is_empty();
+        let is_needed = |key: &_, request: &mut ReadIndexRequest| {
+            Some(*key) == first || !request.reads.is_empty()
+        };
         self.waiting.retain(is_needed);
         // Each read still waits, or has its answer.
         debug_assert_eq!(count, Some(self.len() + effects.len()));
@@ -223,7 +225,7 @@ impl Reads {
     pub(super) fn fail_all<M: StateMachine>(&mut self, effects: &mut Vec<Effect<M>>) {
         let requests = std::mem::take(&mut self.requests).into_values();
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        let reads = requests.chain(waiting).flat_map(|one| one.reads);
+        let reads = requests.chain(waiting).flat_map(|request| request.reads);
         for read in reads.chain(std::mem::take(&mut self.queued)) {
             effects.push(Effect::Notify(Notice::ReadFailed(
                 read.request,

@@ -40,15 +40,15 @@ impl Unsynced {
     /// acknowledges less than they do.
     fn replace_message(&mut self, message: Message) {
         // Only its context tells an offer of entries from the rejection of a pre-vote.
-        let kind = |one: &Message| (one.to, one.msg_type, one.reject, one.context.is_empty());
+        let kind = |held: &Message| (held.to, held.msg_type, held.reject, held.context.is_empty());
         let is_ack = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
-        let is_higher = |one: &Message| {
-            kind(one) == kind(&message) && one.term == message.term && one.index > message.index
+        let is_higher = |held: &Message| {
+            kind(held) == kind(&message) && held.term == message.term && held.index > message.index
         };
         if is_ack && self.messages.iter().any(is_higher) {
             return;
         }
-        self.messages.retain(|one| kind(one) != kind(&message));
+        self.messages.retain(|held| kind(held) != kind(&message));
         self.messages.push(message);
     }
 }
@@ -197,7 +197,10 @@ impl<M: StateMachine> Replica<M> {
         let group = self.group;
         self.empty_writes = 0;
         let (mut messages, mut last) = (Vec::new(), None);
-        while let Some(unsynced) = self.unsynced.pop_front_if(|one| one.number <= number) {
+        while let Some(unsynced) = self
+            .unsynced
+            .pop_front_if(|unsynced| unsynced.number <= number)
+        {
             if let Some((term, candidate)) = unsynced.vote {
                 self.record(Event::Voted {
                     group,
@@ -358,7 +361,11 @@ mod tests {
             message.set_msg_type(kind);
             unsynced.replace_message(message);
         }
-        unsynced.messages.iter().map(|one| one.index).collect()
+        unsynced
+            .messages
+            .iter()
+            .map(|message| message.index)
+            .collect()
     }
 
     #[test]

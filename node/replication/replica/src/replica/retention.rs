@@ -197,12 +197,16 @@ impl Transfers {
         }
         self.0
             .get(&to)
-            .map_or(Duration::ZERO, |one| now.since(one.moved_at))
+            .map_or(Duration::ZERO, |transfer| now.since(transfer.moved_at))
     }
 
     /// Ends the transfer to `to` if the follower has the log up to the snapshot.
     pub(super) fn matched(&mut self, to: NodeId, matched: Index) {
-        if self.0.get(&to).is_some_and(|one| one.index <= matched) {
+        if self
+            .0
+            .get(&to)
+            .is_some_and(|transfer| transfer.index <= matched)
+        {
             self.0.remove(&to);
         }
     }
@@ -210,7 +214,9 @@ impl Transfers {
     /// Gives up the transfer to `to`. True if the whole file was sent: then the file may be
     /// damaged.
     pub(super) fn remove(&mut self, to: NodeId) -> bool {
-        self.0.remove(&to).is_some_and(|one| one.is_complete)
+        self.0
+            .remove(&to)
+            .is_some_and(|transfer| transfer.is_complete)
     }
 
     /// Removes all transfers: this node does not lead.
@@ -232,11 +238,11 @@ impl Transfers {
         if !may_hold_log((log_bytes, snapshot_bytes), knobs) {
             return Vec::new();
         }
-        let moving = |one: &&Transfer| now.since(one.moved_at) < timeout;
+        let moving = |transfer: &&Transfer| now.since(transfer.moved_at) < timeout;
         self.0
             .values()
             .filter(moving)
-            .map(|one| one.index)
+            .map(|transfer| transfer.index)
             .collect()
     }
 }

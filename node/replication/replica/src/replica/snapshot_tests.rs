@@ -175,7 +175,9 @@ impl<const SAVES: bool> Group<SAVES> {
                 if is_advance && effects.is_empty() {
                     break;
                 }
-                effects.into_iter().for_each(|one| self.carry_out(id, one));
+                effects
+                    .into_iter()
+                    .for_each(|effect| self.carry_out(id, effect));
                 input = Input::Advance;
             }
         }
@@ -184,10 +186,13 @@ impl<const SAVES: bool> Group<SAVES> {
     fn carry_out(&mut self, id: u64, effect: Effect<Position<SAVES>>) {
         let machine = &mut self.nodes.get_mut(&id).unwrap().1;
         let input = match effect {
-            Effect::Send(messages) => return messages.into_iter().for_each(|one| self.send(one)),
+            Effect::Send(messages) => {
+                return messages.into_iter().for_each(|message| self.send(message));
+            }
             Effect::Persist(write) => {
                 let entries = write.entries.into_iter();
-                self.entries.extend(entries.map(|one| (one.index, one)));
+                self.entries
+                    .extend(entries.map(|entry| (entry.index, entry)));
                 match &mut self.stalled {
                     Some((node, numbers)) if *node == id => return numbers.push(write.number),
                     _ => Input::Persisted(write.number),
@@ -199,7 +204,7 @@ impl<const SAVES: bool> Group<SAVES> {
             }
             Effect::ReadEntries { first, last } => {
                 let entries = self.entries.range(first.0..=last.0);
-                let entries = entries.map(|(_, one)| one.clone()).collect();
+                let entries = entries.map(|(_, entry)| entry.clone()).collect();
                 Input::EntriesRead { first, entries }
             }
             Effect::Apply(entry) => Input::Applied(Applied {
@@ -409,7 +414,11 @@ fn an_own_snapshot_that_ends_while_the_leader_s_is_installed_is_ignored() {
     follower.step(Input::Advance, now);
     assert!(follower.raft().log().base().0 > own.index);
     let effects = follower.step(Input::SnapshotTaken(Ok(own)), now);
-    assert!(effects.iter().all(|one| matches!(one, Effect::Record(_))));
+    assert!(
+        effects
+            .iter()
+            .all(|effect| matches!(effect, Effect::Record(_)))
+    );
     assert!(follower.raft().log().snapshot_for(NodeId(3)).is_none());
 }
 
@@ -482,7 +491,7 @@ fn a_snapshot_waits_for_its_turn_and_is_removed_as_soon_as_it_is_delivered() {
     let demand = |group: &mut Group<true>| {
         let now = group.now;
         let demand = group.replica(1).snapshot_demand(now);
-        demand.map(|one| (one.follower, one.has_file))
+        demand.map(|demand| (demand.follower, demand.has_file))
     };
     assert_eq!(demand(&mut group), None);
     group.replica(1).set_snapshot_turn(false);

@@ -344,8 +344,11 @@ impl<M: StateMachine> Replica<M> {
         needed.extend(self.catch_up_indexes(self.snapshots.newest_bytes, now));
         needed.extend(self.voter_indexes(log_bytes, now));
         if self.leads() && log_bytes <= self.knobs.snapshot_log_bytes * LOG_GROWTH_MAX {
-            let active = self.progress(now).into_values().filter(|one| one.active);
-            needed.extend(active.map(|one| one.matched));
+            let active = self
+                .progress(now)
+                .into_values()
+                .filter(|progress| progress.active);
+            needed.extend(active.map(|progress| progress.matched));
         }
         let through = needed.into_iter().fold(saved, Index::min);
         self.snapshots.withheld = self.snapshots.withheld.max(through);
@@ -453,7 +456,7 @@ impl<M: StateMachine> Replica<M> {
     /// any more. Without new entries it would otherwise stay, as large as the state.
     fn remove_unused_snapshot(&mut self, now: Instant) {
         let first = self.core.log().base().0;
-        let needs_one = |one: &Progress| needs_snapshot(one, first);
+        let needs_one = |progress: &Progress| needs_snapshot(progress, first);
         if self.must_remove_snapshot()
             && !self.snapshots.taking
             && (self.active_transfers(now).is_empty() || self.is_delivered(now))
@@ -652,7 +655,7 @@ impl<M: StateMachine> Replica<M> {
     /// not confirm it.
     pub(super) fn verify_snapshot(&mut self, index: Index) {
         let offered = self.core.log().snapshot_for(self.id);
-        let meta = offered.map(|one| one.get_metadata());
+        let meta = offered.map(|snapshot| snapshot.get_metadata());
         let Some(meta) = meta.filter(|meta| meta.index == index.0) else {
             return;
         };
@@ -717,8 +720,8 @@ impl<M: StateMachine> Replica<M> {
             }
             transfers.matched(id, progress.matched);
             let offered = self.core.log().snapshot_for(id);
-            let offered =
-                offered.is_some_and(|one| one.get_metadata().index >= progress.requested.0);
+            let offered = offered
+                .is_some_and(|snapshot| snapshot.get_metadata().index >= progress.requested.0);
             let is_behind = progress.next <= first || progress.requested.0 > 0;
             let needs_one = progress.active && is_behind && !offered;
             let has_applied = self.applied.0 >= progress.requested;

@@ -163,7 +163,7 @@ fn the_list_is_newest_first_and_bad_files_do_not_count_as_kept() {
     let listed = list(dir.path()).unwrap();
     let good = listed
         .iter()
-        .map(|one| one.meta.as_ref().ok().map(|meta| meta.index.0));
+        .map(|file| file.meta.as_ref().ok().map(|meta| meta.index.0));
     assert_eq!(good.collect::<Vec<_>>(), [None, Some(30), Some(20)]);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
 }
@@ -175,7 +175,7 @@ fn a_snapshot_under_the_name_of_another_entry_is_listed_as_invalid() {
         fs::copy(&path, dir.path().join(file_name(index, term))).unwrap();
     }
     let listed = list(dir.path()).unwrap();
-    let is_invalid = |one: &ListedSnapshot| matches!(one.meta, Err(Error::Invalid { .. }));
+    let is_invalid = |file: &ListedSnapshot| matches!(file.meta, Err(Error::Invalid { .. }));
     assert_eq!(
         Vec::from_iter(listed.iter().map(is_invalid)),
         [true, true, false]
@@ -290,7 +290,7 @@ fn snapshots_being_sent_or_received_are_not_removed() {
     remove_old(dir.path(), 1, Index(40), &[Index(10)]).unwrap();
     let kept = || -> Vec<u64> {
         let listed = list(dir.path()).unwrap().into_iter();
-        listed.map(|one| one.meta.unwrap().index.0).collect()
+        listed.map(|file| file.meta.unwrap().index.0).collect()
     };
     assert_eq!(kept(), [50, 40, 10]);
     let path = dir.path().join(file_name(40, 1));

@@ -214,8 +214,8 @@ async fn requests_beyond_the_queue_are_overloaded() {
     one.call(2);
     let asked: Vec<_> = (1..40).map(|seq| one.ask(seq)).collect();
     let mut codes = Vec::new();
-    for one in asked {
-        codes.push(one.await.unwrap_err().code);
+    for request in asked {
+        codes.push(request.await.unwrap_err().code);
     }
     assert_eq!(
         codes

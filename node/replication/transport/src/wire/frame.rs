@@ -540,10 +540,10 @@ mod tests {
 
     #[tokio::test]
     async fn buffered_frames_are_sent_in_one_write_and_one_flush() {
-        let one = written(usize::MAX).await;
-        assert_eq!((one.writes, one.flushes), (1, 1));
+        let whole = written(usize::MAX).await;
+        assert_eq!((whole.writes, whole.flushes), (1, 1));
         let partial = written(7).await;
-        assert_eq!(partial.bytes, one.bytes);
+        assert_eq!(partial.bytes, whole.bytes);
         assert_eq!(partial.flushes, 1);
     }
 

@@ -83,12 +83,14 @@ fn old_entries_in_recycled_segments_never_come_back() {
 }
 
 fn image_of_files(path: &Path) -> Image {
-    let names = fs::read_dir(path).unwrap().map(|one| one.unwrap().path());
-    let files = names.filter(|one| one.is_file());
+    let names = fs::read_dir(path)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let files = names.filter(|file| file.is_file());
     files
-        .map(|one| {
-            let name = one.file_name().unwrap().to_str().unwrap().to_owned();
-            (name, fs::read(one).unwrap())
+        .map(|file| {
+            let name = file.file_name().unwrap().to_str().unwrap().to_owned();
+            (name, fs::read(file).unwrap())
         })
         .collect()
 }
@@ -529,9 +531,9 @@ fn a_tail_and_the_skipped_entries_are_the_whole_log() {
         let all = &mut whole.get_mut(&GroupId(0)).unwrap().entries;
         let older = all
             .drain(..recovered.skipped.len())
-            .map(|one| SkippedEntry {
-                term: one.term,
-                payload_bytes: (one.data.len() + one.context.len()) as u64,
+            .map(|entry| SkippedEntry {
+                term: entry.term,
+                payload_bytes: (entry.data.len() + entry.context.len()) as u64,
             });
         assert_eq!(recovered.skipped, Vec::from_iter(older));
         assert!(all.len() <= 5);

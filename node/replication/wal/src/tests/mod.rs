@@ -114,7 +114,7 @@ pub(super) fn genesis(node: u64) -> Record {
 /// The indexes of a recovered group's entries.
 pub(super) fn indexes(recovered: &Recovered, group: u64) -> Vec<u64> {
     let group = recovered.groups.get(&GroupId(group));
-    let entries = group.map(|one| one.entries.iter().map(|entry| entry.index.0));
+    let entries = group.map(|group| group.entries.iter().map(|entry| entry.index.0));
     entries.into_iter().flatten().collect()
 }
 
@@ -122,11 +122,11 @@ pub(super) fn indexes(recovered: &Recovered, group: u64) -> Vec<u64> {
 pub(super) type Image = BTreeMap<String, Vec<u8>>;
 
 pub(super) fn image(path: &Path) -> Image {
-    let files = fs::read_dir(path).unwrap().map(|one| one.unwrap());
+    let files = fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
     files
-        .map(|one| {
-            let name = one.file_name().into_string().unwrap();
-            (name, fs::read(one.path()).unwrap())
+        .map(|file| {
+            let name = file.file_name().into_string().unwrap();
+            (name, fs::read(file.path()).unwrap())
         })
         .collect()
 }
@@ -177,7 +177,7 @@ impl Model {
 
     fn apply_one(&mut self, record: &Record) {
         match record {
-            Record::Genesis(one) => self.genesis = Some(one.clone()),
+            Record::Genesis(genesis) => self.genesis = Some(genesis.clone()),
             Record::Note(_) => {}
             Record::Restart { group } => self.groups.entry(*group).or_default().log.clear(),
             Record::Removal { group } => drop(self.groups.remove(group)),
@@ -187,13 +187,16 @@ impl Model {
             Record::Entries { group, entries } => {
                 let log = &mut self.groups.entry(*group).or_default().log;
                 log.split_off(&entries[0].index.0);
-                log.extend(entries.iter().map(|one| (one.index.0, one.clone())));
+                log.extend(entries.iter().map(|entry| (entry.index.0, entry.clone())));
             }
             Record::SnapshotMark { group, mark } => {
                 let group = self.groups.entry(*group).or_default();
                 let at = mark.index.0;
                 let begins_behind = group.log.keys().next().is_some_and(|first| *first > at);
-                let same = group.log.get(&at).is_some_and(|one| one.term == mark.term);
+                let same = group
+                    .log
+                    .get(&at)
+                    .is_some_and(|entry| entry.term == mark.term);
                 if !begins_behind && !same {
                     group.log.clear();
                 }
@@ -215,8 +218,11 @@ impl Model {
             if group.state != found.hard_state || group.mark != found.snapshot {
                 return Err(format!("{id}: {:?} {:?}", found.hard_state, found.snapshot));
             }
-            let kept: BTreeMap<u64, &Entry> =
-                found.entries.iter().map(|one| (one.index.0, one)).collect();
+            let kept: BTreeMap<u64, &Entry> = found
+                .entries
+                .iter()
+                .map(|entry| (entry.index.0, entry))
+                .collect();
             if let Some(index) = group
                 .log
                 .keys()
@@ -224,7 +230,10 @@ impl Model {
             {
                 return Err(format!("{id}: entry {index} is lost"));
             }
-            if let Some(index) = kept.iter().find(|(at, one)| group.log.get(at) != Some(one)) {
+            if let Some(index) = kept
+                .iter()
+                .find(|(at, entry)| group.log.get(at) != Some(entry))
+            {
                 return Err(format!("{id}: entry {} is wrong", index.0));
             }
         }

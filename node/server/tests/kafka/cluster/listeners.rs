@@ -13,7 +13,7 @@ async fn metadata(client: &mut Client) -> MetadataResponse {
 fn addresses(answer: &MetadataResponse) -> Vec<String> {
     let brokers = answer.brokers.iter();
     brokers
-        .map(|one| format!("{}:{}", one.host, one.port))
+        .map(|broker| format!("{}:{}", broker.host, broker.port))
         .collect()
 }
 
@@ -61,7 +61,7 @@ async fn clients_get_the_addresses_of_the_listener_through_which_they_came() {
         answer.topics[0]
             .partitions
             .iter()
-            .all(|one| one.error_code == 0)
+            .all(|partition| partition.error_code == 0)
     };
     cluster
         .eventually("all partitions have leaders", is_so)
@@ -69,7 +69,7 @@ async fn clients_get_the_addresses_of_the_listener_through_which_they_came() {
 
     let main = addresses(&metadata(&mut node.connect().await).await);
     assert!(
-        main.len() == 3 && main.iter().all(|one| !expected.contains(one)),
+        main.len() == 3 && main.iter().all(|address| !expected.contains(address)),
         "{main:?}"
     );
     let mut client = node.connect_to(&expected[0]).await;
@@ -77,7 +77,7 @@ async fn clients_get_the_addresses_of_the_listener_through_which_they_came() {
     assert_eq!(addresses(&answer), expected);
     let partitions = answer.topics[0].partitions.iter();
     let mut leaders: Vec<_> = partitions
-        .map(|one| (one.leader_id, one.error_code))
+        .map(|partition| (partition.leader_id, partition.error_code))
         .collect();
     leaders.sort_unstable();
     assert_eq!(

@@ -29,10 +29,10 @@ async fn records_survive_the_replacement_of_all_disks() {
             let voters = status
                 .members
                 .iter()
-                .filter(|one| one.role != Role::Learner);
+                .filter(|member| member.role != Role::Learner);
             let partitions = state.streams.partitions.values();
-            let has_one = |one: &&topics::Partition| one.voters.contains(&id);
-            voters.count() == 3 && partitions.filter(|one| has_one(one)).count() == 2
+            let has_one = |partition: &&topics::Partition| partition.voters.contains(&id);
+            voters.count() == 3 && partitions.filter(|partition| has_one(partition)).count() == 2
         };
         let moved = async {
             while !cluster.nodes.iter().flatten().all(has_replicas) {
@@ -101,8 +101,8 @@ async fn a_manager_whose_removal_was_refused_still_has_its_replicas() {
     cluster.stop(at).await;
     let is_connected = |node: &Node| {
         let members = node.running.handle.status().members;
-        let mut member = members.iter().filter(|one| one.member.id == id.0);
-        member.any(|one| one.release.is_some())
+        let mut member = members.iter().filter(|member| member.member.id == id.0);
+        member.any(|member| member.release.is_some())
     };
     while cluster.nodes.iter().flatten().any(is_connected) {
         let clock = &cluster.any().env.clock;

@@ -32,7 +32,11 @@ impl Cluster<'_> {
         loop {
             self.produce("a", "more", NONE).await;
             let answer = client.call(Call::<ListBrokers>::new()).await.unwrap();
-            let replicas: Vec<usize> = answer.brokers.iter().map(|one| one.replicas).collect();
+            let replicas: Vec<usize> = answer
+                .brokers
+                .iter()
+                .map(|broker| broker.replicas)
+                .collect();
             if replicas == expected && answer.moving == 0 {
                 return answer;
             }

@@ -75,8 +75,8 @@ impl<'h> Cluster<'h> {
         while !offsets.is_empty() {
             let (code, texts) = self.fetch_at(offsets.start).await;
             assert!(code == 0 && !texts.is_empty(), "{code} at {offsets:?}");
-            for one in texts {
-                assert_eq!(Some(one), offsets.next().map(text));
+            for actual in texts {
+                assert_eq!(Some(actual), offsets.next().map(text));
             }
         }
     }
@@ -319,7 +319,8 @@ async fn many_remote_partitions_do_not_delay_a_local_one() {
         let began = clock.now();
         let answer: FetchResponse = client.call(FETCH, 12, &request).await;
         assert!(clock.now().since(began) < Duration::from_secs(5) && round < 6);
-        let has_records = |one: &FetchedPartition| one.records.iter().any(|all| !all.is_empty());
+        let has_records =
+            |partition: &FetchedPartition| partition.records.iter().any(|all| !all.is_empty());
         let partitions = &answer.responses[0].partitions;
         assert!(has_records(&partitions[REMOTE as usize]));
         if partitions.iter().all(has_records) {

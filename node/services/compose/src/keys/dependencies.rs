@@ -64,18 +64,22 @@ fn condition(path: &str, node: &Node, report: &mut Report) -> Condition {
 pub(super) fn order(specs: &mut Vec<Spec>, nodes: &[(Key, Node)], report: &mut Report) {
     let Some(stack) = &report.stack else { return };
     let mut open = stack.dependencies.clone();
-    open.retain(|one| {
-        let checked = check(one, specs, nodes).map_err(|why| format!("{} {why}", one.needs));
+    open.retain(|dependency| {
+        let checked =
+            check(dependency, specs, nodes).map_err(|why| format!("{} {why}", dependency.needs));
         checked
-            .inspect_err(|why| report.error(one.line, "depends_on", why))
+            .inspect_err(|why| report.error(dependency.line, "depends_on", why))
             .is_ok()
     });
     let mut rest = std::mem::take(specs);
-    while let Some(line) = open.first().map(|one| one.line) {
-        let waiting: BTreeSet<String> = open.iter().map(|one| one.service.clone()).collect();
+    while let Some(line) = open.first().map(|dependency| dependency.line) {
+        let waiting: BTreeSet<String> = open
+            .iter()
+            .map(|dependency| dependency.service.clone())
+            .collect();
         specs.extend(rest.extract_if(.., |spec| !waiting.contains(&spec.name)));
         let before = open.len();
-        open.retain(|one| waiting.contains(&one.needs));
+        open.retain(|dependency| waiting.contains(&dependency.needs));
         if open.len() == before {
             let names = Vec::from_iter(waiting).join(", ");
             report.error(

@@ -107,7 +107,10 @@ volumes: {db_data: , old: {external: true}}";
     );
     assert_eq!(set_up.restart.condition, RestartCondition::Never);
     assert!(set_up.command == ["run"] && web.command.is_empty() && web.container.args == ["-v"]);
-    let volumes = db.volumes.iter().map(|one| (&*one.volume, one.read_only));
+    let volumes = db
+        .volumes
+        .iter()
+        .map(|mount| (&*mount.volume, mount.read_only));
     assert_eq!(
         Vec::from_iter(volumes),
         [("my-shop-db-data", false), ("old", true)]
@@ -123,12 +126,12 @@ configs: {c: {content: $SHELL}}";
     let file = stack(text, &[("s.txt", "1"), ("d/x/a.sh", "2"), ("d/b", "3")]).unwrap();
     let uploads = file.stack.unwrap().uploads;
     let mounts = file.specs[0].secrets.iter();
-    let mounts = mounts.map(|one| {
+    let mounts = mounts.map(|mount| {
         format!(
             "{} {:o} {}",
-            one.target,
-            one.mode,
-            uploads[&one.secret].value.escape_ascii()
+            mount.target,
+            mount.mode,
+            uploads[&mount.secret].value.escape_ascii()
         )
     });
     assert_eq!(
@@ -191,7 +194,7 @@ fn a_local_directory_for_data_becomes_a_volume() {
     let specs = stack(text, &[("db/files/.gitkeep", "")]).unwrap().specs;
     let mounts = specs.iter().flat_map(|spec| &spec.volumes);
     assert_eq!(
-        Vec::from_iter(mounts.map(|one| (&*one.volume, one.shared))),
+        Vec::from_iter(mounts.map(|mount| (&*mount.volume, mount.shared))),
         [
             ("my-shop-dir-game-data", false),
             ("my-shop-dir-db-files", true),

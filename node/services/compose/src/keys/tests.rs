@@ -93,7 +93,10 @@ fn supported_keys_are_converted() {
         ..Port::default()
     });
     assert_eq!(web.ports, ports);
-    let mounts = web.volumes.iter().map(|one| (&*one.volume, one.shared));
+    let mounts = web
+        .volumes
+        .iter()
+        .map(|mount| (&*mount.volume, mount.shared));
     let mounts: Vec<(&str, bool)> = mounts.collect();
     assert_eq!(mounts, [("data", true), ("shared-cache", true)]);
     let health = web.health.as_ref().unwrap();
@@ -313,7 +316,7 @@ fn external_secrets_become_files() {
     let file = good(text);
     let secrets = file.specs[0].secrets.iter();
     let secrets: Vec<_> = secrets
-        .map(|one| (&*one.secret, &*one.target, one.mode))
+        .map(|mount| (&*mount.secret, &*mount.target, mount.mode))
         .collect();
     assert_eq!(
         secrets,

@@ -185,7 +185,8 @@ fn data_volume(
     let overlaps = |(name, other): (&String, &String)| {
         (*name == volume) != (*other == dir) || is_below(&dir, other) || is_below(other, &dir)
     };
-    if report.data_dirs.iter().any(overlaps) || volumes.values().any(|one| one.volume == volume) {
+    if report.data_dirs.iter().any(overlaps) || volumes.values().any(|mount| mount.volume == volume)
+    {
         return Err(format!(
             "{source} cannot become the volume {volume}, because its name or path overlaps with another one: use a named volume"
         ));

@@ -168,7 +168,7 @@ impl Fleet {
     ) -> Option<String> {
         let named = self
             .worker(name)
-            .and_then(|one| self.worker_details.get(&one.id));
+            .and_then(|worker| self.worker_details.get(&worker.id));
         if named.is_some_and(|details| details.incarnation == identity.incarnation) {
             return None;
         }

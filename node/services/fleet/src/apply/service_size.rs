@@ -38,7 +38,11 @@ impl Fleet {
         if after <= before {
             return Ok(());
         }
-        let all = self.view.services.values().map(|one| self.bytes_of(one));
+        let all = self
+            .view
+            .services
+            .values()
+            .map(|service| self.bytes_of(service));
         let total = all.sum::<u64>() - before + after;
         if total <= SERVICES_BYTES_MAX {
             return Ok(());
@@ -63,10 +67,12 @@ impl Fleet {
         let kept = self.specs.range((id, 0)..=(id, u64::MAX));
         let specs = kept
             .map(|(_, spec)| spec)
-            .chain(both().map(|one| &one.spec));
+            .chain(both().map(|version| &version.spec));
         let size = crate::ServiceSize {
             specs_bytes: specs.map(|spec| spec_bytes(spec)).sum(),
-            task_bytes: both().map(|one| task_bytes(&one.spec)).fold(0, u64::max),
+            task_bytes: both()
+                .map(|version| task_bytes(&version.spec))
+                .fold(0, u64::max),
         };
         if let Some(details) = self.service_details.get_mut(&id) {
             details.size = size;

@@ -104,7 +104,8 @@ impl Fleet {
             return Ok(());
         }
         let others = self.view.services.values();
-        for other in others.filter(|one| !one.removing && one.current.spec.name != spec.name) {
+        for other in others.filter(|other| !other.removing && other.current.spec.name != spec.name)
+        {
             let unfinished = matches!(other.rollout.phase, Phase::Running | Phase::Paused);
             let previous = other.previous.as_ref().filter(|_| unfinished);
             for version in [&other.current].into_iter().chain(previous) {
@@ -126,7 +127,9 @@ impl Fleet {
 
     /// Refuses a write whose condition does not hold.
     fn check_condition(&self, name: &str, condition: PutCondition) -> Result<(), Refused> {
-        let current = self.service(name).map(|one| (one.id, one.current.version));
+        let current = self
+            .service(name)
+            .map(|service| (service.id, service.current.version));
         let message = match (condition, current) {
             (PutCondition::None, _)
             | (PutCondition::Absent, None)

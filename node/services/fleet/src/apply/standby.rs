@@ -81,7 +81,7 @@ impl Fleet {
             created_ms: old.map_or(at.time_ms, |old| old.created_ms),
             updated_ms: at.time_ms,
             versions: versions
-                .map(|(number, one)| (*number, one.clone()))
+                .map(|(number, version)| (*number, version.clone()))
                 .collect(),
         };
         self.secrets.insert(name.to_owned(), secret);

@@ -32,7 +32,9 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         let (id, before) = (service.id, service.admitted);
-        let before = before.map_or((100, None), |one| (one.percent, one.resumed_from_percent));
+        let before = before.map_or((100, None), |admitted| {
+            (admitted.percent, admitted.resumed_from_percent)
+        });
         if before != (percent, None) {
             self.set_admitted(id, percent, None, at);
             let message = format!("service {name} gets {percent} % of its calls");
@@ -73,7 +75,7 @@ impl Fleet {
         at: EntryContext,
     ) -> CommandResult {
         let is_current = |service: &&Service| {
-            service.current.version == version && service.holds().any(|one| one == hold)
+            service.current.version == version && service.holds().any(|held| held == hold)
         };
         let Some(service) = self.view.services.get(&id).filter(is_current).cloned() else {
             return CommandResult::Nothing;
@@ -90,7 +92,9 @@ impl Fleet {
         };
         let message = format!("{subject} {word} at {percent} % of the calls: {reason}");
         self.emit(kind, id, message, at);
-        let from = service.admitted.and_then(|one| one.resumed_from_percent);
+        let from = service
+            .admitted
+            .and_then(|admitted| admitted.resumed_from_percent);
         match (hold.kind, has_passed) {
             (RampKind::Rollout, true) => self.with_service(id, Service::pass_rollout_step),
             (RampKind::Rollout, false) => self.abort_rollout(&service, at),

@@ -24,29 +24,29 @@ impl Fleet {
         batch: &[WorkerReports],
         at: EntryContext,
     ) -> CommandResult {
-        for one in batch {
-            let worker = self.view.workers.get(&one.worker);
-            let details = self.worker_details.get(&one.worker);
-            let fits = |details: &&WorkerDetails| details.incarnation == one.incarnation;
+        for reported in batch {
+            let worker = self.view.workers.get(&reported.worker);
+            let details = self.worker_details.get(&reported.worker);
+            let fits = |details: &&WorkerDetails| details.incarnation == reported.incarnation;
             let Some(details) = details.filter(fits) else {
                 continue;
             };
-            if worker.is_none_or(|worker| worker.epoch != one.epoch) {
+            if worker.is_none_or(|worker| worker.epoch != reported.epoch) {
                 continue;
             }
             let before = details.acknowledged;
             let mut acknowledged = before;
-            for report in &one.reports {
+            for report in &reported.reports {
                 if report.number > acknowledged {
                     acknowledged = report.number;
-                    self.apply_report(one.worker, report.task, &report.observation, at);
+                    self.apply_report(reported.worker, report.task, &report.observation, at);
                 }
             }
-            if let Some(details) = self.worker_details.get_mut(&one.worker) {
+            if let Some(details) = self.worker_details.get_mut(&reported.worker) {
                 details.acknowledged = acknowledged;
             }
             if acknowledged != before {
-                self.mark_dirty(Key::Worker(one.worker));
+                self.mark_dirty(Key::Worker(reported.worker));
             }
         }
         CommandResult::Nothing

@@ -32,7 +32,10 @@ impl ContainerExecutor {
         let io_thread = &self.store.io_thread;
         let running = self.running_containers().await.unwrap_or_default();
         let mut largest = None;
-        for (key, process) in running.iter().filter_map(|one| parse_handle(&one.handle)) {
+        for (key, process) in running
+            .iter()
+            .filter_map(|attempt| parse_handle(&attempt.handle))
+        {
             let bundle = self.bundle(key.task);
             let measure =
                 move || size(&bundle.join(overlay::UPPER)) + deleted_size(&bundle).unwrap_or(0);

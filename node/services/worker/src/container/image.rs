@@ -255,12 +255,12 @@ fn choose(
     platform: &str,
     name: Option<&str>,
 ) -> Result<Descriptor, ExecutorError> {
-    let called = |one: &Descriptor| one.annotations.get(REF_NAME).cloned();
+    let called = |descriptor: &Descriptor| descriptor.annotations.get(REF_NAME).cloned();
     let mut names: Vec<String> = index.manifests.iter().filter_map(called).collect();
     names.dedup();
     let mut named: Vec<Descriptor> = index.manifests;
     match name {
-        Some(name) => named.retain(|one| called(one).as_deref() == Some(name)),
+        Some(name) => named.retain(|descriptor| called(descriptor).as_deref() == Some(name)),
         None if names.len() > 1 => {
             return Err(permanent_error(format!(
                 "{image} contains several images: append one of :{}",
@@ -275,7 +275,9 @@ fn choose(
             names.join(", ")
         )));
     }
-    let fitting = named.into_iter().find(|one| one.fits(platform));
+    let fitting = named
+        .into_iter()
+        .find(|descriptor| descriptor.fits(platform));
     fitting.ok_or_else(|| {
         permanent_error(format!(
             "{image} does not support {platform}: build it for that platform, or constrain the service to other workers"
@@ -323,7 +325,7 @@ mod tests {
 
     fn choice(index: &str, name: Option<&str>) -> Result<Digest, ExecutorError> {
         match Document::parse(index.as_bytes(), "i", "linux/arm64", name)? {
-            Document::Choice(one) => one.digest(),
+            Document::Choice(descriptor) => descriptor.digest(),
             Document::Manifest(_) => panic!("it is an index"),
         }
     }
@@ -399,8 +401,9 @@ mod tests {
         let parse = |text: &str| Document::parse(text.as_bytes(), "i", "linux/amd64", None);
         let digest = Digest::of(b"");
         let layer = |kind: &str, size: u64| {
-            let one = format!(r#"{{"mediaType":"{kind}","digest":"{digest}","size":{size}}}"#);
-            format!(r#"{{"config":{one},"layers":[{one}]}}"#)
+            let descriptor =
+                format!(r#"{{"mediaType":"{kind}","digest":"{digest}","size":{size}}}"#);
+            format!(r#"{{"config":{descriptor},"layers":[{descriptor}]}}"#)
         };
         assert!(parse(&layer("x.tar+gzip", 1)).is_ok());
         assert!(parse(&layer("x.tar+zstd", 1)).is_ok());

@@ -740,7 +740,7 @@ mod tests {
                 drop(lay(&root, &entries));
             }
             prop_assert_eq!(state_of(&outside), before);
-            let names: Vec<_> = fs::read_dir(around.path()).unwrap().map(|one| one.unwrap().file_name()).collect();
+            let names: Vec<_> = fs::read_dir(around.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             prop_assert_eq!(names.len(), 2);
         }
     }

@@ -629,7 +629,7 @@ impl Executor for ContainerExecutor {
         Box::pin(async move {
             let mut found = this.process.running_processes().await?;
             found.extend(this.running_containers().await?);
-            let running = found.iter().map(|one| one.task).collect();
+            let running = found.iter().map(|attempt| attempt.task).collect();
             this.process.clear_other_secrets(running).await;
             Ok(found)
         })

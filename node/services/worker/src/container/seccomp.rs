@@ -50,9 +50,10 @@ pub(super) fn profile(capabilities: &BTreeSet<&str>) -> Value {
         rule["args"] = json!([{ "index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": first_argument }]);
         rule
     };
-    let refused = REFUSED
-        .iter()
-        .filter(|(any, _)| !any.iter().any(|one| capabilities.contains(one)));
+    let refused = REFUSED.iter().filter(|(any, _)| {
+        !any.iter()
+            .any(|capability| capabilities.contains(capability))
+    });
     let mut rules: Vec<Value> = refused.map(|(_, names)| refuse(names, EPERM)).collect();
     rules.extend([AF_VSOCK, AF_ALG].map(|family| refuse_if("socket", u32::MAX.into(), family)));
     if !capabilities.contains("SYS_ADMIN") {

@@ -270,7 +270,9 @@ impl Store {
         for _ in 0..2 {
             match Document::parse(&bytes, image, &self.platform, name)? {
                 Document::Manifest(_) => return Ok(bytes),
-                Document::Choice(one) => bytes = self.document(image, source, &one).await?,
+                Document::Choice(descriptor) => {
+                    bytes = self.document(image, source, &descriptor).await?
+                }
             }
             name = None;
         }
@@ -330,8 +332,8 @@ impl Store {
         }
         match Document::parse(&bytes, reference, &self.platform, None)? {
             Document::Manifest(_) => Ok(bytes),
-            Document::Choice(one) => {
-                let digest = one.digest()?;
+            Document::Choice(descriptor) => {
+                let digest = descriptor.digest()?;
                 let sibling = image::with_digest(reference, &digest);
                 let asked = self.images.manifest(&sibling);
                 let bytes = self.in_time(asked, &sibling).await?;
@@ -374,9 +376,11 @@ impl Store {
         &self,
         image: &str,
         source: &Source,
-        one: &Descriptor,
+        descriptor: &Descriptor,
     ) -> Result<Bytes, ExecutorError> {
-        let file = self.blob(image, source, one, &self.io_thread).await?;
+        let file = self
+            .blob(image, source, descriptor, &self.io_thread)
+            .await?;
         let what = format!("a document of {image}");
         Ok(Bytes::from(
             on_io_thread(&self.io_thread, move || read(&file, &what)).await?,
@@ -403,10 +407,10 @@ impl Store {
         &self,
         image: &str,
         source: &Source,
-        one: &Descriptor,
+        descriptor: &Descriptor,
         io_thread: &IoThread,
     ) -> Result<PathBuf, ExecutorError> {
-        let (digest, size) = (one.digest()?, one.size);
+        let (digest, size) = (descriptor.digest()?, descriptor.size);
         let what = format!("blob {digest} of {image}");
         match source {
             Source::Layout(dir, _) => {

@@ -285,7 +285,10 @@ async fn running_containers_are_found_again_and_orphans_are_killed() {
     let orphan = worker.start(worker.script(1, "sleep 1000")).await;
     let again = worker.again();
     let found = again.list_running().await.unwrap();
-    let handles: Vec<_> = found.iter().map(|one| (one.task.0, &one.handle)).collect();
+    let handles: Vec<_> = found
+        .iter()
+        .map(|attempt| (attempt.task.0, &attempt.handle))
+        .collect();
     assert_eq!(handles, [(1, &orphan), (11, &kept)]);
     let ended = timeout(WAIT_TIMEOUT, again.end_orphan(TaskId(1), 1)).await;
     ended.expect("an orphan can be ended");

@@ -47,8 +47,8 @@ impl<R: BufRead> Read for Zstd<R> {
                 return self.decoder.read(buffer);
             }
             if self.is_open && !self.decoder.is_finished() {
-                let one = BlockDecodingStrategy::UptoBlocks(1);
-                let decoded = self.decoder.decode_blocks(&mut self.source, one);
+                let strategy = BlockDecodingStrategy::UptoBlocks(1);
+                let decoded = self.decoder.decode_blocks(&mut self.source, strategy);
                 decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
                 continue;
             }

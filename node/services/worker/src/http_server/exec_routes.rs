@@ -55,8 +55,8 @@ pub(crate) async fn serve(
     let command = read_body(request, "the command").await?;
     // The task may have ended while the body was read.
     let mut tasks = worker_status(server).await?.tasks.into_iter();
-    let Some(found) = tasks.find(|one| {
-        one.task == task && one.process.is_some() && one.desired == service::Desired::Run
+    let Some(found) = tasks.find(|status| {
+        status.task == task && status.process.is_some() && status.desired == service::Desired::Run
     }) else {
         let error = Error::new(Code::Conflict, format!("task {task} is not running"));
         return Err(error.hint("`seaworthy service ps` lists the running tasks"));

@@ -277,7 +277,9 @@ async fn traffic(server: &Server, query: &str) -> Result<HttpResponse, Error> {
         let ids: Result<Vec<u64>, _> = ids.split(',').map(str::parse).collect();
         let invalid = |_| Error::new(Code::InvalidArgument, "`services` must be a list of ids");
         let ids = ids.map_err(invalid)?;
-        traffic.services.retain(|one| ids.contains(&one.service.0));
+        traffic
+            .services
+            .retain(|service| ids.contains(&service.service.0));
     }
     Ok(json_answer(&json!(traffic)))
 }

@@ -35,9 +35,9 @@ impl Managers {
     /// All managers without duplicates: the cluster's list, then the configuration.
     fn all(&self) -> Vec<&String> {
         let mut all: Vec<&String> = Vec::new();
-        for one in self.cluster_list.iter().chain(&self.named) {
-            if !all.contains(&one) {
-                all.push(one);
+        for address in self.cluster_list.iter().chain(&self.named) {
+            if !all.contains(&address) {
+                all.push(address);
             }
         }
         all

@@ -232,7 +232,7 @@ impl ManagerClient {
         let mut logged = BTreeSet::new();
         loop {
             let failure = self.run_registration(&mut calls, &mut polls).await;
-            polls.iter_mut().for_each(|one| one.disconnect(false));
+            polls.iter_mut().for_each(|poll| poll.disconnect(false));
             let is_busy = matches!(failure, Failure::Busy(_));
             let (reason, moves_on, pauses) = match failure {
                 Failure::TryNext(reason) => (reason, true, 1),

@@ -39,7 +39,7 @@ impl Schedule {
         let mut known = std::mem::take(&mut self.0);
         let kept = wanted
             .iter()
-            .filter_map(|one| known.remove_entry(&one.image));
+            .filter_map(|pull| known.remove_entry(&pull.image));
         self.0 = kept.collect();
         let timed = |pull: &'a Pull| (self.0.get(&pull.image).map(|tried| tried.next), pull);
         wanted.iter().map(timed).min_by_key(|(at, _)| *at)

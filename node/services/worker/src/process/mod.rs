@@ -595,7 +595,7 @@ impl Executor for ProcessExecutor {
         let this = self.clone();
         Box::pin(async move {
             let found = this.running_processes().await?;
-            this.clear_other_secrets(found.iter().map(|one| one.task).collect())
+            this.clear_other_secrets(found.iter().map(|attempt| attempt.task).collect())
                 .await;
             Ok(found)
         })

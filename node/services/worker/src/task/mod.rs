@@ -172,7 +172,7 @@ impl Task {
     /// Replaces the secrets with newly sealed copies of the same versions, perhaps for a new key of
     /// this worker. Keeps the old copy of a secret that managers can no longer seal.
     fn renew_secrets(&mut self, given: BTreeMap<String, SealedSecret>) {
-        let usable = |(_, one): &(String, SealedSecret)| one.sealed.is_some();
+        let usable = |(_, secret): &(String, SealedSecret)| secret.sealed.is_some();
         let secrets = &mut self.assignment.secrets;
         secrets.extend(given.into_iter().filter(usable));
     }

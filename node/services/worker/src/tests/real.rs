@@ -263,9 +263,9 @@ async fn a_leased_task_is_killed_by_its_watchdog_when_its_lease_ends() {
     worker.wait_for_output(1, "up").await;
     worker.lease(Duration::from_millis(2_500));
     let second = worker.start(Arc::new(assignment(2, spec))).await;
-    let (one, other) = tokio::join!(worker.wait(1, &first), worker.wait(2, &second));
+    let (first_exit, other) = tokio::join!(worker.wait(1, &first), worker.wait(2, &second));
     assert_eq!(
-        (one.signal, other.signal),
+        (first_exit.signal, other.signal),
         (Some(9), Some(9)),
         "killed at the end of the newest lease"
     );

@@ -168,7 +168,7 @@ async fn delivered(
 }
 
 fn holds_clear_text(dir: &Path) -> bool {
-    let files = std::fs::read_dir(dir).unwrap().map(|one| one.unwrap());
+    let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     files.into_iter().any(|file| {
         if file.path().is_dir() {
             holds_clear_text(&file.path())

@@ -182,8 +182,8 @@ async fn workers_prove_to_each_other_who_they_are() {
     let worker = cluster.worker(dir.path(), &token).await;
     cluster.certify(&worker).await;
     let meet = async |expected| {
-        let (one, other) = tokio::io::duplex(1 << 16);
-        let asking = worker.verify_worker(Box::new(one), expected);
+        let (stream, other) = tokio::io::duplex(1 << 16);
+        let asking = worker.verify_worker(Box::new(stream), expected);
         tokio::join!(asking, worker.accept_client(Box::new(other)))
     };
     assert!(meet(WorkerId(8)).await.0.is_err(), "another worker answers");

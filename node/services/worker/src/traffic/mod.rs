@@ -125,8 +125,8 @@ impl Catalog {
 
     /// The tasks of other workers.
     pub(crate) fn remote_tasks(&self) -> impl Iterator<Item = &Endpoint> {
-        let tasks = self.services.values().flat_map(|one| &one.tasks);
-        tasks.filter(|one| one.worker != self.worker)
+        let tasks = self.services.values().flat_map(|service| &service.tasks);
+        tasks.filter(|endpoint| endpoint.worker != self.worker)
     }
 
     /// The worker is registered. What another cluster has told is dropped.
@@ -139,7 +139,7 @@ impl Catalog {
         self.needs_certificates = self
             .services
             .values()
-            .any(|one| !one.certificates.is_empty());
+            .any(|service| !service.certificates.is_empty());
     }
 
     /// Applies the answer to a request for changes `after` an index. Returns false if it has no
@@ -172,7 +172,10 @@ impl Catalog {
     /// The table for the proxy. The worker knows its own tasks better than managers do.
     fn table(&self, local: &Local) -> Table {
         let service = |(id, known): (&ServiceId, &ServiceEndpoints)| {
-            let others = known.tasks.iter().filter(|one| one.worker != self.worker);
+            let others = known
+                .tasks
+                .iter()
+                .filter(|endpoint| endpoint.worker != self.worker);
             let own = local.serving.iter().filter(|(service, ..)| service == id);
             let own = own.map(|(_, task, backend)| (*task, backend.clone()));
             let tasks = others.map(remote_backend).chain(own);
@@ -324,7 +327,7 @@ mod tests {
             ..Local::default()
         });
         let tasks = &table.services[&ServiceId(1)].tasks;
-        let hosts = tasks.iter().map(|(task, one)| (task.0, &*one.host));
+        let hosts = tasks.iter().map(|(task, backend)| (task.0, &*backend.host));
         assert!(hosts.eq([(8, "h3"), (9, LOCAL)]), "{tasks:?}");
     }
 

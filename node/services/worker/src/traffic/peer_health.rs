@@ -250,7 +250,10 @@ mod tests {
             ..Table::default()
         };
         take_out(&mut table, &tasks([2, 3, 4]));
-        let left = table.services.values().flat_map(|one| one.tasks.keys());
+        let left = table
+            .services
+            .values()
+            .flat_map(|service| service.tasks.keys());
         assert_eq!(left.copied().collect::<BTreeSet<_>>(), tasks([1, 3, 4]));
     }
 
@@ -292,7 +295,7 @@ mod tests {
                         now += seconds;
                         let questions = health.questions(OWN, owners(12), at(now));
                         prop_assert!(questions.len() <= QUESTIONS_MAX);
-                        newest.extend(questions.iter().map(|one| (one.worker, *one)));
+                        newest.extend(questions.iter().map(|question| (question.worker, *question)));
                         open.extend(questions);
                     }
                     Step::Answer(..) if open.is_empty() => {}

@@ -117,12 +117,15 @@ impl Asker {
         }
         let catalog = self.catalog.borrow();
         let (mut owners, mut addresses) = (Owners::new(), BTreeMap::new());
-        for one in catalog.remote_tasks() {
-            owners.entry(one.worker).or_default().insert(one.task);
-            addresses.insert(one.worker, &one.worker_address);
+        for endpoint in catalog.remote_tasks() {
+            owners
+                .entry(endpoint.worker)
+                .or_default()
+                .insert(endpoint.task);
+            addresses.insert(endpoint.worker, &endpoint.worker_address);
         }
         let questions = health.questions(catalog.identity().1, owners, now);
-        let with_address = |one: Question| (one, addresses[&one.worker].clone());
+        let with_address = |question: Question| (question, addresses[&question.worker].clone());
         questions.into_iter().map(with_address).collect()
     }
 

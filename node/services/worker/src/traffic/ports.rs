@@ -136,7 +136,9 @@ impl TaskPorts {
                 )
             }
         };
-        let exposed = container.as_ref().map_or(0, |one| one.exposed.len());
+        let exposed = container
+            .as_ref()
+            .map_or(0, |container| container.exposed.len());
         let mut ports = Vec::new();
         for _ in 0..spec.port_targets().len() + exposed + spec.upstreams.len() {
             ports.push(self.choose_one(task, network).await?);

@@ -155,70 +155,70 @@ impl Replica {
 
 #[test]
 fn a_tombstone_stays_for_its_time() {
-    let mut one = Replica::new();
-    one.write("abcaAb");
-    one.decide(&settings(), 0);
-    assert!(!one.pass(0), "the decision is not saved yet");
-    one.compact(1_000);
-    assert_eq!(one.contents(), "..c.Ab");
-    one.compact(1_099);
-    assert_eq!(one.contents(), "..c.Ab");
-    one.restart();
-    one.compact(1_100);
-    assert_eq!(one.contents(), "..c..b");
-    one.save();
-    assert_eq!(one.decide(&settings(), 9_000), None);
+    let mut replica = Replica::new();
+    replica.write("abcaAb");
+    replica.decide(&settings(), 0);
+    assert!(!replica.pass(0), "the decision is not saved yet");
+    replica.compact(1_000);
+    assert_eq!(replica.contents(), "..c.Ab");
+    replica.compact(1_099);
+    assert_eq!(replica.contents(), "..c.Ab");
+    replica.restart();
+    replica.compact(1_100);
+    assert_eq!(replica.contents(), "..c..b");
+    replica.save();
+    assert_eq!(replica.decide(&settings(), 9_000), None);
 }
 
 #[test]
 fn the_last_record_stays_until_another_one_follows() {
-    let mut one = Replica::new();
-    one.write("abA");
-    one.compact(0);
-    one.compact(1_000);
-    assert_eq!(one.contents(), ".bA");
-    one.write("c");
-    one.compact(1_001);
-    assert_eq!(one.contents(), ".b.c");
+    let mut replica = Replica::new();
+    replica.write("abA");
+    replica.compact(0);
+    replica.compact(1_000);
+    assert_eq!(replica.contents(), ".bA");
+    replica.write("c");
+    replica.compact(1_001);
+    assert_eq!(replica.contents(), ".b.c");
 }
 
 #[test]
 fn a_late_replica_keeps_tombstones_for_the_full_time() {
-    let mut one = Replica::new();
-    one.write("abA");
-    one.apply(Op::Compact(Compaction {
+    let mut replica = Replica::new();
+    replica.write("abA");
+    replica.apply(Op::Compact(Compaction {
         end: 3,
         tombstones_end: 3,
     }));
     for (now_ms, expected) in [(1_000, ".bA"), (1_099, ".bA"), (1_100, ".b.")] {
-        one.save();
-        one.pass(now_ms);
-        assert_eq!(one.contents(), expected);
+        replica.save();
+        replica.pass(now_ms);
+        assert_eq!(replica.contents(), expected);
     }
 }
 
 #[test]
 fn young_records_and_few_new_bytes_wait() {
-    let mut one = Replica::new();
-    one.write("abcdefaaaa");
+    let mut replica = Replica::new();
+    replica.write("abcdefaaaa");
     let settings = Settings {
         compaction_lag_ms: 10,
         dirty_permille: 500,
         ..settings()
     };
-    assert_eq!(one.decide(&settings, 5), None);
-    assert_eq!(one.decide(&settings, 18).unwrap().end, 8);
-    one.save();
-    one.pass(18);
-    assert_eq!(one.contents(), ".bcdef.aaa");
-    assert_eq!(one.decide(&settings, 99), None);
-    one.write("aaaaaa");
-    assert_eq!(one.decide(&settings, 99).unwrap().end, 16);
+    assert_eq!(replica.decide(&settings, 5), None);
+    assert_eq!(replica.decide(&settings, 18).unwrap().end, 8);
+    replica.save();
+    replica.pass(18);
+    assert_eq!(replica.contents(), ".bcdef.aaa");
+    assert_eq!(replica.decide(&settings, 99), None);
+    replica.write("aaaaaa");
+    assert_eq!(replica.decide(&settings, 99).unwrap().end, 16);
 }
 
 #[test]
 fn aborted_records_go_first_and_their_marker_last() {
-    let mut one = Replica::new();
+    let mut replica = Replica::new();
     let stamp = ProducerStamp {
         id: 0,
         epoch: 0,
@@ -226,45 +226,54 @@ fn aborted_records_go_first_and_their_marker_last() {
     };
     let (mut begin, mut end) = (Begin::default(), End::default());
     (begin.serial.number, end.serial.number) = (1, 1);
-    one.write("aab");
-    one.apply(Op::Begin(begin));
-    one.write_as('a', stamp, true);
-    one.write("b");
-    one.compact(0);
-    assert_eq!(one.contents(), ".abab", "the transaction is open");
-    one.apply(Op::End(end));
-    one.compact(0);
-    assert_eq!((one.contents(), one.aborted()), (".a..b|".to_owned(), 0));
+    replica.write("aab");
+    replica.apply(Op::Begin(begin));
+    replica.write_as('a', stamp, true);
+    replica.write("b");
+    replica.compact(0);
+    assert_eq!(replica.contents(), ".abab", "the transaction is open");
+    replica.apply(Op::End(end));
+    replica.compact(0);
+    assert_eq!(
+        (replica.contents(), replica.aborted()),
+        (".a..b|".to_owned(), 0)
+    );
     // The saved state still lists the transaction.
-    one.restart();
-    assert_eq!((one.contents(), one.aborted()), (".a..b|".to_owned(), 1));
-    one.apply(Op::Compact(Compaction {
+    replica.restart();
+    assert_eq!(
+        (replica.contents(), replica.aborted()),
+        (".a..b|".to_owned(), 1)
+    );
+    replica.apply(Op::Compact(Compaction {
         end: 6,
         tombstones_end: 6,
     }));
-    one.compact(0);
-    one.pass(1_000);
-    assert_eq!(one.contents(), ".a..b|");
-    one.compact(1_000);
-    one.restart();
-    assert_eq!((one.contents(), one.aborted()), (".a..b.".to_owned(), 0));
+    replica.compact(0);
+    replica.pass(1_000);
+    assert_eq!(replica.contents(), ".a..b|");
+    replica.compact(1_000);
+    replica.restart();
+    assert_eq!(
+        (replica.contents(), replica.aborted()),
+        (".a..b.".to_owned(), 0)
+    );
 }
 
 #[test]
 fn a_producer_is_known_after_its_records_are_gone() {
-    let mut one = Replica::new();
+    let mut replica = Replica::new();
     let stamp = |sequence| ProducerStamp {
         id: 7,
         epoch: 0,
         sequence,
     };
-    one.write_as('a', stamp(0), false);
-    one.write("a");
-    one.compact(0);
-    one.restart();
-    one.write_as('a', stamp(0), false);
-    one.write_as('b', stamp(1), false);
-    assert_eq!(one.contents(), ".ab");
+    replica.write_as('a', stamp(0), false);
+    replica.write("a");
+    replica.compact(0);
+    replica.restart();
+    replica.write_as('a', stamp(0), false);
+    replica.write_as('b', stamp(1), false);
+    assert_eq!(replica.contents(), ".ab");
 }
 
 #[test]
@@ -281,9 +290,9 @@ fn a_snapshot_delays_compaction_and_its_receiver_continues_it() {
     replaced.try_recv().unwrap();
     assert_eq!(leader.contents(), "..cabcabA");
     follower.install(&leader.machine.freeze().unwrap().view.unwrap());
-    for one in [&mut leader, &mut follower] {
-        assert!(one.pass(0));
-        assert_eq!(one.contents(), ".....c.bA");
+    for replica in [&mut leader, &mut follower] {
+        assert!(replica.pass(0));
+        assert_eq!(replica.contents(), ".....c.bA");
     }
 }
 

@@ -70,7 +70,7 @@ impl Cache {
     }
 
     fn get(&mut self, part: &Part) -> Option<Loaded> {
-        let at = self.0.iter().position(|(one, _)| one == part)?;
+        let at = self.0.iter().position(|(cached, _)| cached == part)?;
         let (part, loaded) = self.0.remove(at)?;
         self.0.push_back((part, loaded.clone()));
         Some(loaded)
@@ -82,7 +82,7 @@ impl Cache {
         if self.loads() >= LOADS_MAX {
             return None;
         }
-        let mut bytes = part.len() + self.0.iter().map(|(one, _)| one.len()).sum::<u64>();
+        let mut bytes = part.len() + self.0.iter().map(|(cached, _)| cached.len()).sum::<u64>();
         while bytes > CACHE_BYTES_MAX || self.0.len() >= CACHE_PARTS_MAX {
             let oldest = self.0.iter().position(is_done)?;
             bytes -= self.0.remove(oldest)?.0.len();
@@ -93,7 +93,7 @@ impl Cache {
     }
 
     fn remove(&mut self, part: &Part) {
-        self.0.retain(|(one, _)| one != part);
+        self.0.retain(|(cached, _)| cached != part);
     }
 }
 
@@ -151,9 +151,9 @@ impl Reader {
             let segment = {
                 let state = lock(&led.local.state);
                 let mut later = state.partition.remote.after(from).iter();
-                later.find(|one| one.max_time >= time_ms).copied()
+                later.find(|segment| segment.max_time >= time_ms).copied()
             };
-            let Some(segment) = segment.filter(|one| one.id.base < offsets.end) else {
+            let Some(segment) = segment.filter(|segment| segment.id.base < offsets.end) else {
                 return Ok(None);
             };
             for block in self.index(led, &segment).await? {

@@ -55,7 +55,7 @@ impl Sweeper {
         let now = {
             let partition = &lock(&led.local.state).partition;
             let first = partition.remote.segments().first();
-            (partition.leader_epoch, first.map(|one| one.id))
+            (partition.leader_epoch, first.map(|segment| segment.id))
         };
         if self.swept.get(&led.group) != Some(&now) {
             let is_garbage = |id| lock(&led.local.state).partition.is_garbage(id);

@@ -27,20 +27,23 @@ pub(super) fn rank(
     replicas: &[SurvivingReplica],
     is_majority: impl FnOnce(&[NodeId]) -> bool,
 ) -> Vec<(&SurvivingReplica, Contents)> {
-    let mut ranked: Vec<_> = replicas.iter().map(|one| (one, position(one))).collect();
+    let mut ranked: Vec<_> = replicas
+        .iter()
+        .map(|replica| (replica, position(replica)))
+        .collect();
     ranked.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
     let intact = ranked
         .iter()
-        .filter(|(one, at)| one.counts_for_majority && one.last == *at);
+        .filter(|(replica, at)| replica.counts_for_majority && replica.last == *at);
     // The best log of a majority has all committed entries. So has every better one.
     let best = intact.clone().map(|(_, position)| *position).max();
-    let intact: Vec<NodeId> = intact.map(|(one, _)| one.member).collect();
+    let intact: Vec<NodeId> = intact.map(|(replica, _)| replica.member).collect();
     let complete = best.filter(|_| is_majority(&intact));
-    let ranked = ranked.into_iter().map(|(one, at)| {
+    let ranked = ranked.into_iter().map(|(replica, at)| {
         if complete.is_some_and(|best| at >= best) {
-            (one, Contents::Complete)
+            (replica, Contents::Complete)
         } else {
-            (one, Contents::Incomplete)
+            (replica, Contents::Incomplete)
         }
     });
     ranked.collect()
@@ -98,7 +101,7 @@ pub(super) fn copy(
     };
     // The members are replaced anyway.
     let commands = entries.iter();
-    let commands = commands.filter(|one| one.get_entry_type() == EntryType::EntryNormal);
+    let commands = commands.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
     let commands = commands.map(|entry| Committed {
         entry: entry.clone(),
         conf: None,
@@ -122,10 +125,12 @@ pub(super) fn copy(
 
 /// The entries after the one with this index and term. None if the log does not continue it.
 fn entries_after(replica: &SurvivingReplica, index: u64, term: u64) -> Option<&[Entry]> {
-    let at = replica.entries.partition_point(|one| one.index <= index);
+    let at = replica
+        .entries
+        .partition_point(|entry| entry.index <= index);
     let (earlier, later) = replica.entries.split_at(at);
-    let differs = |one: &Entry| one.index == index && one.term != term;
-    let indexes = later.iter().map(|one| one.index);
+    let differs = |entry: &Entry| entry.index == index && entry.term != term;
+    let indexes = later.iter().map(|entry| entry.index);
     let continues = indexes.eq(index + 1..=replica.last.1.0);
     (continues && !earlier.last().is_some_and(differs)).then_some(later)
 }
@@ -167,12 +172,12 @@ fn install_snapshot<'a>(
     needed: Index,
     machine: &mut Machine,
 ) -> Result<Option<&'a [Entry]>, Failure> {
-    for one in snapshot::list(&replica.snapshots).unwrap_or_default() {
-        if let Ok(meta) = one.meta
+    for file in snapshot::list(&replica.snapshots).unwrap_or_default() {
+        if let Ok(meta) = file.meta
             && meta.index.max(replica.last.1) >= needed
             && let Some(entries) = entries_after(replica, meta.index.0, meta.term.0)
         {
-            return match machine.install(&one.path)?.shortage {
+            return match machine.install(&file.path)?.shortage {
                 Some(why) => Err(Failure::Full(why)),
                 None => Ok(Some(entries)),
             };
@@ -223,7 +228,7 @@ mod tests {
         });
         let ranked = |replicas: &[SurvivingReplica]| -> Vec<(u64, bool)> {
             let ranked = rank(replicas, |members| members.len() >= 2).into_iter();
-            let ranked = ranked.map(|(one, has)| (one.member.0, has == Contents::Complete));
+            let ranked = ranked.map(|(replica, has)| (replica.member.0, has == Contents::Complete));
             ranked.collect()
         };
         assert_eq!(ranked(&replicas[..2]), [(1, false), (0, false)]);

@@ -143,7 +143,10 @@ async fn create_topic(
     } else {
         all_settings(context, &topic.name)?
     };
-    let replicas = info.partitions.first().map_or(0, |one| one.replicas.len());
+    let replicas = info
+        .partitions
+        .first()
+        .map_or(0, |partition| partition.replicas.len());
     Ok((info.partitions.len(), replicas, settings))
 }
 
@@ -224,15 +227,15 @@ pub(crate) async fn delete_records(
     for topic in request.topics {
         let allowed = header.caller.may_operate(Kind::Topic, &topic.name);
         let mut partitions = Vec::new();
-        for one in topic.partitions {
-            let place = place(&topic.name, one.partition_index);
-            let offset = Some(one.offset).filter(|offset| *offset != -1);
+        for partition in topic.partitions {
+            let place = place(&topic.name, partition.partition_index);
+            let offset = Some(partition.offset).filter(|offset| *offset != -1);
             let start = match allowed {
                 Ok(()) => context.broker.delete_records(&place, offset).await,
                 Err(code) => Err(code),
             };
             partitions.push(DeletedRecords {
-                partition_index: one.partition_index,
+                partition_index: partition.partition_index,
                 error_code: super::code(&start),
                 low_watermark: start.unwrap_or(-1),
             });
@@ -251,7 +254,9 @@ pub(crate) async fn describe_configs(
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let (synonyms, texts) = (request.include_synonyms, request.include_documentation);
-    let key = |one: &DescribeConfigsResource| (one.resource_type, one.resource_name.clone());
+    let key = |resource: &DescribeConfigsResource| {
+        (resource.resource_type, resource.resource_name.clone())
+    };
     let resources = distinct(request.resources, key);
     let results = resources.into_iter().map(|resource| {
         let settings = match resource.resource_type {
@@ -426,7 +431,9 @@ fn changed(
     may_change(header, name)?;
     let now = context.broker.settings(name)?;
     let policy = now.iter().find(|setting| setting.name == CLEANUP_POLICY);
-    let policy = policy.map(|one| one.value.clone()).unwrap_or_default();
+    let policy = policy
+        .map(|setting| setting.value.clone())
+        .unwrap_or_default();
     let own = now.into_iter().filter(|setting| !setting.is_default);
     let mut settings: BTreeMap<String, String> = own
         .map(|setting| (setting.name.to_owned(), setting.value))
@@ -454,7 +461,7 @@ fn changed(
 fn edit_list(list: &str, items: &str, is_added: bool) -> String {
     let (list, items) = (list.split(','), items.split(','));
     let items: BTreeSet<&str> = items.map(str::trim).collect();
-    let others = list.map(str::trim).filter(|one| !items.contains(one));
+    let others = list.map(str::trim).filter(|item| !items.contains(item));
     let added = items.iter().copied().filter(|_| is_added);
     others.chain(added).collect::<Vec<_>>().join(",")
 }

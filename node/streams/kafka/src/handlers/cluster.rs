@@ -95,16 +95,16 @@ async fn create(
 }
 
 fn topic(topic: &TopicInfo) -> MetadataTopic {
-    let partition = |(index, one): (i32, &PartitionInfo)| MetadataPartition {
-        error_code: match one.leader {
+    let partition = |(index, partition): (i32, &PartitionInfo)| MetadataPartition {
+        error_code: match partition.leader {
             Some(_) => 0,
             None => ErrorCode::LeaderNotAvailable.number(),
         },
         partition_index: index,
-        leader_id: one.leader.unwrap_or(-1),
-        leader_epoch: one.leader_epoch,
-        replica_nodes: one.replicas.clone(),
-        isr_nodes: one.in_sync.clone(),
+        leader_id: partition.leader.unwrap_or(-1),
+        leader_epoch: partition.leader_epoch,
+        replica_nodes: partition.replicas.clone(),
+        isr_nodes: partition.in_sync.clone(),
         offline_replicas: Vec::new(),
     };
     MetadataTopic {

@@ -41,14 +41,17 @@ fn majority(replicas: usize) -> usize {
 }
 
 pub(super) fn replicas(topic: &TopicInfo) -> usize {
-    topic.partitions.first().map_or(0, |one| one.wanted)
+    topic
+        .partitions
+        .first()
+        .map_or(0, |partition| partition.wanted)
 }
 
 /// Removes the fixed settings from those of a request, and returns them.
 pub(super) fn take(settings: &mut BTreeMap<String, String>) -> BTreeMap<String, String> {
     let fixed = all(0).into_iter();
     fixed
-        .filter_map(|one| settings.remove_entry(one.name))
+        .filter_map(|setting| settings.remove_entry(setting.name))
         .collect()
 }
 

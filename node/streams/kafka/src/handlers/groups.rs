@@ -35,7 +35,7 @@ pub(crate) async fn join(
         rebalance_ms: positive(request.rebalance_timeout_ms),
         protocol_type: request.protocol_type,
         protocols: protocols
-            .map(|one| (one.name, copy(&one.metadata)))
+            .map(|protocol| (protocol.name, copy(&protocol.metadata)))
             .collect(),
         knows_id_first: header.envelope.version >= 4,
     });
@@ -96,7 +96,7 @@ pub(crate) async fn sync(
         generation: request.generation_id,
     };
     let plan = request.assignments.into_iter();
-    let plan = plan.map(|one| (one.member_id, copy(&one.assignment)));
+    let plan = plan.map(|assignment| (assignment.member_id, copy(&assignment.assignment)));
     let plan = plan.collect();
     match context.broker.sync_group(sender, plan).await {
         Answer::Synced(synced) => SyncGroupResponse {
@@ -170,7 +170,8 @@ pub(crate) async fn leave(
         };
     }
     let members = request.members.iter();
-    let left = members.map(|one| leave(one.member_id.clone(), one.group_instance_id.clone()));
+    let left =
+        members.map(|member| leave(member.member_id.clone(), member.group_instance_id.clone()));
     LeaveGroupResponse {
         members: left.collect(),
         ..LeaveGroupResponse::default()
@@ -224,14 +225,14 @@ impl<'a> Commits<'a> {
             let valid = topic
                 .partitions
                 .iter()
-                .filter(move |one| check_commit(count, one).is_ok());
-            valid.map(|one| Commit {
+                .filter(move |partition| check_commit(count, partition).is_ok());
+            valid.map(|partition| Commit {
                 topic: topic.name.clone(),
-                partition: one.partition_index,
+                partition: partition.partition_index,
                 committed: Committed {
-                    offset: one.committed_offset,
-                    leader_epoch: one.committed_leader_epoch,
-                    metadata: one.committed_metadata.clone().unwrap_or_default(),
+                    offset: partition.committed_offset,
+                    leader_epoch: partition.committed_leader_epoch,
+                    metadata: partition.committed_metadata.clone().unwrap_or_default(),
                     ..Committed::default()
                 },
             })
@@ -243,9 +244,13 @@ impl<'a> Commits<'a> {
     pub(super) fn answer(&self, result: Result<(), ErrorCode>) -> Vec<ResultTopic> {
         let topics = self.topics.iter().map(|topic| {
             let count = self.counts[&topic.name];
-            let partitions = topic.partitions.iter().map(|one| ResultPartition {
-                partition_index: one.partition_index,
-                error_code: code(&count.and_then(|count| check_commit(count, one)).and(result)),
+            let partitions = topic.partitions.iter().map(|partition| ResultPartition {
+                partition_index: partition.partition_index,
+                error_code: code(
+                    &count
+                        .and_then(|count| check_commit(count, partition))
+                        .and(result),
+                ),
             });
             ResultTopic {
                 name: topic.name.clone(),
@@ -412,7 +417,7 @@ pub(crate) async fn delete_offsets(
         .filter(|topic| may_read(&topic.name).is_ok());
     let places = topics.flat_map(|topic| {
         let partitions = topic.partitions.iter();
-        partitions.map(|one| place(&topic.name, one.partition_index))
+        partitions.map(|partition| place(&topic.name, partition.partition_index))
     });
     // Only those with an offset: a request can name many partitions of a topic with a long name.
     let committed = context.broker.committed(&request.group_id);
@@ -425,10 +430,13 @@ pub(crate) async fn delete_offsets(
         .await;
     let topics = request.topics.into_iter().map(|topic| {
         let error_code = code(&may_read(&topic.name).and(deleted));
-        let partitions = topic.partitions.into_iter().map(|one| ResultPartition {
-            partition_index: one.partition_index,
-            error_code,
-        });
+        let partitions = topic
+            .partitions
+            .into_iter()
+            .map(|partition| ResultPartition {
+                partition_index: partition.partition_index,
+                error_code,
+            });
         ResultTopic {
             name: topic.name,
             partitions: partitions.collect(),

@@ -36,7 +36,7 @@ pub(crate) fn distinct_partitions<T, P>(
     for topic in topics {
         let (name, partitions) = fields(topic);
         let seen = seen.entry(name.clone()).or_default();
-        partitions.retain(|one| seen.insert(index(one)));
+        partitions.retain(|partition| seen.insert(index(partition)));
     }
 }
 

@@ -59,7 +59,7 @@ pub(crate) fn begin(
         let refusal = refusal.or_else(|| header.caller.may_operate(Kind::Topic, &topic.name).err());
         let partitions = topic.partition_data.into_iter();
         let appending: Vec<_> = partitions
-            .map(|one| append(&topic.name, refusal, one))
+            .map(|partition| append(&topic.name, refusal, partition))
             .collect();
         (topic.name, appending)
     });

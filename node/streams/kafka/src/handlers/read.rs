@@ -39,7 +39,7 @@ pub(crate) async fn fetch(
     distinct_partitions(
         &mut request.topics,
         |topic| (&topic.topic, &mut topic.partitions),
-        |one| one.partition,
+        |partition| partition.partition,
     );
     let positive = |number: i32| usize::try_from(number).unwrap_or(0);
     let wanted = positive(request.max_bytes).min(context.limits.fetch_bytes_max);
@@ -78,9 +78,12 @@ pub(crate) async fn fetch(
 
 /// Charges an answer to the quotas. Returns the throttle time.
 pub(crate) fn charge(context: &Context, header: &Header, response: &FetchResponse) -> Duration {
-    let partitions = response.responses.iter().flat_map(|one| &one.partitions);
+    let partitions = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions);
     let bytes = partitions
-        .flat_map(|one| &one.records)
+        .flat_map(|partition| &partition.records)
         .map(Bytes::len)
         .sum();
     let (access, now) = (context.accounts.access(), context.clock.now());
@@ -149,9 +152,9 @@ async fn read_all(
             let fetched = match read {
                 Ok((position, Fetched { batches, aborted })) => {
                     round.bytes += batches.len();
-                    let aborted = aborted.iter().map(|one| AbortedTransaction {
-                        producer_id: one.producer_id,
-                        first_offset: one.first_offset,
+                    let aborted = aborted.iter().map(|transaction| AbortedTransaction {
+                        producer_id: transaction.producer_id,
+                        first_offset: transaction.first_offset,
                     });
                     let end = position.end_for(isolation);
                     round.ends.push((place, end.max(wanted.fetch_offset)));
@@ -252,7 +255,7 @@ pub(crate) async fn list_offsets(
     distinct_partitions(
         &mut request.topics,
         |topic| (&topic.name, &mut topic.partitions),
-        |one| one.partition_index,
+        |partition| partition.partition_index,
     );
     let mut response = ListOffsetsResponse::default();
     for topic in request.topics {

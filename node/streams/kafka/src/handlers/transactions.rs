@@ -40,10 +40,12 @@ pub(crate) async fn init_producer_id(
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let started = init(context, header, request).await;
-    let epoch = started.ok().and_then(|one| i16::try_from(one.epoch).ok());
+    let epoch = started
+        .ok()
+        .and_then(|producer| i16::try_from(producer.epoch).ok());
     InitProducerIdResponse {
         error_code: code(&started),
-        producer_id: started.map_or(-1, |one| one.id),
+        producer_id: started.map_or(-1, |producer| producer.id),
         producer_epoch: epoch.unwrap_or(-1),
         ..InitProducerIdResponse::default()
     }
@@ -193,12 +195,15 @@ pub(crate) async fn commit_offsets(
 }
 
 fn commit_topic(topic: TxnCommitTopic) -> CommitTopic {
-    let partitions = topic.partitions.into_iter().map(|one| CommitPartition {
-        partition_index: one.partition_index,
-        committed_offset: one.committed_offset,
-        committed_leader_epoch: one.committed_leader_epoch,
-        committed_metadata: one.committed_metadata,
-    });
+    let partitions = topic
+        .partitions
+        .into_iter()
+        .map(|partition| CommitPartition {
+            partition_index: partition.partition_index,
+            committed_offset: partition.committed_offset,
+            committed_leader_epoch: partition.committed_leader_epoch,
+            committed_metadata: partition.committed_metadata,
+        });
     CommitTopic {
         name: topic.name,
         partitions: partitions.collect(),

@@ -167,68 +167,68 @@ async fn every_request_needs_its_right() {
     let outsider = Setup::new(&others, Limits::default()).await;
     let stream = &mut outsider.login().await;
     let reads = assert_refused! { stream,
-        FETCH FetchRequest FetchResponse 29, |one| one.session_id = 0;
+        FETCH FetchRequest FetchResponse 29, |request| request.session_id = 0;
         LIST_OFFSETS ListOffsetsRequest ListOffsetsResponse 29;
         METADATA MetadataRequest MetadataResponse 29;
         OFFSET_FOR_LEADER_EPOCH OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse 29;
         DESCRIBE_CONFIGS DescribeConfigsRequest DescribeConfigsResponse 29,
-            |one| one.resources.iter_mut().for_each(|one| one.resource_type = 2);
+            |request| request.resources.iter_mut().for_each(|resource| resource.resource_type = 2);
         FIND_COORDINATOR FindCoordinatorRequest FindCoordinatorResponse 30;
         DESCRIBE_GROUPS DescribeGroupsRequest DescribeGroupsResponse 30;
         OFFSET_FETCH OffsetFetchRequest OffsetFetchResponse 30;
         OFFSET_FETCH OffsetFetchRequest OffsetFetchResponse 29,
-            |one| one.groups.iter_mut().for_each(|one| one.group_id = "other".into());
+            |request| request.groups.iter_mut().for_each(|group| group.group_id = "other".into());
         OFFSET_COMMIT OffsetCommitRequest OffsetCommitResponse 29,
-            |one| one.group_id = "other".into();
+            |request| request.group_id = "other".into();
         ADD_PARTITIONS_TO_TXN AddPartitionsToTxnRequest AddPartitionsToTxnResponse 29,
-            |one| one.v3_and_below_transactional_id = "other".into();
+            |request| request.v3_and_below_transactional_id = "other".into();
         ADD_OFFSETS_TO_TXN AddOffsetsToTxnRequest AddOffsetsToTxnResponse 30,
-            |one| one.transactional_id = "other".into();
+            |request| request.transactional_id = "other".into();
     };
     assert_eq!(metadata(stream).await.unwrap().topics[0].error_code, 29);
     let listed: ListGroupsResponse = call(stream, LIST_GROUPS, &ListGroupsRequest::default())
         .await
         .unwrap();
     assert_eq!(
-        Vec::from_iter(listed.groups.iter().map(|one| &one.group_id)),
+        Vec::from_iter(listed.groups.iter().map(|group| &group.group_id)),
         ["other"]
     );
 
     let reader = Setup::new(&["read", "operate:transaction/own"], Limits::default()).await;
     let changes = assert_refused! { &mut reader.login().await,
-        PRODUCE ProduceRequest ProduceResponse 53, |one| one.acks = 1;
+        PRODUCE ProduceRequest ProduceResponse 53, |request| request.acks = 1;
         PRODUCE ProduceRequest ProduceResponse 29,
-            |one| (one.acks, one.transactional_id) = (1, None);
-        METADATA MetadataRequest MetadataResponse 3, |one| one.allow_auto_topic_creation = true;
+            |request| (request.acks, request.transactional_id) = (1, None);
+        METADATA MetadataRequest MetadataResponse 3, |request| request.allow_auto_topic_creation = true;
         CREATE_TOPICS CreateTopicsRequest CreateTopicsResponse 29;
         DELETE_TOPICS DeleteTopicsRequest DeleteTopicsResponse 29;
         CREATE_PARTITIONS CreatePartitionsRequest CreatePartitionsResponse 29;
         DELETE_RECORDS DeleteRecordsRequest DeleteRecordsResponse 29;
         ALTER_CONFIGS AlterConfigsRequest AlterConfigsResponse 29,
-            |one| one.resources.iter_mut().for_each(|one| one.resource_type = 2);
+            |request| request.resources.iter_mut().for_each(|resource| resource.resource_type = 2);
         INCREMENTAL_ALTER_CONFIGS IncrementalAlterConfigsRequest AlterConfigsResponse 29,
-            |one| one.resources.iter_mut().for_each(|one| one.resource_type = 2);
+            |request| request.resources.iter_mut().for_each(|resource| resource.resource_type = 2);
         JOIN_GROUP JoinGroupRequest JoinGroupResponse 30;
         SYNC_GROUP SyncGroupRequest SyncGroupResponse 30;
         HEARTBEAT HeartbeatRequest HeartbeatResponse 30;
         LEAVE_GROUP LeaveGroupRequest LeaveGroupResponse 30;
-        OFFSET_COMMIT OffsetCommitRequest OffsetCommitResponse 30, |one| {
+        OFFSET_COMMIT OffsetCommitRequest OffsetCommitResponse 30, |request| {
             let partitions = vec![CommitPartition::default()];
-            one.topics = vec![CommitTopic { name: TOPIC.into(), partitions }];
+            request.topics = vec![CommitTopic { name: TOPIC.into(), partitions }];
         };
         OFFSET_DELETE OffsetDeleteRequest OffsetDeleteResponse 30;
         DELETE_GROUPS DeleteGroupsRequest DeleteGroupsResponse 30;
-        FIND_COORDINATOR FindCoordinatorRequest FindCoordinatorResponse 53, |one| one.key_type = 1;
+        FIND_COORDINATOR FindCoordinatorRequest FindCoordinatorResponse 53, |request| request.key_type = 1;
         INIT_PRODUCER_ID InitProducerIdRequest InitProducerIdResponse 53;
         INIT_PRODUCER_ID InitProducerIdRequest InitProducerIdResponse 31,
-            |one| one.transactional_id = None;
+            |request| request.transactional_id = None;
         ADD_PARTITIONS_TO_TXN AddPartitionsToTxnRequest AddPartitionsToTxnResponse 53;
         ADD_OFFSETS_TO_TXN AddOffsetsToTxnRequest AddOffsetsToTxnResponse 53;
         END_TXN EndTxnRequest EndTxnResponse 53;
-        TXN_OFFSET_COMMIT TxnOffsetCommitRequest TxnOffsetCommitResponse 30, |one| {
+        TXN_OFFSET_COMMIT TxnOffsetCommitRequest TxnOffsetCommitResponse 30, |request| {
             let partitions = vec![TxnCommitPartition::default()];
-            one.topics = vec![TxnCommitTopic { name: TOPIC.into(), partitions }];
-            one.transactional_id = "own".into();
+            request.topics = vec![TxnCommitTopic { name: TOPIC.into(), partitions }];
+            request.transactional_id = "own".into();
         };
         SASL_HANDSHAKE SaslHandshakeRequest SaslHandshakeResponse 34;
         SASL_AUTHENTICATE SaslAuthenticateRequest SaslAuthenticateResponse 34;

@@ -109,7 +109,9 @@ async fn repeated_names_are_answered_once() {
     let answer: OffsetFetchResponse = ask(&broker, OFFSET_FETCH, 8, &request).await;
     let topics = answer.groups.iter().flat_map(|group| &group.topics);
     let partitions = topics.flat_map(|topic| &topic.partitions);
-    let indexes: Vec<i32> = partitions.map(|one| one.partition_index).collect();
+    let indexes: Vec<i32> = partitions
+        .map(|partition| partition.partition_index)
+        .collect();
     assert_eq!(indexes, [1, 2]);
 }
 
@@ -130,7 +132,10 @@ async fn offsets_of_unknown_partitions_are_refused_in_linear_time() {
     };
     let answer: OffsetCommitResponse = ask(&broker, OFFSET_COMMIT, 8, &request).await;
     let partitions = &answer.topics[0].partitions;
-    let accepted = partitions.iter().filter(|one| one.error_code == 0).count();
+    let accepted = partitions
+        .iter()
+        .filter(|partition| partition.error_code == 0)
+        .count();
     assert_eq!((accepted, partitions.len()), (PARTITIONS, 50_000));
     assert_eq!(broker.lookups.load(Ordering::Relaxed), 1);
 }
@@ -166,7 +171,7 @@ async fn a_request_with_too_many_items_gets_one_error() {
         ..DescribeGroupsRequest::default()
     };
     let answer: DescribeGroupsResponse = ask(&Arc::default(), DESCRIBE_GROUPS, 5, &request).await;
-    let codes: Vec<i16> = answer.groups.iter().map(|one| one.error_code).collect();
+    let codes: Vec<i16> = answer.groups.iter().map(|group| group.error_code).collect();
     assert_eq!(codes, [stream::ErrorCode::InvalidRequest.number()]);
 }
 
@@ -192,9 +197,9 @@ async fn announced_requests_delay_no_small_one_and_end() {
     let answered = env.clock.timeout(Duration::from_secs(1), stream.read_i32());
     assert!(answered.await.expect("there is memory").unwrap() > 0);
     // A byte now and then does not keep a connection.
-    let mut one = slow.pop().unwrap();
+    let mut stream = slow.pop().unwrap();
     let dripping = async {
-        while one.write_all(&[0]).await.is_ok() {
+        while stream.write_all(&[0]).await.is_ok() {
             env.clock.sleep(Duration::from_millis(100)).await;
         }
     };

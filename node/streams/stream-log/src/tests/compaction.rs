@@ -104,7 +104,7 @@ impl Model {
     fn plan(&self, offsets: Range<i64>, tombstones_end: i64, keys_max: usize) -> Plan {
         // The owner forgets the transactions that earlier passes have removed.
         let mut aborted = self.aborted.clone();
-        aborted.retain(|(_, one)| one.end >= offsets.start);
+        aborted.retain(|(_, span)| span.end >= offsets.start);
         Plan {
             offsets,
             tombstones_end,
@@ -148,11 +148,11 @@ fn filled_batches(log: &mut StreamLog) -> Vec<Bytes> {
     let (mut rest, mut next) = (Bytes::from(read_all(log, 0, 700)), 0);
     let mut filled = Vec::new();
     while !rest.is_empty() {
-        let one = rest.split_to(header(&rest).bytes);
-        let header = batch::check(&one).unwrap();
+        let bytes = rest.split_to(header(&rest).bytes);
+        let header = batch::check(&bytes).unwrap();
         assert_eq!(header.base_offset, next);
         next = header.next_offset();
-        filled.extend((header.record_count > 0).then_some(one));
+        filled.extend((header.record_count > 0).then_some(bytes));
     }
     assert_eq!(next, log.end());
     filled
@@ -269,8 +269,8 @@ proptest! {
                 let mut log = StreamLog::open(&cut, SMALL, 0..model.end).unwrap();
                 let found = contents(&mut log);
                 let is_in = |all: &Contents, (offset, record)| all.get(offset) == Some(record);
-                prop_assert!(after.iter().all(|one| is_in(&found, one)));
-                prop_assert!(found.iter().all(|one| is_in(&before, one)));
+                prop_assert!(after.iter().all(|record| is_in(&found, record)));
+                prop_assert!(found.iter().all(|record| is_in(&before, record)));
                 run(&mut log, plan.clone());
                 prop_assert_eq!(&contents(&mut log), &after);
                 let is_segment = |name: &String| name.ends_with(".log") || name.ends_with(".idx");

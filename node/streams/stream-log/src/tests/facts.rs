@@ -27,8 +27,12 @@ fn a_read_begins_with_the_batch_of_its_offset() {
         let first = header(&chunk);
         assert!(first.base_offset <= offset && offset < first.next_offset());
         assert!(chunk.len() <= 700 && chunk.len() > 200, "{}", chunk.len());
-        let one = log.read(offset, 1).unwrap();
-        assert_eq!(one.len(), first.bytes, "the first batch is always returned");
+        let smallest = log.read(offset, 1).unwrap();
+        assert_eq!(
+            smallest.len(),
+            first.bytes,
+            "the first batch is always returned"
+        );
     }
     assert!(log.read(300, 100).unwrap().is_empty());
     assert!(matches!(log.read(301, 100), Err(Error::OutOfRange { .. })));

@@ -69,11 +69,11 @@ pub(super) fn read_all(log: &mut StreamLog, mut from: i64, bytes_max: usize) -> 
 pub(super) type Image = BTreeMap<String, Vec<u8>>;
 
 pub(super) fn image(path: &Path) -> Image {
-    let files = fs::read_dir(path).unwrap().map(|one| one.unwrap());
+    let files = fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
     files
-        .map(|one| {
-            let name = one.file_name().into_string().unwrap();
-            (name, fs::read(one.path()).unwrap())
+        .map(|file| {
+            let name = file.file_name().into_string().unwrap();
+            (name, fs::read(file.path()).unwrap())
         })
         .collect()
 }

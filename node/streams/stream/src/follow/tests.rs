@@ -73,88 +73,107 @@ fn produce(partition: &mut Partition, batch: CopiedBatch) -> Outcome {
 
 #[test]
 fn a_consumer_of_the_primary_finds_the_end_of_its_epoch() {
-    let mut one = standby();
-    assert_eq!(copy(&mut one, &[batch(3, -1, -1); 2]), [3, 3]);
+    let mut partition = standby();
+    assert_eq!(copy(&mut partition, &[batch(3, -1, -1); 2]), [3, 3]);
     assert_eq!(
-        copy(&mut one, &[batch(0, -1, -1), batch(7, -1, -1)]),
+        copy(&mut partition, &[batch(0, -1, -1), batch(7, -1, -1)]),
         [3, 7]
     );
-    produce(&mut one, batch(0, -1, -1));
-    assert_eq!(one.end_of_epoch(3), Some((3, 3)));
-    assert_eq!(one.end_of_epoch(8), Some((7, 4)), "it was never copied");
-    assert_eq!(one.epoch_at(4), OWN_EPOCH);
-    let newer = follow(&mut one, Records::default(), &[batch(OWN_EPOCH, -1, -1)]);
-    assert_eq!((newer, one.end), (Err(ErrorCode::FencedLeaderEpoch), 5));
+    produce(&mut partition, batch(0, -1, -1));
+    assert_eq!(partition.end_of_epoch(3), Some((3, 3)));
+    assert_eq!(
+        partition.end_of_epoch(8),
+        Some((7, 4)),
+        "it was never copied"
+    );
+    assert_eq!(partition.epoch_at(4), OWN_EPOCH);
+    let newer = follow(
+        &mut partition,
+        Records::default(),
+        &[batch(OWN_EPOCH, -1, -1)],
+    );
+    assert_eq!(
+        (newer, partition.end),
+        (Err(ErrorCode::FencedLeaderEpoch), 5)
+    );
 }
 
 #[test]
 fn a_repeated_append_writes_nothing() {
-    let mut one = standby();
+    let mut partition = standby();
     let (append, batches) = (Append::default(), [batch(1, -1, -1)]);
-    assert_eq!(one.follow(&append, &batches), Ok(vec![1]));
-    assert_eq!(one.follow(&append, &batches), Ok(Vec::new()));
-    assert_eq!(one.end, 1);
+    assert_eq!(partition.follow(&append, &batches), Ok(vec![1]));
+    assert_eq!(partition.follow(&append, &batches), Ok(Vec::new()));
+    assert_eq!(partition.end, 1);
 }
 
 #[test]
 fn open_and_aborted_transactions_stay_hidden() {
-    let mut one = standby();
-    copy(&mut one, &[100, 101, 102].map(|id| batch(1, id, 0)));
-    assert_eq!(one.followed(), Position { end: 3, stable: 0 });
-    copy(&mut one, &[marker(100, true), marker(101, false)]);
-    assert_eq!(one.followed(), Position { end: 5, stable: 2 });
-    let aborted = one.transactions.aborted(0..5);
+    let mut partition = standby();
+    copy(&mut partition, &[100, 101, 102].map(|id| batch(1, id, 0)));
+    assert_eq!(partition.followed(), Position { end: 3, stable: 0 });
+    copy(&mut partition, &[marker(100, true), marker(101, false)]);
+    assert_eq!(partition.followed(), Position { end: 5, stable: 2 });
+    let aborted = partition.transactions.aborted(0..5);
     let aborted = aborted
         .iter()
-        .map(|one| (one.producer_id, one.first_offset));
+        .map(|transaction| (transaction.producer_id, transaction.first_offset));
     assert!(aborted.eq([(101, 1)]));
-    let open = one.transactions.open();
+    let open = partition.transactions.open();
     let open = open.map(|begin| (begin.producer.id, begin.serial.coordinator));
     assert!(open.eq([(102, 0)]), "no coordinator has it");
 }
 
 #[test]
 fn a_transaction_whose_marker_is_gone_does_not_stay_open() {
-    let mut one = standby();
-    follow(&mut one, compacted(9, 9), &[batch(1, 100, 0)]).unwrap();
-    assert_eq!(one.stable(), 1);
+    let mut partition = standby();
+    follow(&mut partition, compacted(9, 9), &[batch(1, 100, 0)]).unwrap();
+    assert_eq!(partition.stable(), 1);
 
-    let mut one = standby();
-    copy(&mut one, &[batch(1, 100, 0)]);
+    let mut partition = standby();
+    copy(&mut partition, &[batch(1, 100, 0)]);
     let retained = Records {
         start: 2,
         ..Records::default()
     };
-    follow(&mut one, retained, &[batch(0, -1, -1), batch(1, -1, -1)]).unwrap();
-    assert_eq!((one.start, one.stable()), (2, 3));
+    follow(
+        &mut partition,
+        retained,
+        &[batch(0, -1, -1), batch(1, -1, -1)],
+    )
+    .unwrap();
+    assert_eq!((partition.start, partition.stable()), (2, 3));
 }
 
 #[test]
 fn an_idempotent_producer_continues_after_a_failover() {
-    let mut one = standby();
-    copy(&mut one, &[batch(1, 7, 0), batch(1, 7, 1)]);
+    let mut partition = standby();
+    copy(&mut partition, &[batch(1, 7, 0), batch(1, 7, 1)]);
     let base_offset = Some(1);
-    let repeated = produce(&mut one, batch(0, 7, 1));
+    let repeated = produce(&mut partition, batch(0, 7, 1));
     assert_eq!(repeated, Outcome::Duplicate { base_offset });
     // The batches in between were lost.
     let retry = Outcome::Refused(ErrorCode::NotEnoughReplicas);
-    assert_eq!(produce(&mut one, batch(0, 7, 9)), retry);
+    assert_eq!(produce(&mut partition, batch(0, 7, 9)), retry);
     let appended = Outcome::Appended {
         base_offset: 2,
         leader_epoch: OWN_EPOCH,
     };
-    assert_eq!(produce(&mut one, batch(0, 7, 9)), appended);
+    assert_eq!(produce(&mut partition, batch(0, 7, 9)), appended);
 }
 
 #[test]
 fn a_copy_that_has_missed_a_tombstone_must_begin_again() {
     let plain = [batch(1, -1, -1)];
-    let mut one = standby();
-    follow(&mut one, compacted(50, 40), &plain).unwrap();
-    follow(&mut one, compacted(60, 50), &plain).unwrap();
-    let missed = follow(&mut one, compacted(60, 51), &plain);
-    assert_eq!((missed, one.end), (Err(ErrorCode::OffsetOutOfRange), 2));
-    assert_eq!(one.compaction, Compaction::default(), "it is behind");
+    let mut partition = standby();
+    follow(&mut partition, compacted(50, 40), &plain).unwrap();
+    follow(&mut partition, compacted(60, 50), &plain).unwrap();
+    let missed = follow(&mut partition, compacted(60, 51), &plain);
+    assert_eq!(
+        (missed, partition.end),
+        (Err(ErrorCode::OffsetOutOfRange), 2)
+    );
+    assert_eq!(partition.compaction, Compaction::default(), "it is behind");
 
     let mut current = standby();
     copy(&mut current, &[plain[0]; 5]);
@@ -169,9 +188,9 @@ fn a_command_behind_a_fence_is_refused() {
         term,
         time_us: 0,
     };
-    let mut one = standby();
+    let mut partition = standby();
     let fences = [(4, 0), (4, 0), (5, 0), (4, 0), (6, 3), (6, 2), (7, 0)];
-    let passed = fences.map(|(version, term)| one.pass(fence(version, term)));
+    let passed = fences.map(|(version, term)| partition.pass(fence(version, term)));
     assert_eq!(passed, [true, true, true, false, true, false, true]);
 }
 
@@ -200,7 +219,7 @@ fn pages_replace_only_the_offsets_of_their_topics() {
     pages.iter().for_each(|page| standby.replace(page));
     let all = standby.groups().flat_map(|name| {
         let offsets = standby.get(name).unwrap().values();
-        offsets.map(move |one| (name, one.topic_id, one.offset))
+        offsets.map(move |offset| (name, offset.topic_id, offset.offset))
     });
     assert!(all.eq([("a", 1, 1), ("c", 1, 2), ("e", 1, 3), ("z", 2, 7)]));
 }

@@ -81,7 +81,10 @@ impl Member {
 impl Group {
     /// Memory of the group with all members, bytes.
     pub(super) fn bytes(&self) -> usize {
-        let members = self.members.iter().map(|(id, one)| id.len() + one.bytes());
+        let members = self
+            .members
+            .iter()
+            .map(|(id, member)| id.len() + member.bytes());
         let invited = self.invited.keys().map(|id| id.len() + MEMBER_BYTES);
         let texts = self.protocol_type.len() + self.protocol.len() + self.leader.len();
         texts + members.chain(invited).sum::<usize>()
@@ -141,8 +144,9 @@ impl Group {
                 .filter(|(id, _)| **id != join.member_id)
                 .map(|(_, member)| member)
         };
-        let is_common =
-            |name: &str| others().all(|member| member.protocols.iter().any(|one| one.0 == name));
+        let is_common = |name: &str| {
+            others().all(|member| member.protocols.iter().any(|protocol| protocol.0 == name))
+        };
         let same_type = others().next().is_none() || self.protocol_type == join.protocol_type;
         same_type && join.protocols.iter().any(|(name, _)| is_common(name))
     }
@@ -355,7 +359,10 @@ impl Group {
                 self.begin_generation(now, answers);
             }
             Phase::Assigning { until } if now >= until => {
-                let silent = self.members.iter().filter(|(_, one)| one.syncing.is_none());
+                let silent = self
+                    .members
+                    .iter()
+                    .filter(|(_, member)| member.syncing.is_none());
                 let ids: Vec<String> = silent.map(|(id, _)| id.clone()).collect();
                 self.remove(&ids, now, answers);
             }
@@ -371,7 +378,10 @@ impl Group {
         // Static members may be restarting. They stay until their session ends.
         self.members
             .retain(|_, member| member.joining.is_some() || member.instance_id.is_some());
-        let mut joined = self.members.iter().filter(|(_, one)| one.joining.is_some());
+        let mut joined = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.joining.is_some());
         let Some((first, _)) = joined.next() else {
             self.members.clear();
             self.phase = Phase::Empty;
@@ -412,10 +422,15 @@ impl Group {
 
     /// Of the protocols that all members support, the one that most members like best.
     fn choose_protocol(&self) -> String {
-        let supports =
-            |member: &Member, name: &str| member.protocols.iter().any(|one| one.0 == name);
+        let supports = |member: &Member, name: &str| {
+            member.protocols.iter().any(|protocol| protocol.0 == name)
+        };
         let is_common = |name: &str| self.members.values().all(|member| supports(member, name));
-        let first = self.members.values().take(1).flat_map(|one| &one.protocols);
+        let first = self
+            .members
+            .values()
+            .take(1)
+            .flat_map(|member| &member.protocols);
         let names = first.map(|(name, _)| name.as_str());
         let common: BTreeSet<&str> = names.filter(|name| is_common(name)).collect();
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
@@ -438,7 +453,7 @@ impl Group {
         let members = if self.leader == id {
             self.members
                 .iter()
-                .map(|(id, one)| (id.clone(), one.instance_id.clone(), metadata(one)))
+                .map(|(id, member)| (id.clone(), member.instance_id.clone(), metadata(member)))
                 .collect()
         } else {
             Vec::new()

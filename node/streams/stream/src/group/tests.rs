@@ -33,7 +33,7 @@ fn sender(id: &str, instance: Option<&str>, generation: i32) -> Sender {
 }
 
 fn joined(answers: &Answers, ticket: Ticket) -> Joined {
-    let found = answers.iter().find(|(one, _)| *one == ticket);
+    let found = answers.iter().find(|(answered, _)| *answered == ticket);
     match found {
         Some((_, Answer::Joined(joined))) => joined.clone(),
         other => panic!("ticket {ticket}: {other:?}"),
@@ -41,7 +41,7 @@ fn joined(answers: &Answers, ticket: Ticket) -> Joined {
 }
 
 fn assignment(answers: &Answers, ticket: Ticket) -> Bytes {
-    let found = answers.iter().find(|(one, _)| *one == ticket);
+    let found = answers.iter().find(|(answered, _)| *answered == ticket);
     match found {
         Some((_, Answer::Synced(synced))) => synced.assignment.clone(),
         other => panic!("ticket {ticket}: {other:?}"),

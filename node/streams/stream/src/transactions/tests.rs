@@ -82,83 +82,108 @@ impl Coordinator {
 
 #[test]
 fn offsets_are_stored_only_by_a_commit() {
-    let mut one = Coordinator::default();
-    let producer = one.init(None).unwrap();
-    assert_eq!(one.stage(producer, 1, 0), Err(InvalidTxnState));
+    let mut coordinator = Coordinator::default();
+    let producer = coordinator.init(None).unwrap();
+    assert_eq!(coordinator.stage(producer, 1, 0), Err(InvalidTxnState));
     for (commit, stored) in [(false, None), (true, Some(9))] {
-        let number = one.add(producer).unwrap();
-        one.stage(producer, 5, STAGED_BYTES_MAX / 2).unwrap();
-        one.stage(producer, 9, STAGED_BYTES_MAX / 2).unwrap();
+        let number = coordinator.add(producer).unwrap();
+        coordinator
+            .stage(producer, 5, STAGED_BYTES_MAX / 2)
+            .unwrap();
+        coordinator
+            .stage(producer, 9, STAGED_BYTES_MAX / 2)
+            .unwrap();
         assert_eq!(
-            one.stage(producer, 1, STAGED_BYTES_MAX),
+            coordinator.stage(producer, 1, STAGED_BYTES_MAX),
             Err(InvalidCommitOffsetSize)
         );
-        assert_eq!((one.offset(), one.state.unstable("g").len()), (None, 1));
-        one.decide(producer, commit, number).unwrap();
-        assert_eq!((one.offset(), one.state.unstable("g").len()), (stored, 0));
-        assert_eq!(one.add(producer), Err(ConcurrentTransactions));
-        one.run(None, Op::Complete(number)).unwrap();
-        one.decide(producer, commit, number).unwrap();
-        assert_eq!(one.decide(producer, !commit, number), Err(InvalidTxnState));
+        assert_eq!(
+            (coordinator.offset(), coordinator.state.unstable("g").len()),
+            (None, 1)
+        );
+        coordinator.decide(producer, commit, number).unwrap();
+        assert_eq!(
+            (coordinator.offset(), coordinator.state.unstable("g").len()),
+            (stored, 0)
+        );
+        assert_eq!(coordinator.add(producer), Err(ConcurrentTransactions));
+        coordinator.run(None, Op::Complete(number)).unwrap();
+        coordinator.decide(producer, commit, number).unwrap();
+        assert_eq!(
+            coordinator.decide(producer, !commit, number),
+            Err(InvalidTxnState)
+        );
     }
 }
 
 #[test]
 fn a_new_epoch_fences_the_producer_and_keeps_a_decision() {
     for is_decided in [false, true] {
-        let mut one = Coordinator::default();
-        let old = one.init(None).unwrap();
-        let number = one.add(old).unwrap();
+        let mut coordinator = Coordinator::default();
+        let old = coordinator.init(None).unwrap();
+        let number = coordinator.add(old).unwrap();
         if is_decided {
-            one.decide(old, true, number).unwrap();
-            one.run(None, Op::TimeOut(number)).unwrap();
+            coordinator.decide(old, true, number).unwrap();
+            coordinator.run(None, Op::TimeOut(number)).unwrap();
         }
-        let new = one.init(None).unwrap();
-        assert_eq!(one.state.open["t"].is_committed, Some(is_decided));
-        assert_eq!(one.decide(old, true, number), Err(InvalidProducerEpoch));
-        assert_eq!(one.init(Some(old)), Err(InvalidProducerEpoch));
-        let next = one.init(Some(new)).unwrap();
-        assert_eq!((one.init(Some(new)), next.epoch), (Ok(next), 2));
+        let new = coordinator.init(None).unwrap();
+        assert_eq!(coordinator.state.open["t"].is_committed, Some(is_decided));
+        assert_eq!(
+            coordinator.decide(old, true, number),
+            Err(InvalidProducerEpoch)
+        );
+        assert_eq!(coordinator.init(Some(old)), Err(InvalidProducerEpoch));
+        let next = coordinator.init(Some(new)).unwrap();
+        assert_eq!((coordinator.init(Some(new)), next.epoch), (Ok(next), 2));
     }
 }
 
 #[test]
 fn a_producer_cannot_commit_the_rest_of_a_transaction_that_timed_out() {
-    let mut one = Coordinator::default();
-    let producer = one.init(None).unwrap();
-    let number = one.add(producer).unwrap();
-    one.run(None, Op::TimeOut(number)).unwrap();
-    one.run(None, Op::Complete(number)).unwrap();
-    assert_eq!(one.add(producer), Err(InvalidProducerEpoch));
+    let mut coordinator = Coordinator::default();
+    let producer = coordinator.init(None).unwrap();
+    let number = coordinator.add(producer).unwrap();
+    coordinator.run(None, Op::TimeOut(number)).unwrap();
+    coordinator.run(None, Op::Complete(number)).unwrap();
+    assert_eq!(coordinator.add(producer), Err(InvalidProducerEpoch));
     assert_eq!(
-        one.decide(producer, true, number),
+        coordinator.decide(producer, true, number),
         Err(InvalidProducerEpoch)
     );
-    let producer = one.init(Some(producer)).unwrap();
-    one.add(producer).unwrap();
+    let producer = coordinator.init(Some(producer)).unwrap();
+    coordinator.add(producer).unwrap();
 }
 
 #[test]
 fn late_commands_do_not_end_the_next_transaction() {
-    let mut one = Coordinator::default();
-    let producer = one.init(None).unwrap();
-    let first = one.add(producer).unwrap();
-    one.decide(producer, true, first).unwrap();
-    one.run(None, Op::Complete(first)).unwrap();
-    let second = one.add(producer).unwrap();
-    assert_eq!(one.decide(producer, true, first), Err(NetworkException));
-    one.run(None, Op::TimeOut(first)).unwrap();
-    one.decide(producer, false, second).unwrap();
-    one.run(None, Op::Complete(first)).unwrap();
-    assert_eq!(one.state.open["t"].is_committed, Some(false));
+    let mut coordinator = Coordinator::default();
+    let producer = coordinator.init(None).unwrap();
+    let first = coordinator.add(producer).unwrap();
+    coordinator.decide(producer, true, first).unwrap();
+    coordinator.run(None, Op::Complete(first)).unwrap();
+    let second = coordinator.add(producer).unwrap();
+    assert_eq!(
+        coordinator.decide(producer, true, first),
+        Err(NetworkException)
+    );
+    coordinator.run(None, Op::TimeOut(first)).unwrap();
+    coordinator.decide(producer, false, second).unwrap();
+    coordinator.run(None, Op::Complete(first)).unwrap();
+    assert_eq!(coordinator.state.open["t"].is_committed, Some(false));
 }
 
 #[test]
 fn epochs_producers_and_open_transactions_have_a_bound() {
-    let mut one = Coordinator::default();
-    let first = one.init(None).unwrap();
-    one.state.producers.get_mut("t").unwrap().current.epoch = EPOCH_MAX;
-    let next = one.init(None).unwrap();
+    let mut coordinator = Coordinator::default();
+    let first = coordinator.init(None).unwrap();
+    coordinator
+        .state
+        .producers
+        .get_mut("t")
+        .unwrap()
+        .current
+        .epoch = EPOCH_MAX;
+    let next = coordinator.init(None).unwrap();
     assert!(next.id != first.id && next.epoch == 0);
     let mut state = Transactions::default();
     for at in 0..PRODUCERS_MAX + 3 {
@@ -196,18 +221,21 @@ fn one_user_cannot_take_the_room_of_others() {
 
 #[test]
 fn a_commit_does_not_replace_an_offset_that_was_written_later() {
-    let mut one = Coordinator::default();
-    let producer = one.init(None).unwrap();
-    let number = one.add(producer).unwrap();
-    one.stage(producer, 10, 0).unwrap();
-    one.offsets.commit("g", &[Commit::default()]).unwrap();
-    one.state.supersede("g", &[Commit::default()]);
-    one.decide(producer, true, number).unwrap();
-    assert_eq!(one.offset(), Some(0));
+    let mut coordinator = Coordinator::default();
+    let producer = coordinator.init(None).unwrap();
+    let number = coordinator.add(producer).unwrap();
+    coordinator.stage(producer, 10, 0).unwrap();
+    coordinator
+        .offsets
+        .commit("g", &[Commit::default()])
+        .unwrap();
+    coordinator.state.supersede("g", &[Commit::default()]);
+    coordinator.decide(producer, true, number).unwrap();
+    assert_eq!(coordinator.offset(), Some(0));
 }
 
 fn apply(
-    one: &mut Partition,
+    partition: &mut Partition,
     op: partition::Op,
     batch: Option<BatchInfo>,
 ) -> Result<(), ErrorCode> {
@@ -215,7 +243,7 @@ fn apply(
         time_ms: 1,
         op: Some(op),
     };
-    match one.apply(&command, |_| batch).unwrap() {
+    match partition.apply(&command, |_| batch).unwrap() {
         partition::Outcome::Refused(code) => Err(code),
         _ => Ok(()),
     }
@@ -231,15 +259,19 @@ fn names(id: i64, number: u64) -> (Serial, ProducerEpoch) {
     )
 }
 
-fn begin(one: &mut Partition, id: i64, number: u64) -> Result<(), ErrorCode> {
-    let (serial, producer) = names(id, number);
-    apply(one, partition::Op::Begin(Begin { serial, producer }), None)
-}
-
-fn end(one: &mut Partition, id: i64, number: u64, commit: bool) {
+fn begin(partition: &mut Partition, id: i64, number: u64) -> Result<(), ErrorCode> {
     let (serial, producer) = names(id, number);
     apply(
-        one,
+        partition,
+        partition::Op::Begin(Begin { serial, producer }),
+        None,
+    )
+}
+
+fn end(partition: &mut Partition, id: i64, number: u64, commit: bool) {
+    let (serial, producer) = names(id, number);
+    apply(
+        partition,
         partition::Op::End(End {
             serial,
             producer,
@@ -250,7 +282,11 @@ fn end(one: &mut Partition, id: i64, number: u64, commit: bool) {
     .unwrap();
 }
 
-fn write(one: &mut Partition, producer_id: i64, first_sequence: i32) -> Result<(), ErrorCode> {
+fn write(
+    partition: &mut Partition,
+    producer_id: i64,
+    first_sequence: i32,
+) -> Result<(), ErrorCode> {
     let batch = BatchInfo {
         records: 1,
         producer_id,
@@ -258,27 +294,31 @@ fn write(one: &mut Partition, producer_id: i64, first_sequence: i32) -> Result<(
         first_sequence,
         is_transactional: true,
     };
-    apply(one, partition::Op::Append(Append::default()), Some(batch))
+    apply(
+        partition,
+        partition::Op::Append(Append::default()),
+        Some(batch),
+    )
 }
 
 #[test]
 fn the_oldest_open_transaction_holds_the_stable_offset() {
-    let one = &mut Partition::default();
+    let partition = &mut Partition::default();
     for id in 1..=3 {
-        begin(one, id, id as u64).unwrap();
-        write(one, id, 0).unwrap();
+        begin(partition, id, id as u64).unwrap();
+        write(partition, id, 0).unwrap();
     }
-    end(one, 3, 3, false);
-    assert_eq!((one.stable(), one.end), (0, 4));
-    end(one, 1, 1, false);
-    *one = Partition::decode(&one.encode_to_vec()[..]).unwrap();
-    assert_eq!(one.stable(), 1);
-    end(one, 2, 2, true);
-    assert_eq!((one.stable(), one.end), (6, 6));
+    end(partition, 3, 3, false);
+    assert_eq!((partition.stable(), partition.end), (0, 4));
+    end(partition, 1, 1, false);
+    *partition = Partition::decode(&partition.encode_to_vec()[..]).unwrap();
+    assert_eq!(partition.stable(), 1);
+    end(partition, 2, 2, true);
+    assert_eq!((partition.stable(), partition.end), (6, 6));
     for (offsets, ids) in [(0..1, &[1][..]), (0..6, &[1, 3]), (4..6, &[1]), (5..6, &[])] {
-        let aborted = one.transactions.aborted(offsets);
+        let aborted = partition.transactions.aborted(offsets);
         assert_eq!(
-            Vec::from_iter(aborted.iter().map(|one| one.producer_id)),
+            Vec::from_iter(aborted.iter().map(|transaction| transaction.producer_id)),
             ids
         );
     }
@@ -286,38 +326,41 @@ fn the_oldest_open_transaction_holds_the_stable_offset() {
 
 #[test]
 fn late_messages_leave_no_transaction_hanging() {
-    let one = &mut Partition::default();
-    end(one, 1, 1, false);
-    assert_eq!(begin(one, 1, 1), Err(InvalidTxnState));
-    assert_eq!(write(one, 1, 0), Err(InvalidTxnState));
-    begin(one, 1, 2).unwrap();
-    write(one, 1, 0).unwrap();
-    begin(one, 1, 2).unwrap();
-    end(one, 1, 1, false);
-    assert_eq!((one.stable(), one.end), (0, 1));
-    end(one, 1, 2, true);
-    end(one, 1, 2, true);
-    assert_eq!((write(one, 1, 1), one.end), (Err(InvalidTxnState), 2));
+    let partition = &mut Partition::default();
+    end(partition, 1, 1, false);
+    assert_eq!(begin(partition, 1, 1), Err(InvalidTxnState));
+    assert_eq!(write(partition, 1, 0), Err(InvalidTxnState));
+    begin(partition, 1, 2).unwrap();
+    write(partition, 1, 0).unwrap();
+    begin(partition, 1, 2).unwrap();
+    end(partition, 1, 1, false);
+    assert_eq!((partition.stable(), partition.end), (0, 1));
+    end(partition, 1, 2, true);
+    end(partition, 1, 2, true);
+    assert_eq!(
+        (write(partition, 1, 1), partition.end),
+        (Err(InvalidTxnState), 2)
+    );
     // Also when the partition has forgotten the producer.
-    (3..ENDED_MAX as u64 + 9).for_each(|at| end(one, at as i64, at, true));
-    end(one, 1, 1, false);
-    assert_eq!(begin(one, 1, 2), Err(InvalidTxnState));
+    (3..ENDED_MAX as u64 + 9).for_each(|at| end(partition, at as i64, at, true));
+    end(partition, 1, 1, false);
+    assert_eq!(begin(partition, 1, 2), Err(InvalidTxnState));
 }
 
 #[test]
 fn aborted_transactions_have_a_bound_and_end_with_their_records() {
-    let (one, most) = (&mut Partition::default(), ABORTED_MAX as u64);
+    let (partition, most) = (&mut Partition::default(), ABORTED_MAX as u64);
     for at in 0..most {
-        begin(one, 1, at).unwrap();
-        write(one, 1, at as i32).unwrap();
-        end(one, 1, at, false);
+        begin(partition, 1, at).unwrap();
+        write(partition, 1, at as i32).unwrap();
+        end(partition, 1, at, false);
     }
-    assert_eq!(begin(one, 1, most), Err(PolicyViolation));
+    assert_eq!(begin(partition, 1, most), Err(PolicyViolation));
     apply(
-        one,
+        partition,
         partition::Op::AdvanceStart(AdvanceStart { offset: 2 }),
         None,
     )
     .unwrap();
-    assert_eq!(begin(one, 1, most), Ok(()));
+    assert_eq!(begin(partition, 1, most), Ok(()));
 }

@@ -27,7 +27,7 @@ impl Streams {
         if before.as_deref() != Some(&broker) {
             self.mark_dirty(Key::Broker(node));
         }
-        if before.as_ref().is_some_and(|one| one.zone != broker.zone) {
+        if before.as_ref().is_some_and(|old| old.zone != broker.zone) {
             let message = format!("broker {node} has the zone {}", zone.unwrap_or("(none)"));
             self.emit("broker.updated", message, at);
             self.cancel_rebalance("a broker has another zone", at);

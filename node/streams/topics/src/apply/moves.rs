@@ -39,7 +39,9 @@ impl Streams {
         };
         self.emit("broker.updated", message, at);
         if !is_drained {
-            self.undo_moves(|one| one.voters.contains(&node) && !one.replicas.contains(&node));
+            self.undo_moves(|partition| {
+                partition.voters.contains(&node) && !partition.replicas.contains(&node)
+            });
         }
         self.replace_missing_replicas(at);
         Ok(CommandResult::Nothing)
@@ -47,14 +49,19 @@ impl Streams {
 
     fn check_drain(&self, node: NodeId) -> Result<(), Refused> {
         let left = self.active().filter(|other| *other != node).count();
-        let needs = |one: &Partition| (self.wanted_replicas(one) as usize).max(one.replicas.len());
-        let widest = self.partitions.values().max_by_key(|one| needs(one));
+        let needs = |partition: &Partition| {
+            (self.wanted_replicas(partition) as usize).max(partition.replicas.len())
+        };
+        let widest = self
+            .partitions
+            .values()
+            .max_by_key(|partition| needs(partition));
         let reason = match widest {
             _ if left == 0 => "no other broker is active".to_owned(),
-            Some(one) if needs(one) > left => format!(
+            Some(partition) if needs(partition) > left => format!(
                 "topic {} has {} replicas, and only {left} other brokers are active",
-                one.topic,
-                needs(one)
+                partition.topic,
+                needs(partition)
             ),
             _ => return Ok(()),
         };
@@ -81,7 +88,7 @@ impl Streams {
                 }
                 let count = plan.len();
                 for (group, replicas) in plan {
-                    self.change_partition(group, |one| one.planned = replicas);
+                    self.change_partition(group, |partition| partition.planned = replicas);
                 }
                 let message = format!("rebalance of {count} partitions, {max_moves} at a time");
                 self.emit("rebalance.started", message, at);
@@ -102,8 +109,8 @@ impl Streams {
         if self.counters.rebalance.take().is_some() {
             self.mark_dirty(Key::Counters);
             self.undo_moves(Partition::is_rebalancing);
-            for group in self.groups_where(|one| !one.planned.is_empty()) {
-                self.change_partition(group, |one| one.planned.clear());
+            for group in self.groups_where(|partition| !partition.planned.is_empty()) {
+                self.change_partition(group, |partition| partition.planned.clear());
             }
             let message = format!("rebalance cancelled: {reason}");
             self.emit("rebalance.cancelled", message, at);
@@ -117,22 +124,34 @@ impl Streams {
             return;
         };
         let mut moving = self.groups_where(Partition::is_rebalancing).len();
-        for group in self.groups_where(|one| !one.planned.is_empty() && !one.is_moving()) {
-            let Some(one) = self.partitions.get(&group) else {
+        for group in
+            self.groups_where(|partition| !partition.planned.is_empty() && !partition.is_moving())
+        {
+            let Some(partition) = self.partitions.get(&group) else {
                 continue;
             };
-            let mut targets = one.planned.iter().filter(|node| !one.voters.contains(node));
+            let mut targets = partition
+                .planned
+                .iter()
+                .filter(|node| !partition.voters.contains(node));
             if targets.clone().next().is_none() {
                 // The move is complete, or only the leader changes.
-                self.change_partition(group, |one| one.replicas = std::mem::take(&mut one.planned));
+                self.change_partition(group, |partition| {
+                    partition.replicas = std::mem::take(&mut partition.planned)
+                });
             } else if moving < rebalance.max_moves as usize
-                && !targets.any(|node| one.former.contains(node))
+                && !targets.any(|node| partition.former.contains(node))
             {
-                self.change_partition(group, |one| one.replicas.clone_from(&one.planned));
+                self.change_partition(group, |partition| {
+                    partition.replicas.clone_from(&partition.planned)
+                });
                 moving += 1;
             }
         }
-        if self.groups_where(|one| !one.planned.is_empty()).is_empty() {
+        if self
+            .groups_where(|partition| !partition.planned.is_empty())
+            .is_empty()
+        {
             self.counters.rebalance = None;
             self.mark_dirty(Key::Counters);
             let message = format!("rebalance of {} partitions completed", rebalance.partitions);
@@ -149,7 +168,7 @@ impl Streams {
             self.emit("partitions.moved", message, at);
         }
         for (group, replicas) in changes {
-            self.change_partition(group, |one| one.reassign(replicas));
+            self.change_partition(group, |partition| partition.reassign(replicas));
         }
         self.advance_rebalance(at);
     }
@@ -163,15 +182,19 @@ impl Streams {
         at: EntryContext,
     ) -> CommandResult {
         let partition = self.partitions.get(&group);
-        if partition.is_some_and(|one| term >= one.term && index >= one.voters_index) {
-            self.change_partition(group, |one| {
-                one.voters_index = index;
-                let old = std::mem::replace(&mut one.voters, voters.to_vec());
-                one.former.extend(old);
-                let gone = one.cancelled.extract_if(.., |node| absent.contains(node));
-                one.former.extend(gone);
-                one.former.retain(|node| !voters.contains(node));
-                one.cancelled.retain(|node| !voters.contains(node));
+        if partition
+            .is_some_and(|partition| term >= partition.term && index >= partition.voters_index)
+        {
+            self.change_partition(group, |partition| {
+                partition.voters_index = index;
+                let old = std::mem::replace(&mut partition.voters, voters.to_vec());
+                partition.former.extend(old);
+                let gone = partition
+                    .cancelled
+                    .extract_if(.., |node| absent.contains(node));
+                partition.former.extend(gone);
+                partition.former.retain(|node| !voters.contains(node));
+                partition.cancelled.retain(|node| !voters.contains(node));
             });
             self.advance_rebalance(at);
         }
@@ -188,11 +211,12 @@ impl Streams {
     ) -> CommandResult {
         for (group, index) in groups {
             let partition = self.partitions.get(group);
-            if partition.is_some_and(|one| one.awaits_deletion(node) && one.voters_index == *index)
-            {
-                self.change_partition(*group, |one| {
-                    one.former.retain(|other| *other != node);
-                    one.deleted.insert(node);
+            if partition.is_some_and(|partition| {
+                partition.awaits_deletion(node) && partition.voters_index == *index
+            }) {
+                self.change_partition(*group, |partition| {
+                    partition.former.retain(|other| *other != node);
+                    partition.deleted.insert(node);
                 });
             }
         }
@@ -203,18 +227,20 @@ impl Streams {
     /// Leaves the chosen partitions on their voters, unless a new replica is known to vote. That is
     /// safe: a leader reports a new voter before it removes an old one.
     fn undo_moves(&mut self, is_chosen: impl Fn(&Partition) -> bool) {
-        let can_stay = |one: &Partition| {
-            one.voters.len() == one.replicas.len()
-                && one.voters.iter().all(|node| self.is_active(*node))
+        let can_stay = |partition: &Partition| {
+            partition.voters.len() == partition.replicas.len()
+                && partition.voters.iter().all(|node| self.is_active(*node))
         };
-        for group in self.groups_where(|one| is_chosen(one) && can_stay(one)) {
-            self.change_partition(group, |one| one.reassign(one.current_replicas(|_| true)));
+        for group in self.groups_where(|partition| is_chosen(partition) && can_stay(partition)) {
+            self.change_partition(group, |partition| {
+                partition.reassign(partition.current_replicas(|_| true))
+            });
         }
     }
 
     fn groups_where(&self, is_chosen: impl Fn(&Partition) -> bool) -> Vec<GroupId> {
         let partitions = self.partitions.iter();
-        let chosen = partitions.filter(|(_, one)| is_chosen(one));
+        let chosen = partitions.filter(|(_, partition)| is_chosen(partition));
         chosen.map(|(group, _)| *group).collect()
     }
 

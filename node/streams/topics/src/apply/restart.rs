@@ -33,7 +33,7 @@ impl Streams {
         let seconds = i32::try_from(seconds.min(EPOCH_SECONDS_MAX)).unwrap_or(0);
         let restores = i32::try_from(restores).unwrap_or(i32::MAX);
         let by_clock = seconds.saturating_add(restores.saturating_mul(EPOCH_MARGIN));
-        let epochs = self.partitions.values().map(|one| one.epoch);
+        let epochs = self.partitions.values().map(|partition| partition.epoch);
         let known = epochs.fold(self.counters.epochs, i32::max);
         // The epochs of a restored cluster begin at the clock, and elections raise them more
         // slowly than it goes. Another margin would be above a later restore of an older backup.

@@ -153,7 +153,7 @@ impl Streams {
     /// The node has stopped its replicas of these deleted partitions.
     pub(super) fn confirm_removed(&mut self, node: NodeId, groups: &[GroupId]) -> CommandResult {
         let groups: BTreeSet<&GroupId> = groups.iter().collect();
-        self.forget_removed(node, |one| groups.contains(&one.group));
+        self.forget_removed(node, |replica| groups.contains(&replica.group));
         self.forget_stopped_partitions();
         CommandResult::Nothing
     }
@@ -162,11 +162,11 @@ impl Streams {
     pub(super) fn forget_stopped_partitions(&mut self) {
         let mut left: BTreeMap<GroupId, usize> = BTreeMap::new();
         let brokers = &self.brokers;
-        for one in brokers.values().flat_map(|broker| &broker.removing) {
-            *left.entry(one.group).or_default() += 1;
+        for replica in brokers.values().flat_map(|broker| &broker.removing) {
+            *left.entry(replica.group).or_default() += 1;
         }
         for node in brokers.keys().copied().collect::<Vec<_>>() {
-            self.forget_removed(node, |one| left[&one.group] < one.quorum);
+            self.forget_removed(node, |replica| left[&replica.group] < replica.quorum);
         }
     }
 
@@ -176,7 +176,7 @@ impl Streams {
         if brokers.get(&node).is_some_and(has_any)
             && let Some(broker) = brokers.get_mut(&node)
         {
-            broker.removing.retain(|one| !is_done(one));
+            broker.removing.retain(|replica| !is_done(replica));
             self.mark_dirty(Key::Broker(node));
         }
     }

@@ -58,7 +58,7 @@ fn drain(node: u64, is_drained: bool) -> Command {
 
 fn moving(streams: &Streams) -> Vec<GroupId> {
     let partitions = streams.partitions.iter();
-    let moving = partitions.filter(|(_, one)| one.is_moving());
+    let moving = partitions.filter(|(_, partition)| partition.is_moving());
     moving.map(|(group, _)| *group).collect()
 }
 
@@ -68,21 +68,21 @@ fn partition(streams: &Streams, group: GroupId) -> Partition {
 
 /// The report of a leader that has completed the move of a partition.
 fn report(streams: &Streams, group: GroupId) -> Command {
-    let one = partition(streams, group);
+    let partition = partition(streams, group);
     Command::PartitionVoters {
         group,
         term: Term(2),
-        index: Index(one.voters_index.0 + 5),
-        voters: one.replicas,
-        absent: one.cancelled,
+        index: Index(partition.voters_index.0 + 5),
+        voters: partition.replicas,
+        absent: partition.cancelled,
     }
 }
 
 /// The confirmation of a broker that has deleted what has moved away.
 fn deletion(streams: &Streams, node: NodeId) -> Command {
     let partitions = streams.partitions.iter();
-    let groups = partitions.filter(|(_, one)| one.awaits_deletion(node));
-    let groups = groups.map(|(group, one)| (*group, one.voters_index));
+    let groups = partitions.filter(|(_, partition)| partition.awaits_deletion(node));
+    let groups = groups.map(|(group, partition)| (*group, partition.voters_index));
     let groups = groups.collect();
     Command::ReplicasDeleted { node, groups }
 }
@@ -100,7 +100,7 @@ fn complete_moves(streams: &mut Streams) -> usize {
 
 fn replicas_on(streams: &Streams, node: u64) -> usize {
     let partitions = streams.partitions.values();
-    let own = partitions.filter(|one| one.has_replica(NodeId(node)));
+    let own = partitions.filter(|partition| partition.has_replica(NodeId(node)));
     own.count()
 }
 
@@ -108,7 +108,8 @@ fn replicas_on(streams: &Streams, node: u64) -> usize {
 fn zones(streams: &Streams) -> Vec<usize> {
     let zone = |node| &streams.brokers.get(node).unwrap().zone;
     let partitions = streams.partitions.values();
-    let zones = partitions.map(|one| one.replicas.iter().map(zone).collect::<BTreeSet<_>>());
+    let zones =
+        partitions.map(|partition| partition.replicas.iter().map(zone).collect::<BTreeSet<_>>());
     zones.map(|zones| zones.len()).collect()
 }
 
@@ -145,10 +146,14 @@ fn the_source_of_a_move_stays_if_its_target_leaves() {
     for replicas in [1, 3] {
         let ((mut streams, node), is_leaving) = (draining(replicas), true);
         run(&mut streams, &Command::BrokerLeave { node, is_leaving });
-        let one = partition(&streams, streams.topics.get("a").unwrap().partitions[0]);
-        assert!(one.replicas.contains(&NodeId(1)), "{one:?}");
-        assert_eq!(one.replicas.len(), replicas as usize);
-        assert_eq!(one.cancelled, [node], "its removal waits for the leader");
+        let partition = partition(&streams, streams.topics.get("a").unwrap().partitions[0]);
+        assert!(partition.replicas.contains(&NodeId(1)), "{partition:?}");
+        assert_eq!(partition.replicas.len(), replicas as usize);
+        assert_eq!(
+            partition.cancelled,
+            [node],
+            "its removal waits for the leader"
+        );
     }
 }
 
@@ -157,8 +162,8 @@ fn a_drain_continues_after_its_target_was_lost() {
     let (mut streams, node) = draining(1);
     add_brokers(&mut streams, "-");
     run(&mut streams, &Command::BrokerRemove { node });
-    let one = partition(&streams, streams.topics.get("a").unwrap().partitions[0]);
-    assert_eq!(one.replicas, [NodeId(3)]);
+    let partition = partition(&streams, streams.topics.get("a").unwrap().partitions[0]);
+    assert_eq!(partition.replicas, [NodeId(3)]);
 }
 
 #[test]
@@ -297,20 +302,20 @@ proptest! {
         let streams = &streams;
         prop_assert_eq!(streams.counters.rebalance, None);
         prop_assert_eq!(streams.plan_rebalance(), []);
-        let all: BTreeSet<_> = streams.brokers.values().map(|one| &one.zone).collect();
-        for (one, zones) in streams.partitions.values().zip(zones(streams)) {
-            let wanted = streams.wanted_replicas(one) as usize;
-            prop_assert_eq!(one.replicas.iter().collect::<BTreeSet<_>>().len(), wanted);
-            prop_assert_eq!(one.replicas.len(), wanted);
+        let all: BTreeSet<_> = streams.brokers.values().map(|broker| &broker.zone).collect();
+        for (partition, zones) in streams.partitions.values().zip(zones(streams)) {
+            let wanted = streams.wanted_replicas(partition) as usize;
+            prop_assert_eq!(partition.replicas.iter().collect::<BTreeSet<_>>().len(), wanted);
+            prop_assert_eq!(partition.replicas.len(), wanted);
             prop_assert_eq!(zones, wanted.min(all.len()), "as many zones as possible");
         }
         let leads = |node: &NodeId| {
-            streams.partitions.values().filter(|one| one.replicas[0] == *node).count()
+            streams.partitions.values().filter(|partition| partition.replicas[0] == *node).count()
         };
         // Otherwise the replicas can allow no equal numbers of leaders.
         let is_uniform = all.len() == 1 && topics.iter().all(|(_, replicas)| *replicas == 3);
         for (node, broker) in streams.brokers.iter() {
-            for (other, _) in streams.brokers.iter().filter(|(_, one)| one.zone == broker.zone) {
+            for (other, _) in streams.brokers.iter().filter(|(_, peer)| peer.zone == broker.zone) {
                 prop_assert!(replicas_on(streams, node.0) <= replicas_on(streams, other.0) + 1);
                 prop_assert!(!is_uniform || leads(node) <= leads(other) + 1);
             }

@@ -36,8 +36,8 @@ impl Control {
         let (founders, all) = (&self.members.founders, &self.members.all);
         let is_new = all
             .iter()
-            .map(|one| one.id)
-            .eq(founders.iter().map(|one| one.id))
+            .map(|member| member.id)
+            .eq(founders.iter().map(|founder| founder.id))
             && self.shared.cluster.cluster().backup.restored.is_none()
             && u128::from(age_ms) < NEW_CLUSTER_AGE_MAX.as_millis();
         if !is_new || self.members.older_cluster.is_some() {

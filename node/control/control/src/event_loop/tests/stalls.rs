@@ -55,7 +55,10 @@ async fn a_leader_whose_applier_stalls_transfers_its_leadership() {
             deadline,
             reply,
         });
-        let refusal = answer.try_recv().ok().map(|one| one.unwrap_err().code);
+        let refusal = answer
+            .try_recv()
+            .ok()
+            .map(|result| result.unwrap_err().code);
         assert_eq!(refusal, is_transferring.then_some(Code::Overloaded));
     }
 }
@@ -110,7 +113,7 @@ impl ManualNode {
             reply,
         });
         let answer = answer.try_recv();
-        answer.is_ok_and(|one| one.unwrap_err().code == Code::Overloaded)
+        answer.is_ok_and(|result| result.unwrap_err().code == Code::Overloaded)
     }
 
     /// The leader of `GROUP` after it has applied its log.

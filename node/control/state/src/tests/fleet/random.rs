@@ -399,7 +399,9 @@ impl Pair {
         let worker = self.cluster.fleet.worker(name)?;
         let details = &self.cluster.fleet.worker_details[&worker.id];
         let tasks = self.cluster.fleet.view.tasks.values();
-        let own: Vec<_> = tasks.filter(|one| one.worker == Some(worker.id)).collect();
+        let own: Vec<_> = tasks
+            .filter(|task| task.worker == Some(worker.id))
+            .collect();
         let task = own.get(task % own.len().max(1))?;
         let report = Report {
             number: details.acknowledged + number,

@@ -532,7 +532,7 @@ fn manager_is_admitted_once_per_data_directory() {
         .filter(|event| event.kind == "manager.joined");
     let reported: Vec<&String> = reported.map(|event| &event.message).collect();
     assert!(
-        matches!(&reported[..], [one] if one.contains(&format!("n4 admitted with token {id}")))
+        matches!(&reported[..], [message] if message.contains(&format!("n4 admitted with token {id}")))
     );
     test.apply_ok(manager("n4", 8, 'b'));
     test.apply_ok(manager("n5", 9, 'b'));

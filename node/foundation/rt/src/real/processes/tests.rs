@@ -165,7 +165,11 @@ async fn a_container_without_its_marker_and_its_runtime_is_found_by_its_cgroup()
     processes.signal(process, Signal::Kill).unwrap();
     processes.wait(process).await;
     drop(std::fs::remove_dir(&dir));
-    let found = Vec::from_iter(found.into_iter().map(|one| (one.mark, one.process)));
+    let found = Vec::from_iter(
+        found
+            .into_iter()
+            .map(|process| (process.mark, process.process)),
+    );
     assert_eq!(found, [(format!("{prefix}57.1"), process)]);
     assert_eq!(commands.len(), 0);
 }

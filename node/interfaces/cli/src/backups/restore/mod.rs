@@ -151,20 +151,24 @@ pub async fn recover(
 
 /// The logs in the directories, and what may be lost.
 fn comparison(source: &RecoverySource) -> String {
-    let rows = source.candidates.iter().enumerate().map(|(place, one)| {
-        let (Term(term), Index(index)) = one.last;
-        vec![
-            one.dir.display().to_string(),
-            match one.member.0 {
-                0 => "unknown".to_owned(),
-                id => id.to_string(),
-            },
-            term.to_string(),
-            index.to_string(),
-            one.committed.to_string(),
-            if place == 0 { "best" } else { "-" }.to_owned(),
-        ]
-    });
+    let rows = source
+        .candidates
+        .iter()
+        .enumerate()
+        .map(|(place, candidate)| {
+            let (Term(term), Index(index)) = candidate.last;
+            vec![
+                candidate.dir.display().to_string(),
+                match candidate.member.0 {
+                    0 => "unknown".to_owned(),
+                    id => id.to_string(),
+                },
+                term.to_string(),
+                index.to_string(),
+                candidate.committed.to_string(),
+                if place == 0 { "best" } else { "-" }.to_owned(),
+            ]
+        });
     let heading = [
         "directory",
         "member",
@@ -220,11 +224,11 @@ fn loss(source: &RecoverySource) -> String {
 }
 
 fn comparison_json(source: &RecoverySource) -> Value {
-    let candidates = source.candidates.iter().map(|one| {
+    let candidates = source.candidates.iter().map(|candidate| {
         json!({
-            "dir": one.dir, "cluster": one.cluster, "member": one.member,
-            "last_term": one.last.0, "last_index": one.last.1, "committed": one.committed,
-            "damage": one.damage,
+            "dir": candidate.dir, "cluster": candidate.cluster, "member": candidate.member,
+            "last_term": candidate.last.0, "last_index": candidate.last.1, "committed": candidate.committed,
+            "damage": candidate.damage,
         })
     });
     let unusable = source.unusable.iter();
@@ -292,7 +296,7 @@ fn next_steps(config: &Config, created: &Created, partitions: &[RestoredPartitio
         config.name
     );
     let others = created.members[1..].iter();
-    let others: Vec<&str> = others.map(|one| one.name.as_str()).collect();
+    let others: Vec<&str> = others.map(|member| member.name.as_str()).collect();
     if !others.is_empty() {
         let names = others.join(", ");
         text += &format!(

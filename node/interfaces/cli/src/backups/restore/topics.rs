@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use topics::OFFSETS;
 
 pub fn names(partitions: &[RestoredPartition]) -> Vec<String> {
-    let names = partitions.iter().map(|one| one.topic.clone());
+    let names = partitions.iter().map(|partition| partition.topic.clone());
     let names: BTreeSet<String> = names.filter(|name| name != OFFSETS).collect();
     names.into_iter().collect()
 }
 
 /// Lists the partitions that may lack records. `missing` says why some have none.
 pub fn losses(partitions: &[RestoredPartition], missing: &str) -> String {
-    let all = partitions.iter().map(|one| PartitionLoss {
-        topic: one.topic.clone(),
-        number: one.number,
-        contents: one.contents,
+    let all = partitions.iter().map(|partition| PartitionLoss {
+        topic: partition.topic.clone(),
+        number: partition.number,
+        contents: partition.contents,
     });
-    let lossy = all.filter(|one| one.contents != Contents::Complete);
+    let lossy = all.filter(|loss| loss.contents != Contents::Complete);
     describe_losses(&lossy.collect::<Vec<_>>(), missing)
 }
 
@@ -33,9 +33,12 @@ pub fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> String {
         (Contents::Missing, &*empty),
     ] {
         let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for one in partitions.iter().filter(|one| one.contents == contents) {
-            let numbers = topics.entry(&one.topic).or_default();
-            numbers.push(one.number.to_string());
+        for partition in partitions
+            .iter()
+            .filter(|partition| partition.contents == contents)
+        {
+            let numbers = topics.entry(&partition.topic).or_default();
+            numbers.push(partition.number.to_string());
         }
         if !topics.is_empty() {
             text += &format!("WARNING: these partitions {what}.\n");
@@ -52,7 +55,9 @@ pub fn describe_losses(partitions: &[PartitionLoss], missing: &str) -> String {
 
 /// What the operator must do for recovered partitions that have records in remote storage.
 pub fn remote_storage(partitions: &[RestoredPartition], created: &Created) -> String {
-    let remote = partitions.iter().filter(|one| one.has_remote_segments);
+    let remote = partitions
+        .iter()
+        .filter(|partition| partition.has_remote_segments);
     let topics = names(&remote.cloned().collect::<Vec<_>>()).join(", ");
     let (old, new) = (&created.from.cluster, created.cluster);
     if topics.is_empty() {
@@ -65,20 +70,20 @@ pub fn remote_storage(partitions: &[RestoredPartition], created: &Created) -> St
 }
 
 pub fn to_json(partitions: &[RestoredPartition]) -> Value {
-    let partitions = partitions.iter().map(|one| {
+    let partitions = partitions.iter().map(|partition| {
         json!({
-            "topic": one.topic, "partition": one.number, "contents": word(one.contents),
-            "start_offset": one.start, "end_offset": one.end,
-            "has_remote_segments": one.has_remote_segments,
+            "topic": partition.topic, "partition": partition.number, "contents": word(partition.contents),
+            "start_offset": partition.start, "end_offset": partition.end,
+            "has_remote_segments": partition.has_remote_segments,
         })
     });
     partitions.collect()
 }
 
 pub fn losses_json(losses: &[PartitionLoss]) -> Value {
-    let to_json = |one: &PartitionLoss| {
-        let contents = word(one.contents);
-        json!({ "topic": one.topic, "partition": one.number, "contents": contents })
+    let to_json = |loss: &PartitionLoss| {
+        let contents = word(loss.contents);
+        json!({ "topic": loss.topic, "partition": loss.number, "contents": contents })
     };
     losses.iter().map(to_json).collect()
 }

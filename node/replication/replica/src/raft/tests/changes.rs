@@ -27,9 +27,9 @@ fn a_voter_that_restarts_does_not_count_votes_by_an_old_configuration() {
     let mut cluster = with_joined_members(3, 2);
     let leader = cluster.leader().unwrap();
     let cut: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    for one in &cut {
+    for node in &cut {
         for other in (1..=5).filter(|id| !cut.contains(id)) {
-            cluster.cuts.extend([(*one, other), (other, *one)]);
+            cluster.cuts.extend([(*node, other), (other, *node)]);
         }
     }
     cluster.write();

@@ -253,7 +253,7 @@ impl Cluster {
     /// A member loses its state, unless it is installing one. A leader is restarted.
     pub(super) fn lose_state(&mut self, id: u64, pause_ticks: u32) {
         let node = self.nodes.get_mut(&id).unwrap();
-        if !node.items.is_empty() || node.queue.iter().any(|one| one.snapshot.is_some()) {
+        if !node.items.is_empty() || node.queue.iter().any(|write| write.snapshot.is_some()) {
             return;
         }
         node.disk.is_state_lost = true;
@@ -317,7 +317,7 @@ impl Cluster {
         let (conf, index) = &node.conf;
         let settled = node.core().is_some_and(|core| core.is_change_confirmed());
         if settled && *index >= self.confirmed.index {
-            self.proposed.retain(|one| one.index > *index);
+            self.proposed.retain(|proposal| proposal.index > *index);
             self.confirmed = Voters {
                 index: *index,
                 ids: conf.voters.iter().copied().collect(),
@@ -472,7 +472,7 @@ impl Cluster {
             let mut wanted = false;
             for (follower, progress) in core.progress() {
                 let offered = core.log().snapshot_for(follower);
-                let offered = offered.map_or(0, |one| one.get_metadata().index);
+                let offered = offered.map_or(0, |snapshot| snapshot.get_metadata().index);
                 wanted |= progress.next <= base && offered == 0 || offered < progress.requested.0;
                 if progress.snapshot.is_some() && self.now.is_multiple_of(SNAPSHOT_TICKS) {
                     core.snapshot_failed(follower);
@@ -504,9 +504,9 @@ impl Cluster {
             // As in production, a learner that does not respond is not promoted: the voters could
             // lose their majority.
             let caught_up = self.is_reached(leader, id)
-                && progress
-                    .get(&NodeId(id))
-                    .is_some_and(|one| one.matched.0 > 0 && one.matched.0 + 3 >= last.0);
+                && progress.get(&NodeId(id)).is_some_and(|progress| {
+                    progress.matched.0 > 0 && progress.matched.0 + 3 >= last.0
+                });
             match replaces.filter(|old| conf.voters.contains(old)) {
                 _ if !caught_up => {}
                 Some(old) => self.remove(old),
@@ -533,8 +533,10 @@ impl Cluster {
     pub(super) fn remove(&mut self, id: u64) {
         let Some(leader) = self.leader() else { return };
         let conf = self.nodes[&leader].core().unwrap().configuration();
-        let rest = conf.voters.iter().filter(|one| **one != id);
-        let reached = rest.clone().filter(|one| self.is_reached(leader, **one));
+        let rest = conf.voters.iter().filter(|voter| **voter != id);
+        let reached = rest
+            .clone()
+            .filter(|voter| self.is_reached(leader, **voter));
         let alive = reached.count();
         if id != leader && conf.voters.contains(&id) && alive * 2 > rest.count() {
             self.change(ConfChangeType::RemoveNode, id);

@@ -39,12 +39,12 @@ fn leave_tail(cluster: &mut Cluster, mask: u8, count: u8) {
 /// Whether a member that is up has a state, and its log reaches those of the members without one.
 fn has_all_data(cluster: &Cluster) -> bool {
     let cores = || cluster.nodes.values().filter_map(|node| node.core());
-    let reaches = |one: &Core, other: &Core| {
+    let reaches = |core: &Core, other: &Core| {
         let (index, term) = other.log().base();
-        index <= one.commit() || one.log().term(index.0) == Ok(term.0)
+        index <= core.commit() || core.log().term(index.0) == Ok(term.0)
     };
-    let mut with_state = cores().filter(|one| one.has_state());
-    with_state.any(|one| cores().all(|other| other.has_state() || reaches(one, other)))
+    let mut with_state = cores().filter(|core| core.has_state());
+    with_state.any(|core| cores().all(|other| other.has_state() || reaches(core, other)))
 }
 
 /// The cluster checks safety in every history. Without changes of the members, a majority that has

@@ -113,13 +113,13 @@ pub(super) fn apply(cluster: &mut Cluster, op: &Op) {
         Op::Cut(mask, to, from) => {
             let side = masked(cluster, mask);
             let ids: Vec<u64> = cluster.nodes.keys().copied().collect();
-            for one in &side {
+            for node in &side {
                 for other in ids.iter().filter(|id| !side.contains(id)) {
                     if to || !from {
-                        cluster.cuts.insert((*other, *one));
+                        cluster.cuts.insert((*other, *node));
                     }
                     if from {
-                        cluster.cuts.insert((*one, *other));
+                        cluster.cuts.insert((*node, *other));
                     }
                 }
             }
@@ -191,10 +191,10 @@ fn check(founders: u64, seed: u64, ops: &[Op], dead: &[u8]) {
     cluster.is_faulty = false;
     let mut alive = with_data(&cluster);
     for who in dead {
-        let one = choose(&cluster, *who);
-        let had = alive.remove(&one);
+        let node = choose(&cluster, *who);
+        let had = alive.remove(&node);
         if !has_quorum(&cluster, &alive) && had {
-            alive.insert(one);
+            alive.insert(node);
         }
     }
     let all = with_data(&cluster);

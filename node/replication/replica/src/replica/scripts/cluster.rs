@@ -483,7 +483,9 @@ fn write(view: &TextMapView) -> Meta {
 fn a_follower_without_state_is_no_copy_until_it_has_a_snapshot() {
     let mut cluster = Cluster::default();
     let mut has_copy_after = |commands: &[&str]| {
-        commands.iter().for_each(|one| drop(cluster.run(one)));
+        commands
+            .iter()
+            .for_each(|command| drop(cluster.run(command)));
         cluster.nodes[&1].replica.has_other_copy(cluster.now)
     };
     assert!(has_copy_after(&["group 1 2", "idle 100"]));
@@ -494,7 +496,7 @@ fn a_follower_without_state_is_no_copy_until_it_has_a_snapshot() {
 
 impl Cluster {
     fn run_all(&mut self, commands: &[&str]) {
-        commands.iter().for_each(|one| drop(self.run(one)));
+        commands.iter().for_each(|command| drop(self.run(command)));
     }
 
     /// Lets the leader 1 remove node 3, which then starts without data.
@@ -547,7 +549,9 @@ fn late_messages_from_and_to_a_deleted_replica_are_ignored() {
     // An acknowledgement of node 3, and a heartbeat with the entries that it had.
     let mut late = cluster.network.clone();
     late.retain(|message| message.from == 3 || message.to == 3);
-    assert!(late.iter().any(|one| one.from == 3) && late.iter().any(|one| one.to == 3));
+    assert!(
+        late.iter().any(|message| message.from == 3) && late.iter().any(|message| message.to == 3)
+    );
     cluster.remove_and_rejoin();
     let returned = cluster.nodes.remove(&3).unwrap();
     cluster.run_all(&["add 1 3", "idle 100"]);

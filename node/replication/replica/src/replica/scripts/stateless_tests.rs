@@ -4,7 +4,10 @@ use super::cluster::Cluster;
 
 /// Runs `commands`, which commas separate. Returns the effects of the last one.
 fn run(cluster: &mut Cluster, commands: &str) -> String {
-    let effects: Vec<String> = commands.split(',').map(|one| cluster.run(one)).collect();
+    let effects: Vec<String> = commands
+        .split(',')
+        .map(|command| cluster.run(command))
+        .collect();
     effects.last().cloned().unwrap_or_default()
 }
 
@@ -132,7 +135,11 @@ fn a_candidate_gets_the_entries_of_a_member_that_installs_its_snapshot() {
     run(&mut cluster, "sync 2, stop 1");
     // Without `apply 2`, the installation does not end.
     let round = "tick 2, tick 3, deliver 2, sync 2, deliver 3, sync 3, apply 3".split(',');
-    let effects: String = (round.cycle().take(2_000).map(|one| cluster.run(one))).collect();
+    let effects: String = (round
+        .cycle()
+        .take(2_000)
+        .map(|command| cluster.run(command)))
+    .collect();
     assert!(effects.contains("n3 is leader"), "{effects}");
     assert!(leads_with(&mut cluster, 3, ("a", "1")));
 }

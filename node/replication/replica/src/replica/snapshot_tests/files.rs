@@ -59,7 +59,7 @@ fn on_disk<M: StateMachine>(replica: &mut Replica<M>, input: Input<M>) -> String
 
 fn offered<M: StateMachine>(replica: &Replica<M>) -> Option<u64> {
     let snapshot = replica.raft().log().snapshot_for(NodeId(2));
-    snapshot.map(|one| one.get_metadata().index)
+    snapshot.map(|snapshot| snapshot.get_metadata().index)
 }
 
 #[test]
@@ -148,7 +148,9 @@ fn the_only_file_is_replaced_after_damage_even_if_the_first_attempt_fails() {
         };
         let now = NOW.plus(Duration::from_secs(seconds));
         let effects = replica.step(Input::Applied(applied), now);
-        effects.iter().any(|one| matches!(one, Effect::Freeze))
+        effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Freeze))
     };
     assert!(!freezes_after(&mut replica, 4));
     assert!(freezes_after(&mut replica, 5));
@@ -208,5 +210,9 @@ fn a_fetch_removes_a_file_that_raft_has_ignored_but_none_that_it_has_accepted() 
     replica.step(fetched(offer(3, 20)), NOW);
     assert_eq!(unused_after(&mut replica, offer(3, 40)), Some(20));
     let effects = replica.step(Input::Advance, NOW);
-    assert!(!effects.iter().any(|one| matches!(one, Effect::Fail(_))));
+    assert!(
+        !effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Fail(_)))
+    );
 }

@@ -41,7 +41,7 @@ fn a_member_agrees_to_be_quiet_only_if_it_may_is_like_its_leader_and_has_no_work
     let agrees = |ids: &[u64], meanwhile: fn(&mut Group<true>)| {
         let mut group = Group::idle(ids);
         let mut requests = group.replica(1).core.heartbeats(b"quiet").into_iter();
-        let request = requests.find(|one| one.to == 3).unwrap();
+        let request = requests.find(|request| request.to == 3).unwrap();
         meanwhile(&mut group);
         let now = group.now;
         let is_for_raft = group.replica(3).wakes_for(&request, now);

@@ -13,7 +13,9 @@ impl Group<false> {
         let (id, numbers, now) = (*id, std::mem::take(numbers), self.now);
         let input = Input::Persisted(*numbers.last().unwrap());
         let messages = sent(self.replica(id).step(input, now));
-        messages.iter().for_each(|one| self.send(one.clone()));
+        messages
+            .iter()
+            .for_each(|message| self.send(message.clone()));
         self.step(id, Input::Advance);
         (numbers.len(), messages)
     }
@@ -83,7 +85,9 @@ fn after_many_heartbeats_a_follower_still_promises_only_what_is_durable() {
     assert_eq!(group.answers(MsgAppend, term, last.0), []);
     assert_eq!(group.answers(MsgAppend, term, 99), []);
     let (_, messages) = group.sync();
-    let responses = messages.iter().map(|one| (one.index, one.reject));
+    let responses = messages
+        .iter()
+        .map(|message| (message.index, message.reject));
     assert_eq!(Vec::from_iter(responses), [(last.0, false), (99, true)]);
     for _ in 0..EMPTY_WRITES_MAX * 2 {
         assert_eq!(group.answers(MsgHeartbeat, term + 1, 0), [], "a new term");
@@ -103,7 +107,10 @@ fn a_leader_whose_log_hangs_confirms_reads() {
     };
     group.replica(1).step(read, now);
     let heartbeats = sent(group.replica(1).step(Input::Advance, now));
-    let heartbeat = heartbeats.into_iter().find(|one| one.to == 2).unwrap();
+    let heartbeat = heartbeats
+        .into_iter()
+        .find(|message| message.to == 2)
+        .unwrap();
     let mut effects = vec![Effect::Send(vec![heartbeat])];
     for (from, to) in [(1, 2), (2, 1)] {
         let input = Input::Messages {

@@ -18,8 +18,9 @@ pub struct SnapshotDemand {
 }
 
 /// Whether a member waits for a snapshot, if it cannot get the entries up to `first`.
-pub(super) fn needs_snapshot(one: &Progress, first: Index) -> bool {
-    one.active && (one.snapshot.is_some() || one.requested.0 > 0 || one.next <= first)
+pub(super) fn needs_snapshot(progress: &Progress, first: Index) -> bool {
+    progress.active
+        && (progress.snapshot.is_some() || progress.requested.0 > 0 || progress.next <= first)
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -28,7 +29,8 @@ impl<M: StateMachine> Replica<M> {
         let snapshots = &self.snapshots;
         let first = self.core.log().base().0.max(snapshots.withheld);
         let mut members = self.progress(now).into_iter();
-        let follower = members.find(|(id, one)| *id != self.id && needs_snapshot(one, first));
+        let follower =
+            members.find(|(id, progress)| *id != self.id && needs_snapshot(progress, first));
         let demand = SnapshotDemand {
             follower: follower.map(|(id, _)| id),
             bytes: self.saved_bytes,
@@ -68,8 +70,8 @@ impl<M: StateMachine> Replica<M> {
     /// Whether the newest snapshot was fetched, and no follower needs the saved entries after it.
     pub(super) fn is_delivered(&self, now: Instant) -> bool {
         let saved = self.durable.unwrap_or_default();
-        let is_done = |(id, one): (NodeId, Progress)| {
-            !self.is_sending_snapshot(id) && (!one.active || one.matched >= saved)
+        let is_done = |(id, progress): (NodeId, Progress)| {
+            !self.is_sending_snapshot(id) && (!progress.active || progress.matched >= saved)
         };
         self.leads()
             && self.snapshots.last_requested == self.snapshots.newest

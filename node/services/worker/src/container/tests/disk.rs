@@ -19,13 +19,13 @@ async fn an_image_damaged_by_a_power_loss_is_created_again() {
         .manifests
         .extend([manifest]);
     worker.prepare(&pinned).await.unwrap();
-    for one in fs::read_dir(worker.path("images/unpacked")).unwrap() {
-        fs::write(one.unwrap().path().join("image.json"), "").unwrap();
+    for entry in fs::read_dir(worker.path("images/unpacked")).unwrap() {
+        fs::write(entry.unwrap().path().join("image.json"), "").unwrap();
     }
     worker.prepare(&pinned).await.unwrap();
     assert_eq!(worker.read("9/bundle/rootfs/a"), "contents");
-    for one in fs::read_dir(worker.path("images/refs")).unwrap() {
-        fs::write(one.unwrap().path(), "").unwrap();
+    for entry in fs::read_dir(worker.path("images/refs")).unwrap() {
+        fs::write(entry.unwrap().path(), "").unwrap();
     }
     worker.prepare(&pinned).await.unwrap();
     assert_eq!(worker.read("9/bundle/rootfs/a"), "contents");

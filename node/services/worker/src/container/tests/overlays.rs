@@ -15,7 +15,7 @@ impl TestWorker {
 
     fn unpacked_images(&self) -> Vec<PathBuf> {
         let listed = fs::read_dir(self.path("images/unpacked")).unwrap();
-        listed.map(|one| one.unwrap().path()).collect()
+        listed.map(|entry| entry.unwrap().path()).collect()
     }
 }
 

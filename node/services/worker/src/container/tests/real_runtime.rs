@@ -20,14 +20,17 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
     }
     let worker = TestWorker::with(root, runtime.program);
     let script = "trap 'echo told; exit 3' TERM; echo $$ $HOME; cat /data/x; echo up; while :; do sleep 0.01; done";
-    let mut one = assignment(1, worker.spec(&["sh", "-c", script]));
-    Arc::make_mut(&mut one.spec).volumes.push(data());
-    Arc::make_mut(&mut one.spec).resources.limits.memory_bytes = 64 << 20;
+    let mut assigned = assignment(1, worker.spec(&["sh", "-c", script]));
+    Arc::make_mut(&mut assigned.spec).volumes.push(data());
+    Arc::make_mut(&mut assigned.spec)
+        .resources
+        .limits
+        .memory_bytes = 64 << 20;
     fs::create_dir_all(worker.path("volumes/data/_data")).unwrap();
     fs::write(worker.path("volumes/data/_data/x"), "of the volume\n").unwrap();
-    let one = Arc::new(one);
+    let assigned = Arc::new(assigned);
     worker.lease(Duration::from_secs(600));
-    let handle = worker.start(Arc::clone(&one)).await;
+    let handle = worker.start(Arc::clone(&assigned)).await;
     worker.wait_for_output(1, "up").await;
     let output = worker.read("1/stdout.log");
     assert_eq!(
@@ -45,7 +48,11 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
         0
     );
     real_checks_and_kills(&worker).await;
-    worker.executor.start(one, 2, Vec::new()).await.unwrap();
+    worker
+        .executor
+        .start(assigned, 2, Vec::new())
+        .await
+        .unwrap();
     worker.dies_and_takes_all_with_it().await;
 }
 
