@@ -218,9 +218,9 @@ impl Evidence {
             self.samples.iter().partition(|look| look.at < begin);
         let note = |broken: &mut BTreeSet<&'a str>, look: &'a ServiceSample| {
             if look.is_converged() {
-                drop(broken.remove(look.service.as_str()))
+                broken.remove(look.service.as_str());
             } else {
-                drop(broken.insert(&look.service))
+                broken.insert(&look.service);
             }
         };
         earlier.into_iter().for_each(|look| note(&mut broken, look));
@@ -252,9 +252,9 @@ impl Evidence {
                 return Some(since);
             }
             if look.is_converged() {
-                drop(broken.remove(look.service.as_str()));
+                broken.remove(look.service.as_str());
             } else {
-                drop(broken.insert(&look.service));
+                broken.insert(&look.service);
             }
             since = since.max(look.at);
         }

@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 const PARTS: [(&str, &[&str]); 5] = [
     ("consensus", &["replica", "host", "control"]),
     ("log", &["wal"]),
-    ("state", &["state", "store"]),
+    ("state", &["state", "kv", "store"]),
     ("scheduler", &["scheduler"]),
     ("worker", &["worker"]),
 ];

@@ -62,7 +62,7 @@ const RESULTS_LEN_MAX: usize = 64;
 /// Result of a task that the control group has started.
 pub(crate) enum ControlResult {
     /// A forwarded request that was certainly not executed: retry it.
-    Retry(PendingRequest),
+    Retry(Box<PendingRequest>),
     /// An older cluster counts this node as a member: what that means, and what to do.
     OlderCluster(String),
 }
@@ -211,7 +211,7 @@ impl Control {
 
     pub(crate) fn on_result(&mut self, result: ControlResult) {
         match result {
-            ControlResult::Retry(request) => self.requests.retry(request),
+            ControlResult::Retry(request) => self.requests.retry(*request),
             ControlResult::OlderCluster(reason) => self.on_older_cluster(reason),
         }
     }

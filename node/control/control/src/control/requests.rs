@@ -520,7 +520,7 @@ impl Control {
                     };
                     // If the replica has ended, `responder` is dropped, which informs the
                     // requester.
-                    drop(results.send(ControlResult::Retry(parked)).await);
+                    drop(results.send(ControlResult::Retry(Box::new(parked))).await);
                 }
                 answer => responder.respond(answer),
             }

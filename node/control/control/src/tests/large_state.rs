@@ -183,7 +183,7 @@ fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
         if file.file_type()?.is_dir() {
             copy_dir(&file.path(), &to.join(file.file_name()))?;
         } else {
-            drop(std::fs::copy(file.path(), to.join(file.file_name()))?);
+            std::fs::copy(file.path(), to.join(file.file_name()))?;
         }
     }
     Ok(())

@@ -346,7 +346,7 @@ fn pour(from: &mut impl Read, file: &mut File) -> io::Result<()> {
         } else if piece.is_empty() {
             return file.set_len(length);
         } else {
-            drop(file.seek(SeekFrom::Start(length))?);
+            file.seek(SeekFrom::Start(length))?;
         }
     }
 }
