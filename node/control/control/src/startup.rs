@@ -156,13 +156,7 @@ pub(crate) async fn start_up(
         wal_thread
             .run(move || {
                 host::datadir::level::check(&dirs, level_max)?;
-                open(
-                    &dirs,
-                    &name,
-                    (options, tail_bytes),
-                    fresh_incarnation,
-                    alone,
-                )
+                open(&dirs, &name, options, tail_bytes, fresh_incarnation, alone)
             })
             .await
     }
@@ -272,7 +266,8 @@ impl From<String> for RecoveryError {
 fn open(
     dirs: &Dirs,
     name: &str,
-    (options, tail_bytes): (wal::Options, u64),
+    options: wal::Options,
+    tail_bytes: u64,
     fresh_incarnation: Incarnation,
     alone: bool,
 ) -> Result<OpenedDir, String> {

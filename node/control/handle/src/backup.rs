@@ -176,8 +176,12 @@ impl Handle {
             let pair = vault.pair().await?;
             let key = vault.data_key(&pair, &cluster, status.id);
             let key = key.ok_or_else(no_share)?;
-            let about = (status.cluster_id.0, DATA_KEY);
-            let data_key = vault.seal_for_recovery(recovery_key.public_key, about, key.bytes());
+            let data_key = vault.seal_for_recovery(
+                recovery_key.public_key,
+                status.cluster_id.0,
+                DATA_KEY,
+                key.bytes(),
+            );
             let unusable = || Error::new(Code::Conflict, "the recovery key is not usable");
             let data_key = data_key.ok_or_else(|| unusable().hint("set a new one"))?;
             sealed.insert(DATA_KEY.to_owned(), data_key);

@@ -136,7 +136,7 @@ impl KeyDistributor {
         let id = previous.id;
         let command: ClusterCommand = match cluster.fleet.sealed_with(id) {
             None => ControlCommand::PreviousKeyDrop { id }.into(),
-            Some((name, version)) => match self.vault.renew(cluster, key, (name, version)) {
+            Some((name, version)) => match self.vault.renew(cluster, key, name, version) {
                 Some(data) => Command::SecretReseal {
                     name: name.to_owned(),
                     version,

@@ -73,7 +73,8 @@ impl Handle {
     pub async fn secret_equals(
         &self,
         cluster: &ClusterState,
-        (name, version): (&str, u64),
+        name: &str,
+        version: u64,
         value: &Plaintext,
     ) -> Result<bool, Error> {
         let vault = self.vault()?;

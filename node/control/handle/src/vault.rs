@@ -152,7 +152,8 @@ impl Vault {
     pub fn seal_for_recovery(
         &self,
         public: PublicKey,
-        (cluster, item): (u64, &str),
+        cluster: u64,
+        item: &str,
         clear: &[u8],
     ) -> Option<Sealed> {
         let mut rng = self.rng();
@@ -164,7 +165,8 @@ impl Vault {
     pub fn seal_for_site(
         &self,
         public: PublicKey,
-        (name, version): (&str, u64),
+        name: &str,
+        version: u64,
         clear: &[u8],
     ) -> Option<Sealed> {
         seal_for(
@@ -218,7 +220,7 @@ impl Vault {
         };
         let rotate = |record: &AuthorityRecord| {
             let next = PrivateKey::generate(&mut *rng);
-            record.rotate(next, (old, &new), &mut *rng)
+            record.rotate(next, old, &new, &mut *rng)
         };
         Ok(KeyRotation {
             previous,
@@ -232,7 +234,8 @@ impl Vault {
         &self,
         cluster: &ClusterState,
         key: &DataKey,
-        (name, version): (&str, u64),
+        name: &str,
+        version: u64,
     ) -> Option<Version> {
         let clear = open_value(cluster, key, name, version)?;
         Some(Version {
@@ -296,7 +299,8 @@ impl Vault {
     pub async fn add_secrets(
         &self,
         cluster: &ClusterState,
-        (node, worker): (NodeId, WorkerId),
+        node: NodeId,
+        worker: WorkerId,
         assignments: &mut Assignments,
     ) -> Result<(), Error> {
         let wanted = |task: &worker_protocol::assignment::Assignment| {
@@ -318,7 +322,7 @@ impl Vault {
         for task in assignments.tasks.iter_mut().filter(|task| wanted(task)) {
             let pinned = cluster.fleet.view.tasks.get(&task.task);
             for (name, &version) in pinned.into_iter().flat_map(|task| &task.secrets) {
-                let sealed = self.reseal(cluster, key.as_ref(), (worker, public), (name, version));
+                let sealed = self.reseal(cluster, key.as_ref(), worker, public, name, version);
                 let (sealed, why) = match sealed {
                     Ok(sealed) => (Some(sealed), None),
                     Err(why) => (None, Some(why)),
@@ -339,7 +343,8 @@ impl Vault {
     pub async fn add_certificates(
         &self,
         cluster: &ClusterState,
-        (node, worker): (NodeId, WorkerId),
+        node: NodeId,
+        worker: WorkerId,
         answer: &mut worker_protocol::EndpointsAnswer,
     ) {
         if answer
@@ -360,7 +365,7 @@ impl Vault {
             .iter_mut()
             .flat_map(|service| &mut service.certificates)
         {
-            match self.reseal(cluster, Some(&key), (worker, public), (name, given.version)) {
+            match self.reseal(cluster, Some(&key), worker, public, name, given.version) {
                 Ok(sealed) => given.sealed = Some(sealed),
                 Err(why) => given.reason = Some(why),
             }
@@ -372,7 +377,8 @@ impl Vault {
     pub async fn add_credentials(
         &self,
         cluster: &ClusterState,
-        (node, worker): (NodeId, WorkerId),
+        node: NodeId,
+        worker: WorkerId,
         pulls: &mut [worker_protocol::assignment::Pull],
     ) {
         if pulls.iter().all(|pull| pull.credentials.is_none()) {
@@ -383,12 +389,7 @@ impl Vault {
         let details = cluster.fleet.worker_details.get(&worker);
         let public = details.and_then(|details| details.public_key);
         for (name, given) in pulls.iter_mut().flat_map(|pull| &mut pull.credentials) {
-            match self.reseal(
-                cluster,
-                key.as_ref(),
-                (worker, public),
-                (name, given.version),
-            ) {
+            match self.reseal(cluster, key.as_ref(), worker, public, name, given.version) {
                 Ok(sealed) => given.sealed = Some(sealed),
                 Err(why) => given.reason = Some(why),
             }
@@ -400,8 +401,10 @@ impl Vault {
         &self,
         cluster: &ClusterState,
         key: Option<&DataKey>,
-        (worker, public): (WorkerId, Option<PublicKey>),
-        (name, version): (&str, u64),
+        worker: WorkerId,
+        public: Option<PublicKey>,
+        name: &str,
+        version: u64,
     ) -> Result<Sealed, String> {
         let secret = cluster.fleet.secrets.get(name);
         let kept = secret.and_then(|secret| secret.versions.get(&version));
@@ -435,7 +438,8 @@ impl Vault {
 pub(crate) fn open(
     cluster: &ClusterState,
     key: &DataKey,
-    (name, version): (&str, u64),
+    name: &str,
+    version: u64,
 ) -> Option<Plaintext> {
     let stored = cluster.fleet.secrets.get(name)?.versions.get(&version)?;
     let key = key_of(&cluster.access.keyring, key, stored.key)?;

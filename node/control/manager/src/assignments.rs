@@ -18,11 +18,11 @@ const ENDED_SPEC_BYTES_MAX: u64 = 4 << 20;
 pub fn newer(
     cluster: &ClusterState,
     applied: Index,
-    (worker, epoch): (WorkerId, Epoch),
+    worker: WorkerId,
+    epoch: Epoch,
     assignments_version: u64,
 ) -> Result<Option<Assignments>, Error> {
-    let Some(details) = newer_record(cluster, applied, (worker, epoch), assignments_version)?
-    else {
+    let Some(details) = newer_record(cluster, applied, worker, epoch, assignments_version)? else {
         return Ok(None);
     };
     let mut ended_bytes = 0;
@@ -53,7 +53,8 @@ pub fn newer(
 pub fn newer_record(
     cluster: &ClusterState,
     applied: Index,
-    (worker, epoch): (WorkerId, Epoch),
+    worker: WorkerId,
+    epoch: Epoch,
     assignments_version: u64,
 ) -> Result<Option<&WorkerDetails>, Error> {
     let found = cluster.fleet.view.workers.get(&worker);

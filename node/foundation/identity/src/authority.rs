@@ -196,7 +196,8 @@ impl AuthorityRecord {
     pub fn rotate(
         &self,
         next: PrivateKey,
-        (old_key, data_key): (&DataKey, &DataKey),
+        old_key: &DataKey,
+        data_key: &DataKey,
         rng: &mut impl RngCore,
     ) -> Result<Self, RotationRefused> {
         if self.previous.is_some() {

@@ -70,7 +70,8 @@ impl LeaderDiscovery {
     /// The next step of a request that has waited for the node `stalled` since `since`.
     fn step(
         &mut self,
-        (stalled, since): (&str, Instant),
+        stalled: &str,
+        since: Instant,
         endpoints: &[String],
         now: Instant,
         timeout: Duration,
@@ -134,10 +135,9 @@ impl Client {
             let step = {
                 let state = &mut *self.state();
                 let (endpoints, now) = (&state.endpoints, inner.clock.now());
-                let waiting = (stalled, since);
                 state
                     .leader_discovery
-                    .step(waiting, endpoints, now, timeout, &mut state.rng)
+                    .step(stalled, since, endpoints, now, timeout, &mut state.rng)
             };
             match step {
                 Step::SwitchTo(leader) => return leader,
@@ -237,8 +237,14 @@ mod tests {
     fn step(discovery: &mut LeaderDiscovery, since_ms: u64, ms: u64) -> Step {
         let mut rng = ChaCha8Rng::seed_from_u64(ms);
         let endpoints = ["n1:1", "n2:1", "n3:1"].map(str::to_owned);
-        let waiting = ("n1:1", at(since_ms));
-        discovery.step(waiting, &endpoints, at(ms), WAIT_TIMEOUT, &mut rng)
+        discovery.step(
+            "n1:1",
+            at(since_ms),
+            &endpoints,
+            at(ms),
+            WAIT_TIMEOUT,
+            &mut rng,
+        )
     }
 
     #[test]
@@ -291,9 +297,14 @@ mod tests {
     fn client_with_one_endpoint_queries_no_other_node() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let endpoints = ["n1:1".to_owned()];
-        let waiting = ("n1:1", at(0));
-        let step =
-            LeaderDiscovery::default().step(waiting, &endpoints, at(900), WAIT_TIMEOUT, &mut rng);
+        let step = LeaderDiscovery::default().step(
+            "n1:1",
+            at(0),
+            &endpoints,
+            at(900),
+            WAIT_TIMEOUT,
+            &mut rng,
+        );
         assert!(matches!(step, Step::Wait(_)));
     }
 }

@@ -167,7 +167,7 @@ async fn respond(
         silence: Deadline::new(&node.clock),
     });
     let metadata = Metadata::new(method, &head.headers);
-    services::start(&node, &client, &tasks, metadata, (requests, transport));
+    services::start(&node, &client, &tasks, metadata, requests, transport);
     response.await.map_err(|_| STOPPED)
 }
 

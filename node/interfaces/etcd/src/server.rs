@@ -241,6 +241,12 @@ fn start_call(
     let metadata = Metadata::new(method, &head.headers);
     let requests = grpc::Requests::new(body, node.message_bytes_max, node.clock.clone());
     let transport = Transport::Grpc(grpc::Answer::new(respond, node.clock.clone()));
-    let streams = (Requests::Grpc(requests), transport);
-    services::start(node, client, tasks, metadata, streams);
+    services::start(
+        node,
+        client,
+        tasks,
+        metadata,
+        Requests::Grpc(requests),
+        transport,
+    );
 }

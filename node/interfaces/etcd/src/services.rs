@@ -78,7 +78,8 @@ pub(crate) fn start(
     client: &Connection,
     tasks: &TaskGroup,
     metadata: Metadata,
-    (mut requests, transport): (Requests, Transport),
+    mut requests: Requests,
+    transport: Transport,
 ) {
     let (name, began) = (method_name(&metadata.method), node.clock.now());
     let token = metadata.token.as_deref();

@@ -388,7 +388,7 @@ impl Watches {
                     incomplete.push(id);
                 }
                 selected += positions.len();
-                self.send_events(id, (batch, through), positions, answer)
+                self.send_events(id, batch, through, positions, answer)
                     .await?;
             } else {
                 // The first revision that can still be watched.
@@ -436,7 +436,8 @@ impl Watches {
     async fn send_events(
         &mut self,
         id: i64,
-        (batch, through): (&Batch, Revision),
+        batch: &Batch,
+        through: Revision,
         positions: Vec<usize>,
         answer: &mut Answer,
     ) -> Result<(), Status> {

@@ -98,7 +98,7 @@ pub fn begin_from_snapshot<R: RngCore>(
         .map_err(|error| error.to_string())
         .and_then(|_| replay(&store, log, &new));
     match replayed {
-        Ok(replayed) => Ok((begin((dirs, lock), store, new, None)?, replayed)),
+        Ok(replayed) => Ok((begin(dirs, lock, store, new, None)?, replayed)),
         Err(error) => {
             drop(store);
             Store::destroy(&dirs.store).map_err(|error| error.to_string())?;
@@ -183,7 +183,8 @@ fn check_level(level: u32, knobs: &Knobs) -> Result<(), String> {
 
 /// Changes the state in `store` to that of a new cluster, and writes it for the first member.
 fn begin<R: RngCore>(
-    (dirs, lock): (Dirs, DirLock),
+    dirs: Dirs,
+    lock: DirLock,
     store: Store,
     mut new: NewCluster<'_, R>,
     recovery: Option<String>,

@@ -114,7 +114,7 @@ impl RecoverySource {
             }
         };
         let message = self.event_message(&new.config.name);
-        begin((dirs, lock), store, new, Some(message))
+        begin(dirs, lock, store, new, Some(message))
     }
 
     /// The data key of any directory. An unreadable key file matters only if no other one has it.
@@ -340,8 +340,13 @@ pub fn compare(
         }
     }
     let voters = best.as_ref().map_or(Ok(Vec::new()), Source::voters)?;
-    let intact = (candidates.first(), is_majority(&candidates, &voters));
-    let salvaged = best_damaged(&damaged, intact, &mut unusable, knobs);
+    let salvaged = best_damaged(
+        &damaged,
+        candidates.first(),
+        is_majority(&candidates, &voters),
+        &mut unusable,
+        knobs,
+    );
     let damaged: Vec<Dirs> = damaged
         .into_iter()
         .map(|directory| directory.dirs)
@@ -411,7 +416,8 @@ fn open_damaged(dir: &Path, knobs: &Knobs) -> Option<(DamagedDir, DirLock)> {
 /// `unusable` what each one has.
 fn best_damaged(
     damaged: &[DamagedDir],
-    (intact, is_majority): (Option<&Candidate>, bool),
+    intact: Option<&Candidate>,
+    is_majority: bool,
     unusable: &mut [(PathBuf, String)],
     knobs: &Knobs,
 ) -> Result<Option<(Candidate, Source)>, String> {

@@ -113,7 +113,7 @@ impl<M: StateMachine> Group<M> {
                 message,
             } => (self.files).update_offer(Offer::new(host, self.id, from, file, message)),
             Effect::RemoveSnapshots { keep, newest, held } => {
-                self.files.remove_old(host, self.id, keep, (newest, held));
+                self.files.remove_old(host, self.id, keep, newest, held);
             }
             Effect::MarkSnapshot(index, term) => {
                 if let Some(log) = host.log_of_mut(self.id) {

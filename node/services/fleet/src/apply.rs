@@ -54,13 +54,13 @@ impl Fleet {
                 hold,
                 has_passed,
                 reason,
-            } => Ok(self.judge_ramp((*service, *version), *hold, (*has_passed, reason), at)),
+            } => Ok(self.judge_ramp(*service, *version, *hold, *has_passed, reason, at)),
             Command::DegradationSet { level } => self.set_degradation(*level, at),
             Command::FeatureSet {
                 name,
                 is_category,
                 is_enabled,
-            } => self.switch_feature((name, *is_category), *is_enabled, at),
+            } => self.switch_feature(name, *is_category, *is_enabled, at),
             Command::ServiceRemove { name, condition } => self.remove_service(name, *condition, at),
             Command::WorkerRegister(registration) => self.register_worker(registration, access, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),
@@ -87,7 +87,7 @@ impl Fleet {
                 version,
                 from,
                 data,
-            } => Ok(self.reseal_secret((name, *version), *from, data, &access.keyring)),
+            } => Ok(self.reseal_secret(name, *version, *from, data, &access.keyring)),
         };
         if let Some(before) = &before {
             self.check_transition(before, command, at);

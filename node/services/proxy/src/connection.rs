@@ -147,7 +147,7 @@ pub(crate) async fn forward(
     let time = ResponseTime::new(clock);
     let ended = tokio::select! {
         biased; // Data before the end of the idle time.
-        ended = exchange(&place, (caller, &time), limits.idle_max, client, server, &call) => ended,
+        ended = exchange(&place, caller, &time, limits.idle_max, client, server, &call) => ended,
         () = time.passed(timeouts.response_ms.map(Duration::from_millis)) => {
             call.timed_out();
             failed();
@@ -333,7 +333,8 @@ pub fn allowed_ips(is_local: bool, allows_loopback: bool) -> IpFilter {
 /// failed.
 async fn exchange(
     place: &ConnectionGuard,
-    (caller, time): (Caller, &ResponseTime),
+    caller: Caller,
+    time: &ResponseTime,
     idle_max: Duration,
     client: Stream,
     server: Stream,

@@ -109,7 +109,7 @@ impl ClusterView {
                 slot,
                 version,
                 failures,
-            } => self.create(task, service, (slot, version), failures, now_ms),
+            } => self.create(task, service, slot, version, failures, now_ms),
             Change::Assign {
                 task,
                 worker,
@@ -155,7 +155,8 @@ impl ClusterView {
         &mut self,
         id: TaskId,
         service: ServiceId,
-        (slot, version): (u64, u64),
+        slot: u64,
+        version: u64,
         failures: u32,
         now_ms: u64,
     ) {

@@ -156,7 +156,7 @@ async fn end(
     };
     if current()?.is_committed.is_none() {
         tracing::info!(?id, "a transaction has timed out");
-        propose(shared, led, (id, None), Op::TimeOut(serial.number))
+        propose(shared, led, id, None, Op::TimeOut(serial.number))
             .await
             .ok()?;
     }
@@ -178,7 +178,7 @@ async fn end(
         let failed = failed.filter(|(_, code)| *code != ErrorCode::UnknownTopicOrPartition);
         left = failed.map(|(group, _)| group).collect();
         if left.is_empty() {
-            return propose(shared, led, (id, None), Op::Complete(serial.number))
+            return propose(shared, led, id, None, Op::Complete(serial.number))
                 .await
                 .ok()
                 .map(drop);

@@ -69,7 +69,7 @@ impl Reconciler {
             let partition = partition.clone();
             let (shared, moving) = (Arc::clone(&self.shared), Arc::clone(&self.moving));
             self.tasks.spawn(async move {
-                let moved = move_on(&shared, (group, term), &partition, &brokers, me).await;
+                let moved = move_on(&shared, group, term, &partition, &brokers, me).await;
                 if let Err(error) = moved {
                     tracing::debug!(%group, %error, "a replica cannot move now, trying again");
                 }
@@ -96,7 +96,8 @@ fn is_same(nodes: &[NodeId], other: &[NodeId]) -> bool {
 /// Does the next step for a group that this node leads in `term`.
 async fn move_on(
     shared: &Shared,
-    (group, term): (GroupId, Term),
+    group: GroupId,
+    term: Term,
     partition: &Partition,
     brokers: &BTreeSet<NodeId>,
     me: NodeId,

@@ -161,21 +161,19 @@ impl Restorer {
         for group in self.groups() {
             for (replica, contents) in self.rank(group, replicas) {
                 let dir = self.new.group_dir(group)?;
-                let completed =
-                    match survivor::copy((replica, contents), (group, &dir), self.options) {
-                        Ok((checkpoint, log)) => {
-                            self.log = log;
-                            self.complete(group, checkpoint, contents)
-                        }
-                        Err(failure @ Failure::Full(_)) => Err(failure),
-                        Err(failure) => {
-                            let (dir, why) =
-                                (replica.dir.display(), self.describe(group, &failure));
-                            unusable.push(format!("{dir}: {why}"));
-                            self.discard(group)?;
-                            continue;
-                        }
-                    };
+                let completed = match survivor::copy(replica, contents, group, &dir, self.options) {
+                    Ok((checkpoint, log)) => {
+                        self.log = log;
+                        self.complete(group, checkpoint, contents)
+                    }
+                    Err(failure @ Failure::Full(_)) => Err(failure),
+                    Err(failure) => {
+                        let (dir, why) = (replica.dir.display(), self.describe(group, &failure));
+                        unusable.push(format!("{dir}: {why}"));
+                        self.discard(group)?;
+                        continue;
+                    }
+                };
                 completed.map_err(|failure| self.describe(group, &failure))?;
                 break;
             }
@@ -253,7 +251,7 @@ impl Restorer {
 
     fn add(&mut self, group: GroupId, batches: &[u8]) -> Result<(), Failure> {
         let dir = self.dir(group)?;
-        append(&mut self.log, (&dir, self.options), batches)
+        append(&mut self.log, &dir, self.options, batches)
     }
 
     fn complete(
@@ -278,7 +276,7 @@ impl Restorer {
         contents: Contents,
     ) -> Result<(), Failure> {
         let dir = self.dir(group)?;
-        let mut log = take_records(self.log.take(), (&dir, self.options), &checkpoint.partition)?;
+        let mut log = take_records(self.log.take(), &dir, self.options, &checkpoint.partition)?;
         let new = self.partition(group).clone();
         let coordinator = self.coordinator.as_ref();
         let committed: &[Serial] =
@@ -320,7 +318,8 @@ impl Restorer {
 /// Appends batches to `log`, durably. The first batch creates it in `dir`.
 fn append(
     log: &mut Option<StreamLog>,
-    (dir, options): (&Path, stream_log::Options),
+    dir: &Path,
+    options: stream_log::Options,
     mut batches: &[u8],
 ) -> Result<(), Failure> {
     while !batches.is_empty() {
@@ -344,7 +343,8 @@ fn append(
 /// `log`, or an empty one in `dir`. It must have the local offsets of `state`.
 fn take_records(
     log: Option<StreamLog>,
-    (dir, options): (&Path, stream_log::Options),
+    dir: &Path,
+    options: stream_log::Options,
     state: &stream::partition::Partition,
 ) -> Result<StreamLog, Failure> {
     let start = state.local_start();

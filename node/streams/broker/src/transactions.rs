@@ -27,7 +27,8 @@ const MARKERS_WAIT: Duration = Duration::from_secs(1);
 pub(crate) async fn propose(
     shared: &Shared,
     led: &Led,
-    (id, producer): (&str, Option<ProducerEpoch>),
+    id: &str,
+    producer: Option<ProducerEpoch>,
     op: transactions::Op,
 ) -> Result<Outcome, ErrorCode> {
     let (id, op) = (id.to_owned(), Some(op));
@@ -50,7 +51,7 @@ impl ClusterBroker {
         op: transactions::Op,
     ) -> Result<Outcome, ErrorCode> {
         let producer = Some(sender.producer).filter(|producer| producer.id >= 0);
-        propose(&self.shared, led, (sender.id, producer), op).await
+        propose(&self.shared, led, sender.id, producer, op).await
     }
 
     /// Waits for a while until `id` has no decided transaction. Returns whether that is so.

@@ -24,7 +24,7 @@ impl Streams {
                 address,
                 is_full,
                 zone,
-            } => Ok(self.register_broker(*node, (address, *is_full), zone.as_deref(), at)),
+            } => Ok(self.register_broker(*node, address, *is_full, zone.as_deref(), at)),
             Command::BrokerDrain { node, is_drained } => self.drain_broker(*node, *is_drained, at),
             Command::BrokersRebalance { max_moves } => self.rebalance_brokers(*max_moves, at),
             Command::BrokersRebalanceCancel => Ok(self.cancel_rebalance("on request", at)),
@@ -41,7 +41,7 @@ impl Streams {
                 partitions,
                 replicas,
                 settings,
-            } => self.create_topic(name, (*partitions, *replicas), settings, at),
+            } => self.create_topic(name, *partitions, *replicas, settings, at),
             Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at),
             Command::TopicSet { name, settings } => self.set_topic(name, settings, at),
             Command::TopicRemove { name } => self.remove_topic(name, at),
@@ -52,7 +52,7 @@ impl Streams {
                 index,
                 voters,
                 absent,
-            } => Ok(self.set_voters(*group, (*term, *index), (voters, absent), at)),
+            } => Ok(self.set_voters(*group, *term, *index, voters, absent, at)),
             Command::PartitionsBehind { node, partitions } => {
                 Ok(self.set_behind(*node, partitions))
             }

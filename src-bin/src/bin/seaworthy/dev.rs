@@ -187,7 +187,8 @@ fn etcd_address(number: u16, port_base: u16) -> String {
 }
 
 fn config(
-    (number, own): (u16, &MemberConfig),
+    number: u16,
+    own: &MemberConfig,
     members: &[MemberConfig],
     home: &Path,
     port_base: u16,
@@ -227,7 +228,7 @@ async fn start_node(
     port_base: u16,
     recent_log: &rt::RecentLog,
 ) -> Result<Running, Error> {
-    let config = config((number, own), members, home, port_base);
+    let config = config(number, own, members, home, port_base);
     let mut env = real_env(&own.name)?;
     env.recent_log = recent_log.clone();
     start(env, config, Knobs::default()).await.map_err(|error| {

@@ -46,7 +46,7 @@ pub(crate) async fn run(
     node.ended().await;
 
     let (manifest, now_ms) = (&backup.manifest, env.clock.wall_ms());
-    let loss = Loss::new(&backup, (replayed.entries, replayed.last_ms), now_ms);
+    let loss = Loss::new(&backup, replayed.entries, replayed.last_ms, now_ms);
     let passed = check.is_ok();
     let result = match &check {
         Ok(()) => "the restored cluster works".to_owned(),

@@ -63,7 +63,7 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
     }
     result.notes.extend(volume_note(&cluster.fleet));
     for program in &drill.checks {
-        let ran = run_check(&env, &node, (program, drill.check_timeout), home.path());
+        let ran = run_check(&env, &node, program, drill.check_timeout, home.path());
         result.checks.push(Check::new(program, ran.await));
     }
     node.handle.stop("the drill has ended").await;
@@ -138,7 +138,8 @@ fn volume_note(fleet: &Fleet) -> Option<String> {
 async fn run_check(
     env: &Env,
     node: &Running,
-    (program, timeout): (&str, Duration),
+    program: &str,
+    timeout: Duration,
     home: &Path,
 ) -> Result<(), String> {
     let output = tempfile::NamedTempFile::new_in(home).map_err(|error| error.to_string())?;

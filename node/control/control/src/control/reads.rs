@@ -143,7 +143,9 @@ impl Control {
     pub(super) fn read(
         &mut self,
         host: &mut Host,
-        (query, consistency, reply): (Get, Consistency, Reply<(GetDone, ReadFreshness)>),
+        query: Get,
+        consistency: Consistency,
+        reply: Reply<(GetDone, ReadFreshness)>,
         memory: Option<Reservation>,
         deadline: Instant,
     ) {

@@ -148,7 +148,7 @@ impl Control {
                 deadline,
                 memory,
                 reply,
-            } => self.read(host, (query, consistency, reply), memory, deadline),
+            } => self.read(host, query, consistency, reply, memory, deadline),
             Request::Repair(request) => self.on_repair_request(host, request),
             Request::History {
                 query,

@@ -68,7 +68,8 @@ impl TestDir {
         open(
             &self.dirs,
             name,
-            (options(), TAIL_BYTES),
+            options(),
+            TAIL_BYTES,
             Incarnation(self.starts),
             alone,
         )
@@ -79,7 +80,8 @@ impl TestDir {
         let opened = open(
             &self.dirs,
             "n1",
-            (options(), TAIL_BYTES),
+            options(),
+            TAIL_BYTES,
             Incarnation(9),
             false,
         );

@@ -64,7 +64,7 @@ async fn new_service_gets_tasks_that_are_assigned_to_a_worker() {
     world.pass(50).await;
     assert_eq!(plans(&world.replica().commands), 1, "one plan is enough");
     let (cluster, applied) = (world.handle.cluster(), world.handle.status().applied_index);
-    let newer = |version| newer(&cluster, applied, (worker, epoch), version).unwrap();
+    let newer = |version| newer(&cluster, applied, worker, epoch, version).unwrap();
     let given = newer(0).unwrap();
     assert_eq!((given.epoch, given.tasks.len()), (epoch, 3));
     assert_eq!(newer(given.assignments_version), None);
@@ -91,9 +91,7 @@ async fn ended_tasks_beyond_a_limit_carry_only_the_name_of_their_service() {
         cluster.fleet.view.tasks.insert(task.id, task);
     }
     let applied = world.handle.status().applied_index;
-    let given = newer(&cluster, applied, (worker, epoch), 0)
-        .unwrap()
-        .unwrap();
+    let given = newer(&cluster, applied, worker, epoch, 0).unwrap().unwrap();
     let tasks = given.tasks.iter();
     let is_whole: Vec<_> = tasks.map(|task| !task.spec.command.is_empty()).collect();
     assert_eq!(is_whole, [true, true, true, true, false, false, true]);

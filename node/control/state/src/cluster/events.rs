@@ -124,10 +124,9 @@ mod tests {
         assert_eq!(removals(&without_removal), [None, None]);
 
         for index in [2, 4] {
-            let created =
-                cluster
-                    .streams
-                    .create_topic("a", (1, 1), &BTreeMap::new(), at(index - 1));
+            let created = cluster
+                .streams
+                .create_topic("a", 1, 1, &BTreeMap::new(), at(index - 1));
             assert!(created.is_ok() && cluster.streams.remove_topic("a", at(index)).is_ok());
             let groups = vec![GroupId(cluster.streams.counters.groups)];
             let confirm = topics::Command::ReplicasRemoved {

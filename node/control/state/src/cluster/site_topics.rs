@@ -82,8 +82,13 @@ impl ClusterState {
                 .values()
                 .filter(|broker| !broker.is_drained);
             let brokers = u32::try_from(brokers.count()).unwrap_or(u32::MAX);
-            let shape = (topic.partitions, topic.replicas.min(brokers).max(1));
-            self.streams.create_topic(name, shape, settings, at)?;
+            self.streams.create_topic(
+                name,
+                topic.partitions,
+                topic.replicas.min(brokers).max(1),
+                settings,
+                at,
+            )?;
             self.with_site_topics(|topics| {
                 topics.origins.insert(name.clone(), topic.origin);
             });

@@ -206,11 +206,9 @@ fn everybody_accepts_everybody_during_a_rotation() {
     assert!(!new_trust.is_current_issuer(old.certificate()));
 
     let next = PrivateKey::generate(&mut cluster.rng);
-    let again = cluster.record.rotate(
-        next,
-        (&cluster.data_key, &cluster.data_key),
-        &mut cluster.rng,
-    );
+    let again = cluster
+        .record
+        .rotate(next, &cluster.data_key, &cluster.data_key, &mut cluster.rng);
     assert_eq!(again, Err(RotationRefused::Unfinished));
     cluster.record = cluster.record.finish_rotation();
     let trust = cluster.record.trust(cluster.id);

@@ -68,8 +68,9 @@ impl Cluster {
 
     fn rotate(&mut self) {
         let next = PrivateKey::generate(&mut self.rng);
-        let keys = (&self.data_key, &self.data_key);
-        let rotated = self.record.rotate(next, keys, &mut self.rng);
+        let rotated = self
+            .record
+            .rotate(next, &self.data_key, &self.data_key, &mut self.rng);
         self.record = rotated.unwrap();
     }
 }

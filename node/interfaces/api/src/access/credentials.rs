@@ -37,8 +37,15 @@ pub(crate) async fn token(
     call: ApiRequest,
     body: SignedTokenRequest,
 ) -> Result<Reply<SignedTokenIssued>, Error> {
-    let limits = (signed_token::LIFETIME, signed_token::LIFETIME_MAX);
-    let terms = Terms::of(&call, lifetime(body.ttl_ms, limits)?).await?;
+    let terms = Terms::of(
+        &call,
+        lifetime(
+            body.ttl_ms,
+            signed_token::LIFETIME,
+            signed_token::LIFETIME_MAX,
+        )?,
+    )
+    .await?;
     let token = terms.sign(&call).await?;
     terms.record(&call, "access.token_issued", "token");
     reply(SignedTokenIssued {
@@ -53,8 +60,11 @@ pub(crate) async fn certificate(
     call: ApiRequest,
     body: CertificateRequest,
 ) -> Result<Reply<CertificateIssued>, Error> {
-    let limits = (USER_LIFETIME, USER_LIFETIME_MAX);
-    let terms = Terms::of(&call, lifetime(body.ttl_ms, limits)?).await?;
+    let terms = Terms::of(
+        &call,
+        lifetime(body.ttl_ms, USER_LIFETIME, USER_LIFETIME_MAX)?,
+    )
+    .await?;
     let request = identity::request::from_pem(&body.signing_request);
     let request = request.ok_or_else(|| {
         invalid("`signing_request` is not a certificate request in PEM".to_owned())
@@ -84,7 +94,7 @@ pub(crate) async fn forwarded(call: &ApiRequest) -> Result<Option<Zeroizing<Stri
     terms.sign(call).await.map(Some)
 }
 
-fn lifetime(ttl_ms: Option<u64>, (default, max): (Duration, Duration)) -> Result<Duration, Error> {
+fn lifetime(ttl_ms: Option<u64>, default: Duration, max: Duration) -> Result<Duration, Error> {
     let lifetime = ttl_ms.map_or(default, Duration::from_millis);
     let hours = max.as_secs() / 3_600;
     if (LIFETIME_MIN..=max).contains(&lifetime) {

@@ -524,8 +524,12 @@ async fn rotation_does_not_end_while_a_manager_has_no_new_certificate() {
     let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");
     let data_key = DataKey::generate(&mut rng);
     let record = Authority::new(PrivateKey::generate(&mut rng)).seal(&data_key, &mut rng);
-    let keys = (&data_key, &data_key);
-    let record = record.rotate(PrivateKey::generate(&mut rng), keys, &mut rng);
+    let record = record.rotate(
+        PrivateKey::generate(&mut rng),
+        &data_key,
+        &data_key,
+        &mut rng,
+    );
     let record = record.unwrap();
     let holder = |has_certificate| Holder {
         public_key: KeyPair::from_private(&[1; 32]).public(),

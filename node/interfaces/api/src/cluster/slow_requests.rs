@@ -31,7 +31,8 @@ impl SlowRequests {
         &self,
         route: &Route,
         path: &str,
-        (status, took): (u16, Duration),
+        status: u16,
+        took: Duration,
         now_ms: u64,
     ) {
         let waits = || {
@@ -73,10 +74,10 @@ mod tests {
     #[test]
     fn only_the_latest_slow_requests_are_kept() {
         let (slow, get) = (SlowRequests::default(), Id::GetKey.route());
-        slow.record(get, "/v1/kv/fast", (200, SLOW / 2), 1_000);
-        slow.record(Id::WatchKeys.route(), "/v1/watch", (200, SLOW * 2), 1_000);
+        slow.record(get, "/v1/kv/fast", 200, SLOW / 2, 1_000);
+        slow.record(Id::WatchKeys.route(), "/v1/watch", 200, SLOW * 2, 1_000);
         for number in 0..=KEPT_MAX {
-            slow.record(get, &format!("/v1/kv/{number}"), (200, SLOW), 1_000);
+            slow.record(get, &format!("/v1/kv/{number}"), 200, SLOW, 1_000);
         }
         let kept = slow.0.lock().unwrap();
         assert_eq!(kept.len(), KEPT_MAX);

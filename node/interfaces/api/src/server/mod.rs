@@ -99,7 +99,7 @@ async fn connection(api: &Api, front: Arc<HttpService>, stream: Stream, counted:
         accepted = accept_tls(api, stream, counted, timeout) => accepted,
     };
     if let Some((stream, connected)) = accepted {
-        serve_stream(api, (front, Arc::new(connected)), stream, timeout).await;
+        serve_stream(api, front, Arc::new(connected), stream, timeout).await;
     }
 }
 
@@ -142,7 +142,8 @@ async fn accept_tls(
 /// Serves the requests of a connection until it ends.
 async fn serve_stream(
     api: &Api,
-    (front, connected): (Arc<HttpService>, Arc<Connected>),
+    front: Arc<HttpService>,
+    connected: Arc<Connected>,
     stream: Stream,
     timeout: Duration,
 ) {

@@ -152,7 +152,7 @@ async fn handle_request(
         .observe_http(route.method.as_str(), route.path, status, took);
     let now_ms = api.clock.wall_ms();
     api.slow_requests
-        .record(route, uri.path(), (status, took), now_ms);
+        .record(route, uri.path(), status, took, now_ms);
     response
 }
 

@@ -96,7 +96,7 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         return Err(Error::new(Code::NotFound, message));
     };
     let target = target(&call, id).into();
-    let page = ask(&call.api, (worker, &node, &address), target, Clusters::Own).await?;
+    let page = ask(&call.api, worker, &node, &address, target, Clusters::Own).await?;
     answer(id, node, page)
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAn
     // The worker's list has the same path as that of managers.
     let target = Call::<ListTasks>::new().into_parts().target;
     let clusters = Clusters::for_task_list(&cluster.backup, worker);
-    let response = ask(&call.api, (worker, &name, address), target.into(), clusters).await?;
+    let response = ask(&call.api, worker, &name, address, target.into(), clusters).await?;
     reply(decode(&name, address, response)?)
 }
 
@@ -128,7 +128,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     (worker, name, address): (WorkerId, &str, &str),
     target: impl Into<WorkerRequest>,
 ) -> Result<T, Error> {
-    let response = ask(api, (worker, name, address), target.into(), Clusters::Own).await?;
+    let response = ask(api, worker, name, address, target.into(), Clusters::Own).await?;
     decode(name, address, response)
 }
 
@@ -158,11 +158,13 @@ pub(crate) fn once_only(error: Error) -> Error {
 /// Sends a request to a worker, given with its name and address.
 async fn ask(
     api: &Api,
-    (worker, node, address): (WorkerId, &str, &str),
+    worker: WorkerId,
+    node: &str,
+    address: &str,
     target: WorkerRequest,
     clusters: Clusters,
 ) -> Result<NodeResponse, Error> {
-    let asking = request(api, (worker, address), target, clusters);
+    let asking = request(api, worker, address, target, clusters);
     match api.clock.timeout(WORKER_TIMEOUT, asking).await {
         Ok(Ok(page)) => Ok(page),
         Ok(Err(reason)) => Err(worker_unreachable(node, address, &reason)),
@@ -184,7 +186,8 @@ fn target(call: &ApiRequest, id: TaskId) -> String {
 /// Sends a request to a worker. The error is the reason of the failure.
 async fn request(
     api: &Api,
-    (worker, address): (WorkerId, &str),
+    worker: WorkerId,
+    address: &str,
     target: WorkerRequest,
     clusters: Clusters,
 ) -> Result<NodeResponse, String> {

@@ -58,11 +58,10 @@ pub(crate) async fn compare(call: ApiRequest) -> Result<Reply<SecretCompared>, E
         .secrets
         .get(&name)
         .ok_or_else(|| not_found("secret", &name, names()))?;
-    let newest = (name.as_str(), secret.newest());
     let equal = call
         .api
         .handle
-        .secret_equals(&cluster, newest, &value)
+        .secret_equals(&cluster, name.as_str(), secret.newest(), &value)
         .await?;
     reply(SecretCompared { equal })
 }

@@ -192,7 +192,7 @@ async fn seal(
     let Some((version, value)) = handle.open_secret(cluster, name).await? else {
         return Ok(None);
     };
-    let sealed = handle.vault()?.seal_for_site(key, (name, version), &value);
+    let sealed = handle.vault()?.seal_for_site(key, name, version, &value);
     sealed
         .map(Some)
         .ok_or_else(|| invalid("`public_key` is not a usable key".to_owned()))

@@ -146,7 +146,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     let at_once = {
         let (cluster, applied) = (handle.cluster(), status.borrow().applied_index);
         let has_changes =
-            assignments::newer_record(&cluster, applied, (worker, epoch), assignments_version)?;
+            assignments::newer_record(&cluster, applied, worker, epoch, assignments_version)?;
         let has_changes = has_changes.filter(|_| assignments_version > 0);
         has_changes.map(|_| cluster.fleet.view.tasks.of_worker(worker).count())
     };
@@ -157,7 +157,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
         workers.mark_unchanged();
         let cluster = handle.cluster();
         let applied = status.borrow().applied_index;
-        let newer = assignments::newer(&cluster, applied, (worker, epoch), assignments_version)?;
+        let newer = assignments::newer(&cluster, applied, worker, epoch, assignments_version)?;
         if let Some(newer) = newer {
             break Some((cluster, newer));
         }
@@ -180,7 +180,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
             {
                 let vault = handle.vault()?;
                 vault
-                    .add_secrets(&cluster, (node, worker), &mut given)
+                    .add_secrets(&cluster, node, worker, &mut given)
                     .await?;
             }
             Some(given)
@@ -207,8 +207,9 @@ async fn pulls(
     if !pulls.is_empty() {
         check_incarnation(call, &cluster.fleet, worker)?;
         if let Ok(vault) = handle.vault() {
-            let to = (handle.status().id, worker);
-            vault.add_credentials(&cluster, to, &mut pulls).await;
+            vault
+                .add_credentials(&cluster, handle.status().id, worker, &mut pulls)
+                .await;
         }
     }
     Ok(pulls)
@@ -229,7 +230,7 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
             if let Ok(vault) = handle.vault() {
                 let node = handle.status().id;
                 vault
-                    .add_certificates(&cluster, (node, worker), &mut answer)
+                    .add_certificates(&cluster, node, worker, &mut answer)
                     .await;
             }
             return reply(answer);

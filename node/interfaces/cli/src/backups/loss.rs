@@ -26,7 +26,7 @@ pub struct Loss {
 
 impl Loss {
     /// The loss after `entries` of the archived log, whose last command has the time `last_ms`.
-    pub fn new(backup: &FetchedBackup, (entries, last_ms): (u64, u64), now_ms: u64) -> Loss {
+    pub fn new(backup: &FetchedBackup, entries: u64, last_ms: u64, now_ms: u64) -> Loss {
         let manifest = &backup.manifest;
         let (restored, (stored, stored_ms)) = (manifest.index.0 + entries, backup.stored);
         let newest = stored.0.max(backup.cluster_entry.unwrap_or(0));

@@ -149,7 +149,7 @@ async fn check_all(remote: &Remote) -> Findings {
                 .any(|condition| condition.message == REMOVED)
     };
     Findings {
-        page: report(&checked, &fleet, &problems, (leader, refusal), well),
+        page: report(&checked, &fleet, &problems, leader, refusal, well),
         exit: if well { Exit::Ok } else { Exit::CheckFailed },
         has_removed_member: checked.iter().any(is_removed),
     }
@@ -247,7 +247,8 @@ fn report(
     checked: &[MemberHealth],
     fleet: &Result<Fleet, String>,
     problems: &[HealthCondition],
-    (leader, refusal): (Option<String>, Option<String>),
+    leader: Option<String>,
+    refusal: Option<String>,
     well: bool,
 ) -> CommandOutput {
     let disks = checked

@@ -50,7 +50,7 @@ pub(crate) async fn export(
         for (number, mut offset) in offsets.into_iter().enumerate() {
             let (mut partition, mut gap_end) = (topic.partitions[number], 0);
             loop {
-                let mut records = read(remote, (name, number), &mut partition, offset).await?;
+                let mut records = read(remote, name, number, &mut partition, offset).await?;
                 if let Some(gap) = gap(&records, offset.max(gap_end)) {
                     add(&json!({
                         "type": "gap", "topic": name, "partition": number,
@@ -155,7 +155,8 @@ fn put_bytes(line: &mut Value, name: &str, bytes: Option<&Bytes>) {
 /// Finds the new leader of `partition` after a failure.
 async fn read(
     remote: &Remote,
-    (topic, number): (&str, usize),
+    topic: &str,
+    number: usize,
     partition: &mut SitePartition,
     offset: i64,
 ) -> Result<Records, Error> {

@@ -170,7 +170,8 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         id: GroupId,
         replica: Replica<M>,
         machine: Arc<Mutex<M>>,
-        (io_thread, install_thread): (IoThread, IoThread),
+        io_thread: IoThread,
+        install_thread: IoThread,
         shared: &Shared,
     ) -> Self {
         let snapshots = Dirs::new(&shared.config.data_dir).snapshots_of(id);

@@ -326,9 +326,15 @@ impl Groups {
         if let Some(removed) = removed {
             replica.set_removed_before(removed);
         }
-        let threads = (io_thread, install_thread);
         let starting = StartingGroup {
-            group: Box::new(TypedGroup::new(group, replica, machine, threads, &shared)),
+            group: Box::new(TypedGroup::new(
+                group,
+                replica,
+                machine,
+                io_thread,
+                install_thread,
+                &shared,
+            )),
             snapshots: restored.snapshots,
             is_new: restored.is_new,
         };

@@ -141,8 +141,15 @@ impl Fetch {
             bytes: offer.file.size,
             checksum: offer.file.checksum,
         };
-        let whose = (self.cluster, self.group);
-        receive(self.transport.clone(), target, offer.from, whose, file).await
+        receive(
+            self.transport.clone(),
+            target,
+            offer.from,
+            self.cluster,
+            self.group,
+            file,
+        )
+        .await
     }
 }
 

@@ -272,7 +272,8 @@ impl SnapshotFiles {
         host: &Host,
         group: GroupId,
         keep: usize,
-        (newest, held): (Index, Vec<Index>),
+        newest: Index,
+        held: Vec<Index>,
     ) {
         let dir = self.dir.clone();
         let remove = move || snapshot::remove_old(&dir, keep, newest, &held);

@@ -135,7 +135,8 @@ pub(crate) async fn receive(
     transport: transport::Transport,
     place: ReceiveTarget,
     from: NodeId,
-    (cluster, group): (ClusterId, GroupId),
+    cluster: ClusterId,
+    group: GroupId,
     offer: snapshot::Offer,
 ) -> Result<PathBuf, FetchError> {
     let ReceiveTarget {

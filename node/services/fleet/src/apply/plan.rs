@@ -84,7 +84,7 @@ impl Fleet {
                 service,
                 version,
                 rollout,
-            } => self.set_rollout(change, (service, version), rollout, at),
+            } => self.set_rollout(change, service, version, rollout, at),
             Change::RollBack { service, version } => {
                 let entry = self.view.services.get(&service);
                 let fits = entry.is_some_and(|service| {
@@ -350,7 +350,8 @@ impl Fleet {
     fn set_rollout(
         &mut self,
         change: &Change,
-        (id, version): (ServiceId, u64),
+        id: ServiceId,
+        version: u64,
         rollout: Rollout,
         at: EntryContext,
     ) {

@@ -105,7 +105,8 @@ impl Fleet {
 
     pub(super) fn reseal_secret(
         &mut self,
-        (name, version): (&str, u64),
+        name: &str,
+        version: u64,
         from: u64,
         data: &Version,
         keyring: &Keyring,

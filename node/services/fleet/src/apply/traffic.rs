@@ -69,9 +69,11 @@ impl Fleet {
     /// Ends a hold, unless the service has left it since.
     pub(super) fn judge_ramp(
         &mut self,
-        (id, version): (ServiceId, u64),
+        id: ServiceId,
+        version: u64,
         hold: Hold,
-        (has_passed, reason): (bool, &str),
+        has_passed: bool,
+        reason: &str,
         at: EntryContext,
     ) -> CommandResult {
         let is_current = |service: &&Service| {
@@ -170,7 +172,8 @@ impl Fleet {
 
     pub(super) fn switch_feature(
         &mut self,
-        (name, is_category): (&str, bool),
+        name: &str,
+        is_category: bool,
         is_enabled: bool,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {

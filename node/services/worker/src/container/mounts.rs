@@ -99,7 +99,8 @@ pub(super) fn check_no_link(action: &str, path: &Path) -> Result<(), ExecutorErr
 /// Docker does. No container has run in `root` yet.
 pub(super) fn fill_volume(
     root: &Path,
-    (target, volume): (&str, &Path),
+    target: &str,
+    volume: &Path,
     is_root: bool,
     budget: &mut Budget,
 ) -> io::Result<()> {

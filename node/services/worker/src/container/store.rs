@@ -428,7 +428,7 @@ impl Store {
                     Ok(touch(&look))
                 };
                 if !on_io_thread(io_thread, is_there).await? {
-                    self.download(reference, &digest, size, (file.clone(), what), io_thread)
+                    self.download(reference, &digest, size, file.clone(), what, io_thread)
                         .await?;
                 }
                 Ok(file)
@@ -443,7 +443,8 @@ impl Store {
         reference: &str,
         digest: &Digest,
         size: u64,
-        (file, what): (PathBuf, String),
+        file: PathBuf,
+        what: String,
         io_thread: &IoThread,
     ) -> Result<(), ExecutorError> {
         let tmp = self.tmp(&file);
@@ -535,7 +536,7 @@ fn fill_bundle(
     };
     laid.map_err(|error| unpacking(image, tmp, &error))?;
     for (target, volume) in &options.volumes {
-        super::mounts::fill_volume(&root, (target, volume), is_root, &mut budget)
+        super::mounts::fill_volume(&root, target, volume, is_root, &mut budget)
             .map_err(|error| disk_error("copy the image's files to", volume, &error))?;
     }
     let user_name = options.user.as_deref().or(kept.config.user.as_deref());

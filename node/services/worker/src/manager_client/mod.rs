@@ -346,9 +346,7 @@ impl ManagerClient {
         self.learn(&managers).await;
         if let Some(pending) = pending {
             let certificate = certificate.as_deref();
-            let accepting = self
-                .security
-                .accept(pending, certificate, (cluster, worker));
+            let accepting = self.security.accept(pending, certificate, cluster, worker);
             accepting.await;
             // The next connection shows the certificate.
             calls.disconnect(false);

@@ -236,7 +236,8 @@ impl Security {
         &self,
         pending: PendingCertificate,
         answer: Option<&str>,
-        (cluster, worker): (ClusterId, WorkerId),
+        cluster: ClusterId,
+        worker: WorkerId,
     ) {
         self.lock().next_renewal = self.0.clock.now().plus(RENEWAL_PAUSE);
         let Some(answer) = answer else {

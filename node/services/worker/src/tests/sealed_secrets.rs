@@ -161,8 +161,9 @@ async fn delivered(
     by: (&Vault, u64),
     mut given: Assignments,
 ) -> Result<Assignment, Code> {
-    let to = (NodeId(by.1), WORKER);
-    let done = by.0.add_secrets(&world.cluster, to, &mut given).await;
+    let done =
+        by.0.add_secrets(&world.cluster, NodeId(by.1), WORKER, &mut given)
+            .await;
     done.map_err(|error| error.code)?;
     Ok(given.tasks.remove(0))
 }

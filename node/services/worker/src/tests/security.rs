@@ -53,8 +53,10 @@ impl Cluster {
 
     fn rotate(&mut self) {
         let next = PrivateKey::generate(&mut self.rng);
-        let keys = (&self.data_key, &self.data_key);
-        self.record = self.record.rotate(next, keys, &mut self.rng).unwrap();
+        self.record = self
+            .record
+            .rotate(next, &self.data_key, &self.data_key, &mut self.rng)
+            .unwrap();
     }
 
     fn token(&mut self) -> String {
@@ -115,7 +117,7 @@ impl Cluster {
         let request = request::from_pem(&pending.request).unwrap();
         let certificate = self.issue(&request, Subject::Worker(WORKER));
         let answer = answer_pem(&certificate, &self.record.trust(CLUSTER));
-        let accepting = worker.accept(pending, Some(&answer), (CLUSTER, WORKER));
+        let accepting = worker.accept(pending, Some(&answer), CLUSTER, WORKER);
         accepting.await;
     }
 

@@ -61,8 +61,10 @@ fn position(replica: &SurvivingReplica) -> (Term, Index) {
 /// Returns the last state of `replica`, and its records in `group_dir`. Fails if the copy would
 /// have less than the `contents` that [`rank`] has given it.
 pub(super) fn copy(
-    (replica, contents): (&SurvivingReplica, Contents),
-    (group, group_dir): (GroupId, &Path),
+    replica: &SurvivingReplica,
+    contents: Contents,
+    group: GroupId,
+    group_dir: &Path,
     options: Options,
 ) -> Result<(Checkpoint, Option<StreamLog>), Failure> {
     let sizes = Sizes {
@@ -156,11 +158,11 @@ fn copy_saved<'a>(
         let mut source = StreamLog::open(&from, options, next..end)?;
         while next < end {
             let batches = source.read(next, COPY_BYTES)?;
-            append(&mut log, (to, options), &batches)?;
+            append(&mut log, to, options, &batches)?;
             (_, next) = batch::before(&batches, end).ok_or("records are missing")?;
         }
     }
-    take_records(log, (to, options), &saved.partition)?.sync()?;
+    take_records(log, to, options, &saved.partition)?.sync()?;
     files::save(to, &saved).map_err(Failure::io("saving its state"))?;
     Ok(entries)
 }
@@ -240,8 +242,10 @@ mod tests {
         let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
         let options = Options { segment_bytes };
         let copied = copy(
-            (&replicas[1], Contents::Complete),
-            (GroupId(5), to.path()),
+            &replicas[1],
+            Contents::Complete,
+            GroupId(5),
+            to.path(),
             options,
         );
         let (checkpoint, _) = copied.map_err(|failure| failure.to_string()).unwrap();
@@ -272,8 +276,10 @@ mod tests {
         };
         let segment_bytes = 1_000;
         let copied = copy(
-            (&replica, Contents::Complete),
-            (GroupId(5), to.path()),
+            &replica,
+            Contents::Complete,
+            GroupId(5),
+            to.path(),
             Options { segment_bytes },
         );
         let (checkpoint, log) = copied.map_err(|failure| failure.to_string()).unwrap();
@@ -302,8 +308,10 @@ mod tests {
         let copied_end = || {
             let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
             let copied = copy(
-                (&replica, Contents::Complete),
-                (GroupId(5), to.path()),
+                &replica,
+                Contents::Complete,
+                GroupId(5),
+                to.path(),
                 Options { segment_bytes },
             );
             let (checkpoint, log) = copied.map_err(|failure| failure.to_string())?;
@@ -346,7 +354,7 @@ mod tests {
         let copied_end = |contents| {
             let (to, segment_bytes) = (tempfile::tempdir().unwrap(), 1_000);
             let options = Options { segment_bytes };
-            let copied = copy((&replica, contents), (GroupId(5), to.path()), options);
+            let copied = copy(&replica, contents, GroupId(5), to.path(), options);
             copied.ok().map(|(checkpoint, _)| checkpoint.partition.end)
         };
         assert_eq!(copied_end(Contents::Complete), None);

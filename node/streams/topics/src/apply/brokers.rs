@@ -9,7 +9,8 @@ impl Streams {
     pub(super) fn register_broker(
         &mut self,
         node: NodeId,
-        (address, is_full): (&str, bool),
+        address: &str,
+        is_full: bool,
         zone: Option<&str>,
         at: EntryContext,
     ) -> CommandResult {

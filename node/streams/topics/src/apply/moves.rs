@@ -177,8 +177,10 @@ impl Streams {
     pub(super) fn set_voters(
         &mut self,
         group: GroupId,
-        (term, index): (Term, Index),
-        (voters, absent): (&[NodeId], &[NodeId]),
+        term: Term,
+        index: Index,
+        voters: &[NodeId],
+        absent: &[NodeId],
         at: EntryContext,
     ) -> CommandResult {
         let partition = self.partitions.get(&group);

@@ -34,7 +34,8 @@ impl Streams {
     pub fn create_topic(
         &mut self,
         name: &str,
-        (partitions, replicas): (u32, u32),
+        partitions: u32,
+        replicas: u32,
         settings: &BTreeMap<String, String>,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
@@ -247,7 +248,7 @@ mod tests {
         let (mut streams, at) = (Streams::default(), EntryContext::default());
         streams.brokers.insert(NodeId(1), Broker::default());
         let create = |streams: &mut Streams, name: &str| {
-            let created = streams.create_topic(name, (100, 1), &BTreeMap::new(), at);
+            let created = streams.create_topic(name, 100, 1, &BTreeMap::new(), at);
             created.map_err(|refused| refused.message)
         };
         for name in (0..=PARTITIONS_MAX / 100).map(|round| round.to_string()) {

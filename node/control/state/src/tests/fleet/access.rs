@@ -105,7 +105,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
             .clone()
             .into_iter()
             .collect(),
-        authority: Some(record.rotate(next, (&old, &old), &mut rng).unwrap()),
+        authority: Some(record.rotate(next, &old, &old, &mut rng).unwrap()),
     };
     let rotate = Command::KeysRotate {
         rotation: Box::new(rotation),

@@ -40,7 +40,7 @@ pub async fn run(
         .await
         .map_err(failed)?;
     let now_ms = env.clock.wall_ms();
-    let loss = Loss::new(&backup, (replayed.entries, replayed.last_ms), now_ms);
+    let loss = Loss::new(&backup, replayed.entries, replayed.last_ms, now_ms);
     let mut log = match replayed.entries {
         0 => "The state is that of the backup.\n".to_owned(),
         count => format!(
