@@ -327,7 +327,7 @@ impl<M: StateMachine> Replica<M> {
         debug_assert!(messages.iter().all(|message| message.from == self.id.0));
         debug_assert!(messages.iter().all(|message| message.to != self.id.0));
         if !self.core.has_installed_state() {
-            // Tells the leader. raft-rs, and so every earlier version, ignores this field here.
+            // Tells the leader. raft-rs ignores this field here.
             for message in &mut messages {
                 message.reject |= message.get_msg_type() == MessageType::MsgHeartbeatResponse;
             }

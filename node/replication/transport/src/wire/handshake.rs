@@ -140,7 +140,7 @@ impl Reject {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Probe {
     /// Set by a member that takes the receiver for a member of its cluster, but cannot verify its
-    /// certificate. It proves nothing. Earlier versions ignore it.
+    /// certificate. It proves nothing.
     #[prost(message, optional, tag = "1")]
     pub caller: Option<Hello>,
 }

@@ -27,8 +27,7 @@
 //! - The commit index comes with the entries, as in an append. So no log has a configuration change
 //!   without a record that the previous one is committed.
 //!
-//! All these messages are rejections of a pre-vote with a context. An earlier version takes the
-//! offer for a repeated rejection, and so gets no others.
+//! All these messages are rejections of a pre-vote with a context.
 
 use super::{Core, decode_context, encode_context};
 use base::types::{NodeId, Role};
