@@ -184,7 +184,7 @@ impl Handle {
         let (vault, version) = (self.vault()?, secret.newest());
         let pair = vault.pair().await?;
         let key = vault.data_key(&pair, cluster, self.status.borrow().id);
-        let value = crate::vault::open(cluster, &key.ok_or_else(no_share)?, name, version);
+        let value = crate::vault::open_value(cluster, &key.ok_or_else(no_share)?, name, version);
         Ok(value.map(|value| (version, value)))
     }
 

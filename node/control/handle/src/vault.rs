@@ -434,18 +434,6 @@ impl Vault {
     }
 }
 
-/// Decrypts a stored value with the current data key; none if it is gone or unreadable.
-pub(crate) fn open(
-    cluster: &ClusterState,
-    key: &DataKey,
-    name: &str,
-    version: u64,
-) -> Option<Plaintext> {
-    let stored = cluster.fleet.secrets.get(name)?.versions.get(&version)?;
-    let key = key_of(&cluster.access.keyring, key, stored.key)?;
-    key.open(&stored.sealed, SealContext::Value { name, version })
-}
-
 /// Returns the data key with `id`: either the current key, `key`, or the previous one.
 fn key_of(keyring: &Keyring, key: &DataKey, id: u64) -> Option<DataKey> {
     if id == keyring.id {
