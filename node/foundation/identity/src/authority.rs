@@ -110,7 +110,7 @@ impl Authority {
     }
 
     /// Issues a certificate at `now_ms`. The lifetime is [`NODE_LIFETIME`] for nodes; for people at
-    /// most [`USER_LIFETIME_MAX`]. Who may ask is checked before ([`crate::check_issue`]).
+    /// most [`USER_LIFETIME_MAX`]. The caller checks who may ask.
     pub fn issue(
         &self,
         request: &SigningRequest,

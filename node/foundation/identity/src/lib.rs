@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!  founding: Authority::new ─▶ AuthorityRecord (key encrypted with the data key) ─▶ log
-//!  joining:  JoinToken ─▶ connect(Expected::Authority) ─▶ SigningRequest ─▶ check_issue ─▶ issue
+//!  joining:  JoinToken ─▶ connect(Expected::Authority) ─▶ SigningRequest ─▶ issue
 //!  then:     Credentials ─▶ Tls::install ─▶ accept / connect ─▶ Peer ─▶ Grants::check
 //! ```
 //!
@@ -44,7 +44,7 @@ pub use certificate::{Certificate, Serial};
 pub use credentials::Credentials;
 pub use key::{Fingerprint, PrivateKey};
 pub use name::{Identity, Subject, UserName};
-pub use request::{Requester, SigningRequest, check_issue};
+pub use request::SigningRequest;
 pub use rights::{Grant, Grants, MissingRight, Needed, check};
 pub use token::JoinToken;
 pub use trust::{Peer, Rejection, TrustBundle};

@@ -1,14 +1,11 @@
 //! Signing requests: a node or person makes a key, and asks for a certificate with a PKCS#10
 //! request. It proves possession of the key. The private key never leaves its machine.
 //!
-//! A request does not name its holder: the authority knows who asks ([`check_issue`]).
+//! A request does not name its holder: the authority knows who asks.
 
 use crate::certificate::{CERTIFICATE_BYTES_MAX, Malformed};
 use crate::credentials::pem;
 use crate::key::PrivateKey;
-use crate::name::Subject;
-use crate::rights::{Grants, MissingRight, Needed, Right};
-use crate::trust::Peer;
 use p256::ecdsa::signature::Verifier;
 use p256::ecdsa::{DerSignature, VerifyingKey};
 use p256::pkcs8::DecodePublicKey;
@@ -50,70 +47,6 @@ pub struct SigningRequest {
 /// A host name or address. Never an identity: only for clients that know nothing else.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host(ServerName<'static>);
-
-/// Who asks for a certificate.
-#[derive(Clone, Copy, Debug)]
-pub enum Requester<'a> {
-    /// The holder of a certificate, perhaps an expired one.
-    Holder(&'a Peer),
-    /// A node that has just been admitted with a token, and the name that it was given.
-    Admitted(&'a Subject),
-    /// A person or program that wants a certificate for somebody.
-    Person {
-        grants: &'a Grants,
-        /// What the holder of the certificate may do. It must not be more than `grants`: whoever
-        /// gets a certificate for somebody can act as them.
-        of_holder: &'a Grants,
-    },
-}
-
-/// A certificate that may not be issued.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum IssueRefused {
-    #[error("{holder} may only renew its own certificate, not ask for one of {wanted}")]
-    NotYours { holder: Subject, wanted: Subject },
-    #[error("the certificate of {0} is out of date: ask for a new one")]
-    OutOfDate(Subject),
-    #[error("a node gets its certificate with a join token, not from a person")]
-    NeedsToken,
-    #[error(transparent)]
-    MissingRight(#[from] MissingRight),
-}
-
-/// Checks whether `requester` may have a certificate for `wanted` at `now_ms`. A node may always
-/// renew its own, also after it expired: a worker that was alone for a month, or a cluster that was
-/// switched off for a year, must come back without help. Removed nodes do not get this far.
-pub fn check_issue(
-    requester: Requester<'_>,
-    wanted: &Subject,
-    now_ms: u64,
-) -> Result<(), IssueRefused> {
-    let refuse_other = |holder: &Subject| {
-        if holder == wanted {
-            Ok(())
-        } else {
-            Err(IssueRefused::NotYours {
-                holder: holder.clone(),
-                wanted: wanted.clone(),
-            })
-        }
-    };
-    match requester {
-        Requester::Holder(peer) => {
-            refuse_other(&peer.identity.subject)?;
-            if !wanted.is_node() && !peer.is_current(now_ms) {
-                return Err(IssueRefused::OutOfDate(wanted.clone()));
-            }
-            Ok(())
-        }
-        Requester::Admitted(name) => refuse_other(name),
-        Requester::Person { .. } if wanted.is_node() => Err(IssueRefused::NeedsToken),
-        Requester::Person { grants, of_holder } => {
-            grants.check(&Needed::Right(Right::Tokens, b""))?;
-            Ok(grants.check_includes(of_holder)?)
-        }
-    }
-}
 
 /// A request as text, for JSON.
 pub fn to_pem(der: &[u8]) -> String {

@@ -44,11 +44,6 @@ impl Images {
         Images(Arc::new(driver))
     }
 
-    /// An environment without registries.
-    pub fn none() -> Self {
-        Images::new(Nowhere)
-    }
-
     /// See [`ImagesDriver::with_credentials`].
     pub fn with_credentials(&self, text: &str) -> Result<Images, String> {
         self.0.with_credentials(text)
@@ -62,28 +57,5 @@ impl Images {
     /// The blob with `digest` in the repository of `image`.
     pub async fn blob(&self, image: &str, digest: &str) -> Result<Blob, Error> {
         self.0.blob(image, digest).await
-    }
-}
-
-/// Refuses every request.
-struct Nowhere;
-
-impl Nowhere {
-    fn refusal(image: &str) -> Error {
-        Error::Refused(format!(
-            "{image} cannot be pulled: this program has no registries"
-        ))
-    }
-}
-
-impl ImagesDriver for Nowhere {
-    fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>> {
-        let refusal = Nowhere::refusal(image);
-        Box::pin(async { Err(refusal) })
-    }
-
-    fn blob(&self, image: &str, _: &str) -> BoxFuture<'static, Result<Blob, Error>> {
-        let refusal = Nowhere::refusal(image);
-        Box::pin(async { Err(refusal) })
     }
 }

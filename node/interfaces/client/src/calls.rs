@@ -3,30 +3,25 @@
 
 use super::watch::Watch;
 use super::{Client, ClientRequest, ResponseOf};
-use api_types::cluster::{
-    ClusterAnswer, HealthAnswer, ManagersHealthAnswer, MemberRequest, SnapshotAnswer, StatsAnswer,
-    TransferRequest,
-};
+use api_types::cluster::{ClusterAnswer, ManagersHealthAnswer, SnapshotAnswer, StatsAnswer};
 use api_types::header::{ConsistencyName, WriteHeader};
 use api_types::kv::{
     CompactRequest, DeleteAnswer, GetAnswer, LeaseAnswer, LeaseRequest, PutAnswer, RangeAnswer,
 };
 use api_types::operation::Response as _;
 use api_types::operations::{
-    AddMember, CloseSession, Compact, DeleteKey, DeleteRange, GetKey, GetRange, GrantLease,
-    KeepLease, OpenSession, PromoteMember, PutKey, RemoveMember, RevokeLease, ShowCluster,
-    ShowHealth, ShowManagersHealth, ShowMetrics, ShowStats, TakeSnapshot, Transact,
-    TransferLeadership, WatchKeys,
+    Compact, DeleteKey, DeleteRange, GetKey, GetRange, GrantLease, KeepLease, OpenSession, PutKey,
+    ShowCluster, ShowManagersHealth, ShowMetrics, ShowStats, TakeSnapshot, Transact, WatchKeys,
 };
 use api_types::params::{
     AFTER_KEY, CONSISTENCY, COUNT_ONLY, DELETE_LIMIT, END, IF_ABSENT, IF_MOD_REVISION, IF_VERSION,
-    KEY, KEYS_ONLY, LEASE, LEASE_ID, MAX_AGE_MS, MEMBER, PREFIX, PREV, RANGE_LIMIT, REVISION,
-    SESSION_ID, START, WATCHED_KEY,
+    KEY, KEYS_ONLY, LEASE, LEASE_ID, MAX_AGE_MS, PREFIX, PREV, RANGE_LIMIT, REVISION, START,
+    WATCHED_KEY,
 };
 use api_types::txn::{TxnAnswer, TxnRequest};
 use api_types::{Call, Operation};
 use base::error::{Code, Error};
-use base::types::{Consistency, LeaseId, NodeId, Revision, SessionId};
+use base::types::{Consistency, LeaseId, Revision, SessionId};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -194,23 +189,12 @@ impl Client {
             .await
     }
 
-    /// Revokes a lease and deletes its keys.
-    pub async fn revoke_lease(&self, id: LeaseId) -> Result<WriteHeader, Error> {
-        self.call(Call::<RevokeLease>::new().with(&LEASE_ID, id))
-            .await
-    }
-
     /// Opens a session for use outside this client. The client opens its own sessions itself.
     pub async fn open_session(&self) -> Result<SessionId, Error> {
         // If the response is lost, a second session is opened. The cluster drops the unused one
         // after a while.
         let answer = Box::pin(self.call(Call::<OpenSession>::new())).await?;
         Ok(answer.id)
-    }
-
-    pub async fn close_session(&self, id: SessionId) -> Result<WriteHeader, Error> {
-        self.call(Call::<CloseSession>::new().with(&SESSION_ID, id))
-            .await
     }
 
     /// Watches a range, starting at revision `from`, or with the next change.
@@ -245,41 +229,11 @@ impl Client {
         self.read_at(endpoint, Call::<ShowCluster>::new()).await
     }
 
-    /// Adds a member and returns its id.
-    pub async fn add_member(&self, member: &MemberRequest) -> Result<NodeId, Error> {
-        let added = self.call(Call::<AddMember>::new().body(member)).await?;
-        Ok(added.id)
-    }
-
-    pub async fn remove_member(&self, id: NodeId) -> Result<NodeId, Error> {
-        let call = Call::<RemoveMember>::new().with(&MEMBER, id);
-        Ok(self.call(call).await?.id)
-    }
-
-    /// Promotes a learner that has caught up to a voter.
-    pub async fn promote_member(&self, id: NodeId) -> Result<NodeId, Error> {
-        let call = Call::<PromoteMember>::new().with(&MEMBER, id);
-        Ok(self.call(call).await?.id)
-    }
-
-    /// Transfers leadership to `to`, or to a member that the leader chooses. Returns the new
-    /// leader.
-    pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
-        let to = to.unwrap_or_default();
-        let call = Call::<TransferLeadership>::new().body(&TransferRequest { to });
-        Ok(self.call(call).await?.id)
-    }
-
     /// Takes a snapshot on the node that receives the request.
     pub async fn snapshot(&self) -> Result<SnapshotAnswer, Error> {
         let request = ClientRequest::from(Call::<TakeSnapshot>::new());
         self.send_as::<TakeSnapshot>(request.within(SNAPSHOT_LIMIT))
             .await
-    }
-
-    /// Health of the node at `endpoint`. An unhealthy node is no error.
-    pub async fn health(&self, endpoint: &str) -> Result<HealthAnswer, Error> {
-        self.read_at(endpoint, Call::<ShowHealth>::new()).await
     }
 
     /// What needs attention in the cluster, as the node at `endpoint` sees it.

@@ -8,7 +8,6 @@ use super::watch::WatchUpdate;
 use super::{Client, Options, Page, Range, ReadOptions, Retry, WriteOptions};
 use api::test_server::{TestServer, WriteFault};
 use api_types::Call;
-use api_types::cluster::{HealthStatus, MemberRequest};
 use api_types::operations::{CreateTopic, ReadRecords};
 use api_types::params::{PARTITION, TOPIC};
 use api_types::streams::TopicRequest;
@@ -191,30 +190,15 @@ async fn any_bytes_can_be_a_key() {
 }
 
 #[tokio::test]
-async fn leases_members_snapshots_and_health() {
+async fn leases_members_snapshots_and_metrics() {
     let world = TestServer::new().await;
     let client = client(&world, Options::default());
     let lease = client.grant_lease(500).await.unwrap();
     assert_eq!(lease.ttl_ms, 500);
     assert_eq!(client.keep_lease(lease.id).await.unwrap().id, lease.id);
-    client.revoke_lease(lease.id).await.unwrap();
-    let session = client.open_session().await.unwrap();
-    client.close_session(session).await.unwrap();
     client.compact(Revision(0)).await.unwrap();
-    let member = MemberRequest {
-        name: "n3".to_owned(),
-        peer: "h:1".to_owned(),
-        http: "h:2".to_owned(),
-    };
-    assert_eq!(client.add_member(&member).await.unwrap(), NodeId(9));
-    assert_eq!(client.promote_member(NodeId(9)).await.unwrap(), NodeId(9));
-    assert_eq!(client.remove_member(NodeId(9)).await.unwrap(), NodeId(9));
-    let conflict = client.transfer(Some(NodeId(4))).await.unwrap_err();
-    assert_eq!(conflict.code, Code::Conflict);
     assert_eq!(client.cluster().await.unwrap().members.len(), 2);
     assert_eq!(client.snapshot().await.unwrap().bytes, 100);
-    let health = client.health(&world.address).await.unwrap();
-    assert_eq!(health.status, HealthStatus::Healthy);
     let url = format!("http://{}/", world.address);
     assert_eq!(client.stats(&url).await.unwrap().node["name"], "n1");
     let metrics = client.metrics(&url).await.unwrap();

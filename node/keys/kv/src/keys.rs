@@ -36,11 +36,6 @@ pub(super) fn history(revision: u64, sub: u32) -> Bytes {
     key(HISTORY, &[revision], &sub.to_be_bytes())
 }
 
-/// Whether the record is a history event.
-pub fn is_history(record_key: &[u8]) -> bool {
-    record_key.first() == Some(&HISTORY)
-}
-
 /// Revision and sub number in an event's key.
 pub(super) fn history_position(record_key: &[u8]) -> (u64, u32) {
     let sub = record_key

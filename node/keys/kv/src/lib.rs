@@ -31,7 +31,6 @@ pub mod site;
 mod txn;
 
 pub use batch::{Abort, Batch, CommandContext, Usage, refuse};
-pub use keys::is_history;
 pub use lease::{lease, lease_keys, leases};
 pub use read::{
     HistoryQuery, PREVIOUS_BYTES_MAX, ReadBudget, ReadError, TXN_READ_BUDGET, WatchBatch, history,

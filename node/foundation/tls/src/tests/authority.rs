@@ -5,8 +5,6 @@ use identity::authority::{NODE_LIFETIME, RotationRefused};
 use identity::certificate::{CERTIFICATE_BYTES_MAX, Certificate};
 use identity::credentials::ROTATION_SPREAD;
 use identity::credentials_file;
-use identity::request::{IssueRefused, Requester, check_issue};
-use identity::rights::Grants;
 use identity::trust::{Rejection, TrustBundle, Usage, verify_by_fingerprint};
 use proptest::prelude::*;
 use rustls::pki_types::CertificateDer;
@@ -137,45 +135,7 @@ fn time_ends_people_but_not_nodes() {
     ] {
         let peer = verify(&trust, &worker, now_ms).unwrap();
         assert_eq!(peer.check_time(now_ms), Err(why));
-        let renewal = check_issue(Requester::Holder(&peer), &subject("worker/1"), now_ms);
-        assert_eq!(renewal, Ok(()));
-        let other = check_issue(Requester::Holder(&peer), &subject("manager/1"), now_ms);
-        assert!(
-            matches!(other, Err(IssueRefused::NotYours { .. })),
-            "{other:?}"
-        );
     }
-}
-
-#[test]
-fn certificates_are_issued_to_those_who_may_have_them() {
-    let mut cluster = Cluster::new(1);
-    let trust = cluster.record.trust(cluster.id);
-    let person = verify(&trust, &cluster.issue("user/ann", NOW_MS), NOW_MS).unwrap();
-    let (ann, bob) = (subject("user/ann"), subject("user/bob"));
-    assert_eq!(
-        check_issue(Requester::Holder(&person), &ann, NOW_MS),
-        Ok(())
-    );
-    assert!(check_issue(Requester::Holder(&person), &bob, NOW_MS).is_err());
-    let late = check_issue(Requester::Holder(&person), &ann, NOW_MS + 2 * DAY_MS);
-    assert_eq!(late, Err(IssueRefused::OutOfDate(ann.clone())));
-    let admitted = subject("worker/5");
-    assert_eq!(
-        check_issue(Requester::Admitted(&admitted), &admitted, NOW_MS),
-        Ok(())
-    );
-    assert!(check_issue(Requester::Admitted(&admitted), &subject("worker/6"), NOW_MS).is_err());
-    let (all, admin) = (Grants::all(), Grants::parse(["admin"]).unwrap());
-    let person = |grants, of_holder| Requester::Person { grants, of_holder };
-    assert_eq!(check_issue(person(&all, &admin), &bob, NOW_MS), Ok(()));
-    let node = check_issue(person(&all, &admin), &admitted, NOW_MS);
-    assert_eq!(node, Err(IssueRefused::NeedsToken));
-    let refused = check_issue(person(&admin, &admin), &bob, NOW_MS).unwrap_err();
-    assert!(refused.to_string().contains("`tokens`"), "{refused}");
-    let clerk = Grants::parse(["tokens", "read"]).unwrap();
-    let refused = check_issue(person(&clerk, &admin), &bob, NOW_MS).unwrap_err();
-    assert!(refused.to_string().contains("`admin`"), "{refused}");
 }
 
 /// Nodes learn of a rotation one after the other, and renew one after the other.
