@@ -2,8 +2,7 @@
 
 use crate::{Handle, Request};
 use base::error::{Code, Error};
-use base::types::Consistency;
-use base::types::NodeId;
+use base::types::{Consistency, NodeId};
 use state::MemberChange;
 use std::time::Duration;
 

@@ -4,8 +4,7 @@
 use crate::{Handle, Request};
 use base::error::{Code, Error};
 use base::types::{Index, NodeId, Term, WorkerId};
-use rt::Instant;
-use rt::Reply;
+use rt::{Instant, Reply};
 use state::MemberChange;
 use std::time::Duration;
 use worker_protocol::Call;

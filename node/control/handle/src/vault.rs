@@ -9,11 +9,10 @@ use base::types::{NodeId, WorkerId};
 use fleet::secret::Version;
 use identity::authority::{RotationRefused, USER_LIFETIME};
 use identity::certificate::Malformed;
-use identity::credentials_file;
 use identity::request::Host;
 use identity::{
     Authority, AuthorityRecord, Certificate, Credentials, Identity, PrivateKey, SigningRequest,
-    TrustBundle,
+    TrustBundle, credentials_file,
 };
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;

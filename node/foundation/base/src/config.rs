@@ -16,8 +16,7 @@ mod reference_tests;
 mod requests;
 mod site;
 
-pub use check::{Finding, Level};
-pub use check::{is_forbidden_ip, is_loopback_address, is_unspecified_address};
+pub use check::{Finding, Level, is_forbidden_ip, is_loopback_address, is_unspecified_address};
 pub use listeners::KafkaListener;
 pub use load::{Loaded, Origin, Sources, load};
 

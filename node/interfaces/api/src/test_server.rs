@@ -8,13 +8,12 @@
 pub use crate::topics::test_broker::FakeBroker;
 use crate::{Options, serve};
 use base::config::Limits;
-use base::error::Refusal;
-use base::error::{Code, Error};
+use base::error::{Code, Error, Refusal};
 use base::records::EntryContext;
 use base::types::{ClusterId, Epoch, Index, NodeId, Revision, Term, WorkerId};
 use bytes::Bytes;
 use handle::publisher::Publisher;
-use state::ClusterState;
+use state::{ClusterState, MemberChange};
 
 use handle::testing::status;
 use handle::{Handle, LogEntries, ReadFreshness, Request, Status};
@@ -26,7 +25,6 @@ use kv::command::{
 };
 use rt::{Env, Rngs, Stream, TaskGroup};
 use secrets::seal::DataKey;
-use state::MemberChange;
 use state::command::{
     Command, Done, FleetCommand, FleetDone, LevelDone, Nothing, Op, Outcome, SessionDone,
 };

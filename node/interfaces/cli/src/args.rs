@@ -4,9 +4,8 @@
 //! [`output_format`] read the map in [`crate::Context`]. The help width is fixed, so that help
 //! reads the same on every terminal and in golden tests.
 
-use crate::Error;
 use crate::{
-    access, backups, bench, cluster, daemons, keys, secret, services, sites, stacks, topics,
+    Error, access, backups, bench, cluster, daemons, keys, secret, services, sites, stacks, topics,
     traffic, workers,
 };
 use clap::{Args, Parser, Subcommand, ValueEnum};

@@ -12,8 +12,7 @@ use crate::status::{
 };
 use access::AuthMode;
 use base::error;
-use base::types::Consistency;
-use base::types::{NodeId, Role};
+use base::types::{Consistency, NodeId, Role};
 use bytes::Bytes;
 use handle::{Condition, MemberStatus};
 use kv::command::Get;

@@ -12,8 +12,7 @@ use crate::status::{
 };
 use crate::txn::{txn_command, txn_response};
 use base::config::Limits;
-use base::types::Consistency;
-use base::types::Revision;
+use base::types::{Consistency, Revision};
 use bytes::Bytes;
 use handle::ReadFreshness;
 use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};

@@ -8,8 +8,7 @@ use crate::messages::{
     LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status, TIMEOUT};
-use base::types::Consistency;
-use base::types::LeaseId;
+use base::types::{Consistency, LeaseId};
 use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use state::command::{Done, Op};
 

@@ -4,8 +4,7 @@
 //! fails first. Roles that pass while a hook runs are skipped; the last one never is.
 
 use base::config;
-use base::types::Consistency;
-use base::types::Role;
+use base::types::{Consistency, Role};
 use cluster_types::site::Site;
 use handle::Handle;
 use rt::Env;

@@ -4,8 +4,7 @@
 //! A record keeps a former version only while a view can see it. So a write copies nothing, and
 //! memory is bounded by the written bytes.
 
-use base::view::Write;
-use base::view::Writes;
+use base::view::{Write, Writes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -7,9 +7,8 @@
 use super::dial::Connection;
 use super::security::Caller;
 use super::{Inbound, Shared, serve, snapshot};
-use crate::wire::frame;
 use crate::wire::frame::{Frame, Kind, Received};
-use crate::wire::{Hello, Probe, Purpose, Reason, Reject, Welcome};
+use crate::wire::{Hello, Probe, Purpose, Reason, Reject, Welcome, frame};
 use base::feature_level::Release;
 use base::sync::lock;
 use base::types::{GroupId, NodeId};

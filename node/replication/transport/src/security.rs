@@ -17,8 +17,7 @@ use rt::Stream;
 use rt::net::BoxFuture;
 use std::sync::Arc;
 use tls::first_bytes::FirstBytes;
-use tls::{AcceptPolicy, Callers, Expected, Tls};
-use tls::{Error, Refused};
+use tls::{AcceptPolicy, Callers, Error, Expected, Refused, Tls};
 use tokio::sync::watch;
 
 /// Issues certificates for nodes that join.

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use prost::Message;
-use stream::ErrorCode;
 use stream::follow::{self, Fence, OffsetsPage, Position};
 use stream::offsets::{Commit, Expire};
-use stream::partition;
 use stream::transactions::{self, ProducerEpoch};
+use stream::{ErrorCode, partition};
 
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, Message)]

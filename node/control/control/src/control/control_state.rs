@@ -15,9 +15,8 @@ use state::{Batch, ClusterState, ConfEntry};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use store::snapshot;
 use store::snapshot::SnapshotInfo;
-use store::{SpaceKeeper, Store, StoreView};
+use store::{SpaceKeeper, Store, StoreView, snapshot};
 
 /// Memory of one batch, bytes. A batch ends when its entries use more.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;

@@ -10,8 +10,7 @@ mod tests;
 
 use crate::leading_term;
 use base::error::{Code, Error};
-use base::types::Consistency;
-use base::types::{NodeId, Role, Term};
+use base::types::{Consistency, NodeId, Role, Term};
 use cluster_types::repair::{RepairChange, RepairState};
 use decision::{Contact, Member, Replicas, Situation, Step};
 use futures::future::join_all;

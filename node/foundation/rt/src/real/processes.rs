@@ -23,13 +23,10 @@ use crate::net::BoxFuture;
 use crate::processes::{
     Command, ExitInfo, KillWith, Limits, MarkedProcess, ProcessId, ProcessesDriver, Signal, Usage,
 };
-use crate::real::cgroup;
 use crate::real::cgroup::{Cgroup, Groups};
-use crate::real::keeper;
-use crate::real::proc;
 use crate::real::proc::{MARK, ProcessScanner, Stat};
-use crate::real::watchdog;
 use crate::real::watchdog::LeasePage;
+use crate::real::{cgroup, keeper, proc, watchdog};
 use base::sync::lock;
 use rustix::io::Errno;
 use rustix::process::{

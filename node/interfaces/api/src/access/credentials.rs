@@ -3,9 +3,8 @@
 //! Nothing is stored about them, so nobody can list them. That is why there are none for other
 //! keys, also not while auth is off: they would be access that `key ls` does not show.
 
-use crate::access::audit;
-use crate::access::caller;
 use crate::access::caller::{Credential, identify};
+use crate::access::{audit, caller};
 use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::access::{

@@ -14,8 +14,7 @@ use api_types::backup::{
 use api_types::header::WriteHeader;
 use api_types::params::{ALSO_FROM, FIRST_ENTRY, FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use base::error::Error;
-use base::types::Consistency;
-use base::types::Term;
+use base::types::{Consistency, Term};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 

@@ -21,8 +21,7 @@ use api_types::cluster::{
 };
 use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
 use base::error::{Code, Error};
-use base::types::Consistency;
-use base::types::{NodeId, Role};
+use base::types::{Consistency, NodeId, Role};
 use state::MemberChange;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -11,8 +11,7 @@ use api_types::repair::{
     ReplicaState, StateHash, VerifyAnswer, VerifyPartition, VerifyRequest, WorkerLink,
 };
 use base::error::{Code, Error};
-use base::types::Consistency;
-use base::types::{Index, NodeId, Role, WorkerId};
+use base::types::{Consistency, Index, NodeId, Role, WorkerId};
 use futures::future::join_all;
 use handle::Status;
 use kafka::verify::RecordsDigest;

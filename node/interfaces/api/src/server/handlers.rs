@@ -1,8 +1,7 @@
 //! The handler of each operation. A missing one, or one with another response than the list of
 //! operations says, does not compile.
 
-use crate::access::credentials;
-use crate::access::{api_keys, tokens};
+use crate::access::{api_keys, credentials, tokens};
 use crate::backups::topics as backup_topics;
 use crate::cluster::{health, managers, read_only, slow_requests, upgrade};
 use crate::keys::{leases, watch};
@@ -11,8 +10,7 @@ use crate::server::request::ApiRequest;
 use crate::services::{events, explain, logs, plan, secrets, volumes, watch as fleet_watch};
 use crate::sites as site;
 use crate::sites::{feed as site_feed, services as site_services, topics as site_topics};
-use crate::topics::brokers;
-use crate::topics::{groups, quotas, records};
+use crate::topics::{brokers, groups, quotas, records};
 use crate::workers::nodes;
 use crate::{backups as backup, cluster, keys as kv, services, topics, traffic, workers};
 use api_types::Operation;

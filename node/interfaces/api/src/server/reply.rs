@@ -1,10 +1,9 @@
 //! Builds responses. Their statuses come from the list of operations.
 
 use crate::Api;
-use api_types::Operation;
 use api_types::etag::ETag;
 use api_types::operation::Response as ResponseType;
-use api_types::params;
+use api_types::{Operation, params};
 use axum::response::Response;
 use base::error::{Code, Error};
 use bytes::Bytes;

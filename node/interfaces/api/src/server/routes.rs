@@ -1,17 +1,12 @@
 //! Routes requests by the list of operations, and handles requests that match none of them.
 
 use crate::Api;
-use crate::access::audit;
 use crate::access::audit::Attempt;
-use crate::access::{self, Checked, Scope};
+use crate::access::{self, Checked, Scope, audit};
 use crate::keys::watch::last_event;
-use crate::server::handlers;
-use crate::server::memory;
-use crate::server::overload;
 use crate::server::reply::error_response;
 use crate::server::request::{ApiRequest, discard_body};
-use crate::server::runbook_paths;
-use crate::server::web_page;
+use crate::server::{handlers, memory, overload, runbook_paths, web_page};
 use crate::workers::access as worker_access;
 use crate::workers::access::Connected;
 use api_types::operation::Class;

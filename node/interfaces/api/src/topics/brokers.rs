@@ -12,8 +12,7 @@ use api_types::brokers::{
 use api_types::header::WriteHeader;
 use api_types::params::MEMBER;
 use base::error::{Code, Error};
-use base::types::Consistency;
-use base::types::NodeId;
+use base::types::{Consistency, NodeId};
 use handle::Status;
 use topics::placement::Assignments;
 use topics::{Command, Streams};

@@ -11,11 +11,9 @@ use api_types::params::{FORCE, NAME_PREFIX, NODE, OF_ROLE, WITH_LABEL};
 use api_types::services::TaskInfo;
 use base::error::{Code, Error};
 use base::records::JsonCommand;
-use base::types::Consistency;
-use base::types::WorkerId;
-use fleet::Fleet;
+use base::types::{Consistency, WorkerId};
+use fleet::{Command, Fleet};
 
-use fleet::Command;
 use handle::Status;
 use scheduler::model::Worker;
 use service::status::Availability;

@@ -9,8 +9,7 @@ use api_types::Call;
 use api_types::operations::{SetRepair, ShowRepair};
 use api_types::repair::{RepairRequest, RepairSettings};
 use base::types::NodeId;
-use client::remote::Remote;
-use client::remote::resolve_member;
+use client::remote::{Remote, resolve_member};
 use serde_json::Value;
 use std::time::Duration;
 

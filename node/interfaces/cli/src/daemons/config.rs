@@ -7,10 +7,9 @@ use crate::context::{CommandOutput, Context, HostCommand};
 use crate::daemons::args::{Config as Verb, Server, Settings};
 use crate::exit::Exit;
 use crate::table;
-use base::config::KEYS;
 use base::config::keys::{Kind, variable};
 use base::config::{
-    Cluster, Config as BaseConfig, Finding, Level, Loaded, Sources, TokenText, load,
+    Cluster, Config as BaseConfig, Finding, KEYS, Level, Loaded, Sources, TokenText, load,
 };
 use serde_json::{Value, json};
 

@@ -1,11 +1,10 @@
 //! `top`: the processor time and memory that tasks use, from two measurements.
 
-use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
 use crate::exit::Exit;
 use crate::services::args::{Grouping, Top};
-use crate::{printable, services as service, table};
+use crate::{Error, printable, services as service, table};
 use api_types::Call;
 use api_types::operations::{ShowNode, ShowUsage};
 use api_types::params::{NODE, OF_SERVICE, ON_NODE};

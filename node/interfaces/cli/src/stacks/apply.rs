@@ -7,14 +7,12 @@ use crate::Error;
 use crate::args::Output;
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::services::explain;
 use crate::services::{
-    POLL_INTERVAL, check, check_job, failed_task, of, read_file, show, wait_until_converged,
-    wait_until_removed,
+    POLL_INTERVAL, check, check_job, explain, failed_task, of, read_file, show,
+    wait_until_converged, wait_until_removed,
 };
 use crate::stacks::args::ApplyStack;
-use crate::stacks::secrets as stack_secrets;
-use crate::stacks::{remove_service, services_with_prefix, unchanged};
+use crate::stacks::{remove_service, secrets as stack_secrets, services_with_prefix, unchanged};
 use api_types::Call;
 use api_types::operations::{
     CreateSecret, CreateService, PlanService, PutService, RestartService, ShowSecret, ShowVolume,

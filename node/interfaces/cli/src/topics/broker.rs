@@ -13,8 +13,7 @@ use api_types::operations::{
     ActivateBroker, CancelRebalance, DrainBroker, ListBrokers, ShowRebalance, StartRebalance,
 };
 use api_types::params::MEMBER;
-use client::remote::Remote;
-use client::remote::resolve_member;
+use client::remote::{Remote, resolve_member};
 use std::time::Duration;
 
 /// Poll interval of `--wait`.

@@ -1,12 +1,11 @@
 //! `service traffic` with its verbs, `cluster degradation` and `feature`.
 
-use crate::Error;
 use crate::args::Output;
 use crate::context::{CommandOutput, Context};
 use crate::exit::Exit;
 use crate::services::of;
 use crate::traffic::args::{Degradation, DegradationVerb, Feature, Switch, Traffic, TrafficVerb};
-use crate::{table, traffic};
+use crate::{Error, table, traffic};
 use api_types::Call;
 use api_types::operations::{AdmitCalls, ResumeCalls, SetDegradation, SetFeature, ShowSwitches};
 use api_types::switches::{

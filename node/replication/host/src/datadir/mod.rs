@@ -23,8 +23,7 @@ use crate::recovered_log::{last_index, term_at};
 use base::files::sync_dir;
 use base::types::{GroupId, Incarnation, Index, Term};
 use std::path::{Path, PathBuf};
-use store::Store;
-use store::snapshot;
+use store::{Store, snapshot};
 use transport::Identity;
 
 /// Paths in the data directory.

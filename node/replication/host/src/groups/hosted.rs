@@ -4,9 +4,6 @@
 //! duties of a manager: it passes inputs to the replica, carries out the effects, and answers the
 //! requests.
 
-use crate::Host;
-use crate::Shared;
-use crate::TaskResult;
 use crate::applier::{Applier, ApplyTask, Batch};
 use crate::datadir::Dirs;
 use crate::failure_error;
@@ -16,6 +13,7 @@ use crate::limits::backlog::{Backlog, accepts_while_installing};
 use crate::limits::stall::{ANNOUNCEMENT, Pace, STALLED};
 use crate::snapshots::files::SnapshotFiles;
 use crate::snapshots::send_queue::Turn;
+use crate::{Host, Shared, TaskResult};
 use base::error::{Code, Error};
 use base::types::{GroupId, Index, NodeId, Role};
 use bytes::Bytes;
@@ -23,8 +21,7 @@ use raft::eraftpb::Message;
 use replica::raft::core::Progress;
 use replica::state_machine::StateMachine;
 use replica::{Answer, Effect, Input, Notice, Replica, RequestId};
-use rt::Reply;
-use rt::{Instant, IoThread};
+use rt::{Instant, IoThread, Reply};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

@@ -9,11 +9,9 @@
 //! has promised, it must never be used again: the groups stay closed on this node. The identity
 //! file says which members have had a log, so a missing one is noticed, too.
 
-use crate::Host;
-use crate::TaskResult;
 use crate::datadir::{Dirs, create_dir_durably, read_identity_file, record_groups_log};
-use crate::log_writer::wal_options;
-use crate::log_writer::{LogWriter, Persisted, WriteResult};
+use crate::log_writer::{LogWriter, Persisted, WriteResult, wal_options};
+use crate::{Host, TaskResult};
 use base::files::sync_dir;
 use base::sync::lock;
 use base::types::{CONTROL_GROUP, GroupId};

@@ -3,8 +3,6 @@
 //! Only groups that got an input are looked at in an iteration of the event loop, and quiet groups
 //! get no ticks, so that a node can have many groups.
 
-use crate::BOOTSTRAP_POSITION;
-use crate::Host;
 use crate::datadir::{Dirs, remove_group_files};
 use crate::groups::heartbeats::NodeHeartbeats;
 use crate::groups::hosted::{GroupEvent, HostedGroup};
@@ -14,12 +12,12 @@ use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
 use crate::limits::backlog::Backlogs;
 use crate::limits::stall::{Pace, STALLED};
 use crate::log_writer::{Persisted, REMOVAL};
+use crate::{BOOTSTRAP_POSITION, Host};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NODE_GROUP, NodeId};
 use bytes::Bytes;
 use raft::eraftpb::Message;
-use rt::Reply;
-use rt::{Instant, IoThread};
+use rt::{Instant, IoThread, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use tokio::sync::oneshot;

@@ -11,9 +11,8 @@
 #[cfg(test)]
 mod space_tests;
 
-use crate::Host;
-use crate::TaskResult;
 use crate::datadir::{Dirs, Volumes};
+use crate::{Host, TaskResult};
 use base::knobs::Profile;
 use base::types::{CONTROL_GROUP, GroupId};
 use replica::DiskReport;

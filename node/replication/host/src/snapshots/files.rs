@@ -1,10 +1,9 @@
 //! The snapshot files of a group: written, verified, fetched from a leader, and read for followers.
 
-use crate::Host;
-use crate::TaskResult;
 use crate::group::{Group, GroupResult};
 use crate::snapshots::fetch::{Fetch, Offer};
 use crate::snapshots::transfer::{FetchError, FileErrorReporter, TransferProgress, open_source};
+use crate::{Host, TaskResult};
 use base::error::Error;
 use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;

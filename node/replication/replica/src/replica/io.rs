@@ -6,8 +6,7 @@ use crate::state_machine::{Applied, Committed, StateMachine};
 use ::raft::eraftpb::{ConfChange, Entry, HardState, Message};
 use base::journal::Event;
 use base::time::Instant;
-use base::types::Consistency;
-use base::types::{Index, NodeId, Role, Term};
+use base::types::{Consistency, Index, NodeId, Role, Term};
 use std::time::Duration;
 use store::snapshot;
 

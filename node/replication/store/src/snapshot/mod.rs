@@ -23,9 +23,7 @@ mod format;
 mod tests;
 mod transfer;
 
-use base::types::Index;
-use base::types::Revision;
-use base::types::Term;
+use base::types::{Index, Revision, Term};
 pub use dir::{
     ListedSnapshot, SnapshotSpace, check_free_space, discard, file_name, list, mark_unrelated,
     prepare, remove_old, space,

@@ -31,8 +31,7 @@ use super::download::Download;
 use super::files::{
     absent, check, disk_error, make_dir, make_private, read, sync_tree, write_atomic,
 };
-use super::image::{self, Config, Descriptor, Digest, Document, Manifest};
-use super::image::{ImageConfig, Source};
+use super::image::{self, Config, Descriptor, Digest, Document, ImageConfig, Manifest, Source};
 use super::layers::{self, Budget};
 use super::locks::{ImageLocks, lock};
 use super::mounts::check_no_link;
@@ -44,9 +43,8 @@ use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
 use bytes::Bytes;
 use futures::StreamExt;
-use rt::images;
 use rt::images::Images;
-use rt::{Clock, IoThread, IoThreads};
+use rt::{Clock, IoThread, IoThreads, images};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs;

@@ -2,9 +2,8 @@
 //! disk.
 
 use crate::core::report::Reports;
-use crate::task::Task;
-use crate::task::types as task_types;
 use crate::task::types::ProcessHandle;
+use crate::task::{Task, types as task_types};
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

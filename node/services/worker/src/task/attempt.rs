@@ -4,9 +4,8 @@
 //! on the task, the input and the time.
 
 use crate::task::health::{HealthAction, Probe};
-use crate::task::restart;
 use crate::task::types::{Effect, ExecutorError, Listening, ProcessHandle, Signal, Timing};
-use crate::task::{Phase, StopCause, Task};
+use crate::task::{Phase, StopCause, Task, restart};
 use service::State;
 use service::spec::RestartCondition;
 use worker_protocol::report::Exit;

@@ -5,8 +5,7 @@
 //! Their calls stop writes only where anybody may write. Otherwise they cause a warning.
 
 use super::requires_auth;
-use crate::control::Control;
-use crate::control::ControlResult;
+use crate::control::{Control, ControlResult};
 use crate::startup::bootstrap::{HOW_TO_REJOIN, find_older_cluster};
 use base::types::Role;
 use handle::Condition;
