@@ -59,10 +59,9 @@ impl Handle {
         // Made without the cluster, by the clock of a manager's host.
         let peer = admin_key::check(text, &trust, self.clock().wall_ms())?;
         if self.is_revoked(&peer) {
-            Err(Rejection::Revoked.into())
-        } else {
-            Ok(peer.identity.subject)
+            return Err(Rejection::Revoked.into());
         }
+        Ok(peer.identity.subject)
     }
 }
 

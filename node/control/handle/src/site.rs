@@ -88,11 +88,10 @@ impl Handle {
             Consistency::Local => true,
         };
         let hint = "read there, or accept older data with the consistency `bounded` or `local`";
-        if is_allowed {
-            Ok((done, fresh))
-        } else {
-            Err(Error::new(Code::TooStale, reason).hint(hint))
+        if !is_allowed {
+            return Err(Error::new(Code::TooStale, reason).hint(hint));
         }
+        Ok((done, fresh))
     }
 
     /// None if this cluster is not paired.

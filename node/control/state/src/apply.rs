@@ -350,10 +350,9 @@ impl<'a> Batch<'a> {
     /// Refuses a change of data while an operator keeps the cluster read-only.
     pub(super) fn check_writable(&self, context: &CommandContext) -> Result<(), Abort> {
         if context.time_ms < self.meta.read_only_until_ms {
-            Err(refuse(Refusal::ReadOnly, "the cluster is read-only"))
-        } else {
-            Ok(())
+            return Err(refuse(Refusal::ReadOnly, "the cluster is read-only"));
         }
+        Ok(())
     }
 
     /// Ends a command: builds the outcome.

@@ -28,10 +28,9 @@ pub fn is_readable(command: &Command) -> bool {
 fn read(json: &[u8], writer: u32) -> Result<ClusterCommand, String> {
     let command = ClusterCommand::from_json(json).map_err(|error| error.to_string())?;
     if writer > WRITER && command.to_json() != json {
-        Err("it has fields that are unknown to this version".to_owned())
-    } else {
-        Ok(command)
+        return Err("it has fields that are unknown to this version".to_owned());
     }
+    Ok(command)
 }
 
 impl Batch<'_> {

@@ -90,10 +90,9 @@ impl Batch<'_> {
             _ => false,
         };
         if is_refused {
-            Err(refuse(Refusal::NotPrimary, reason))
-        } else {
-            Ok(())
+            return Err(refuse(Refusal::NotPrimary, reason));
         }
+        Ok(())
     }
 
     /// The id of a session that this entry creates.

@@ -56,12 +56,11 @@ impl Quota {
                 .map_err(|error| error.to_string())?;
         }
         if self.client.as_ref().map_or(0, String::len) > CLIENT_BYTES_MAX {
-            Err(format!(
+            return Err(format!(
                 "the client id of a quota can have at most {CLIENT_BYTES_MAX} bytes"
-            ))
-        } else {
-            Ok(())
+            ));
         }
+        Ok(())
     }
 }
 

@@ -211,10 +211,9 @@ impl ApiKey {
             return Err(ApiKeyRefused::Revoked);
         }
         if self.expires_ms.is_some_and(|end| now_ms >= end) {
-            Err(ApiKeyRefused::Expired)
-        } else {
-            Ok(())
+            return Err(ApiKeyRefused::Expired);
         }
+        Ok(())
     }
 
     /// The secrets that are accepted at `now_ms`.

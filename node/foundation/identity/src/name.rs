@@ -112,11 +112,10 @@ impl FromStr for Subject {
             _ => return Err(invalid()),
         };
         // Exactly one text for each subject: `manager/+7` and `manager/07` are refused.
-        if subject.to_string() == text {
-            Ok(subject)
-        } else {
-            Err(invalid())
+        if subject.to_string() != text {
+            return Err(invalid());
         }
+        Ok(subject)
     }
 }
 
@@ -145,11 +144,10 @@ impl FromStr for Identity {
             cluster: ClusterId(cluster),
             subject: subject.parse()?,
         };
-        if identity.to_string() == text {
-            Ok(identity)
-        } else {
-            Err(invalid())
+        if identity.to_string() != text {
+            return Err(invalid());
         }
+        Ok(identity)
     }
 }
 

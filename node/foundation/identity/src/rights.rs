@@ -142,13 +142,12 @@ const RIGHTS: [(Right, &str); 7] = [
 
 /// Checks whether `grants` permit what is needed. The refusal names the missing right.
 pub fn check(grants: &Grants, needed: &Needed<'_>) -> Result<(), MissingRight> {
-    if grants.known.iter().any(|grant| grant.permits(needed)) {
-        Ok(())
-    } else {
-        Err(MissingRight {
+    if !grants.known.iter().any(|grant| grant.permits(needed)) {
+        return Err(MissingRight {
             missing: Grant::smallest_for(needed),
-        })
+        });
     }
+    Ok(())
 }
 
 /// The longest prefix that all keys from `from` up to, but not including, `to` have in common. A

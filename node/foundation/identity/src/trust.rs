@@ -208,11 +208,10 @@ impl TrustBundle {
     }
 
     pub fn check_cluster(&self, peer: &Peer) -> Result<(), Rejection> {
-        if peer.identity.cluster == self.cluster {
-            Ok(())
-        } else {
-            Err(Rejection::OtherCluster(peer.identity.cluster))
+        if peer.identity.cluster != self.cluster {
+            return Err(Rejection::OtherCluster(peer.identity.cluster));
         }
+        Ok(())
     }
 }
 

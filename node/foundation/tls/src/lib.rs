@@ -424,14 +424,13 @@ impl Expected {
             Expected::Worker(id) => *actual == Subject::Worker(id),
             Expected::AnyManager | Expected::Authority(_) => matches!(actual, Subject::Manager(_)),
         };
-        if is_expected {
-            Ok(peer)
-        } else {
-            Err(Rejection::Unexpected {
+        if !is_expected {
+            return Err(Rejection::Unexpected {
                 expected: self.to_string(),
                 actual: actual.clone(),
-            })
+            });
         }
+        Ok(peer)
     }
 }
 

@@ -82,10 +82,9 @@ impl ClientCertVerifier for ClientVerifier {
             .check(&self.trust, certificate, others, ms(now));
         let peer = checked.map_err(to_rustls)?;
         if (self.is_revoked)(&peer) {
-            Err(to_rustls(Rejection::Revoked))
-        } else {
-            Ok(ClientCertVerified::assertion())
+            return Err(to_rustls(Rejection::Revoked));
         }
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -124,10 +123,9 @@ impl ServerCertVerifier for ServerVerifier {
         let trust = self.trust.as_deref();
         let checked = self.expected.check(trust, certificate, others, ms(now));
         if (self.is_revoked)(&checked.map_err(to_rustls)?) {
-            Err(to_rustls(Rejection::Revoked))
-        } else {
-            Ok(ServerCertVerified::assertion())
+            return Err(to_rustls(Rejection::Revoked));
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

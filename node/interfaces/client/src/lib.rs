@@ -628,11 +628,10 @@ impl Client {
         let endpoint = bare_address(endpoint);
         let limit = request.timeout.unwrap_or(self.0.options.timeout);
         let raw = self.send_to(&endpoint, request, limit).await?;
-        if raw.status.is_success() {
-            Ok(raw)
-        } else {
-            Err(response_error(&endpoint, &raw, request.is_write()))
+        if !raw.status.is_success() {
+            return Err(response_error(&endpoint, &raw, request.is_write()));
         }
+        Ok(raw)
     }
 
     /// Calls an operation once, at `endpoint` only.

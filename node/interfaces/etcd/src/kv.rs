@@ -217,10 +217,9 @@ pub(crate) fn check_span(key: &Bytes, range_end: &Bytes, limits: &Limits) -> Res
         return Err(EMPTY_KEY);
     }
     if key.len().max(range_end.len()) > limits.key_bytes_max {
-        Err(REQUEST_TOO_LARGE)
-    } else {
-        Ok(())
+        return Err(REQUEST_TOO_LARGE);
     }
+    Ok(())
 }
 
 pub(crate) fn range_response(header: Option<ResponseHeader>, done: GetDone) -> RangeResponse {

@@ -129,11 +129,10 @@ impl Usage {
     /// Counts the read of a record. Fails if the reads of the entry exceed their budget: all
     /// managers wait for them.
     pub(super) fn charge_read(&mut self, bytes: usize) -> Result<(), Abort> {
-        if self.read_budget.charge_record(bytes) {
-            Ok(())
-        } else {
-            Err(super::txn::too_many_reads())
+        if !self.read_budget.charge_record(bytes) {
+            return Err(super::txn::too_many_reads());
         }
+        Ok(())
     }
 
     /// Adds `bytes` of records to the outcome, of one record or one read. Fails if the limit is

@@ -425,10 +425,9 @@ pub(super) fn check_span(key: &[u8], range_end: &[u8]) -> Result<(), &'static st
     }
     // The stores have their own limits, and one of them panics on longer keys.
     if key.len().max(range_end.len()) > KEY_BYTES_MAX {
-        Err("the key is too long")
-    } else {
-        Ok(())
+        return Err("the key is too long");
     }
+    Ok(())
 }
 
 /// Whether the state at `revision` can be read.

@@ -272,10 +272,9 @@ impl Layers {
     fn check_space(&self, bytes: usize) -> Result<(), Error> {
         let failed = |error: std::io::Error| Error::io("write to", &error);
         if disk_space(&self.path).map_err(failed)?.free < bytes as u64 {
-            Err(failed(std::io::ErrorKind::StorageFull.into()))
-        } else {
-            Ok(())
+            return Err(failed(std::io::ErrorKind::StorageFull.into()));
         }
+        Ok(())
     }
 
     /// Merges the tables that make reads slow, until none do.

@@ -69,11 +69,10 @@ fn check_keyspace(dir: &Path) -> Result<(), Error> {
         return Err(damaged(CURRENT));
     };
     let name = format!("v{}", u64::from_le_bytes(*number));
-    if xxh3_128(&read(&name)?) == u128::from_le_bytes(*checksum) {
-        Ok(())
-    } else {
-        Err(damaged(&name))
+    if xxh3_128(&read(&name)?) != u128::from_le_bytes(*checksum) {
+        return Err(damaged(&name));
     }
+    Ok(())
 }
 
 /// A store that cannot be read is unusable, except if memory or file descriptors ran out.

@@ -69,10 +69,9 @@ impl Limit {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if disk_space(&self.path)?.free < self.spare {
-            Err(io::ErrorKind::StorageFull.into())
-        } else {
-            Ok(())
+            return Err(io::ErrorKind::StorageFull.into());
         }
+        Ok(())
     }
 }
 

@@ -343,11 +343,10 @@ impl Client {
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
         let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
         // A service gets no requests under a certificate that it has no right to.
-        if route.certificate == self.certificate {
-            Ok(((service, route.target), class, route.feature.clone()))
-        } else {
-            Err(MISDIRECTED)
+        if route.certificate != self.certificate {
+            return Err(MISDIRECTED);
         }
+        Ok(((service, route.target), class, route.feature.clone()))
     }
 
     /// Sends a request until a task begins to respond. A request that a task may have received is

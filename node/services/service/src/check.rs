@@ -55,11 +55,10 @@ impl Spec {
         if self.labels.keys().any(String::is_empty) {
             faults.push("`labels` has an empty key: set it or remove the label".to_owned());
         }
-        if faults.is_empty() {
-            Ok(())
-        } else {
-            Err(faults)
+        if !faults.is_empty() {
+            return Err(faults);
         }
+        Ok(())
     }
 
     fn check_stack(&self, faults: &mut Vec<String>) {

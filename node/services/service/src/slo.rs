@@ -92,13 +92,12 @@ impl TryFrom<f64> for Objective {
 
     fn try_from(percent: f64) -> Result<Self, String> {
         let millionths = (percent * 1e4).round();
-        if (1.0..MILLION).contains(&millionths) {
-            Ok(Objective(millionths as u32))
-        } else {
-            Err(format!(
+        if !(1.0..MILLION).contains(&millionths) {
+            return Err(format!(
                 "the objective is {percent} percent: it must be from 0.0001 to 99.9999, such as 99.9"
-            ))
+            ));
         }
+        Ok(Objective(millionths as u32))
     }
 }
 

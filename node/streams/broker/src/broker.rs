@@ -231,11 +231,10 @@ impl ClusterBroker {
         let groups = &self.shared.groups;
         let confirmed = groups.wait_for_read(led.group, Consistency::Linearizable);
         confirmed.await.map_err(|_| otherwise)?;
-        if self.shared.leads(led.group) == Some(led.term) {
-            Ok(())
-        } else {
-            Err(otherwise)
+        if self.shared.leads(led.group) != Some(led.term) {
+            return Err(otherwise);
         }
+        Ok(())
     }
 }
 

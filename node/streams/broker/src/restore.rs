@@ -353,11 +353,10 @@ fn take_records(
         None => StreamLog::open(dir, options, start..start)?,
     };
     log.advance_start(start)?;
-    if (log.start(), log.end()) == (start, state.end) {
-        Ok(log)
-    } else {
-        Err("records are missing".into())
+    if (log.start(), log.end()) != (start, state.end) {
+        return Err("records are missing".into());
     }
+    Ok(log)
 }
 
 /// Whether one of the logs of `members` has every acknowledged entry. While replicas move, the

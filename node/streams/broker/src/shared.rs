@@ -88,11 +88,10 @@ impl Shared {
         let term = self.leads(group).ok_or(ErrorCode::NotLeaderOrFollower)?;
         // A new leader is not ready before its own first command.
         let is_ready = lock(&local.state).partition.leader_term == term.0;
-        if is_ready {
-            Ok(Led { group, term, local })
-        } else {
-            Err(ErrorCode::NotLeaderOrFollower)
+        if !is_ready {
+            return Err(ErrorCode::NotLeaderOrFollower);
         }
+        Ok(Led { group, term, local })
     }
 
     /// The partition of a topic, if this node leads it.

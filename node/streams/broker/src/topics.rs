@@ -145,13 +145,12 @@ impl ClusterBroker {
     /// Refuses to turn remote storage on if this manager has none.
     fn check_remote(&self, settings: &BTreeMap<String, String>) -> Result<(), Refusal> {
         if is_remote(settings) && !self.reads.has_remote() {
-            Err(Refusal {
+            return Err(Refusal {
                 code: ErrorCode::InvalidConfig,
                 message: format!("this manager has no remote storage: {NOT_CONFIGURED}"),
-            })
-        } else {
-            Ok(())
+            });
         }
+        Ok(())
     }
 
     /// Executes a command about topics, and waits until this node has applied it.

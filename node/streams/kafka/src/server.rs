@@ -405,10 +405,9 @@ impl Connection {
             return Ok(());
         };
         if self.context.caller(&self.session)?.is_checked() && first.is_unchecked {
-            Err("the cluster requires rights now".to_owned())
-        } else {
-            Ok(())
+            return Err("the cluster requires rights now".to_owned());
         }
+        Ok(())
     }
 
     /// Charges the next request to the quotas as soon as its header is here. So a request that has

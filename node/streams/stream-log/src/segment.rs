@@ -206,11 +206,10 @@ pub(crate) fn damaged(base: i64, position: u64, detail: impl ToString) -> Error 
 
 /// Compares the checksum of all bytes of the segment `base` with the one in its index.
 pub(crate) fn compare_checksums(base: i64, found: u32, expected: u32) -> Result<(), Error> {
-    if found == expected {
-        Ok(())
-    } else {
-        Err(damaged(base, 0, "the checksum of the segment is wrong"))
+    if found != expected {
+        return Err(damaged(base, 0, "the checksum of the segment is wrong"));
     }
+    Ok(())
 }
 
 /// The index of a segment as of its last sync; `None` if it is missing or damaged.

@@ -263,10 +263,9 @@ impl Groups {
         let groups = self.groups.iter();
         let held: usize = groups.map(|(name, group)| name.len() + group.bytes()).sum();
         if held - before + added.iter().sum::<usize>() > self.options.bytes_max {
-            Err(ErrorCode::CoordinatorNotAvailable)
-        } else {
-            Ok(())
+            return Err(ErrorCode::CoordinatorNotAvailable);
         }
+        Ok(())
     }
 
     fn forget_if_unused(&mut self, name: &str) {

@@ -93,13 +93,12 @@ impl Control {
 /// The state hash is updated with each entry. This computes it from what is stored.
 fn check_records(view: &dyn View) -> Result<(), base::view::Error> {
     let expected = base::view::applied(view)?.map_or(0, |applied| applied.state_hash);
-    if base::view::full_hash(view)? == expected {
-        Ok(())
-    } else {
-        Err(base::view::Error::corrupt(
+    if base::view::full_hash(view)? != expected {
+        return Err(base::view::Error::corrupt(
             "the records do not match the state hash",
-        ))
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]

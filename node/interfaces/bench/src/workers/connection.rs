@@ -55,11 +55,10 @@ impl ManagerConnection {
         let connection = pool.connection(manager, dialer.timeout, open).await?;
         let sending = pool.exchange(manager, connection, request, dialer.timeout + more, false);
         let raw = sending.await?;
-        if raw.status.is_success() {
-            Ok(raw.body)
-        } else {
-            Err(response_error(manager, &raw, false))
+        if !raw.status.is_success() {
+            return Err(response_error(manager, &raw, false));
         }
+        Ok(raw.body)
     }
 }
 

@@ -50,10 +50,9 @@ pub(crate) fn of_file(file: Option<String>, context: &Context) -> Result<BaseCon
     let loaded = load(&sources(&settings, context)?).map_err(|found| invalid_config(&found))?;
     let found = loaded.config.validate();
     if found.iter().any(|finding| finding.level == Level::Error) {
-        Err(invalid_config(&found))
-    } else {
-        Ok(loaded.config)
+        return Err(invalid_config(&found));
     }
+    Ok(loaded.config)
 }
 
 /// The join token: from the setting, the file or the environment. None if the node is a founding

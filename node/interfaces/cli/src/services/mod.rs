@@ -239,13 +239,12 @@ fn select_service(specs: &mut Vec<Spec>, name: &str) -> Result<(), Error> {
     let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
     specs.retain(|spec| spec.name == name);
     if specs.is_empty() {
-        Err(Error::usage(
+        return Err(Error::usage(
             format!("the file has no service named {name}"),
             format!("its services are {}", names.join(", ")),
-        ))
-    } else {
-        Ok(())
+        ));
     }
+    Ok(())
 }
 
 async fn update(

@@ -65,10 +65,9 @@ impl Batch<'_, '_> {
     pub fn check_installed(&self) -> Result<(), Abort> {
         let message = "this site is installing a full copy: try again in a moment";
         if self.meta.phase().is_installing() {
-            Err(refuse(Refusal::Conflict, message))
-        } else {
-            Ok(())
+            return Err(refuse(Refusal::Conflict, message));
         }
+        Ok(())
     }
 
     pub(super) fn site_meta(&mut self) -> &mut SiteMeta {

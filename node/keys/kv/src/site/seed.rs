@@ -28,10 +28,9 @@ impl Batch<'_, '_> {
     pub fn check_no_seed(&self, time_ms: u64) -> Result<(), Abort> {
         let until_ms = self.meta.site.as_ref().map_or(0, |site| site.seed_until_ms);
         if is_seeding(until_ms, time_ms) {
-            Err(refuse(Refusal::Conflict, "`site seed` is in progress"))
-        } else {
-            Ok(())
+            return Err(refuse(Refusal::Conflict, "`site seed` is in progress"));
         }
+        Ok(())
     }
 
     pub fn start_seed(&mut self, time_ms: u64, revision: u64) -> Result<(), Abort> {

@@ -370,14 +370,13 @@ fn existing_pair<'a>(primary: &'a Member, standby: &Member) -> Result<Option<&'a
             hint,
         ));
     }
-    if role.is_active() {
-        Ok(Some(site))
-    } else {
-        Err(Error::local(
+    if !role.is_active() {
+        return Err(Error::local(
             format!("site {name} is {role}, not the primary"),
             "change the roles with `seaworthy site failover`",
-        ))
+        ));
     }
+    Ok(Some(site))
 }
 
 /// Reads the site until it is as wanted or the time is over, and returns the last state.

@@ -369,11 +369,10 @@ pub fn load(path: &Path, store: &Store) -> Result<Meta, Error> {
             Meta::new(header, meta.trailer(), meta.bytes) == meta
                 && applied.state_hash == meta.state_hash
         });
-    if fits {
-        Ok(meta)
-    } else {
-        Err(Error::invalid(path, "its header does not match its state"))
+    if !fits {
+        return Err(Error::invalid(path, "its header does not match its state"));
     }
+    Ok(meta)
 }
 
 /// Reads header and trailer without reading the records. Enough to choose a file; call [`verify`]

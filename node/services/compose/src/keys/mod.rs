@@ -100,15 +100,14 @@ pub(crate) fn read(
         let fault = format!("{name}: the file has no services");
         report.errors.push(fault);
     }
-    if report.errors.is_empty() {
-        Ok(ParsedFile {
-            specs,
-            notes: report.notes,
-            stack: report.stack,
-        })
-    } else {
-        Err(report.errors)
+    if !report.errors.is_empty() {
+        return Err(report.errors);
     }
+    Ok(ParsedFile {
+        specs,
+        notes: report.notes,
+        stack: report.stack,
+    })
 }
 
 /// An empty stack, with its name from the same sources as in Compose.

@@ -214,12 +214,11 @@ impl Bundle<'_> {
             _ => [command, args].concat(),
         };
         if argv.is_empty() {
-            Err(permanent_error(
+            return Err(permanent_error(
                 "the image has no command: set one in the service",
-            ))
-        } else {
-            Ok(argv)
+            ));
         }
+        Ok(argv)
     }
 
     /// Environment variables as `NAME=value`. Later ones win: the image's, ours, the service's, the

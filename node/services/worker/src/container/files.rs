@@ -33,12 +33,11 @@ pub(super) fn read(file: &Path, what: &str) -> Result<Vec<u8>, ExecutorError> {
     let read = open.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| disk_error("read", file, &error))?;
     if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-        Err(permanent_error(format!(
+        return Err(permanent_error(format!(
             "{what} is longer than {DOCUMENT_BYTES_MAX} bytes"
-        )))
-    } else {
-        Ok(bytes)
+        )));
     }
+    Ok(bytes)
 }
 
 /// Verifies size and digest of a blob in a layout.

@@ -127,13 +127,12 @@ impl Digest {
 
     /// Returns an error unless `found`, the digest of `what`, is equal.
     pub(super) fn expect(&self, found: &Digest, what: &str) -> Result<(), ExecutorError> {
-        if self == found {
-            Ok(())
-        } else {
-            Err(super::temporary_error(format!(
+        if self != found {
+            return Err(super::temporary_error(format!(
                 "{what} is damaged or forged: its digest is {found}, expected {self}"
-            )))
+            )));
         }
+        Ok(())
     }
 }
 

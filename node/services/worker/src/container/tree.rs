@@ -281,10 +281,9 @@ impl Dir {
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut io::Read::take(file, most + 1), &mut bytes)?;
         if bytes.len() as u64 > most {
-            Err(invalid("the file is too long"))
-        } else {
-            Ok(bytes)
+            return Err(invalid("the file is too long"));
         }
+        Ok(bytes)
     }
 }
 

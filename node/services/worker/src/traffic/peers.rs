@@ -158,11 +158,10 @@ impl Asker {
         let body = body.await.map_err(|error| error.to_string())?.to_bytes();
         let answer: Serving = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         let (cluster, _) = self.catalog.borrow().identity();
-        if (answer.cluster, answer.worker) == (cluster, worker) {
-            Ok(answer)
-        } else {
-            Err(format!("another worker has the address {address}"))
+        if (answer.cluster, answer.worker) != (cluster, worker) {
+            return Err(format!("another worker has the address {address}"));
         }
+        Ok(answer)
     }
 
     fn publish(&self, down: BTreeSet<TaskId>) {

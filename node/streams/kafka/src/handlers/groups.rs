@@ -268,11 +268,10 @@ fn check_commit(partitions: i32, commit: &CommitPartition) -> Result<(), ErrorCo
     if metadata.is_some_and(|text| text.len() > METADATA_BYTES_MAX) {
         return Err(ErrorCode::OffsetMetadataTooLarge);
     }
-    if (0..partitions).contains(&commit.partition_index) {
-        Ok(())
-    } else {
-        Err(ErrorCode::UnknownTopicOrPartition)
+    if !(0..partitions).contains(&commit.partition_index) {
+        return Err(ErrorCode::UnknownTopicOrPartition);
     }
+    Ok(())
 }
 
 pub(crate) async fn committed(
@@ -336,10 +335,9 @@ struct GroupOffsets {
 impl GroupOffsets {
     fn get(&self, place: &TopicPartition) -> Result<Option<&Committed>, ErrorCode> {
         if self.unstable.contains(place) {
-            Err(ErrorCode::UnstableOffsetCommit)
-        } else {
-            Ok(self.committed.get(place))
+            return Err(ErrorCode::UnstableOffsetCommit);
         }
+        Ok(self.committed.get(place))
     }
 }
 
