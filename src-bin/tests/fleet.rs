@@ -363,7 +363,12 @@ fn silent_worker_is_replaced_and_returns(fleet: &mut Fleet) {
     });
     let down = began.elapsed();
     fleet.within(SOON, "its tasks run elsewhere", || {
-        fleet.service()["running_tasks"] == COPIES
+        // Until the next pass of the scheduler, the service still counts those of w1.
+        let tasks = fleet.tasks().into_values();
+        tasks
+            .filter(|(state, node)| state == "running" && node != "w1")
+            .count()
+            == COPIES
     });
     let elsewhere = began.elapsed();
     println!(

@@ -15,9 +15,9 @@ use tracing_subscriber::{EnvFilter, Layer, fmt};
 const QUIET: &str = "fjall=warn,lsm_tree=warn";
 
 /// The crates of the node that write log messages. In a filter, `node` stands for all of them.
-const NODE_CRATES: [&str; 13] = [
-    "api", "bridge", "broker", "etcd", "handle", "kafka", "manager", "proxy", "replica", "rt",
-    "secrets", "site", "worker",
+const NODE_CRATES: [&str; 15] = [
+    "api", "bridge", "broker", "control", "etcd", "handle", "host", "kafka", "manager", "proxy",
+    "restore", "rt", "secrets", "site", "worker",
 ];
 
 /// Starts logging. Call it once per process. `recent` gets no debug messages: those of libraries
@@ -98,8 +98,16 @@ mod tests {
     fn all_crates_with_log_messages_are_listed() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node");
         let mut logging = Vec::new();
-        for entry in std::fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
+        let folders = |parent: &Path| {
+            let entries = std::fs::read_dir(parent).unwrap();
+            entries.map(|entry| entry.unwrap().path())
+        };
+        let areas = Vec::from_iter(folders(&folder).filter(|area| area.is_dir()));
+        for path in areas
+            .iter()
+            .flat_map(|area| folders(area))
+            .chain(areas.clone())
+        {
             let manifest = std::fs::read_to_string(path.join("Cargo.toml")).unwrap_or_default();
             if manifest.contains("\ntracing.workspace") {
                 logging.push(path.file_name().unwrap().to_string_lossy().into_owned());
