@@ -148,7 +148,11 @@ pub fn missing_evidence(path: &str, text: &str, tree: &Tree) -> Vec<Finding> {
     };
     let is_there = |name: &str| {
         if name.contains('_') {
-            is_mentioned(&[format!("fn {name}("), format!("\"{name}: ")])
+            is_mentioned(&[
+                format!("fn {name}("),
+                format!("\"{name}: "),
+                format!("\"{name}\","),
+            ])
         } else {
             tree.contains_key(&format!("scenarios/files/{name}.toml"))
                 || is_mentioned(&[format!("name: \"{name}\"")])

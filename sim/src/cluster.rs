@@ -728,16 +728,9 @@ async fn run_manager(
             tell(&running);
             set_shared(&handle, Some(running.handle.clone()));
             let ended = running.ended().await;
-            let word = if ended.poisoned {
-                "exit code 1"
-            } else {
-                "exit code 0"
-            };
-            recorder.log(
-                &name,
-                Level::Story,
-                format!("exited ({word}): {}", ended.reason),
-            );
+            let code = u8::from(ended.poisoned);
+            let story = format!("exited (exit code {code}): {}", ended.reason);
+            recorder.log(&name, Level::Story, story);
             set_shared(&handle, None);
             recorder.state_changed(&name, State::Down);
             set_shared(&exited, Some(ended));
@@ -746,13 +739,8 @@ async fn run_manager(
             recorder.log(&name, Level::Story, format!("cannot start: {error}"));
             recorder.state_changed(&name, State::Down);
             let reason = error.to_string();
-            set_shared(
-                &exited,
-                Some(host::Ended {
-                    reason,
-                    poisoned: true,
-                }),
-            );
+            let poisoned = true;
+            set_shared(&exited, Some(host::Ended { reason, poisoned }));
         }
     }
 }

@@ -190,7 +190,7 @@ pub enum Role {
     Worker,
 }
 
-/// What an operation needs besides its role. Checked in `api/src/access.rs`.
+/// What an operation needs besides its role. Checked in `api/src/access`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExtraRight {
     /// The rights for what the tasks of the specification in the body get, such as

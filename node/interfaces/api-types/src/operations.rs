@@ -12,7 +12,7 @@
 //! ```
 //!
 //! [`Class`] adds the parameters and errors that all operations of a kind share. The server's
-//! handler of each operation is in `api/src/handlers.rs`.
+//! handler of each operation is in `api/src/server/handlers.rs`.
 //!
 //! `Read(Service)` means that the role is needed only for the services in the request: those that a
 //! parameter names (`SERVICE`, `NAME_PREFIX`, ...), or the field `name` of the body. Without a kind

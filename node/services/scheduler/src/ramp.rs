@@ -2,7 +2,7 @@
 //! gradual resume.
 //!
 //! The scheduler starts the tasks of a step and begins its hold. It sees no calls: the leader
-//! watches the hold (`api/src/ramps.rs`), and ends it with a command.
+//! watches the hold (`manager::calls`), and ends it with a command.
 
 use super::model::Service;
 use serde::{Deserialize, Serialize};

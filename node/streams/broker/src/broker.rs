@@ -10,6 +10,7 @@ use crate::key_check::KeyCheck;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
+use crate::options::Options;
 use crate::reads::Reads;
 use crate::reconcile::Reconciler;
 use crate::scrub::Scrubber;
@@ -25,7 +26,6 @@ use kafka::broker::*;
 use kafka::verify::ReplicaDigest;
 use rand_core::RngCore;
 use rt::net::BoxFuture;
-use rt::objects::Objects;
 use rt::{Env, TaskGroup};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,40 +45,6 @@ use topics::Command;
 
 /// Ids of idempotent producers that a broker reserves at once.
 const PRODUCER_IDS: u32 = 1_000;
-
-#[derive(Clone)]
-pub struct Options {
-    /// The address that clients are told to use, `host:port`.
-    pub address: String,
-    /// The same for the clients of named listeners, by name.
-    pub listeners: BTreeMap<String, String>,
-    /// The failure domain of this broker.
-    pub zone: Option<String>,
-    /// Partitions of a topic that names no number.
-    pub partitions: usize,
-    /// Whether a client that asks for an unknown topic creates it.
-    pub create_on_demand: bool,
-    pub groups: stream::group::Options,
-    /// The remote storage of topics.
-    pub remote: Option<Objects>,
-    /// Quota for the files of all partitions on this node.
-    pub bytes_max: Option<u64>,
-}
-
-impl Options {
-    pub fn new(address: String, remote: Option<Objects>) -> Self {
-        Options {
-            address,
-            listeners: BTreeMap::new(),
-            zone: None,
-            partitions: 1,
-            create_on_demand: true,
-            groups: stream::group::Options::default(),
-            remote,
-            bytes_max: None,
-        }
-    }
-}
 
 /// The streams of a cluster, as one of its managers serves them.
 pub struct ClusterBroker {

@@ -43,6 +43,7 @@ mod machine;
 mod markers;
 mod moves;
 mod no_listener;
+mod options;
 mod reads;
 mod reconcile;
 mod remote;
@@ -58,5 +59,6 @@ mod topics;
 mod transactions;
 mod verify;
 
-pub use broker::{ClusterBroker, Options};
+pub use broker::ClusterBroker;
 pub use no_listener::run_without_listener;
+pub use options::Options;

@@ -2,7 +2,7 @@
 //! it works, and reports recovery time and loss.
 
 use crate::drill_copy::{self, CopyDir};
-use crate::restore::{Stdout, env};
+use crate::restore_env::{Stdout, env};
 use crate::start::start;
 use backup::fetched::FetchedBackup;
 use base::knobs::Knobs;

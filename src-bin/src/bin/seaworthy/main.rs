@@ -3,7 +3,7 @@
 //!
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
-//! cluster; [`start`], the start of a node; [`restore`] and [`drill`], new clusters from backups;
+//! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`logs`]; [`profiles`]; [`wal`].
 //! Every command that a scenario can run is in the crate `cli`.
 #![expect(
@@ -19,7 +19,7 @@ mod init;
 mod logs;
 mod profiles;
 mod restart;
-mod restore;
+mod restore_env;
 mod server;
 mod site_drill;
 mod start;
@@ -251,11 +251,11 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             output,
         } => {
             cli::backups::restore::run(
-                restore::env()?,
+                restore_env::env()?,
                 *config,
                 backup,
                 adopt_workers,
-                restore::Stdout(output),
+                restore_env::Stdout(output),
             )
             .await
         }
@@ -271,10 +271,10 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             output,
         } => {
             cli::backups::restore::recover(
-                restore::env()?,
+                restore_env::env()?,
                 *config,
                 options,
-                restore::Stdout(output),
+                restore_env::Stdout(output),
             )
             .await
         }

@@ -6,7 +6,7 @@
 
 use crate::drill::{WRITE_TIMEOUT, check};
 use crate::drill_copy::{self, CopyDir};
-use crate::restore::env;
+use crate::restore_env::env;
 use crate::start::{Running, start};
 use base::knobs::Knobs;
 use cli::backups::restore::failed;
