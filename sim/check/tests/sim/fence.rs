@@ -101,7 +101,8 @@ fn run_the_escapes() {
         plan: None,
     });
     run_all_with(jobs, 1, escape, |_, report| {
-        println!("seed {}: {:?}", report.seed, report.failures);
+        let texts = report.failures.iter().map(|failure| &failure.text);
+        println!("seed {}: {:?}", report.seed, Vec::from_iter(texts));
     });
 }
 

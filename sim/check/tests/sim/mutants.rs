@@ -128,7 +128,7 @@ fn names_have_no_lines_and_differ() {
         named("node/replication/wal/src/lib.rs:7:9: replace < with > in open"),
     ];
     name_without_lines(&mut mutants);
-    let name = "wal/src/lib.rs: replace < with > in open";
+    let name = "replication/wal/src/lib.rs: replace < with > in open";
     assert_eq!(
         mutants.map(|mutant| mutant.name),
         [name, &format!("{name} (2)")]
