@@ -8,17 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Sets whether requests need rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(example = AuthRequest::example())]
+#[schemars(example = AuthRequest { mode: AuthMode::Warn })]
 pub struct AuthRequest {
     pub mode: AuthMode,
-}
-
-impl AuthRequest {
-    fn example() -> Self {
-        AuthRequest {
-            mode: AuthMode::Warn,
-        }
-    }
 }
 
 /// Whether requests need rights.

@@ -98,18 +98,10 @@ pub struct BackupLogPart {
 /// Sets the recovery key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(example = RecoveryKeyRequest::example())]
+#[schemars(example = RecoveryKeyRequest { public_key: "5e".repeat(32) })]
 pub struct RecoveryKeyRequest {
     /// Public part of the key, 64 hex digits. The private part stays with the operator.
     pub public_key: String,
-}
-
-impl RecoveryKeyRequest {
-    fn example() -> Self {
-        RecoveryKeyRequest {
-            public_key: "5e".repeat(32),
-        }
-    }
 }
 
 /// The settings of backups.

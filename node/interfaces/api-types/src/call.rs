@@ -3,8 +3,18 @@
 use crate::operation::{Operation, Request, Route};
 use crate::params::{Param, ParamLocation, ParamValue};
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::fmt::Write as _;
 use std::marker::PhantomData;
+
+/// Everything except letters, digits and `-._~/`.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/');
+const ESCAPED_IN_SEGMENT: &AsciiSet = &ESCAPED.add(b'/');
 
 /// A request of the operation `O`.
 pub struct Call<O> {
@@ -101,37 +111,21 @@ impl CallParts {
     /// Replaces `{name}` or `{*name}` in the path.
     fn fill(&mut self, name: &str, value: &[u8]) {
         let (rest, segment) = (format!("{{*{name}}}"), format!("{{{name}}}"));
-        let (part, slashes) = if self.target.contains(&rest) {
-            (rest, true)
+        let (part, escaped) = if self.target.contains(&rest) {
+            (rest, ESCAPED)
         } else {
-            (segment, false)
+            (segment, ESCAPED_IN_SEGMENT)
         };
-        self.target = self
-            .target
-            .replacen(&part, &percent_encode(value, slashes), 1);
+        let value = percent_encode(value, escaped).to_string();
+        self.target = self.target.replacen(&part, &value, 1);
     }
 
     /// Adds a parameter to the query.
     pub fn add_query(&mut self, name: &str, value: &[u8]) {
         let joint = if self.target.contains('?') { '&' } else { '?' };
-        let value = percent_encode(value, true);
+        let value = percent_encode(value, ESCAPED);
         write!(self.target, "{joint}{name}={value}").expect("writing into a string");
     }
-}
-
-/// Encodes everything except letters, digits, `-._~` and, if `slashes`, slashes.
-fn percent_encode(bytes: &[u8], slashes: bool) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for byte in bytes {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                text.push(char::from(*byte));
-            }
-            b'/' if slashes => text.push('/'),
-            other => write!(text, "%{other:02X}").expect("writing into a string"),
-        }
-    }
-    text
 }
 
 #[cfg(test)]

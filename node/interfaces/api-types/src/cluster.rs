@@ -175,10 +175,10 @@ pub struct HealthAnswer {
     /// The disk with the data directory. Absent until it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskSpace>,
+    /// Whether the node knows that it was removed from the cluster. Absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_removed: bool,
 }
-
-/// The message in the health response of a manager that knows of its removal.
-pub const REMOVED: &str = "removed from the cluster";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskSpace {

@@ -28,7 +28,7 @@ pub struct WriteHeader {
     pub replayed: bool,
     /// True if the session did not store the whole response: previous values and read results are
     /// missing.
-    #[serde(default, skip_serializing_if = "is_off")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
 }
 
@@ -42,8 +42,4 @@ pub struct ReadHeader {
     /// Upper bound of the data's age, milliseconds. Absent for linearizable reads and if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
-}
-
-pub(crate) fn is_off(switch: &bool) -> bool {
-    !switch
 }

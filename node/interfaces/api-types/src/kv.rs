@@ -1,6 +1,6 @@
 //! Keys, leases and client sessions.
 
-use crate::header::{ReadHeader, WriteHeader, is_off};
+use crate::header::{ReadHeader, WriteHeader};
 use crate::text::from_text;
 use base::error::{Code, Error};
 use base::types::{LeaseId, Revision, SessionId};
@@ -84,7 +84,7 @@ pub struct DeleteResult {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prev: Vec<Record>,
     /// True if `limit` left some keys of the range.
-    #[serde(default, skip_serializing_if = "is_off")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub more: bool,
 }
 

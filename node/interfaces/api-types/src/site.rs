@@ -1,7 +1,7 @@
 //! Sites: pairing and failover, and what a standby reads from the primary.
 
 use crate::header::ReadHeader;
-use crate::site_topics::SiteTopicsInfo;
+use crate::site_topics::{SiteTopicsInfo, decode_data};
 use base::error::Error;
 use base::types::ClusterId;
 use base64::Engine as _;
@@ -229,7 +229,7 @@ pub struct SiteFeedAnswer {
 
 impl SiteFeedAnswer {
     pub fn into_data(self) -> Result<Bytes, Error> {
-        crate::text::from_text("data", None, Some(self.data_base64)).map(Option::unwrap_or_default)
+        decode_data(self.data_base64)
     }
 }
 

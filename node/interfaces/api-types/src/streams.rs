@@ -1,6 +1,6 @@
 //! Topics, their records, and consumer groups.
 
-use crate::header::{ReadHeader, is_off};
+use crate::header::ReadHeader;
 use crate::text::{from_text, to_text};
 use base::error::{Error, Leader};
 use base::types::NodeId;
@@ -406,7 +406,7 @@ pub struct ResetRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub partitions: Vec<u32>,
     /// Only return what would change.
-    #[serde(default, skip_serializing_if = "is_off")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
 }
 
