@@ -193,8 +193,3 @@ pub fn serve(
     }
     tasks.spawn(server::accept(api, tasks.clone(), listener));
 }
-
-/// The OpenAPI document, for documentation and tests.
-pub fn openapi() -> serde_json::Value {
-    server::openapi::document()
-}

@@ -26,7 +26,7 @@ use kv::command::{
 use rt::{Env, Rngs, Stream, TaskGroup};
 use secrets::seal::DataKey;
 use state::command::{
-    Command, Done, FleetCommand, FleetDone, LevelDone, Nothing, Op, Outcome, SessionDone,
+    ClusterDone, ClusterOp, Command, Done, LevelDone, Nothing, Op, Outcome, SessionDone,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -571,13 +571,13 @@ impl FakeReplica {
                 before: 1,
                 level: 2,
             }),
-            Op::Fleet(command) => self.command(&command),
+            Op::Cluster(command) => self.command(&command),
             _ => Done::Nothing(Nothing {}),
         };
         self.outcome(done)
     }
 
-    fn command(&mut self, command: &FleetCommand) -> Done {
+    fn command(&mut self, command: &ClusterOp) -> Done {
         let at = EntryContext {
             index: self.index,
             term: Term(2),
@@ -590,7 +590,7 @@ impl FakeReplica {
         );
         self.audit_writes += u64::from(is_audit);
         match self.cluster.apply_for(&self.user, &command, at) {
-            Ok(done) => Done::Fleet(FleetDone {
+            Ok(done) => Done::Cluster(ClusterDone {
                 json: serde_json::to_vec(&done).unwrap().into(),
             }),
             Err(refused) => Done::Refused(Refused {

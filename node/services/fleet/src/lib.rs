@@ -7,13 +7,16 @@
 //!
 //! Reading order: [`command`]; `apply`; `records`, with `sizes`; [`secret`], sealed values;
 //! [`switches`], what operators have switched off; [`pulls`], images for a standby site;
-//! [`recent`], what the last commands have touched.
+//! [`recent`], what the last commands have touched; [`counts`] and [`explain`], the state of a
+//! service for people.
 //!
 //! No code here uses a clock, a disk or the network. `docs/use/orchestration.md` is the
 //! contract.
 
 mod apply;
 pub mod command;
+pub mod counts;
+pub mod explain;
 pub mod pulls;
 pub mod recent;
 mod records;

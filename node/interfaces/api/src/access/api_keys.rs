@@ -4,10 +4,7 @@
 use crate::access::{caller_grants, forbidden, handle_for};
 use crate::keys::responses::write_header;
 use crate::server::lists::page;
-use crate::server::reply::{Reply, reply};
-use crate::server::request::{ApiRequest, invalid};
-use crate::services::{commit, not_found, read};
-use crate::workers::nodes::commit_command;
+use crate::server::request::{ApiRequest, invalid, not_found};
 use access::{AuthMode, Command};
 use api_types::access::{
     ApiKeyCreated, ApiKeyInfo, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, KeysRequest,
@@ -17,7 +14,6 @@ use api_types::header::WriteHeader;
 use api_types::params::API_KEY;
 use base::error::{Code, Error};
 use base::sync::lock;
-use base::types::Consistency;
 use identity::api_key::{ApiKey, ApiKeyText};
 use identity::{Grants, MissingRight, UserName};
 use rand_chacha::ChaCha8Rng;
@@ -26,11 +22,11 @@ use std::time::Duration;
 /// Default time for which the old secret of a rotated key is accepted, milliseconds: one hour.
 const OVERLAP_MS: u64 = 3_600_000;
 
-pub(crate) async fn show_auth(call: ApiRequest) -> Result<Reply<AuthAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn show_auth(call: ApiRequest) -> Result<AuthAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let authority = cluster.access.usable_authority();
     let handle = &call.api.handle;
-    reply(AuthAnswer {
+    Ok(AuthAnswer {
         mode: handle.auth_mode(),
         authority: authority.map(|authority| authority.root.fingerprint().to_string()),
         certificate: handle.trust().map(|trust| trust.roots_to_pem()),
@@ -39,27 +35,21 @@ pub(crate) async fn show_auth(call: ApiRequest) -> Result<Reply<AuthAnswer>, Err
     })
 }
 
-pub(crate) async fn set_auth(
-    call: ApiRequest,
-    body: AuthRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn set_auth(call: ApiRequest, body: AuthRequest) -> Result<WriteHeader, Error> {
     if body.mode == AuthMode::Required {
         check_nodes_are_ready(&call).await?;
     }
-    commit_command(&call, Command::AuthModeSet { mode: body.mode }).await
+    call.commit(Command::AuthModeSet { mode: body.mode }).await
 }
 
 /// Replaces the data key and the authority, or ends the acceptance of the previous authority.
-pub(crate) async fn rotate_keys(
-    call: ApiRequest,
-    body: KeysRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn rotate_keys(call: ApiRequest, body: KeysRequest) -> Result<WriteHeader, Error> {
     if body.finish {
         check_managers_are_ready(&call).await?;
-        return commit_command(&call, Command::AuthorityRetire).await;
+        return call.commit(Command::AuthorityRetire).await;
     }
     let outcome = handle_for(&call).rotate_keys(call.timeout()).await?;
-    reply(write_header(&outcome))
+    Ok(write_header(&outcome))
 }
 
 /// Refuses to end the acceptance of the previous authority while a manager needs it. Such managers
@@ -77,14 +67,9 @@ async fn check_managers_are_ready(call: &ApiRequest) -> Result<(), Error> {
 /// Refuses to require certificates while a node has none: it would lose its place in the cluster,
 /// and its tasks.
 async fn check_nodes_are_ready(call: &ApiRequest) -> Result<(), Error> {
-    let handle = &call.api.handle;
-    let (cluster, _) = handle
-        .read_cluster(Consistency::Linearizable, call.timeout())
-        .await?;
-    if !cluster
-        .access
-        .has_administrator(None, call.api.clock.wall_ms())
-    {
+    let (handle, cluster) = (&call.api.handle, call.newest_cluster().await?);
+    let now_ms = call.api.clock.wall_ms();
+    if !cluster.access.has_administrator(None, now_ms) {
         let message = "nobody could administer the cluster";
         let hint = "first create an API key with all rights that does not expire: seaworthy key create NAME --all";
         return Err(Error::new(Code::Conflict, message).hint(hint));
@@ -106,10 +91,7 @@ fn refuse_if_any(nodes: &[String], problem: &str, hint: &str) -> Result<(), Erro
     Err(Error::new(Code::Conflict, message).hint(hint))
 }
 
-pub(crate) async fn create(
-    call: ApiRequest,
-    body: ApiKeyRequest,
-) -> Result<Reply<ApiKeyCreated>, Error> {
+pub(crate) async fn create(call: ApiRequest, body: ApiKeyRequest) -> Result<ApiKeyCreated, Error> {
     let user = body.user.parse::<UserName>();
     let user = user.map_err(|error| invalid(error.to_string()))?;
     let grants = Grants::parse(body.grants.iter().map(String::as_str));
@@ -121,8 +103,8 @@ pub(crate) async fn create(
         ApiKey::create(user, grants, &creator, expires_ms, now_ms, rng)
     })?;
     let (id, user) = (key.id.clone(), key.user.to_string());
-    let (_, place) = commit(&call, &Command::ApiKeyCreate { key }).await?;
-    reply(ApiKeyCreated {
+    let place = call.commit(Command::ApiKeyCreate { key }).await?;
+    Ok(ApiKeyCreated {
         place,
         id,
         user,
@@ -131,15 +113,9 @@ pub(crate) async fn create(
     })
 }
 
-pub(crate) async fn rotate(
-    call: ApiRequest,
-    body: RotateRequest,
-) -> Result<Reply<ApiKeyCreated>, Error> {
+pub(crate) async fn rotate(call: ApiRequest, body: RotateRequest) -> Result<ApiKeyCreated, Error> {
     let id = call.required(&API_KEY);
-    let handle = &call.api.handle;
-    let (cluster, _) = handle
-        .read_cluster(Consistency::Linearizable, call.timeout())
-        .await?;
+    let cluster = call.newest_cluster().await?;
     let ids = || cluster.access.api_keys.keys().map(String::as_str);
     let known = cluster.access.api_keys.get(&id);
     let known = known.ok_or_else(|| not_found("API key", &id, ids()))?;
@@ -152,8 +128,8 @@ pub(crate) async fn rotate(
         secret: rotated.secret,
         overlap_ms,
     };
-    let (_, place) = commit(&call, &command).await?;
-    reply(ApiKeyCreated {
+    let place = call.commit(command).await?;
+    Ok(ApiKeyCreated {
         place,
         id,
         user: rotated.user.to_string(),
@@ -177,11 +153,11 @@ fn generate(
     make(&mut rng).map_err(|missing| forbidden(&missing))
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ApiKeysAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn list(call: ApiRequest) -> Result<ApiKeysAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let keys = cluster.access.api_keys.iter();
     let (keys, next_page) = page(&call, keys.map(|(id, key)| (id.clone(), key_info(key))))?;
-    reply(ApiKeysAnswer {
+    Ok(ApiKeysAnswer {
         keys,
         next_page,
         fresh,
@@ -199,7 +175,7 @@ fn key_info(key: &ApiKey) -> ApiKeyInfo {
     }
 }
 
-pub(crate) async fn revoke(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn revoke(call: ApiRequest) -> Result<WriteHeader, Error> {
     let id = call.required(&API_KEY);
-    commit_command(&call, Command::ApiKeyRevoke { id }).await
+    call.commit(Command::ApiKeyRevoke { id }).await
 }

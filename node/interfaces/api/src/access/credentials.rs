@@ -5,7 +5,6 @@
 
 use crate::access::caller::{Credential, identify};
 use crate::access::{audit, caller};
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::access::{
     CertificateIssued, CertificateRequest, SignedTokenIssued, SignedTokenRequest,
@@ -35,19 +34,16 @@ struct Terms {
 pub(crate) async fn token(
     call: ApiRequest,
     body: SignedTokenRequest,
-) -> Result<Reply<SignedTokenIssued>, Error> {
-    let terms = Terms::of(
-        &call,
-        lifetime(
-            body.ttl_ms,
-            signed_token::LIFETIME,
-            signed_token::LIFETIME_MAX,
-        )?,
-    )
-    .await?;
+) -> Result<SignedTokenIssued, Error> {
+    let lifetime = lifetime(
+        body.ttl_ms,
+        signed_token::LIFETIME,
+        signed_token::LIFETIME_MAX,
+    )?;
+    let terms = Terms::of(&call, lifetime).await?;
     let token = terms.sign(&call).await?;
     terms.record(&call, "access.token_issued", "token");
-    reply(SignedTokenIssued {
+    Ok(SignedTokenIssued {
         token: token.to_string(),
         key_id: terms.secret.key_id().to_owned(),
         user: terms.user.to_string(),
@@ -58,21 +54,17 @@ pub(crate) async fn token(
 pub(crate) async fn certificate(
     call: ApiRequest,
     body: CertificateRequest,
-) -> Result<Reply<CertificateIssued>, Error> {
-    let terms = Terms::of(
-        &call,
-        lifetime(body.ttl_ms, USER_LIFETIME, USER_LIFETIME_MAX)?,
-    )
-    .await?;
+) -> Result<CertificateIssued, Error> {
+    let lifetime = lifetime(body.ttl_ms, USER_LIFETIME, USER_LIFETIME_MAX)?;
+    let terms = Terms::of(&call, lifetime).await?;
     let request = identity::request::from_pem(&body.signing_request);
-    let request = request.ok_or_else(|| {
-        invalid("`signing_request` is not a certificate request in PEM".to_owned())
-    })?;
+    let request =
+        request.ok_or_else(|| invalid("`signing_request` is not a certificate request in PEM"))?;
     let issuer = issuer(&call)?;
     let issuing = issuer.issue_for_key(&terms.secret, &request, terms.end_ms());
     let certificate = issuing.await?;
     terms.record(&call, "access.certificate_issued", "certificate");
-    reply(CertificateIssued {
+    Ok(CertificateIssued {
         certificate,
         key_id: terms.secret.key_id().to_owned(),
         user: terms.user.to_string(),

@@ -372,26 +372,15 @@ fn check_extra_right(
             let name = call.required(&SECRET);
             caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))
         }
-        ExtraRight::ForcedRemoval => {
-            if call.flag(&FORCE) {
-                caller.check(&Needed::Right(Right::ForcedRemoval, b""))
-            } else {
-                Ok(())
-            }
+        ExtraRight::ForcedRemoval if !call.flag(&FORCE) => Ok(()),
+        ExtraRight::ForcedRemoval => caller.check(&Needed::Right(Right::ForcedRemoval, b"")),
+        // The answer has offsets of the topic. Without one, the group may have read any topic.
+        ExtraRight::TopicOfBody => {
+            let prefix = call.json::<ResetRequest>()?.topic.unwrap_or_default();
+            let topics = Object::Named(Kind::Topic, prefix.as_bytes());
+            caller.check(&Needed::Role(rights::Role::Read, topics))
         }
-        // The answer has offsets of the topic.
-        ExtraRight::TopicOfBody => match call.json::<ResetRequest>()?.topic {
-            Some(topic) => {
-                let topic = Object::Named(Kind::Topic, topic.as_bytes());
-                caller.check(&Needed::Role(rights::Role::Read, topic))
-            }
-            // The group may have read any topic.
-            None => {
-                let all = Object::Named(Kind::Topic, b"");
-                caller.check(&Needed::Role(rights::Role::Read, all))
-            }
-        },
-        ExtraRight::TokenOfBody => match request_of_token(call)?.role {
+        ExtraRight::TokenOfBody => match call.json_or_default::<TokenRequest>()?.role {
             TokenRole::Worker => caller.check(&Needed::Right(Right::Tokens, b"")),
             TokenRole::Manager => check_all_rights(caller),
         },
@@ -406,15 +395,6 @@ fn check_extra_right(
 fn check_all_rights(caller: &Caller<'_>) -> Result<(), Error> {
     let all = caller.grants.check_includes(&Grants::all());
     all.map_err(|missing| caller.refusal(&missing))
-}
-
-/// The body of a request for a join token, which may be empty.
-fn request_of_token(call: &ApiRequest) -> Result<TokenRequest, Error> {
-    if call.body.is_empty() {
-        Ok(TokenRequest::default())
-    } else {
-        call.json()
-    }
 }
 
 /// Checks what the tasks of a service get from their worker and from the cluster.

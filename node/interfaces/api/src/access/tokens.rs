@@ -2,10 +2,8 @@
 //! returned once; the cluster stores only its SHA-256 hash.
 
 use crate::server::lists::page;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
-use crate::services::{commit, read, unexpected_outcome};
-use crate::workers::nodes::commit_command;
+use crate::services::unexpected_outcome;
 use access::{Command, token_hash};
 use api_types::header::WriteHeader;
 use api_types::params::TOKEN;
@@ -23,10 +21,7 @@ const TTL_MS: u64 = 24 * 3_600_000;
 /// Longest time to live: one year, milliseconds.
 const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
-pub(crate) async fn create(
-    call: ApiRequest,
-    body: TokenRequest,
-) -> Result<Reply<TokenCreated>, Error> {
+pub(crate) async fn create(call: ApiRequest, body: TokenRequest) -> Result<TokenCreated, Error> {
     let TokenRequest { ttl_ms, role } = body;
     let ttl_ms = ttl_ms.unwrap_or(TTL_MS);
     if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
@@ -35,9 +30,11 @@ pub(crate) async fn create(
     }
     let token = generate_token(&call);
     let hash = token_hash(&token);
-    let (done, place) = commit(&call, &Command::TokenCreate { hash, ttl_ms, role }).await?;
+    let (done, place) = call
+        .commit_for_result(Command::TokenCreate { hash, ttl_ms, role })
+        .await?;
     match done {
-        CommandResult::Token { id, expires_ms } => reply(TokenCreated {
+        CommandResult::Token { id, expires_ms } => Ok(TokenCreated {
             place,
             id,
             role,
@@ -61,8 +58,8 @@ fn generate_token(call: &ApiRequest) -> String {
     format!("{TOKEN_PREFIX}{}", base16ct::lower::encode_string(&bytes))
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TokensAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn list(call: ApiRequest) -> Result<TokensAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let tokens = cluster.access.tokens.iter().map(|(&id, token)| TokenInfo {
         id,
         created_ms: token.created_ms,
@@ -71,14 +68,14 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TokensAnswer>, Error>
         used: token.used,
     });
     let (tokens, next_page) = page(&call, tokens.map(|token| ([token.id], token)))?;
-    reply(TokensAnswer {
+    Ok(TokensAnswer {
         tokens,
         next_page,
         fresh,
     })
 }
 
-pub(crate) async fn revoke(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn revoke(call: ApiRequest) -> Result<WriteHeader, Error> {
     let id = call.required(&TOKEN);
-    commit_command(&call, Command::TokenRevoke { id }).await
+    call.commit(Command::TokenRevoke { id }).await
 }

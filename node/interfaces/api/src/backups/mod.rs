@@ -3,10 +3,7 @@
 
 pub(crate) mod topics;
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
-use crate::services::read;
-use crate::workers::nodes::commit_command;
 use api_types::backup::{
     BackupLogPart, BackupSettingsAnswer, BackupSnapshot, RecoveryKeyRequest, RestoredFromInfo,
     SnapshotPart,
@@ -14,16 +11,16 @@ use api_types::backup::{
 use api_types::header::WriteHeader;
 use api_types::params::{ALSO_FROM, FIRST_ENTRY, FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use base::error::Error;
-use base::types::{Consistency, Term};
+use base::types::Term;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use secrets::PublicKey;
 
-pub(crate) async fn settings(call: ApiRequest) -> Result<Reply<BackupSettingsAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
+pub(crate) async fn settings(call: ApiRequest) -> Result<BackupSettingsAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
     let key = cluster.backup.recovery_key;
-    reply(BackupSettingsAnswer {
+    Ok(BackupSettingsAnswer {
         recovery_key: key.map(|key| key.public_key.to_string()),
         recovery_key_ms: key.map(|key| key.created_ms),
         restored_from: cluster.backup.restored.map(|from| RestoredFromInfo {
@@ -38,24 +35,25 @@ pub(crate) async fn settings(call: ApiRequest) -> Result<Reply<BackupSettingsAns
 pub(crate) async fn set_key(
     call: ApiRequest,
     body: RecoveryKeyRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+) -> Result<WriteHeader, Error> {
     let public_key = serde_json::from_value::<PublicKey>(body.public_key.into())
         .map_err(|error| invalid(format!("`public_key`: {error}")))?;
-    commit_command(&call, state::ControlCommand::RecoveryKeySet { public_key }).await
+    call.commit(state::ControlCommand::RecoveryKeySet { public_key })
+        .await
 }
 
-pub(crate) async fn adopt(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn adopt(call: ApiRequest) -> Result<WriteHeader, Error> {
     let from = call.get(&ALSO_FROM);
-    commit_command(&call, state::ControlCommand::WorkersAdopt { from }).await
+    call.commit(state::ControlCommand::WorkersAdopt { from })
+        .await
 }
 
 /// Responds when the snapshot is durable.
-pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, Error> {
+pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> {
     let handle = &call.api.handle;
     let started_ms = handle.clock().wall_ms();
     // A backup contains everything that was acknowledged before it was requested.
-    let reading = handle.read_cluster(Consistency::Linearizable, None);
-    reading.await?;
+    call.newest_cluster().await?;
     // First, because a manager that cannot open the data key must not take a snapshot in vain.
     let sealed = handle.sealed_keys().await?;
     let done = handle.snapshot().await?;
@@ -66,7 +64,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
         .iter()
         .map(|member| member.member.name.clone());
     let key = cluster.backup.recovery_key;
-    reply(BackupSnapshot {
+    Ok(BackupSnapshot {
         cluster_id: status.cluster_id,
         node: status.name.clone(),
         members: members.collect(),
@@ -91,27 +89,26 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<BackupSnapshot>, 
     })
 }
 
-pub(crate) async fn log(call: ApiRequest) -> Result<Reply<BackupLogPart>, Error> {
+pub(crate) async fn log(call: ApiRequest) -> Result<BackupLogPart, Error> {
     let handle = &call.api.handle;
     // An archive contains everything that was acknowledged before the request.
-    let reading = handle.read_cluster(Consistency::Linearizable, None);
-    reading.await?;
+    call.newest_cluster().await?;
     let read = handle.read_log(call.required(&FIRST_ENTRY)).await?;
-    reply(BackupLogPart {
+    Ok(BackupLogPart {
         cluster_id: handle.status().cluster_id,
         data: STANDARD.encode(read.encoded),
         applied_index: read.applied,
     })
 }
 
-pub(crate) async fn part(call: ApiRequest) -> Result<Reply<SnapshotPart>, Error> {
+pub(crate) async fn part(call: ApiRequest) -> Result<SnapshotPart, Error> {
     let entry = (
         call.required(&SNAPSHOT_INDEX),
         Term(call.required(&SNAPSHOT_TERM)),
     );
     let offset = call.required(&FROM_OFFSET);
     let bytes = call.api.handle.read_snapshot(entry, offset).await?;
-    reply(SnapshotPart {
+    Ok(SnapshotPart {
         data: STANDARD.encode(bytes),
     })
 }

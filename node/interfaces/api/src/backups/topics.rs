@@ -1,8 +1,9 @@
 //! Routes that hand out partitions for backups.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::topics::streams::{broker, group_error, manager, not_leader, partition_error, place};
+use crate::topics::streams::{
+    broker, group_error, not_leader, other_manager, partition_error, place,
+};
 use api_types::backup::{BackupCheckpoint, BackupPartition, BackupRecords};
 use api_types::params::BACKUP_OFFSET;
 use base::error::Error;
@@ -15,37 +16,36 @@ use stream::offsets::TopicPartition;
 use topics::{OFFSETS, Streams};
 
 pub(crate) fn partitions(call: &ApiRequest, streams: &Streams) -> Vec<BackupPartition> {
-    let members = call.api.handle.status().members;
+    let status = call.api.handle.status();
     let partitions = streams.partitions.iter().map(|(group, partition)| {
-        let mut members = members.iter().map(|member| &member.member);
-        let leader = members.find(|member| member.id == partition.leader.0);
+        let leader = status.member(partition.leader);
         BackupPartition {
             topic: partition.topic.clone(),
             partition: partition.number,
             group: group.0,
-            leader_http: leader.map(|member| member.http.clone()),
+            leader_http: leader.map(|member| member.member.http.clone()),
         }
     });
     partitions.collect()
 }
 
-pub(crate) async fn checkpoint(call: ApiRequest) -> Result<Reply<BackupCheckpoint>, Error> {
+pub(crate) async fn checkpoint(call: ApiRequest) -> Result<BackupCheckpoint, Error> {
     let (broker, place) = (broker(&call)?, place(&call)?);
     wait_for_topics(&call).await?;
     let taken = broker.checkpoint(&place).await;
     let taken = unless_removed(&call, &*broker, &place, taken)?;
-    reply(BackupCheckpoint {
+    Ok(BackupCheckpoint {
         data: taken.map(|taken| STANDARD.encode(taken.to_bytes())),
     })
 }
 
-pub(crate) async fn records(call: ApiRequest) -> Result<Reply<BackupRecords>, Error> {
+pub(crate) async fn records(call: ApiRequest) -> Result<BackupRecords, Error> {
     let (broker, place) = (broker(&call)?, place(&call)?);
     wait_for_topics(&call).await?;
     let offset = i64::try_from(call.required(&BACKUP_OFFSET)).unwrap_or(i64::MAX);
     let read = broker.read_for_backup(&place, offset).await;
     let read = unless_removed(&call, &*broker, &place, read)?;
-    reply(
+    Ok(
         read.map_or_else(BackupRecords::default, |read| BackupRecords {
             group: Some(read.group),
             data: STANDARD.encode(read.batches),
@@ -59,10 +59,8 @@ pub(crate) async fn records(call: ApiRequest) -> Result<Reply<BackupRecords>, Er
 
 /// A topic that this manager does not know yet must not look like a removed one.
 async fn wait_for_topics(call: &ApiRequest) -> Result<(), Error> {
-    let reading = call
-        .api
-        .handle
-        .read_cluster(Consistency::Linearizable, None);
+    let handle = &call.api.handle;
+    let reading = handle.read_cluster(Consistency::Linearizable, None);
     reading.await.map(drop)
 }
 
@@ -77,11 +75,9 @@ fn unless_removed<T>(
         Err(ErrorCode::UnknownTopicOrPartition) => Ok(None),
         Err(_) if place.topic == OFFSETS => {
             let coordinator = broker.coordinator("").ok();
-            Err(match coordinator.and_then(|id| manager(call, id)) {
-                Some(leader) if leader.id != call.api.handle.status().id => {
-                    not_leader("the consumer groups", leader)
-                }
-                _ => group_error(OFFSETS, ErrorCode::CoordinatorNotAvailable),
+            Err(match coordinator.and_then(|id| other_manager(call, id)) {
+                Some(leader) => not_leader("the consumer groups", leader),
+                None => group_error(OFFSETS, ErrorCode::CoordinatorNotAvailable),
             })
         }
         Err(code) => Err(partition_error(call, broker, place, code)),

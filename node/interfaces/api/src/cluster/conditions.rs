@@ -5,14 +5,14 @@
 //! nothing that grows with the cluster.
 
 use crate::Api;
-use crate::services::responses::{TaskCounts, count_tasks};
 use crate::topics::topic_info;
-use api_types::cluster::{DiskSpace, REMOVED};
+use api_types::cluster::DiskSpace;
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
 use base::sync::lock;
 use base::types::{ServiceId, WorkerId};
 use cluster_types::site::SiteRole;
 use fleet::Fleet;
+use fleet::counts::{TaskCounts, count_tasks};
 use handle::{Condition, Status};
 use rt::Instant;
 use rt::budget::Purpose;
@@ -201,8 +201,8 @@ fn of_samples(samples: &VecDeque<Sample>) -> Vec<(Kind, String)> {
             |(failed, all): &(u64, u64)| *failed > 0 && failed * 100 >= all * FAILED_PERCENT_MIN;
         if counts.iter().all(is_bad) {
             let (failed, all) = (counts[0].0 + counts[1].0, counts[0].1 + counts[1].1);
-            let (name, error) = (kind.name(), &samples[last].requests[at].last_error);
-            let message = format!("{failed} of its last {all} requests for {name} failed: {error}");
+            let error = &samples[last].requests[at].last_error;
+            let message = format!("{failed} of its last {all} requests for {kind} failed: {error}");
             found.push((Kind::RequestsFail, message));
         }
     }
@@ -232,7 +232,7 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
         Condition::Contested { reason } => {
             add(Kind::ManagerFailed, format!("refuses writes: {reason}"));
         }
-        Condition::Removed => add(Kind::ManagerFailed, REMOVED.to_owned()),
+        Condition::Removed => add(Kind::ManagerFailed, "removed from the cluster".to_owned()),
         Condition::Poisoned { reason } => add(Kind::ManagerFailed, reason.clone()),
         Condition::Stopping => add(Kind::ManagerFailed, "stopping".to_owned()),
         Condition::Running if status.leader.0 == 0 => {

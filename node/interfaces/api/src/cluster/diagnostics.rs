@@ -1,7 +1,7 @@
 //! The recent log and the profiles of this manager.
 
 use crate::Api;
-use crate::server::reply::{Reply, content_response, reply};
+use crate::server::reply::content_response;
 use crate::server::request::{ApiRequest, invalid};
 use api_types::diagnostics::{ManagerLogAnswer, PROFILE_MS_MAX, ProfileAnswer, ThreadProfile};
 use api_types::params::{PROFILE_MS, PROFILE_SECONDS};
@@ -41,19 +41,19 @@ impl Diagnostics {
     }
 }
 
-pub(crate) async fn log(call: ApiRequest) -> Result<Reply<ManagerLogAnswer>, Error> {
+pub(crate) async fn log(call: ApiRequest) -> Result<ManagerLogAnswer, Error> {
     let lines = call.api.diagnostics.log.lines();
-    reply(ManagerLogAnswer { lines })
+    Ok(ManagerLogAnswer { lines })
 }
 
 /// Reads the counters of the operating system twice. In between it costs nothing.
-pub(crate) async fn profile(call: ApiRequest) -> Result<Reply<ProfileAnswer>, Error> {
+pub(crate) async fn profile(call: ApiRequest) -> Result<ProfileAnswer, Error> {
     let (api, duration_ms) = (&call.api, call.required(&PROFILE_MS).get());
     if duration_ms > PROFILE_MS_MAX {
         let message = format!("`duration_ms` must be at most {PROFILE_MS_MAX}");
         return Err(invalid(message));
     }
-    let Some(threads) = api.process.threads() else {
+    let Some(threads) = api.process.threads else {
         let message = "this system does not report the processor time of threads";
         return Err(Error::new(Code::Conflict, message));
     };
@@ -63,7 +63,7 @@ pub(crate) async fn profile(call: ApiRequest) -> Result<Reply<ProfileAnswer>, Er
     measure_for(api, duration_ms).await?;
     let after = io_thread.run(threads).await.map_err(stopping)?;
     let took = api.clock.now().since(began);
-    reply(ProfileAnswer {
+    Ok(ProfileAnswer {
         duration_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
         threads: difference(&before, after),
     })

@@ -6,7 +6,7 @@
 use crate::Api;
 use crate::cluster::conditions;
 use crate::cluster::conditions::READY_LAG_MAX;
-use crate::server::reply::{Reply, content_response, json_response, reply};
+use crate::server::reply::{content_response, json_response};
 use crate::server::request::ApiRequest;
 use api_types::cluster::{
     Component, Components, HealthAnswer, HealthStatus, HttpStats, LiveAnswer, ProcessStats,
@@ -44,20 +44,20 @@ pub(crate) fn own_health(api: &Api) -> HealthAnswer {
 }
 
 /// Whether the node should receive traffic.
-pub(crate) async fn ready(call: ApiRequest) -> Result<Reply<ReadyAnswer>, Error> {
+pub(crate) async fn ready(call: ApiRequest) -> Result<ReadyAnswer, Error> {
     match not_ready(&call.api.handle.status()) {
-        None => reply(ReadyAnswer { ready: true }),
+        None => Ok(ReadyAnswer { ready: true }),
         Some(error) => Err(error),
     }
 }
 
 /// An error means that the process should be restarted.
-pub(crate) async fn live(call: ApiRequest) -> Result<Reply<LiveAnswer>, Error> {
+pub(crate) async fn live(call: ApiRequest) -> Result<LiveAnswer, Error> {
     match call.api.handle.status().condition {
         Condition::Poisoned { reason } => {
             Err(Error::new(Code::Poisoned, reason).hint("check the disk, then restart the node"))
         }
-        _ => reply(LiveAnswer { live: true }),
+        _ => Ok(LiveAnswer { live: true }),
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn metrics(call: ApiRequest) -> Result<Response, Error> {
     Ok(content_response(StatusCode::OK, kind, page))
 }
 
-pub(crate) async fn stats(call: ApiRequest) -> Result<Reply<StatsAnswer>, Error> {
+pub(crate) async fn stats(call: ApiRequest) -> Result<StatsAnswer, Error> {
     let page = metrics_text(&call.api);
     let uptime = call.api.clock.now().since(call.api.started_at);
     let process = call.api.process.get().map(|spent| ProcessStats {
@@ -76,7 +76,7 @@ pub(crate) async fn stats(call: ApiRequest) -> Result<Reply<StatsAnswer>, Error>
         write_bytes: spent.write_bytes,
         rss_bytes: spent.rss_bytes,
     });
-    reply(StatsAnswer {
+    Ok(StatsAnswer {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         node: fields(&call.api.handle.status()),
@@ -166,11 +166,8 @@ pub(crate) fn answer(status: &Status, conditions: Vec<HealthCondition>) -> Healt
         conditions,
         applied_index: applied,
         disk: None,
+        is_removed: matches!(status.condition, Condition::Removed),
     }
-}
-
-fn apply_lag(status: &Status) -> u64 {
-    status.commit_index.0.saturating_sub(status.applied_index.0)
 }
 
 /// The reason why the node should receive no traffic, if any.
@@ -199,7 +196,7 @@ pub(crate) fn not_ready(status: &Status) -> Option<Error> {
     if status.cannot_call_leader {
         return refuse(Code::NoLeader, "it cannot call the leader".to_owned());
     }
-    let lag = apply_lag(status);
+    let lag = status.commit_index.0.saturating_sub(status.applied_index.0);
     (lag > READY_LAG_MAX).then(|| {
         let message = format!("{lag} committed entries are not applied yet");
         Error::new(Code::TooStale, message)

@@ -4,7 +4,6 @@
 use crate::Api;
 use crate::cluster::conditions;
 use crate::cluster::health::own_health;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use crate::services::logs::exchange;
 use crate::traffic;
@@ -26,7 +25,7 @@ const CONDITIONS_MAX: usize = 100;
 /// Longest accepted response, bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswer>, Error> {
+pub(crate) async fn health(call: ApiRequest) -> Result<ManagersHealthAnswer, Error> {
     let (api, status) = (&call.api, call.api.handle.status());
     let asked = status.members.iter().map(async |member| {
         let id = NodeId(member.member.id);
@@ -66,7 +65,7 @@ pub(crate) async fn health(call: ApiRequest) -> Result<Reply<ManagersHealthAnswe
         headline(&found, status.leader.0 != 0),
         found.chunk_by(|a, b| a.kind == b.kind),
     );
-    reply(ManagersHealthAnswer {
+    Ok(ManagersHealthAnswer {
         status: status_of(&found).min(HealthStatus::Degraded),
         headline,
         conditions: kinds

@@ -13,7 +13,6 @@ pub(crate) mod upgrade;
 
 use crate::access::handle_for;
 use crate::keys::responses::cluster_answer;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::cluster::{
     ClusterAnswer, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookLeave,
@@ -21,7 +20,7 @@ use api_types::cluster::{
 };
 use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
 use base::error::{Code, Error};
-use base::types::{Consistency, NodeId, Role};
+use base::types::{NodeId, Role};
 use state::MemberChange;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,18 +33,14 @@ const MOVE_CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two attempts to demote a leader that transfers its leadership.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ClusterAnswer>, Error> {
-    let handle = &call.api.handle;
+pub(crate) async fn show(call: ApiRequest) -> Result<ClusterAnswer, Error> {
     if call.flag(&LINEARIZABLE) {
-        handle.read_cluster(Consistency::Linearizable, None).await?;
+        call.newest_cluster().await?;
     }
-    reply(cluster_answer(&handle.status()))
+    Ok(cluster_answer(&call.api.handle.status()))
 }
 
-pub(crate) async fn add(
-    call: ApiRequest,
-    body: MemberRequest,
-) -> Result<Reply<MemberAnswer>, Error> {
+pub(crate) async fn add(call: ApiRequest, body: MemberRequest) -> Result<MemberAnswer, Error> {
     let MemberRequest { name, peer, http } = body;
     for (field, text) in [("name", &name), ("peer", &peer), ("http", &http)] {
         if text.is_empty() {
@@ -55,15 +50,12 @@ pub(crate) async fn add(
     change(&call, MemberChange::Add { name, peer, http }).await
 }
 
-pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+pub(crate) async fn remove(call: ApiRequest) -> Result<MemberAnswer, Error> {
     let (id, may_lose_records) = (member_id(&call)?, call.flag(&LOSE_RECORDS));
     remove_member(call, id, may_lose_records).await
 }
 
-pub(crate) async fn leave(
-    call: ApiRequest,
-    body: RunbookLeave,
-) -> Result<Reply<MemberAnswer>, Error> {
+pub(crate) async fn leave(call: ApiRequest, body: RunbookLeave) -> Result<MemberAnswer, Error> {
     remove_member(call, checked_id(body.broker_id)?, false).await
 }
 
@@ -71,7 +63,7 @@ async fn remove_member(
     call: ApiRequest,
     id: NodeId,
     may_lose_records: bool,
-) -> Result<Reply<MemberAnswer>, Error> {
+) -> Result<MemberAnswer, Error> {
     if !may_lose_records {
         move_replicas_away(&call, id).await?;
     }
@@ -93,9 +85,7 @@ async fn remove_member(
 async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> {
     let handle = handle_for(call);
     let deadline = handle.deadline(call.timeout());
-    let (mut cluster, _) = handle
-        .read_cluster(Consistency::Linearizable, call.timeout())
-        .await?;
+    let mut cluster = call.newest_cluster().await?;
     if !cluster.streams.brokers.contains_key(&id) {
         return Ok(());
     }
@@ -194,12 +184,12 @@ fn deleted_topics(streams: &Streams, id: NodeId) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-pub(crate) async fn promote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+pub(crate) async fn promote(call: ApiRequest) -> Result<MemberAnswer, Error> {
     let id = member_id(&call)?;
     change(&call, MemberChange::Promote { id }).await
 }
 
-pub(crate) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Error> {
+pub(crate) async fn demote(call: ApiRequest) -> Result<MemberAnswer, Error> {
     let (id, handle) = (member_id(&call)?, &call.api.handle);
     let (clock, deadline) = (handle.clock(), handle.deadline(call.timeout()));
     // A new leader needs a moment to hear from all voters, so its first refusal is not final.
@@ -208,7 +198,7 @@ pub(crate) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Erro
         let left = Some(deadline.since(clock.now()));
         let demoted = handle.change_members(MemberChange::Demote { id }, left);
         let error = match demoted.await {
-            Ok(id) => return reply(MemberAnswer { id }),
+            Ok(id) => return Ok(MemberAnswer { id }),
             Err(error) => error,
         };
         let may_pass = error.code == Code::Conflict && (error.retryable || was_retryable);
@@ -224,7 +214,7 @@ pub(crate) async fn demote(call: ApiRequest) -> Result<Reply<MemberAnswer>, Erro
 pub(crate) async fn transfer(
     call: ApiRequest,
     body: TransferRequest,
-) -> Result<Reply<MemberAnswer>, Error> {
+) -> Result<MemberAnswer, Error> {
     change(&call, MemberChange::Transfer { to: body.to }).await
 }
 
@@ -234,21 +224,21 @@ fn member_id(call: &ApiRequest) -> Result<NodeId, Error> {
 
 fn checked_id(id: NodeId) -> Result<NodeId, Error> {
     match id {
-        NodeId(0) => Err(invalid("member ids start at 1".to_owned())),
+        NodeId(0) => Err(invalid("member ids start at 1")),
         id => Ok(id),
     }
 }
 
-async fn change(call: &ApiRequest, change: MemberChange) -> Result<Reply<MemberAnswer>, Error> {
+async fn change(call: &ApiRequest, change: MemberChange) -> Result<MemberAnswer, Error> {
     let timeout = call.timeout();
     let id = call.api.handle.change_members(change, timeout).await?;
-    reply(MemberAnswer { id })
+    Ok(MemberAnswer { id })
 }
 
 /// Responds when the snapshot is durable.
-pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<SnapshotAnswer>, Error> {
+pub(crate) async fn snapshot(call: ApiRequest) -> Result<SnapshotAnswer, Error> {
     let done = call.api.handle.snapshot().await?;
-    reply(SnapshotAnswer {
+    Ok(SnapshotAnswer {
         message: format!(
             "snapshot of {} bytes at index {} is durable",
             done.bytes, done.index
@@ -262,7 +252,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<Reply<SnapshotAnswer>, 
     })
 }
 
-pub(crate) async fn nodes(call: ApiRequest) -> Result<Reply<RunbookNodes>, Error> {
+pub(crate) async fn nodes(call: ApiRequest) -> Result<RunbookNodes, Error> {
     let status = call.api.handle.status();
     let nodes = status.members.iter().map(|member| RunbookNode {
         id: member.member.id,
@@ -273,21 +263,21 @@ pub(crate) async fn nodes(call: ApiRequest) -> Result<Reply<RunbookNodes>, Error
         },
     });
     let nodes = nodes.collect();
-    reply(RunbookNodes { nodes })
+    Ok(RunbookNodes { nodes })
 }
 
-pub(crate) async fn leader(call: ApiRequest) -> Result<Reply<RunbookLeader>, Error> {
+pub(crate) async fn leader(call: ApiRequest) -> Result<RunbookLeader, Error> {
     let status = call.api.handle.status();
     let http = status.leader_info().map(|leader| leader.http);
-    reply(RunbookLeader {
+    Ok(RunbookLeader {
         leader: http.unwrap_or_default(),
         state: status.role,
     })
 }
 
-pub(crate) async fn raft_state(call: ApiRequest) -> Result<Reply<RaftState>, Error> {
+pub(crate) async fn raft_state(call: ApiRequest) -> Result<RaftState, Error> {
     let status = call.api.handle.status();
-    reply(RaftState {
+    Ok(RaftState {
         state: status.role,
         term: status.term,
         leader: status.leader,

@@ -1,23 +1,20 @@
 //! Routes of `cluster partitions`, `cluster verify` and `cluster repair`. A manager answers only
 //! about itself; the command line compares the answers.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::services::read;
-use crate::workers::nodes::commit_command;
 use api_types::header::WriteHeader;
 use api_types::repair::{
     LinksAnswer, MemberLink, RepairAnswer, RepairRequest, ReplicaAnswer, ReplicaRequest,
     ReplicaState, StateHash, VerifyAnswer, VerifyPartition, VerifyRequest, WorkerLink,
 };
 use base::error::{Code, Error};
-use base::types::{Consistency, Index, NodeId, Role, WorkerId};
+use base::types::{Index, NodeId, Role, WorkerId};
 use futures::future::join_all;
 use handle::Status;
 use kafka::verify::RecordsDigest;
 use std::collections::BTreeMap;
 
-pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error> {
+pub(crate) async fn links(call: ApiRequest) -> Result<LinksAnswer, Error> {
     let handle = &call.api.handle;
     let (status, cluster) = (handle.status(), handle.cluster());
     let workers: Vec<WorkerId> = cluster.fleet.view.workers.keys().copied().collect();
@@ -50,7 +47,7 @@ pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error>
             manager: last_calls.get(id).map(|last| last.1),
             silent_ms: last_calls.get(id).map(|last| last.0),
         });
-    reply(LinksAnswer {
+    Ok(LinksAnswer {
         cluster_id: status.cluster_id,
         id: status.id,
         role: status.role,
@@ -61,14 +58,10 @@ pub(crate) async fn links(call: ApiRequest) -> Result<Reply<LinksAnswer>, Error>
     })
 }
 
-pub(crate) async fn verify(
-    call: ApiRequest,
-    body: VerifyRequest,
-) -> Result<Reply<VerifyAnswer>, Error> {
+pub(crate) async fn verify(call: ApiRequest, body: VerifyRequest) -> Result<VerifyAnswer, Error> {
     let handle = &call.api.handle;
     // The hashes cover everything that was acknowledged before the request.
-    let reading = handle.read_cluster(Consistency::Linearizable, None);
-    let (cluster, _) = reading.await?;
+    let cluster = call.newest_cluster().await?;
     let damage = if body.scan {
         handle.scan_store().await?
     } else {
@@ -87,7 +80,7 @@ pub(crate) async fn verify(
         voters: partition.voters.clone(),
     });
     let status = handle.status();
-    reply(VerifyAnswer {
+    Ok(VerifyAnswer {
         cluster_id: status.cluster_id,
         id: status.id,
         hashes: hashes.map(|(index, hash)| hex(index.0, hash)).collect(),
@@ -99,9 +92,9 @@ pub(crate) async fn verify(
 pub(crate) async fn verify_replica(
     call: ApiRequest,
     body: ReplicaRequest,
-) -> Result<Reply<ReplicaAnswer>, Error> {
+) -> Result<ReplicaAnswer, Error> {
     let Some(broker) = call.api.streams.clone() else {
-        return reply(ReplicaAnswer { replica: None });
+        return Ok(ReplicaAnswer { replica: None });
     };
     let found = broker.digest_replica(body.group, body.start_offset..body.end_offset);
     let replica = found.await.map(|found| {
@@ -120,7 +113,7 @@ pub(crate) async fn verify_replica(
             damage,
         }
     });
-    reply(ReplicaAnswer { replica })
+    Ok(ReplicaAnswer { replica })
 }
 
 fn hex(index: u64, hash: u64) -> StateHash {
@@ -130,33 +123,26 @@ fn hex(index: u64, hash: u64) -> StateHash {
     }
 }
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<RepairAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn show(call: ApiRequest) -> Result<RepairAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let state = (*cluster.repair).clone();
-    reply(RepairAnswer { state, fresh })
+    Ok(RepairAnswer { state, fresh })
 }
 
-pub(crate) async fn set(
-    call: ApiRequest,
-    body: RepairRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn set(call: ApiRequest, body: RepairRequest) -> Result<WriteHeader, Error> {
     let (handle, settings) = (&call.api.handle, body.settings);
     // A spare may have been demoted a moment ago.
-    let reading = handle.read_cluster(Consistency::Linearizable, call.timeout());
-    reading.await?;
+    call.newest_cluster().await?;
     let status = handle.status();
     for spare in settings.iter().flat_map(|settings| &settings.spares) {
         check_spare(&status, *spare)?;
     }
-    commit_command(&call, state::ControlCommand::RepairSet { settings }).await
+    call.commit(state::ControlCommand::RepairSet { settings })
+        .await
 }
 
 fn check_spare(status: &Status, id: NodeId) -> Result<(), Error> {
-    let Some(member) = status
-        .members
-        .iter()
-        .find(|member| member.member.id == id.0)
-    else {
+    let Some(member) = status.member(id) else {
         let error = Error::new(Code::NotFound, format!("there is no member {id}"));
         return Err(error.hint("run `seaworthy cluster members`"));
     };

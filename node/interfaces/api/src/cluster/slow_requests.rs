@@ -2,7 +2,6 @@
 //!
 //! They are kept in memory only. Requests that wait on purpose, such as watches, are not recorded.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use api_types::Route;
 use api_types::cluster::{SlowRequest, SlowRequestsAnswer};
@@ -59,11 +58,11 @@ impl SlowRequests {
     }
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SlowRequestsAnswer>, Error> {
+pub(crate) async fn list(call: ApiRequest) -> Result<SlowRequestsAnswer, Error> {
     let kept = lock(&call.api.slow_requests.0);
     let requests = kept.iter().rev().cloned().collect();
     drop(kept);
-    reply(SlowRequestsAnswer { requests })
+    Ok(SlowRequestsAnswer { requests })
 }
 
 #[cfg(test)]

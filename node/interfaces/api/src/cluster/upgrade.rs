@@ -2,7 +2,6 @@
 
 use crate::access::caller;
 use crate::keys::{commit_outside_session, unexpected_outcome};
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use crate::services::logs::{WorkerRequest, ask_json, once_only};
 use crate::workers::nodes;
@@ -10,14 +9,13 @@ use api_types::exec::INCARNATION_HEADER;
 use api_types::params::NODE;
 use api_types::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest, WORKER_RESTART_PATH};
 use base::error::{Code, Error};
-use base::types::Consistency;
 use bytes::Bytes;
 use state::command::{Done, Op, RaiseLevel};
 
 pub(crate) async fn upgrade(
     call: ApiRequest,
     body: UpgradeRequest,
-) -> Result<Reply<UpgradeAnswer>, Error> {
+) -> Result<UpgradeAnswer, Error> {
     let raise = RaiseLevel {
         level: body.level,
         conf_index: 0,
@@ -25,7 +23,7 @@ pub(crate) async fn upgrade(
     };
     let (_, done) = commit_outside_session(&call, Op::RaiseLevel(raise)).await?;
     match done {
-        Done::Level(done) => reply(UpgradeAnswer {
+        Done::Level(done) => Ok(UpgradeAnswer {
             before: done.before,
             feature_level: done.level,
         }),
@@ -33,16 +31,14 @@ pub(crate) async fn upgrade(
     }
 }
 
-pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<RestartAnswer>, Error> {
+pub(crate) async fn restart(call: ApiRequest) -> Result<RestartAnswer, Error> {
     call.api.handle.restart().await?;
-    reply(RestartAnswer { restarting: true })
+    Ok(RestartAnswer { restarting: true })
 }
 
-pub(crate) async fn restart_worker(call: ApiRequest) -> Result<Reply<RestartAnswer>, Error> {
+pub(crate) async fn restart_worker(call: ApiRequest) -> Result<RestartAnswer, Error> {
     let (name, handle) = (call.required(&NODE), &call.api.handle);
-    let (cluster, _) = handle
-        .read_cluster(Consistency::Linearizable, call.timeout())
-        .await?;
+    let cluster = call.newest_cluster().await?;
     let worker = nodes::worker(&cluster.fleet, &handle.status(), &name)?.id;
     let details = cluster.fleet.worker_details.get(&worker);
     let details =
@@ -57,6 +53,6 @@ pub(crate) async fn restart_worker(call: ApiRequest) -> Result<Reply<RestartAnsw
         head: head.header(INCARNATION_HEADER, details.incarnation.0),
         body: Bytes::new(),
     };
-    let asked = ask_json(&call, (worker, &name, &details.address), request).await;
-    reply(asked.map_err(once_only)?)
+    let asked = ask_json(&call.api, &cluster.fleet, worker, request).await;
+    asked.map_err(once_only)
 }

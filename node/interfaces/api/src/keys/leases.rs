@@ -2,7 +2,6 @@
 //! them.
 
 use crate::keys::{commit, commit_outside_session, unexpected_outcome};
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::header::WriteHeader;
 use api_types::kv::{LeaseAnswer, LeaseRequest, SessionAnswer};
@@ -12,26 +11,23 @@ use base::types::{LeaseId, SessionId};
 use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use state::command::{Done, Op, SessionClose, SessionOpen};
 
-pub(crate) async fn grant(
-    call: ApiRequest,
-    body: LeaseRequest,
-) -> Result<Reply<LeaseAnswer>, Error> {
+pub(crate) async fn grant(call: ApiRequest, body: LeaseRequest) -> Result<LeaseAnswer, Error> {
     let ttl_ms = body.ttl_ms;
     if ttl_ms == 0 {
-        return Err(invalid("`ttl_ms` must be at least 1".to_owned()));
+        return Err(invalid("`ttl_ms` must be at least 1"));
     }
     lease(&call, Op::LeaseGrant(LeaseGrant { ttl_ms, id: 0 })).await
 }
 
-pub(crate) async fn keep_alive(call: ApiRequest) -> Result<Reply<LeaseAnswer>, Error> {
+pub(crate) async fn keep_alive(call: ApiRequest) -> Result<LeaseAnswer, Error> {
     let id = call.required(&LEASE_ID).0;
     lease(&call, Op::LeaseKeepAlive(LeaseKeepAlive { id })).await
 }
 
-async fn lease(call: &ApiRequest, op: Op) -> Result<Reply<LeaseAnswer>, Error> {
+async fn lease(call: &ApiRequest, op: Op) -> Result<LeaseAnswer, Error> {
     let (place, done) = commit(call, op).await?;
     match done {
-        Done::Lease(done) => reply(LeaseAnswer {
+        Done::Lease(done) => Ok(LeaseAnswer {
             place,
             id: LeaseId(done.id),
             ttl_ms: done.ttl_ms,
@@ -40,7 +36,7 @@ async fn lease(call: &ApiRequest, op: Op) -> Result<Reply<LeaseAnswer>, Error> {
     }
 }
 
-pub(crate) async fn revoke(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn revoke(call: ApiRequest) -> Result<WriteHeader, Error> {
     let id = call.required(&LEASE_ID).0;
     let revoke = Op::LeaseRevoke(LeaseRevoke { id });
     let (mut place, mut done) = commit(&call, revoke.clone()).await?;
@@ -53,13 +49,13 @@ pub(crate) async fn revoke(call: ApiRequest) -> Result<Reply<WriteHeader>, Error
             next => next.map_err(Error::with_unknown_outcome)?,
         };
     }
-    reply(place)
+    Ok(place)
 }
 
-pub(crate) async fn open(call: ApiRequest) -> Result<Reply<SessionAnswer>, Error> {
+pub(crate) async fn open(call: ApiRequest) -> Result<SessionAnswer, Error> {
     let (place, done) = commit(&call, Op::SessionOpen(SessionOpen {})).await?;
     match done {
-        Done::Session(done) => reply(SessionAnswer {
+        Done::Session(done) => Ok(SessionAnswer {
             place,
             id: SessionId(done.id),
         }),
@@ -67,8 +63,8 @@ pub(crate) async fn open(call: ApiRequest) -> Result<Reply<SessionAnswer>, Error
     }
 }
 
-pub(crate) async fn close(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn close(call: ApiRequest) -> Result<WriteHeader, Error> {
     let id = call.required(&SESSION_ID).0;
     let (place, _) = commit(&call, Op::SessionClose(SessionClose { id })).await?;
-    reply(place)
+    Ok(place)
 }

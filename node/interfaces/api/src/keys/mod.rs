@@ -11,7 +11,7 @@ use crate::keys::responses::{
     delete_result, put_result, range_result, read_header, record, write_header,
 };
 use crate::keys::txn::{check_key, check_value, prefix_end, txn_answer, txn_command};
-use crate::server::reply::{Reply, content_response, json_response, reply};
+use crate::server::reply::{Reply, content_response, json_response};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::header::{ReadHeader, WriteHeader};
 use api_types::kv::{CompactRequest, DeleteAnswer, GetAnswer, PutAnswer, RangeAnswer};
@@ -24,7 +24,7 @@ use axum::response::Response;
 use base::error::{Code, Error};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use kv::command::{Compact, Delete, Expect, Get, KeyValue, Put};
+use kv::command::{Compact, Delete, Expect, Get, GetDone, KeyValue, Put};
 use state::command::{Command, Done, Op, Outcome};
 
 pub(crate) async fn put(call: ApiRequest) -> Result<Reply<PutAnswer>, Error> {
@@ -43,10 +43,10 @@ pub(crate) async fn put(call: ApiRequest) -> Result<Reply<PutAnswer>, Error> {
     let (place, done) = commit(&call, op).await?;
     match done {
         Done::Put(done) => {
-            let answer = reply(PutAnswer {
+            let answer = Reply::new(PutAnswer {
                 place,
                 done: put_result(&done),
-            })?;
+            });
             Ok(answer.created(done.version == 1))
         }
         other => Err(unexpected_outcome(&other)),
@@ -62,12 +62,7 @@ pub(crate) async fn get(call: ApiRequest) -> Result<Response, Error> {
         revision: call.get(&REVISION).unwrap_or_default().0,
         ..Get::default()
     };
-    let (done, stamp) = call
-        .api
-        .handle
-        .read_within(&call.memory, query, call.consistency()?, call.timeout())
-        .await?;
-    let fresh = read_header(stamp);
+    let (done, fresh) = read_keys(&call, query).await?;
     match done.kvs.into_iter().next() {
         None => Err(Error::new(
             Code::NotFound,
@@ -79,6 +74,14 @@ pub(crate) async fn get(call: ApiRequest) -> Result<Response, Error> {
             json_response(StatusCode::OK, &GetAnswer { record, fresh })
         }
     }
+}
+
+/// Reads keys with the requested consistency.
+async fn read_keys(call: &ApiRequest, query: Get) -> Result<(GetDone, ReadHeader), Error> {
+    let (handle, consistency) = (&call.api.handle, call.consistency()?);
+    let reading = handle.read_within(&call.memory, query, consistency, call.timeout());
+    let (done, stamp) = reading.await?;
+    Ok((done, read_header(stamp)))
 }
 
 /// The raw value as the body; everything else is in headers.
@@ -103,7 +106,7 @@ fn raw(kv: KeyValue, fresh: ReadHeader) -> Response {
     response
 }
 
-pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<DeleteAnswer>, Error> {
+pub(crate) async fn delete(call: ApiRequest) -> Result<DeleteAnswer, Error> {
     let key = call.required(&KEY);
     check_key(&key, &call.api.options.limits)?;
     let op = Op::Delete(Delete {
@@ -116,10 +119,10 @@ pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<DeleteAnswer>, Erro
     deleted(&call, op).await
 }
 
-pub(crate) async fn delete_range(call: ApiRequest) -> Result<Reply<DeleteAnswer>, Error> {
+pub(crate) async fn delete_range(call: ApiRequest) -> Result<DeleteAnswer, Error> {
     let Some((key, range_end)) = key_range(&call)? else {
         return Err(
-            invalid("a range delete needs `prefix`, or `start` and `end`".to_owned())
+            invalid("a range delete needs `prefix`, or `start` and `end`")
                 .hint("an empty `prefix=` removes every key"),
         );
     };
@@ -133,10 +136,10 @@ pub(crate) async fn delete_range(call: ApiRequest) -> Result<Reply<DeleteAnswer>
     deleted(&call, op).await
 }
 
-async fn deleted(call: &ApiRequest, op: Op) -> Result<Reply<DeleteAnswer>, Error> {
+async fn deleted(call: &ApiRequest, op: Op) -> Result<DeleteAnswer, Error> {
     let (place, done) = commit(call, op).await?;
     match done {
-        Done::Delete(done) => reply(DeleteAnswer {
+        Done::Delete(done) => Ok(DeleteAnswer {
             place,
             done: delete_result(&done),
         }),
@@ -144,7 +147,7 @@ async fn deleted(call: &ApiRequest, op: Op) -> Result<Reply<DeleteAnswer>, Error
     }
 }
 
-pub(crate) async fn range(call: ApiRequest) -> Result<Reply<RangeAnswer>, Error> {
+pub(crate) async fn range(call: ApiRequest) -> Result<RangeAnswer, Error> {
     let everything = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
     let whole = key_range(&call)?.unwrap_or(everything);
     let (key, range_end) = match call.get(&AFTER_KEY) {
@@ -163,14 +166,10 @@ pub(crate) async fn range(call: ApiRequest) -> Result<Reply<RangeAnswer>, Error>
         revision: call.get(&REVISION).unwrap_or_default().0,
         selection: None,
     };
-    let (done, stamp) = call
-        .api
-        .handle
-        .read_within(&call.memory, query, call.consistency()?, call.timeout())
-        .await?;
-    reply(RangeAnswer {
+    let (done, fresh) = read_keys(&call, query).await?;
+    Ok(RangeAnswer {
         found: range_result(&done, keys_only),
-        fresh: read_header(stamp),
+        fresh,
     })
 }
 
@@ -189,22 +188,19 @@ fn range_after((key, range_end): (Bytes, Bytes), after: &[u8]) -> (Bytes, Bytes)
     (key.max(next), range_end)
 }
 
-pub(crate) async fn txn(call: ApiRequest, request: TxnRequest) -> Result<Reply<TxnAnswer>, Error> {
+pub(crate) async fn txn(call: ApiRequest, request: TxnRequest) -> Result<TxnAnswer, Error> {
     let op = Op::Txn(txn_command(&request, &call.api.options.limits)?);
     let (place, done) = commit(&call, op).await?;
     match done {
-        Done::Txn(done) => reply(txn_answer(place, done, &request)),
+        Done::Txn(done) => Ok(txn_answer(place, done, &request)),
         other => Err(unexpected_outcome(&other)),
     }
 }
 
-pub(crate) async fn compact(
-    call: ApiRequest,
-    body: CompactRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn compact(call: ApiRequest, body: CompactRequest) -> Result<WriteHeader, Error> {
     let revision = body.revision;
     let (place, _) = commit(&call, Op::Compact(Compact { revision })).await?;
-    reply(place)
+    Ok(place)
 }
 
 /// The key range given by `prefix`, or by `start` and `end`; `None` if the request has none of
@@ -225,9 +221,7 @@ pub(crate) fn key_range(call: &ApiRequest) -> Result<Option<(Bytes, Bytes)>, Err
             let end = end.filter(|end| !end.is_empty()).unwrap_or_else(first);
             Ok(Some((start, end)))
         }
-        (Some(_), _, _) => Err(invalid(
-            "use `prefix`, or `start` and `end`, but not both".to_owned(),
-        )),
+        (Some(_), _, _) => Err(invalid("use `prefix`, or `start` and `end`, but not both")),
     }
 }
 
@@ -240,7 +234,7 @@ fn expect(call: &ApiRequest) -> Result<Option<Expect>, Error> {
     };
     if expect.absent && (expect.version.is_some() || expect.mod_revision.is_some()) {
         return Err(invalid(
-            "`if_absent` cannot be combined with `if_version` or `if_mod_revision`".to_owned(),
+            "`if_absent` cannot be combined with `if_version` or `if_mod_revision`",
         ));
     }
     Ok((expect != Expect::default()).then_some(expect))

@@ -1,6 +1,7 @@
 //! Converts transactions between their JSON types and commands, and enforces their limits.
 
 use crate::keys::responses::{delete_result, put_result, range_result};
+use crate::server::request::invalid;
 use api_types::header::WriteHeader;
 use api_types::text::from_text;
 use api_types::txn::{
@@ -72,8 +73,7 @@ fn comparison(compare: &Compare, limits: &Limits) -> Result<command::Compare, Er
     let value = from_text("value", compare.value.clone(), compare.value_base64.clone())?;
     let by_value = compare.target == TargetName::Value;
     if by_value != value.is_some() || by_value == compare.number.is_some() {
-        return Err(Error::new(
-            Code::InvalidArgument,
+        return Err(invalid(
             "a comparison needs `value` for target `value`, and `number` for every other target",
         ));
     }
@@ -111,7 +111,7 @@ fn operation(step: &TxnOp, limits: &Limits) -> Result<command::TxnOp, Error> {
 
 fn put(step: &PutStep, limits: &Limits) -> Result<command::Put, Error> {
     let value = from_text("value", step.value.clone(), step.value_base64.clone())?
-        .ok_or_else(|| Error::new(Code::InvalidArgument, "a put needs a `value`"))?;
+        .ok_or_else(|| invalid("a put needs a `value`"))?;
     check_value(&value, limits)?;
     Ok(command::Put {
         key: key(&step.key, &step.key_base64, limits)?,
@@ -124,8 +124,7 @@ fn put(step: &PutStep, limits: &Limits) -> Result<command::Put, Error> {
 
 fn delete(step: &RangeStep, limits: &Limits) -> Result<command::Delete, Error> {
     if step.limit != 0 || step.keys_only || step.count_only {
-        return Err(Error::new(
-            Code::InvalidArgument,
+        return Err(invalid(
             "`limit`, `keys_only` and `count_only` are valid for a get, not for a delete",
         ));
     }
@@ -141,8 +140,7 @@ fn delete(step: &RangeStep, limits: &Limits) -> Result<command::Delete, Error> {
 
 fn get(step: &RangeStep, limits: &Limits) -> Result<command::Get, Error> {
     if step.prev {
-        return Err(Error::new(
-            Code::InvalidArgument,
+        return Err(invalid(
             "`prev` is valid for a put or a delete, not for a get",
         ));
     }
@@ -171,10 +169,7 @@ fn range(step: &RangeStep, limits: &Limits) -> Result<(Bytes, Bytes), Error> {
         step.range_end_base64.clone(),
     )?;
     match (end, step.prefix) {
-        (Some(_), true) => Err(Error::new(
-            Code::InvalidArgument,
-            "use `range_end` or `prefix`, but not both",
-        )),
+        (Some(_), true) => Err(invalid("use `range_end` or `prefix`, but not both")),
         (Some(end), false) => Ok((key, end)),
         (None, true) => {
             let end = prefix_end(&key);
@@ -187,7 +182,7 @@ fn range(step: &RangeStep, limits: &Limits) -> Result<(Bytes, Bytes), Error> {
 /// The key of a comparison or an operation.
 fn key(text: &Option<String>, base64: &Option<String>, limits: &Limits) -> Result<Bytes, Error> {
     let key = from_text("key", text.clone(), base64.clone())?
-        .ok_or_else(|| Error::new(Code::InvalidArgument, "`key` is missing"))?;
+        .ok_or_else(|| invalid("`key` is missing"))?;
     check_key(&key, limits)?;
     Ok(key)
 }
@@ -195,7 +190,7 @@ fn key(text: &Option<String>, base64: &Option<String>, limits: &Limits) -> Resul
 /// Refuses a key that is empty or too long.
 pub fn check_key(key: &Bytes, limits: &Limits) -> Result<(), Error> {
     if key.is_empty() {
-        return Err(Error::new(Code::InvalidArgument, "the key is empty"));
+        return Err(invalid("the key is empty"));
     }
     if key.len() > limits.key_bytes_max {
         return Err(too_large("key", key.len(), limits.key_bytes_max));

@@ -28,7 +28,6 @@ use kv::{HistoryQuery, WatchBatch};
 use rt::Instant;
 use serde::Serialize;
 use std::convert::Infallible;
-use std::fmt::Write as _;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -44,8 +43,6 @@ struct Watch {
     next: Revision,
     /// Signals new revisions, and that the node stops.
     status: watch::Receiver<Status>,
-    /// First chunk of the stream.
-    first: Option<String>,
     /// True after the last event.
     ended: bool,
 }
@@ -61,7 +58,6 @@ pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
         range_end,
         next,
         status: call.api.handle.subscribe_status(),
-        first: None,
         ended: false,
         memory: call.memory,
         api: call.api,
@@ -69,16 +65,20 @@ pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
     // Read before the response head is sent, so that a compacted start revision is an ordinary
     // error.
     let batch = watch.history().await?;
-    watch.first = Some(watch.format_events(batch, true));
+    let first = watch.format_events(batch, true);
     let stream = futures::stream::unfold(watch, async |mut watch| {
         let chunk = watch.chunk().await?;
         Some((chunk, watch))
     });
-    Ok(event_stream(stream))
+    Ok(event_stream(first, stream))
 }
 
 /// A response of server-sent events; the connection pulls the chunks.
-pub(crate) fn event_stream(chunks: impl Stream<Item = String> + Send + 'static) -> Response {
+pub(crate) fn event_stream(
+    first: String,
+    rest: impl Stream<Item = String> + Send + 'static,
+) -> Response {
+    let chunks = futures::stream::iter([first]).chain(rest);
     let chunks = chunks.map(|chunk| Ok::<_, Infallible>(Bytes::from(chunk)));
     let mut response = content_response(StatusCode::OK, "text/event-stream", Bytes::new());
     *response.body_mut() = Body::from_stream(chunks);
@@ -92,7 +92,7 @@ pub(crate) fn event_stream(chunks: impl Stream<Item = String> + Send + 'static) 
 fn keys(call: &ApiRequest) -> Result<(Bytes, Bytes), Error> {
     match (call.get(&WATCHED_KEY), key_range(call)?) {
         (Some(_), Some(_)) => Err(invalid(
-            "use only one of `key`, `prefix`, or `start` and `end`".to_owned(),
+            "use only one of `key`, `prefix`, or `start` and `end`",
         )),
         (Some(key), None) => {
             crate::keys::txn::check_key(&key, &call.api.options.limits)?;
@@ -127,9 +127,6 @@ async fn next_revision(
 impl Watch {
     /// The next chunk; `None` at the end of the stream.
     async fn chunk(&mut self) -> Option<String> {
-        if let Some(first) = self.first.take() {
-            return Some(first);
-        }
         // Changes of other keys do not postpone the progress event.
         let due = self.api.clock.now().plus(self.api.options.watch_progress);
         loop {
@@ -199,7 +196,7 @@ impl Watch {
             let next = batch.events.get(position + 1);
             let last = next.is_none_or(|next| next.kv.mod_revision != revision);
             let kind = if event.deleted { "delete" } else { "put" };
-            write_event(&mut text, last.then_some(revision), kind, &change(event));
+            text += &format_event(last.then_some(revision), kind, &change(event));
         }
         if text.is_empty() && greet {
             return self.progress();
@@ -208,16 +205,8 @@ impl Watch {
     }
 
     fn progress(&self) -> String {
-        let mut text = String::new();
-        let seen = self.next.0.saturating_sub(1);
-        let revision = Revision(seen);
-        write_event(
-            &mut text,
-            Some(seen),
-            "progress",
-            &WatchProgress { revision },
-        );
-        text
+        let revision = Revision(self.next.0.saturating_sub(1));
+        format_event(Some(revision.0), "progress", &WatchProgress { revision })
     }
 
     /// The last event of the stream.
@@ -233,9 +222,7 @@ pub(crate) fn last_event(error: &Error) -> String {
         Code::Compacted => "compacted",
         _ => "error",
     };
-    let mut text = String::new();
-    write_event(&mut text, None, kind, error);
-    text
+    format_event(None, kind, error)
 }
 
 /// True when the node will publish no more changes.
@@ -275,9 +262,9 @@ fn change(event: &KeyEvent) -> WatchChange {
     }
 }
 
-/// Appends one server-sent event. JSON has no line breaks, so the data is one line.
-pub(crate) fn write_event<T: Serialize>(text: &mut String, id: Option<u64>, kind: &str, data: &T) {
+/// One server-sent event. JSON has no line breaks, so the data is one line.
+pub(crate) fn format_event(id: Option<u64>, kind: &str, data: &impl Serialize) -> String {
     let data = serde_json::to_string(data).expect("events are text and numbers");
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
-    write!(text, "{id}event: {kind}\ndata: {data}\n\n").expect("writing into a string");
+    format!("{id}event: {kind}\ndata: {data}\n\n")
 }

@@ -111,7 +111,7 @@ fn mismatch_of_fields(
 
 /// Asserts that `value` matches `schema` of the OpenAPI document.
 pub(crate) fn assert_matches_schema(schema: &str, value: &Value) {
-    let document = crate::openapi();
+    let document = super::openapi::document();
     let reference = json!({ "$ref": format!("#/components/schemas/{schema}") });
     if let Some(wrong) = mismatch(&document, &reference, value) {
         panic!("{schema}: {wrong}");
@@ -167,7 +167,8 @@ fn sample_body(route: &Route) -> String {
     }
     // Building it for each request would take most of the time of the tests over all routes.
     #[expect(clippy::disallowed_types, reason = "a constant of tests")]
-    static DOCUMENT: std::sync::LazyLock<Value> = std::sync::LazyLock::new(crate::openapi);
+    static DOCUMENT: std::sync::LazyLock<Value> =
+        std::sync::LazyLock::new(super::openapi::document);
     let document = &*DOCUMENT;
     let path = &document["paths"][route.path.replace("{*", "{")];
     let operation = &path[route.method.as_str().to_lowercase()];
@@ -191,7 +192,7 @@ async fn every_documented_request_gets_a_documented_response() {
     crate::services::tests::create_sample_secret(&world).await;
     world.cluster(|cluster| cluster.is_sole_site = true);
     world.add_brokers();
-    let document = crate::openapi();
+    let document = super::openapi::document();
     for route in ROUTES {
         // Only the program has a profiler.
         if let Content::Events | Content::Pprof = route.response.content {
@@ -228,7 +229,7 @@ async fn every_documented_request_gets_a_documented_response() {
 
 #[test]
 fn document_has_common_errors_and_required_parameters() {
-    let document = crate::openapi();
+    let document = super::openapi::document();
     let mut count = 0;
     for (path, operations) in document["paths"].as_object().unwrap() {
         for operation in operations.as_object().unwrap().values() {
@@ -254,7 +255,7 @@ fn document_has_common_errors_and_required_parameters() {
 /// Two types with one name would get `Name` and `Name2` in the document.
 #[test]
 fn names_of_schemas_are_unique() {
-    let document = crate::openapi();
+    let document = super::openapi::document();
     let schemas = document["components"]["schemas"].as_object().unwrap();
     let numbered = schemas
         .keys()

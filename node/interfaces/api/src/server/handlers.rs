@@ -25,18 +25,18 @@ type Handled = BoxFuture<'static, Result<Response, Error>>;
 /// The value of a request's JSON body.
 type Body<O> = <<O as Operation>::Request as Request>::Value;
 
-/// A function that serves the operation `O`. `Arguments` are those of the function: handlers of
-/// operations with a JSON body take it as the second one.
-trait Handler<O: Operation, Arguments> {
+/// A function that serves the operation `O`. `Signature` has the form of its [`Answer`] and its
+/// arguments: handlers of operations with a JSON body take it as the second one.
+trait Handler<O: Operation, Signature> {
     fn run(self, call: ApiRequest) -> Handled;
 }
 
-impl<O, F, Running, R> Handler<O, (ApiRequest,)> for F
+impl<O, F, Running, R, Form> Handler<O, (Form, ApiRequest)> for F
 where
     O: Operation,
     F: FnOnce(ApiRequest) -> Running,
     Running: Future<Output = Result<R, Error>> + Send + 'static,
-    R: Answer<O>,
+    R: Answer<O, Form>,
 {
     fn run(self, call: ApiRequest) -> Handled {
         let running = self(call);
@@ -44,13 +44,13 @@ where
     }
 }
 
-impl<O, F, Running, R> Handler<O, (ApiRequest, Body<O>)> for F
+impl<O, F, Running, R, Form> Handler<O, (Form, ApiRequest, Body<O>)> for F
 where
     O: Operation,
     O::Request: JsonBody,
     F: FnOnce(ApiRequest, Body<O>) -> Running,
     Running: Future<Output = Result<R, Error>> + Send + 'static,
-    R: Answer<O>,
+    R: Answer<O, Form>,
 {
     fn run(self, call: ApiRequest) -> Handled {
         let running = <O::Request as JsonBody>::read(&call).map(|body| self(call, body));
@@ -79,11 +79,7 @@ where
     T: serde::de::DeserializeOwned + Default,
 {
     fn read(call: &ApiRequest) -> Result<T, Error> {
-        if call.body.is_empty() {
-            Ok(T::default())
-        } else {
-            call.json()
-        }
+        call.json_or_default()
     }
 }
 

@@ -28,32 +28,29 @@ const SCHEMAS: &str = "/components/schemas";
 pub(crate) fn document() -> Value {
     let mut responses = generator(SchemaSettings::for_serialize);
     let mut requests = generator(SchemaSettings::for_deserialize);
-    let mut bodies: Vec<Option<Value>> = ROUTES
+    let bodies: Vec<Option<Value>> = ROUTES
         .iter()
         .map(|route| request_body(route.request, &mut requests))
         .collect();
-    let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
-    for route in ROUTES {
-        let path = route.path.replace("{*", "{");
-        let method = route.method.as_str().to_lowercase();
-        let operation = operation(route, &mut responses);
-        paths.entry(path).or_default().insert(method, operation);
-    }
+    let operations: Vec<Value> = ROUTES
+        .iter()
+        .map(|route| operation(route, &mut responses))
+        .collect();
     let mut schemas = responses.take_definitions(true);
-    let mut inputs = requests.take_definitions(true);
+    let inputs = requests.take_definitions(true);
     let renamed = differing(&inputs, &schemas);
-    for (name, mut schema) in std::mem::take(&mut inputs) {
+    for (name, mut schema) in inputs {
         rename_references(&mut schema, &renamed);
         schemas.insert(input_name(&name, &renamed), schema);
     }
-    for (route, body) in ROUTES.iter().zip(&mut bodies) {
-        let path = route.path.replace("{*", "{");
-        let method = route.method.as_str().to_lowercase();
-        let operation = paths.get_mut(&path).and_then(|all| all.get_mut(&method));
-        if let (Some(operation), Some(mut body)) = (operation, body.take()) {
+    let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
+    for ((route, mut operation), body) in ROUTES.iter().zip(operations).zip(bodies) {
+        if let Some(mut body) = body {
             rename_references(&mut body, &renamed);
             operation["requestBody"] = body;
         }
+        let methods = paths.entry(route.path.replace("{*", "{")).or_default();
+        methods.insert(route.method.as_str().to_lowercase(), operation);
     }
     json!({
         "openapi": "3.1.0",

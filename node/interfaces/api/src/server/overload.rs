@@ -12,8 +12,9 @@ use api_types::{Role, Route};
 use base::config::Limits;
 use base::error::{Code, Error};
 use http::Method;
-use proxy::admission::{Admission, Admitted, Rules};
+use proxy::admission::{Admission, Admitted};
 use service::class::Class;
+use service::spec::{Shed, Traffic};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,13 +26,14 @@ pub(crate) fn admission(limits: &Limits) -> Option<Arc<Admission>> {
     if limits.requests_max == 0 && limits.requests_per_s == 0 {
         return None;
     }
-    let admission = Admission::default();
-    admission.set_rules(Rules {
-        open_max: limits.requests_max,
+    let (admission, threshold_percent) = (Admission::default(), limits.requests_shed_percent);
+    admission.set_limits(Traffic {
+        connections_max: limits.requests_max,
         waiting_max: limits.requests_waiting_max,
         rate_max: limits.requests_per_s,
         burst_max: limits.requests_burst,
-        shed_percent: Some(limits.requests_shed_percent),
+        shed: Some(Shed { threshold_percent }),
+        ..Traffic::default()
     });
     Some(Arc::new(admission))
 }

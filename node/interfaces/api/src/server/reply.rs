@@ -14,19 +14,31 @@ use serde::Serialize;
 /// Longest message of an error, bytes.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
-/// What a handler of the operation `O` returns.
-pub(crate) trait Answer<O: Operation> {
+/// What a handler of the operation `O` returns. `Form` only tells the implementations apart.
+pub(crate) trait Answer<O: Operation, Form> {
     fn into_response(self) -> Result<Response, Error>;
 }
 
 /// A response that is not always JSON. The handler builds it whole.
-impl<O: Operation> Answer<O> for Response {
+impl<O: Operation> Answer<O, Response> for Response {
     fn into_response(self) -> Result<Response, Error> {
         Ok(self)
     }
 }
 
-/// A JSON response.
+/// The value of a JSON response. Most handlers return this.
+impl<O, T> Answer<O, ()> for T
+where
+    O: Operation,
+    O::Response: ResponseType<Value = T>,
+    T: Serialize,
+{
+    fn into_response(self) -> Result<Response, Error> {
+        Answer::<O, Reply<T>>::into_response(Reply::new(self))
+    }
+}
+
+/// A JSON response whose status or headers depend on the outcome.
 pub(crate) struct Reply<T> {
     pub(crate) body: T,
     /// Whether the request created something, if that is not always so.
@@ -34,16 +46,15 @@ pub(crate) struct Reply<T> {
     etag: Option<ETag>,
 }
 
-/// A JSON response without headers of its own.
-pub(crate) fn reply<T>(body: T) -> Result<Reply<T>, Error> {
-    Ok(Reply {
-        body,
-        created: false,
-        etag: None,
-    })
-}
-
 impl<T> Reply<T> {
+    pub(crate) fn new(body: T) -> Self {
+        Reply {
+            body,
+            created: false,
+            etag: None,
+        }
+    }
+
     pub(crate) fn created(self, created: bool) -> Self {
         Reply { created, ..self }
     }
@@ -54,7 +65,7 @@ impl<T> Reply<T> {
     }
 }
 
-impl<O, T> Answer<O> for Reply<T>
+impl<O, T> Answer<O, Reply<T>> for Reply<T>
 where
     O: Operation,
     O::Response: ResponseType<Value = T>,

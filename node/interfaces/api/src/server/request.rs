@@ -1,4 +1,4 @@
-//! Parses one HTTP request: path, query, headers and body.
+//! One HTTP request: its path, query, headers and body, and the reads and commits on its behalf.
 //!
 //! The list of operations has the parameters. All of them are checked before a handler runs, so
 //! that handlers only read them. An unknown parameter is an error that names the known ones.
@@ -6,17 +6,19 @@
 use crate::Api;
 use crate::access;
 use crate::access::audit;
+use crate::keys::responses::{read_header, write_header};
 use crate::server::memory;
 use crate::workers::access::Connected;
 use api_types::Route;
-use api_types::header::ConsistencyName;
+use api_types::header::{ConsistencyName, ReadHeader, WriteHeader};
 use api_types::operation::{RequestKind, Role};
 use api_types::params::{
     CONSISTENCY, MAX_AGE_MS, Param, ParamInfo, ParamLocation, ParamValue, SEQ, SESSION, TIMEOUT_MS,
 };
 use base::error::{Code, Error};
 use base::json_text::{ITEM_BYTES, count_items};
-use base::types::Consistency;
+use base::records::{CommandResult, JsonCommand};
+use base::types::{Consistency, Index};
 use bytes::Bytes;
 use http::header::{
     ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, IF_MATCH, IF_NONE_MATCH,
@@ -24,8 +26,10 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use percent_encoding::percent_decode_str;
 use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use serde::de::DeserializeOwned;
+use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +55,8 @@ const STRANGER_BODY: BodyLimits = BodyLimits {
 /// Maximum bytes of an oversized body that are read and discarded, so that the client can read the
 /// response.
 const DRAIN_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of names listed in a `not_found` error.
+const LISTED_NAMES_MAX: usize = 10;
 
 struct BodyLimits {
     bytes_max: usize,
@@ -262,9 +268,7 @@ impl ApiRequest {
             ConsistencyName::Bounded => Ok(Consistency::Bounded {
                 max_age: Duration::from_millis(age_ms.unwrap_or(AGE_MS_DEFAULT)),
             }),
-            _ if age_ms.is_some() => Err(invalid(
-                "`max_age_ms` requires `consistency=bounded`".to_owned(),
-            )),
+            _ if age_ms.is_some() => Err(invalid("`max_age_ms` requires `consistency=bounded`")),
             ConsistencyName::Linearizable => Ok(Consistency::Linearizable),
             ConsistencyName::Local => Ok(Consistency::Local),
         }
@@ -279,8 +283,7 @@ impl ApiRequest {
             (None, None) => Ok((0, 0)),
             (Some(session), Some(seq)) if session.0 > 0 && seq > 0 => Ok((session.0, seq)),
             _ => Err(invalid(
-                "`Seaworthy-Session` and `Seaworthy-Seq` must be set together, and both must be at least 1"
-                    .to_owned(),
+                "`Seaworthy-Session` and `Seaworthy-Seq` must be set together, and both must be at least 1",
             )),
         }
     }
@@ -316,6 +319,50 @@ impl ApiRequest {
             ))
             .hint("GET /openapi.json has the schema of every route")
         })
+    }
+
+    /// As [`ApiRequest::json`], for a body that may be left out.
+    pub(crate) fn json_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, Error> {
+        if self.body.is_empty() {
+            Ok(T::default())
+        } else {
+            self.json()
+        }
+    }
+
+    /// The state with the requested consistency. `applied_index` is its last change: the node may
+    /// have applied later entries, but has not published their changes yet. A watch from there
+    /// misses none.
+    pub(crate) async fn cluster(&self) -> Result<(Arc<ClusterState>, ReadHeader), Error> {
+        let (consistency, timeout) = (self.consistency()?, self.timeout());
+        let (cluster, stamp) = self.api.handle.read_cluster(consistency, timeout).await?;
+        let fresh = ReadHeader {
+            applied_index: Index(cluster.index),
+            ..read_header(stamp)
+        };
+        Ok((cluster, fresh))
+    }
+
+    /// A state with everything that was acknowledged before the request.
+    pub(crate) async fn newest_cluster(&self) -> Result<Arc<ClusterState>, Error> {
+        let handle = &self.api.handle;
+        let reading = handle.read_cluster(Consistency::Linearizable, self.timeout());
+        Ok(reading.await?.0)
+    }
+
+    /// Commits and applies a command in the name of the caller.
+    pub(crate) async fn commit(&self, command: impl JsonCommand) -> Result<WriteHeader, Error> {
+        Ok(self.commit_for_result(command).await?.1)
+    }
+
+    /// As [`ApiRequest::commit`], for a command with a result of its own.
+    pub(crate) async fn commit_for_result(
+        &self,
+        command: impl JsonCommand,
+    ) -> Result<(CommandResult, WriteHeader), Error> {
+        let handle = access::handle_for(self);
+        let (done, outcome) = handle.command(&command, self.timeout()).await?;
+        Ok((done, write_header(&outcome)))
     }
 }
 
@@ -476,8 +523,26 @@ fn body_too_large(most: usize) -> Error {
     .hint("the limit is `limits.body_bytes_max` in the configuration of the nodes")
 }
 
-pub(crate) fn invalid(message: String) -> Error {
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Error::new(Code::InvalidArgument, message)
+}
+
+/// A `not_found` error whose hint lists the existing names.
+pub(crate) fn not_found<'a>(
+    noun: &str,
+    name: &str,
+    known: impl Iterator<Item = &'a str> + Clone,
+) -> Error {
+    let count = known.clone().count();
+    let mut names: Vec<&str> = known.take(LISTED_NAMES_MAX).collect();
+    if count > names.len() {
+        names.push("...");
+    }
+    let hint = match count {
+        0 => format!("there are no {noun}s"),
+        _ => format!("existing {noun}s: {}", names.join(", ")),
+    };
+    Error::new(Code::NotFound, format!("{noun} {name} not found")).hint(hint)
 }
 
 /// Path parameters of `path`, which matches `template`. `{*name}` takes the whole rest of the path.
@@ -509,7 +574,7 @@ fn query_params(query: &str) -> Result<BTreeMap<String, Bytes>, Error> {
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = String::from_utf8(percent_decode(name, true)?.to_vec())
-            .map_err(|_| invalid("a query parameter's name is not UTF-8".to_owned()))?;
+            .map_err(|_| invalid("a query parameter's name is not UTF-8"))?;
         let value = percent_decode(value, true)?;
         if found.insert(name.clone(), value).is_some() {
             return Err(invalid(format!("query parameter `{name}` is given twice")));
@@ -520,32 +585,18 @@ fn query_params(query: &str) -> Result<BTreeMap<String, Bytes>, Error> {
 
 /// Decodes percent-encoded text. With `form`, `+` means a space.
 fn percent_decode(text: &str, form: bool) -> Result<Bytes, Error> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        rest = after;
-        match first {
-            b'%' => {
-                let pair = rest.get(..2).and_then(hex_byte).ok_or_else(|| {
-                    invalid(format!(
-                        "`{text}` has a `%` without two hex digits after it"
-                    ))
-                    .hint("encode a percent sign as %25")
-                })?;
-                bytes.push(pair);
-                rest = &rest[2..];
-            }
-            b'+' if form => bytes.push(b' '),
-            other => bytes.push(*other),
-        }
+    // The library would leave a wrong escape as it is, and so name another key.
+    let is_hex = |digits: &[u8]| digits.iter().all(u8::is_ascii_hexdigit);
+    let mut escapes = text.split('%').skip(1);
+    if !escapes.all(|escape| escape.as_bytes().get(..2).is_some_and(is_hex)) {
+        let message = format!("`{text}` has a `%` without two hex digits after it");
+        return Err(invalid(message).hint("encode a percent sign as %25"));
     }
-    Ok(Bytes::from(bytes))
-}
-
-fn hex_byte(pair: &[u8]) -> Option<u8> {
-    let digit = |byte: u8| (byte as char).to_digit(16);
-    let value = digit(*pair.first()?)? * 16 + digit(*pair.get(1)?)?;
-    u8::try_from(value).ok()
+    Ok(if form {
+        percent_decode_str(&text.replace('+', " ")).collect()
+    } else {
+        percent_decode_str(text).collect()
+    })
 }
 
 #[cfg(test)]

@@ -4,13 +4,11 @@
 //! streams resume after a whole entry: only the last event of an entry carries an `id`, so a client
 //! that disconnects within an entry receives the whole entry again.
 
-use crate::keys::watch::write_event;
+use crate::keys::watch::format_event;
 use crate::server::lists::is_called;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use crate::services::fleet_stream::{Source, respond};
-use crate::services::read;
-use crate::services::responses::{event_info, event_service, worker_name};
+use crate::services::responses::{event_info, event_service};
 use api_types::events::EventsAnswer;
 use api_types::operations::Id;
 use api_types::params::{AFTER_EVENT, EVENTS_LIMIT, LAST_EVENT_ID, OF_SERVICE, OF_TASK, ON_NODE};
@@ -59,7 +57,7 @@ impl Filter {
         });
         let node = self.node.as_ref().is_none_or(|wanted| {
             let id = event.worker;
-            id.is_some_and(|id| is_called(wanted, id.0, &worker_name(&cluster.fleet, id)))
+            id.is_some_and(|id| is_called(wanted, id.0, &cluster.fleet.view.worker_name(id)))
         });
         service && node && (self.task.is_none() || event.task == self.task)
     }
@@ -95,14 +93,14 @@ impl Filter {
 }
 
 /// The newest events, or with `after` the next ones.
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<EventsAnswer>, Error> {
+pub(crate) async fn list(call: ApiRequest) -> Result<EventsAnswer, Error> {
     let filter = Filter::of(&call);
     let after = call.get(&AFTER_EVENT);
     let limit = call
         .get(&EVENTS_LIMIT)
         .map_or(LIMIT_MAX, |limit| limit.get());
     let limit = usize::try_from(limit.min(LIMIT_MAX)).unwrap_or(usize::MAX);
-    let (cluster, fresh) = read(&call).await?;
+    let (cluster, fresh) = call.cluster().await?;
     let mut found = filter.after(&cluster, after.unwrap_or(0));
     let more = after.is_some() && found.len() > limit;
     match after {
@@ -113,7 +111,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<EventsAnswer>, Error>
         .into_iter()
         .map(|(key, event)| event_info(&cluster, key, event))
         .collect();
-    reply(EventsAnswer {
+    Ok(EventsAnswer {
         events,
         more,
         gap: after.is_some_and(|after| filter.oldest_complete_entry(&cluster, after).is_some()),
@@ -157,7 +155,7 @@ impl Source for NewEvents {
         let mut text = String::new();
         if let Some(oldest) = self.filter.oldest_complete_entry(cluster, self.after) {
             let data = json!({ "after": self.after, "oldest": oldest });
-            write_event(&mut text, None, "gap", &data);
+            text += &format_event(None, "gap", &data);
         }
         let mut found = self
             .filter
@@ -167,7 +165,7 @@ impl Source for NewEvents {
         while let Some((key, event)) = found.next() {
             let last = found.peek().is_none_or(|((next, _), _)| *next != key.0);
             let data = event_info(cluster, key, event);
-            write_event(&mut text, last.then_some(key.0), &event.kind, &data);
+            text += &format_event(last.then_some(key.0), &event.kind, &data);
         }
         let sources = self.filter.sources(cluster).into_iter();
         let newest = sources.filter_map(|(events, _)| events.last_key_value());
@@ -176,9 +174,7 @@ impl Source for NewEvents {
     }
 
     fn progress(&self) -> String {
-        let mut text = String::new();
         let data = json!({ "index": self.after });
-        write_event(&mut text, Some(self.after), "progress", &data);
-        text
+        format_event(Some(self.after), "progress", &data)
     }
 }

@@ -1,11 +1,9 @@
 //! Passes the requests about programs in tasks to their workers.
 
 use crate::access::caller::user;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
+use crate::services::find_task;
 use crate::services::logs::{WorkerRequest, ask_json, once_only};
-use crate::services::responses::worker_name;
-use crate::services::{find_task, read};
 use api_types::exec::{
     ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted, INCARNATION_HEADER,
 };
@@ -13,49 +11,38 @@ use api_types::operations::{ShowExec, StartExec, WriteExecInput};
 use api_types::params::{EXEC, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::{Call, CallParts};
 use base::error::{Code, Error};
-use base::types::Consistency;
 use fleet::Fleet;
 use serde::de::DeserializeOwned;
 
-pub(crate) async fn start(
-    call: ApiRequest,
-    body: ExecRequest,
-) -> Result<Reply<ExecStarted>, Error> {
+pub(crate) async fn start(call: ApiRequest, body: ExecRequest) -> Result<ExecStarted, Error> {
     let Some(program) = body.command.first().filter(|word| !word.is_empty()) else {
-        return Err(invalid("`command` must begin with a program".to_owned()));
+        return Err(invalid("`command` must begin with a program"));
     };
     let task = call.required(&TASK);
-    let (cluster, _) = call
-        .api
-        .handle
-        .read_cluster(Consistency::Linearizable, call.timeout())
-        .await?;
+    let cluster = call.newest_cluster().await?;
     // Without the arguments, which may contain passwords.
     tracing::info!(user = user(&call), %task, ?program, "starting a program in a task");
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
     let started = forward(&call, &cluster.fleet, request.into_parts()).await;
-    reply(started.map_err(once_only)?)
+    started.map_err(once_only)
 }
 
-pub(crate) async fn input(
-    call: ApiRequest,
-    body: ExecInput,
-) -> Result<Reply<ExecInputWritten>, Error> {
-    let (cluster, _) = read(&call).await?;
+pub(crate) async fn input(call: ApiRequest, body: ExecInput) -> Result<ExecInputWritten, Error> {
+    let (cluster, _) = call.cluster().await?;
     let request = Call::<WriteExecInput>::new()
         .with(&TASK, call.required(&TASK))
         .with(&EXEC, call.required(&EXEC));
-    reply(forward(&call, &cluster.fleet, request.body(&body).into_parts()).await?)
+    forward(&call, &cluster.fleet, request.body(&body).into_parts()).await
 }
 
-pub(crate) async fn output(call: ApiRequest) -> Result<Reply<ExecOutput>, Error> {
-    let (cluster, _) = read(&call).await?;
+pub(crate) async fn output(call: ApiRequest) -> Result<ExecOutput, Error> {
+    let (cluster, _) = call.cluster().await?;
     let request = Call::<ShowExec>::new()
         .with(&TASK, call.required(&TASK))
         .with(&EXEC, call.required(&EXEC))
         .with_some(&STDOUT_OFFSET, call.get(&STDOUT_OFFSET))
         .with_some(&STDERR_OFFSET, call.get(&STDERR_OFFSET));
-    reply(forward(&call, &cluster.fleet, request.into_parts()).await?)
+    forward(&call, &cluster.fleet, request.into_parts()).await
 }
 
 /// Sends a request to the worker of the task, which has the same routes.
@@ -77,6 +64,5 @@ async fn forward<T: DeserializeOwned>(
         head: head.header(INCARNATION_HEADER, details.incarnation.0),
         body: parts.body,
     };
-    let node = worker_name(fleet, worker);
-    ask_json(call, (worker, &node, &details.address), request).await
+    ask_json(&call.api, fleet, worker, request).await
 }

@@ -36,8 +36,6 @@ struct FleetStream<S> {
     status: watch::Receiver<Status>,
     /// Whether the client asked for the state of this node, however old it is.
     is_local: bool,
-    /// First chunk of the stream.
-    first: Option<String>,
     /// True after the last event.
     ended: bool,
 }
@@ -50,7 +48,6 @@ pub(crate) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Re
         cluster: api.handle.subscribe_cluster(),
         status: api.handle.subscribe_status(),
         is_local,
-        first: None,
         ended: false,
         api,
     };
@@ -58,11 +55,11 @@ pub(crate) fn respond<S: Source>(api: Arc<Api>, source: S, is_local: bool) -> Re
         Ok(events) => events + &stream.source.progress(),
         Err(error) => stream.end(&error),
     };
-    stream.first = Some(first);
-    event_stream(futures::stream::unfold(stream, async |mut stream| {
+    let rest = futures::stream::unfold(stream, async |mut stream| {
         let chunk = stream.chunk().await?;
         Some((chunk, stream))
-    }))
+    });
+    event_stream(first, rest)
 }
 
 impl<S: Source> FleetStream<S> {
@@ -73,9 +70,6 @@ impl<S: Source> FleetStream<S> {
 
     /// The next chunk; `None` at the end of the stream.
     async fn chunk(&mut self) -> Option<String> {
-        if let Some(first) = self.first.take() {
-            return Some(first);
-        }
         if self.ended {
             return None;
         }

@@ -1,10 +1,8 @@
 //! What managers read from workers: the output of tasks, and the tasks that a worker has.
 
 use crate::Api;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::services::responses::worker_name;
-use crate::services::{find_task, read};
+use crate::services::find_task;
 use crate::workers::nodes;
 use access::AuthMode;
 use api_types::Call;
@@ -17,6 +15,7 @@ use base::error::{Code, Error};
 use base::types::{ClusterId, TaskId, WorkerId};
 use bytes::Bytes;
 use cluster_types::backup::BackupSettings;
+use fleet::Fleet;
 use handle::certificates::Issuer;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -39,7 +38,7 @@ pub(crate) struct WorkerRequest {
 }
 
 /// The clusters to which a worker may belong that gets a request.
-enum Clusters {
+pub(crate) enum Clusters {
     Own,
     /// Also these, which have the same authority. Only to list tasks before an adoption.
     Former(BTreeSet<ClusterId>),
@@ -78,9 +77,9 @@ pub(crate) struct NodeResponse {
     pub(crate) body: Bytes,
 }
 
-pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
+pub(crate) async fn logs(call: ApiRequest) -> Result<LogsAnswer, Error> {
     let id = call.required(&TASK);
-    let (cluster, _) = read(&call).await?;
+    let (cluster, _) = call.cluster().await?;
     let task = find_task(&cluster.fleet, id)?;
     let Some(worker) = task.worker else {
         let error = Error::new(
@@ -89,57 +88,42 @@ pub(crate) async fn logs(call: ApiRequest) -> Result<Reply<LogsAnswer>, Error> {
         );
         return Err(error.hint("`seaworthy service explain` shows why it is pending"));
     };
-    let node = worker_name(&cluster.fleet, worker);
-    let details = cluster.fleet.worker_details.get(&worker);
-    let Some(address) = details.map(|details| details.address.clone()) else {
+    let (fleet, node) = (&cluster.fleet, cluster.fleet.view.worker_name(worker));
+    if !fleet.worker_details.contains_key(&worker) {
         let message = format!("the output of task {id} is gone: its node {node} was removed");
         return Err(Error::new(Code::NotFound, message));
-    };
-    let target = target(&call, id).into();
-    let page = ask(&call.api, worker, &node, &address, target, Clusters::Own).await?;
+    }
+    let request = target(&call, id).into();
+    let page = ask(&call.api, fleet, worker, request, Clusters::Own).await?;
     answer(id, node, page)
 }
 
-pub(crate) async fn worker_tasks(call: ApiRequest) -> Result<Reply<WorkerTasksAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
-    let name = call.required(&NODE);
-    let worker = nodes::worker(&cluster.fleet, &call.api.handle.status(), &name)?.id;
-    let details = cluster.fleet.worker_details.get(&worker);
-    let address = details.map_or("", |details| details.address.as_str());
+pub(crate) async fn worker_tasks(call: ApiRequest) -> Result<WorkerTasksAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
+    let (fleet, name) = (&cluster.fleet, call.required(&NODE));
+    let worker = nodes::worker(fleet, &call.api.handle.status(), &name)?.id;
     // The worker's list has the same path as that of managers.
     let target = Call::<ListTasks>::new().into_parts().target;
     let clusters = Clusters::for_task_list(&cluster.backup, worker);
-    let response = ask(&call.api, worker, &name, address, target.into(), clusters).await?;
-    reply(decode(&name, address, response)?)
+    let response = ask(&call.api, fleet, worker, target.into(), clusters).await?;
+    decode(fleet, worker, &response.body)
 }
 
-/// Reads JSON from a worker, given with its name and address.
+/// Reads JSON from a worker.
 pub(crate) async fn ask_json<T: DeserializeOwned>(
-    call: &ApiRequest,
-    worker: (WorkerId, &str, &str),
-    target: impl Into<WorkerRequest>,
-) -> Result<T, Error> {
-    read_json(&call.api, worker, target).await
-}
-
-/// As [`ask_json`], without the request of a client.
-pub(crate) async fn read_json<T: DeserializeOwned>(
     api: &Api,
-    (worker, name, address): (WorkerId, &str, &str),
-    target: impl Into<WorkerRequest>,
+    fleet: &Fleet,
+    worker: WorkerId,
+    request: impl Into<WorkerRequest>,
 ) -> Result<T, Error> {
-    let response = ask(api, worker, name, address, target.into(), Clusters::Own).await?;
-    decode(name, address, response)
+    let response = ask(api, fleet, worker, request.into(), Clusters::Own).await?;
+    decode(fleet, worker, &response.body)
 }
 
-fn decode<T: DeserializeOwned>(
-    name: &str,
-    address: &str,
-    response: NodeResponse,
-) -> Result<T, Error> {
-    serde_json::from_slice(&check(name, response)?.body).map_err(|error| {
+fn decode<T: DeserializeOwned>(fleet: &Fleet, worker: WorkerId, body: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(body).map_err(|error| {
         let reason = format!("its response cannot be decoded: {error}");
-        worker_unreachable(name, address, &reason)
+        worker_unreachable(fleet, worker, &reason)
     })
 }
 
@@ -155,21 +139,33 @@ pub(crate) fn once_only(error: Error) -> Error {
     }
 }
 
-/// Sends a request to a worker, given with its name and address.
+/// Sends a request to a worker. Returns its response if that is a success.
 async fn ask(
     api: &Api,
+    fleet: &Fleet,
     worker: WorkerId,
-    node: &str,
-    address: &str,
-    target: WorkerRequest,
+    request: WorkerRequest,
     clusters: Clusters,
 ) -> Result<NodeResponse, Error> {
-    let asking = request(api, worker, address, target, clusters);
+    let address = address_of(fleet, worker);
+    let asking = async {
+        let connection = connect(api, Expected::Worker(worker), address, clusters).await?;
+        let head = request.head.header(http::header::HOST, address);
+        let request = head.body(Outgoing::new(request.body));
+        let request = request.map_err(|error| error.to_string())?;
+        exchange(connection, request, PAGE_BYTES_MAX).await
+    };
     match api.clock.timeout(WORKER_TIMEOUT, asking).await {
-        Ok(Ok(page)) => Ok(page),
-        Ok(Err(reason)) => Err(worker_unreachable(node, address, &reason)),
-        Err(_) => Err(worker_unreachable(node, address, "no response in time")),
+        Ok(Ok(response)) => check(&fleet.view.worker_name(worker), response),
+        Ok(Err(reason)) => Err(worker_unreachable(fleet, worker, &reason)),
+        Err(_) => Err(worker_unreachable(fleet, worker, "no response in time")),
     }
+}
+
+/// Empty for a worker that was removed.
+fn address_of(fleet: &Fleet, worker: WorkerId) -> &str {
+    let details = fleet.worker_details.get(&worker);
+    details.map_or("", |details| &details.address)
 }
 
 /// Path and query for the worker, which has the same route. Only known parameters are copied.
@@ -181,23 +177,6 @@ fn target(call: &ApiRequest, id: TaskId) -> String {
         .with_some(&SINCE_OFFSET, call.get(&SINCE_OFFSET))
         .with_some(&SINCE_MS_AGO, call.get(&SINCE_MS_AGO));
     request.into_parts().target
-}
-
-/// Sends a request to a worker. The error is the reason of the failure.
-async fn request(
-    api: &Api,
-    worker: WorkerId,
-    address: &str,
-    target: WorkerRequest,
-    clusters: Clusters,
-) -> Result<NodeResponse, String> {
-    let connection = connect_in(api, Expected::Worker(worker), address, clusters).await?;
-    let request = target
-        .head
-        .header(http::header::HOST, address)
-        .body(Outgoing::new(target.body))
-        .map_err(|error| error.to_string())?;
-    exchange(connection, request, PAGE_BYTES_MAX).await
 }
 
 /// Sends one request, and reads a response of at most `bytes_max`.
@@ -219,14 +198,6 @@ pub(crate) async fn exchange(
 /// Connects to another node: with TLS if both have a certificate, and always if auth is `required`.
 /// No pool keeps these connections: each request checks the node by the current mode and authority.
 pub(crate) async fn connect(
-    call: &ApiRequest,
-    node: Expected,
-    address: &str,
-) -> Result<Connection, String> {
-    connect_in(&call.api, node, address, Clusters::Own).await
-}
-
-async fn connect_in(
     api: &Api,
     node: Expected,
     address: &str,
@@ -271,7 +242,8 @@ async fn connect_as(
     Connection::over(stream, &env.tasks).await
 }
 
-fn worker_unreachable(node: &str, address: &str, reason: &str) -> Error {
+fn worker_unreachable(fleet: &Fleet, worker: WorkerId, reason: &str) -> Error {
+    let (node, address) = (fleet.view.worker_name(worker), address_of(fleet, worker));
     let message = format!("cannot read from worker {node} at {address}: {reason}");
     let hint =
         "its tasks may still be running; check the node with `seaworthy node ls`, then retry";
@@ -297,8 +269,7 @@ fn check(node: &str, response: NodeResponse) -> Result<NodeResponse, Error> {
     }))
 }
 
-fn answer(id: TaskId, node: String, page: NodeResponse) -> Result<Reply<LogsAnswer>, Error> {
-    let page = check(&node, page)?;
+fn answer(id: TaskId, node: String, page: NodeResponse) -> Result<LogsAnswer, Error> {
     let offset = |name: &str| -> Result<u64, Error> {
         let value = page.headers.get(name).and_then(|value| value.to_str().ok());
         value.and_then(|value| value.parse().ok()).ok_or_else(|| {
@@ -309,7 +280,7 @@ fn answer(id: TaskId, node: String, page: NodeResponse) -> Result<Reply<LogsAnsw
         })
     };
     let (text, text_base64) = to_text(&page.body);
-    reply(LogsAnswer {
+    Ok(LogsAnswer {
         task: id,
         from_offset: offset("seaworthy-log-from")?,
         next_offset: offset("seaworthy-log-next")?,

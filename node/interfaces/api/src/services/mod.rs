@@ -18,15 +18,13 @@ mod list_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::access::handle_for;
-use crate::keys::responses::{read_header, write_header};
 use crate::server::lists::{has_label, is_called, page};
-use crate::server::reply::{Reply, reply};
-use crate::server::request::{ApiRequest, invalid};
-use crate::services::responses::{service_info, service_name, task_info, worker_name};
+use crate::server::reply::Reply;
+use crate::server::request::{ApiRequest, invalid, not_found};
+use crate::services::responses::{service_info, service_name, task_info};
 use crate::workers::nodes::{LastContacts, read_with_last_contacts};
 use api_types::etag::{ETag, IfMatch};
-use api_types::header::{ReadHeader, WriteHeader};
+use api_types::header::ReadHeader;
 use api_types::params::{
     IF_MATCH, IF_NONE_MATCH, IN_STATE, NAME_PREFIX, OF_SERVICE, ON_NODE, SERVICE, TASK, TO_VERSION,
     WITH_LABEL,
@@ -35,14 +33,13 @@ use api_types::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
 };
 use base::error::{Code, Error};
-use base::records::{CommandResult, JsonCommand};
-use base::types::{Index, ServiceId, TaskId};
+use base::records::CommandResult;
+use base::types::{ServiceId, TaskId};
 use fleet::{Command, Fleet, PutCondition};
 use scheduler::model::{Service, Task};
 use service::{Spec, State};
 use state::ClusterState;
 use std::cmp::Reverse;
-use std::sync::Arc;
 
 pub(crate) async fn create(call: ApiRequest, spec: Spec) -> Result<Reply<ServiceWritten>, Error> {
     let name = spec.name.clone();
@@ -81,9 +78,7 @@ fn put_condition(call: &ApiRequest) -> Result<PutCondition, Error> {
     match (if_match(call), call.get(&IF_NONE_MATCH)) {
         (condition, None) => Ok(condition),
         (PutCondition::None, Some(_)) => Ok(PutCondition::Absent),
-        _ => Err(invalid(
-            "use `If-Match` or `If-None-Match`, but not both".to_owned(),
-        )),
+        _ => Err(invalid("use `If-Match` or `If-None-Match`, but not both")),
     }
 }
 
@@ -91,20 +86,16 @@ pub(crate) async fn scale(
     call: ApiRequest,
     body: ScaleRequest,
 ) -> Result<Reply<ServiceWritten>, Error> {
-    let (name, replicas) = (call.required(&SERVICE), body.replicas);
-    let scale = |name| Command::ServiceScale { name, replicas };
-    write_service(&call, name.clone(), scale(name)).await
+    let replicas = body.replicas;
+    change_service(call, |name| Command::ServiceScale { name, replicas }).await
 }
 
 pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
-    let name = call.required(&SERVICE);
     let Some(wanted) = call.get(&TO_VERSION) else {
-        let command = Command::ServiceRollBack { name: name.clone() };
-        return write_service(&call, name, command).await;
+        return change_service(call, |name| Command::ServiceRollBack { name }).await;
     };
-    let handle = &call.api.handle;
-    let reading = handle.read_cluster(base::types::Consistency::Linearizable, call.timeout());
-    let (cluster, _) = reading.await?;
+    let name = call.required(&SERVICE);
+    let cluster = call.newest_cluster().await?;
     // The rights were checked for the versions in an older state.
     crate::access::check_again(&call)?;
     let service = find(&cluster, &name)?;
@@ -127,18 +118,12 @@ pub(crate) async fn roll_back(call: ApiRequest) -> Result<Reply<ServiceWritten>,
 }
 
 pub(crate) async fn rebalance(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
-    let name = call.required(&SERVICE);
-    let command = Command::ServiceRebalance { name: name.clone() };
-    write_service(&call, name, command).await
+    change_service(call, |name| Command::ServiceRebalance { name }).await
 }
 
 pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
     let name = call.required(&SERVICE);
-    let (cluster, _) = call
-        .api
-        .handle
-        .read_cluster(base::types::Consistency::Linearizable, call.timeout())
-        .await?;
+    let cluster = call.newest_cluster().await?;
     let service = find(&cluster, &name)?;
     let mut spec = Spec::clone(&service.current.spec);
     if spec.schedule.is_some() {
@@ -162,76 +147,51 @@ pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, E
 }
 
 pub(crate) async fn pause(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
-    set_paused(call, true).await
+    change_service(call, |name| Command::ServicePause { name, paused: true }).await
 }
 
 pub(crate) async fn resume(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
-    set_paused(call, false).await
-}
-
-async fn set_paused(call: ApiRequest, paused: bool) -> Result<Reply<ServiceWritten>, Error> {
-    let name = call.required(&SERVICE);
-    let command = Command::ServicePause {
-        name: name.clone(),
-        paused,
-    };
-    write_service(&call, name, command).await
+    let paused = false;
+    change_service(call, |name| Command::ServicePause { name, paused }).await
 }
 
 pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
-    let name = call.required(&SERVICE);
-    let command = Command::ServiceRemove {
-        name: name.clone(),
-        condition: if_match(&call),
-    };
-    write_service(&call, name, command).await
+    let condition = if_match(&call);
+    change_service(call, |name| Command::ServiceRemove { name, condition }).await
 }
 
-pub(crate) async fn write_service(
+/// Commits the command for the service that the path names.
+pub(crate) async fn change_service(
+    call: ApiRequest,
+    command: impl FnOnce(String) -> Command,
+) -> Result<Reply<ServiceWritten>, Error> {
+    let name = call.required(&SERVICE);
+    write_service(&call, name.clone(), command(name)).await
+}
+
+async fn write_service(
     call: &ApiRequest,
     name: String,
     command: Command,
 ) -> Result<Reply<ServiceWritten>, Error> {
-    let (done, place) = commit(call, &command).await?;
+    let (done, place) = call.commit_for_result(command).await?;
     match done {
         CommandResult::Service { id, version } => {
-            let written = reply(ServiceWritten {
+            let written = Reply::new(ServiceWritten {
                 place,
                 id,
                 name,
                 version,
-            })?;
+            });
             Ok(written.etag(ETag { id, version }))
         }
         other => Err(unexpected_outcome(&other)),
     }
 }
 
-/// Commits and applies an orchestration command.
-pub(crate) async fn commit(
-    call: &ApiRequest,
-    command: &dyn JsonCommand,
-) -> Result<(CommandResult, WriteHeader), Error> {
-    let handle = handle_for(call);
-    let (done, outcome) = handle.command(command, call.timeout()).await?;
-    Ok((done, write_header(&outcome)))
-}
-
 /// The result does not belong to this command, which is a bug. The command was applied.
 pub(crate) fn unexpected_outcome(done: &CommandResult) -> Error {
     Error::new(Code::Internal, format!("unexpected outcome {done:?}")).with_unknown_outcome()
-}
-
-/// The fleet with the requested consistency. `applied_index` is its last change: the node may have
-/// applied later entries, but has not published their changes yet. A watch from there misses none.
-pub(crate) async fn read(call: &ApiRequest) -> Result<(Arc<ClusterState>, ReadHeader), Error> {
-    let (consistency, timeout) = (call.consistency()?, call.timeout());
-    let (cluster, stamp) = call.api.handle.read_cluster(consistency, timeout).await?;
-    let fresh = ReadHeader {
-        applied_index: Index(cluster.index),
-        ..read_header(stamp)
-    };
-    Ok((cluster, fresh))
 }
 
 /// Selects services by the parameters of a list or watch.
@@ -260,8 +220,8 @@ impl ServiceFilter {
     }
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn list(call: ApiRequest) -> Result<ServicesAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let filter = ServiceFilter::of(&call);
     let services = cluster.fleet.view.services.values();
     let services = services.filter(|service| filter.matches(service));
@@ -269,7 +229,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Erro
     let services = services
         .into_iter()
         .map(|service| service_info(&cluster.fleet, service));
-    reply(ServicesAnswer {
+    Ok(ServicesAnswer {
         services: services.collect(),
         next_page,
         fresh,
@@ -277,10 +237,10 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<ServicesAnswer>, Erro
 }
 
 pub(crate) async fn show(call: ApiRequest) -> Result<Reply<ServiceAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+    let (cluster, fresh) = call.cluster().await?;
     let service = service_info(&cluster.fleet, find(&cluster, &call.required(&SERVICE))?);
     let (id, version) = (service.id, service.version);
-    Ok(reply(ServiceAnswer { service, fresh })?.etag(ETag { id, version }))
+    Ok(Reply::new(ServiceAnswer { service, fresh }).etag(ETag { id, version }))
 }
 
 /// The service with this name.
@@ -294,27 +254,6 @@ pub(crate) fn find<'a>(cluster: &'a ClusterState, name: &str) -> Result<&'a Serv
             None => error,
         }
     })
-}
-
-/// Maximum number of names listed in a `not_found` error.
-const LISTED_NAMES_MAX: usize = 10;
-
-/// A `not_found` error whose hint lists the existing names.
-pub(crate) fn not_found<'a>(
-    noun: &str,
-    name: &str,
-    known: impl Iterator<Item = &'a str> + Clone,
-) -> Error {
-    let count = known.clone().count();
-    let mut names: Vec<&str> = known.take(LISTED_NAMES_MAX).collect();
-    if count > names.len() {
-        names.push("...");
-    }
-    let hint = match count {
-        0 => format!("there are no {noun}s"),
-        _ => format!("existing {noun}s: {}", names.join(", ")),
-    };
-    Error::new(Code::NotFound, format!("{noun} {name} not found")).hint(hint)
 }
 
 /// Selects tasks by the parameters of a list or watch.
@@ -333,9 +272,9 @@ impl TaskFilter {
         }
     }
 
-    pub(crate) fn matches(&self, cluster: &ClusterState, task: &Task) -> bool {
-        self.matches_service(task.service, || service_name(cluster, task.service))
-            && is_on_node(&cluster.fleet, task, self.node.as_deref())
+    pub(crate) fn matches(&self, fleet: &Fleet, task: &Task) -> bool {
+        self.matches_service(task.service, || service_name(fleet, task.service))
+            && is_on_node(fleet, task, self.node.as_deref())
     }
 
     pub(crate) fn matches_service(&self, id: ServiceId, name: impl FnOnce() -> String) -> bool {
@@ -347,11 +286,11 @@ impl TaskFilter {
 fn is_on_node(fleet: &Fleet, task: &Task, wanted: Option<&str>) -> bool {
     wanted.is_none_or(|wanted| {
         let worker = task.worker;
-        worker.is_some_and(|id| is_called(wanted, id.0, &worker_name(fleet, id)))
+        worker.is_some_and(|id| is_called(wanted, id.0, &fleet.view.worker_name(id)))
     })
 }
 
-pub(crate) async fn tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error> {
+pub(crate) async fn tasks(call: ApiRequest) -> Result<TasksAnswer, Error> {
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let service = find(&cluster, &call.required(&SERVICE))?.id;
     let node = call.get(&ON_NODE);
@@ -360,11 +299,11 @@ pub(crate) async fn tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error>
     task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
 
-pub(crate) async fn all_tasks(call: ApiRequest) -> Result<Reply<TasksAnswer>, Error> {
+pub(crate) async fn all_tasks(call: ApiRequest) -> Result<TasksAnswer, Error> {
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let filter = TaskFilter::of(&call);
     let mut tasks = tasks_of(&cluster.fleet, None);
-    tasks.retain(|task| filter.matches(&cluster, task));
+    tasks.retain(|task| filter.matches(&cluster.fleet, task));
     task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
 
@@ -375,7 +314,7 @@ fn task_page(
     tasks: Vec<&Task>,
     fresh: ReadHeader,
     last_contacts: &LastContacts,
-) -> Result<Reply<TasksAnswer>, Error> {
+) -> Result<TasksAnswer, Error> {
     let state: Option<State> = call.get(&IN_STATE);
     let tasks = tasks.into_iter();
     let tasks = tasks.filter(|task| state.is_none_or(|state| task.state == state));
@@ -383,8 +322,8 @@ fn task_page(
     let key = |task: &Task| [task.service.0, task.slot, u64::MAX - task.id.0];
     let (tasks, next_page) = page(call, tasks.map(|task| (key(task), task)))?;
     let tasks = tasks.into_iter();
-    let tasks = tasks.map(|task| last_contacts.of_task(task_info(cluster, task)));
-    reply(TasksAnswer {
+    let tasks = tasks.map(|task| last_contacts.of_task(task_info(&cluster.fleet, task)));
+    Ok(TasksAnswer {
         tasks: tasks.collect(),
         next_page,
         fresh,
@@ -402,11 +341,11 @@ pub(crate) fn tasks_of(fleet: &Fleet, service: Option<ServiceId>) -> Vec<&Task> 
     tasks
 }
 
-pub(crate) async fn task(call: ApiRequest) -> Result<Reply<TaskAnswer>, Error> {
+pub(crate) async fn task(call: ApiRequest) -> Result<TaskAnswer, Error> {
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let task = find_task(&cluster.fleet, call.required(&TASK))?;
-    let task = last_contacts.of_task(task_info(&cluster, task));
-    reply(TaskAnswer { task, fresh })
+    let task = last_contacts.of_task(task_info(&cluster.fleet, task));
+    Ok(TaskAnswer { task, fresh })
 }
 
 pub(crate) fn find_task(fleet: &Fleet, id: TaskId) -> Result<&Task, Error> {

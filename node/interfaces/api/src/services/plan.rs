@@ -1,8 +1,6 @@
 //! The route for the dry run of a service change ([`manager::dry_run`]).
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::services::read;
 use api_types::explain::PlanAnswer;
 use base::error::{Code, Error};
 use manager::dry_run::DryRun;
@@ -12,7 +10,7 @@ use std::time::Duration;
 /// Longest wait for a permit while other plans are computed.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswer>, Error> {
+pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<PlanAnswer, Error> {
     let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
     let place = call
         .api
@@ -25,7 +23,7 @@ pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswe
                 .hint("retry later, or use another node"),
         );
     };
-    let (cluster, fresh) = read(&call).await?;
+    let (cluster, fresh) = call.cluster().await?;
     let now_ms = call.api.clock.wall_ms().max(cluster.newest_ms());
     let mut forecast = DryRun::new(&cluster, spec, now_ms)?;
     drop(cluster);
@@ -33,7 +31,7 @@ pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<Reply<PlanAnswe
         // A long rollout takes many passes: let other requests run in between.
         tokio::task::yield_now().await;
     }
-    reply(forecast.answer(fresh))
+    Ok(forecast.answer(fresh))
 }
 
 #[cfg(test)]

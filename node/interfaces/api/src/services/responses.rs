@@ -6,41 +6,16 @@ use api_types::secrets::{SecretInfo, SecretUse};
 use api_types::services::{RolloutInfo, ServiceInfo, TaskInfo};
 use api_types::volumes::VolumeInfo;
 use base::records::Event;
-use base::types::{ServiceId, TaskId, WorkerId};
+use base::types::{ServiceId, TaskId};
 use fleet::Fleet;
+use fleet::counts::count_tasks;
 use fleet::secret::Secret;
 use handle::MemberStatus;
-use scheduler::count_done;
-use scheduler::filter::Requirements;
-use scheduler::model::{ClusterView, Service, Status, Task, Worker};
-use service::spec::{Amounts, Mode, Spec};
-use service::status::{Availability, Phase};
+use scheduler::model::{Service, Status, Task, Volume, Worker};
+use service::spec::{Amounts, Spec};
+use service::status::Phase;
 use state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The numbers of a service's tasks.
-pub(crate) struct TaskCounts {
-    pub(crate) desired: u64,
-    pub(crate) running: u64,
-    pub(crate) completed: u64,
-}
-
-pub(crate) fn count_tasks(fleet: &Fleet, service: &Service) -> TaskCounts {
-    let tasks: Vec<&Task> = fleet.view.tasks.of_service(service.id).collect();
-    let count = |holds: fn(&Task) -> bool| tasks.iter().filter(|task| holds(task)).count() as u64;
-    TaskCounts {
-        desired: match service.current.spec.schedule {
-            Some(_) => count(Task::is_live),
-            None => count_desired(&fleet.view, service),
-        },
-        running: count(Task::is_available),
-        // Sorting the tasks into their slots takes far longer than this.
-        completed: match count(|task| task.state.is_end()) {
-            0 => 0,
-            _ => count_done(service, &tasks) as u64,
-        },
-    }
-}
 
 /// A service and its status.
 pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
@@ -57,11 +32,7 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
     };
     let right = |task: &Task| task.version == current.template_version;
     let is_scheduled = current.spec.schedule.is_some();
-    let TaskCounts {
-        desired: desired_tasks,
-        running,
-        completed,
-    } = count_tasks(fleet, service);
+    let counts = count_tasks(fleet, service);
     let updated = count(&|task| task.is_available() && right(task));
     let unfinished = count(&|task| !task.state.is_end());
     let rollout = service.rollout;
@@ -71,16 +42,17 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
         version: current.version,
         template_version: current.template_version,
         mode: current.spec.mode,
-        desired_tasks,
-        running_tasks: running,
+        desired_tasks: counts.desired,
+        running_tasks: counts.running,
         updated_tasks: updated,
-        completed_tasks: completed,
+        completed_tasks: counts.completed,
         tasks_by_state: by_state(&tasks),
         converged: !service.removing
             && !service.rebalancing
             && !rollout.is_moving()
             && rollout.phase != Phase::Paused
-            && (is_scheduled || updated == unfinished && updated + completed == desired_tasks),
+            && (is_scheduled
+                || updated == unfinished && updated + counts.completed == counts.desired),
         removing: service.removing,
         rebalancing: service.rebalancing,
         rollout: RolloutInfo {
@@ -99,29 +71,6 @@ pub(crate) fn service_info(fleet: &Fleet, service: &Service) -> ServiceInfo {
     }
 }
 
-/// Number of tasks that `service` should have. A global service has one on each active worker that
-/// matches its constraints. A worker that is down counts only if it has a task already.
-fn count_desired(snapshot: &ClusterView, service: &Service) -> u64 {
-    let spec = &service.current.spec;
-    match spec.mode {
-        _ if !snapshot.runs(service) => 0,
-        Mode::Replicated => u64::from(spec.replicas),
-        Mode::Global => {
-            let need = Requirements::new(service.id, spec);
-            let tasks = snapshot.tasks.of_service(service.id);
-            let slots: BTreeSet<u64> = tasks.map(|task| task.slot).collect();
-            let has = |worker: &Worker| slots.contains(&worker.id.0);
-            let suits = |worker: &&Worker| {
-                worker.availability == Availability::Active
-                    && need.matches_constraints(worker).is_ok()
-                    && (worker.status == Status::Ready || has(worker))
-            };
-            let count = snapshot.workers.values().filter(suits).count();
-            u64::try_from(count).unwrap_or(u64::MAX)
-        }
-    }
-}
-
 fn by_state(tasks: &[&Task]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for task in tasks.iter().filter(|task| !task.state.is_end()) {
@@ -137,22 +86,19 @@ fn by_state(tasks: &[&Task]) -> BTreeMap<String, u64> {
     counts
 }
 
-pub(crate) fn task_info(cluster: &ClusterState, task: &Task) -> TaskInfo {
-    let note = cluster
-        .fleet
+pub(crate) fn task_info(fleet: &Fleet, task: &Task) -> TaskInfo {
+    let note = fleet
         .task_details
         .get(&task.id)
         .cloned()
         .unwrap_or_default();
     TaskInfo {
         id: task.id,
-        service: service_name(cluster, task.service),
+        service: service_name(fleet, task.service),
         service_id: task.service,
         slot: task.slot,
         version: task.version,
-        node: task
-            .worker
-            .map(|worker| worker_name(&cluster.fleet, worker)),
+        node: task.worker.map(|worker| fleet.view.worker_name(worker)),
         node_id: task.worker,
         state: task.state,
         restarting: task.restarting,
@@ -170,17 +116,12 @@ pub(crate) fn task_info(cluster: &ClusterState, task: &Task) -> TaskInfo {
 }
 
 /// The name of a service, or its id if it was removed.
-pub(crate) fn service_name(cluster: &ClusterState, id: ServiceId) -> String {
-    let service = cluster.fleet.view.services.get(&id);
+pub(crate) fn service_name(fleet: &Fleet, id: ServiceId) -> String {
+    let service = fleet.view.services.get(&id);
     service.map_or_else(
         || id.to_string(),
         |service| service.current.spec.name.clone(),
     )
-}
-
-/// The name of a worker, even if it was removed.
-pub(crate) fn worker_name(fleet: &Fleet, id: WorkerId) -> String {
-    fleet.view.worker_name(id)
 }
 
 pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
@@ -247,20 +188,19 @@ pub(crate) struct VolumeUsers<'a> {
 }
 
 impl<'a> VolumeUsers<'a> {
-    pub(crate) fn of(cluster: &'a ClusterState) -> Self {
+    pub(crate) fn of(fleet: &'a Fleet) -> Self {
         let mut users = VolumeUsers::default();
-        for service in cluster.fleet.view.services.values() {
+        for service in fleet.view.services.values() {
             let spec = &service.current.spec;
             for mount in &spec.volumes {
                 let services = users.services.entry(&mount.volume).or_default();
                 services.insert(&spec.name);
             }
         }
-        let tasks = cluster.fleet.view.tasks.values();
+        let tasks = fleet.view.tasks.values();
         for task in tasks.filter(|task| task.state.is_on_worker()) {
             for mount in &task.volumes {
-                if let Some(service) = cluster
-                    .fleet
+                if let Some(service) = fleet
                     .view
                     .services
                     .get(&task.service)
@@ -280,20 +220,15 @@ impl<'a> VolumeUsers<'a> {
     }
 }
 
-pub(crate) fn volume_info(
-    fleet: &Fleet,
-    users: &VolumeUsers,
-    name: &str,
-    node: Option<WorkerId>,
-) -> VolumeInfo {
+pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -> VolumeInfo {
+    let (name, node) = (volume.name.as_str(), volume.worker);
     let services = users.services.get(name).into_iter().flatten();
     let tasks = users.tasks.get(name).into_iter().flatten();
-    let volume = fleet.view.volumes.get(name);
     VolumeInfo {
         name: name.to_owned(),
-        node: node.map(|id| worker_name(fleet, id)),
+        node: node.map(|id| fleet.view.worker_name(id)),
         node_id: node,
-        first_task: volume.and_then(|volume| volume.first_task),
+        first_task: volume.first_task,
         node_removed: node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
         services: services.map(|&name| name.to_owned()).collect(),
         tasks: tasks.copied().collect(),
@@ -314,7 +249,7 @@ pub(crate) fn event_info(
         service: event_service(cluster, event),
         service_id: event.service,
         task: event.task,
-        node: event.worker.map(|id| worker_name(&cluster.fleet, id)),
+        node: event.worker.map(|id| cluster.fleet.view.worker_name(id)),
         node_id: event.worker,
         user: event.user.clone(),
         message: event.message.clone(),
@@ -325,7 +260,7 @@ pub(crate) fn event_info(
 pub(crate) fn event_service(cluster: &ClusterState, event: &Event) -> Option<String> {
     let id = event.service?;
     let name = event.service_name.clone();
-    Some(name.unwrap_or_else(|| service_name(cluster, id)))
+    Some(name.unwrap_or_else(|| service_name(&cluster.fleet, id)))
 }
 
 pub(crate) fn secret_info(cluster: &ClusterState, name: &str, secret: &Secret) -> SecretInfo {

@@ -4,11 +4,8 @@
 use crate::access::handle_for;
 use crate::keys::responses::write_header;
 use crate::server::lists::page;
-use crate::server::reply::{Reply, reply};
-use crate::server::request::{ApiRequest, invalid};
+use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::services::responses::secret_info;
-use crate::services::{not_found, read};
-use crate::workers::nodes::commit_command;
 use api_types::header::WriteHeader;
 use api_types::params::{NAME_PREFIX, SECRET};
 use api_types::secrets::{
@@ -17,16 +14,17 @@ use api_types::secrets::{
 use base::error::Error;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use fleet::Command;
+use fleet::secret::Secret;
+use fleet::{Command, Fleet};
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-pub(crate) async fn create(call: ApiRequest) -> Result<Reply<SecretWritten>, Error> {
+pub(crate) async fn create(call: ApiRequest) -> Result<SecretWritten, Error> {
     let SecretRequest { name, value } = body(&call)?;
     put(&call, name, value, true).await
 }
 
-pub(crate) async fn update(call: ApiRequest) -> Result<Reply<SecretWritten>, Error> {
+pub(crate) async fn update(call: ApiRequest) -> Result<SecretWritten, Error> {
     let name = call.required(&SECRET);
     let SecretValue { value } = body(&call)?;
     put(&call, name, value, false).await
@@ -37,33 +35,34 @@ async fn put(
     name: String,
     value: String,
     is_new: bool,
-) -> Result<Reply<SecretWritten>, Error> {
+) -> Result<SecretWritten, Error> {
     let (clear, timeout) = (decode(&name, value)?, call.timeout());
     let handle = handle_for(call);
     let (version, outcome) = handle.put_secret(&name, &clear, is_new, timeout).await?;
-    reply(SecretWritten {
+    Ok(SecretWritten {
         place: write_header(&outcome),
         name,
         version,
     })
 }
 
-pub(crate) async fn compare(call: ApiRequest) -> Result<Reply<SecretCompared>, Error> {
+pub(crate) async fn compare(call: ApiRequest) -> Result<SecretCompared, Error> {
     let name = call.required(&SECRET);
     let value = decode(&name, body::<SecretValue>(&call)?.value)?;
-    let (cluster, _) = read(&call).await?;
-    let names = || cluster.fleet.secrets.keys().map(|key| &**key);
-    let secret = cluster
-        .fleet
-        .secrets
-        .get(&name)
-        .ok_or_else(|| not_found("secret", &name, names()))?;
+    let (cluster, _) = call.cluster().await?;
+    let secret = find(&cluster.fleet, &name)?;
     let equal = call
         .api
         .handle
         .secret_equals(&cluster, name.as_str(), secret.newest(), &value)
         .await?;
-    reply(SecretCompared { equal })
+    Ok(SecretCompared { equal })
+}
+
+fn find<'a>(fleet: &'a Fleet, name: &str) -> Result<&'a Secret, Error> {
+    let names = fleet.secrets.keys().map(String::as_str);
+    let secret = fleet.secrets.get(name);
+    secret.ok_or_else(|| not_found("secret", name, names))
 }
 
 fn decode(name: &str, value: String) -> Result<Zeroizing<Vec<u8>>, Error> {
@@ -84,8 +83,8 @@ pub(crate) fn body<T: DeserializeOwned>(call: &ApiRequest) -> Result<T, Error> {
     })
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn list(call: ApiRequest) -> Result<SecretsAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let secrets = cluster
         .fleet
@@ -96,24 +95,21 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SecretsAnswer>, Error
     let (secrets, next_page) = page(&call, secrets.map(|secret| (secret.0.clone(), secret)))?;
     let secrets = secrets.into_iter();
     let secrets = secrets.map(|(name, secret)| secret_info(&cluster, name, secret));
-    reply(SecretsAnswer {
+    Ok(SecretsAnswer {
         secrets: secrets.collect(),
         next_page,
         fresh,
     })
 }
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SecretAnswer>, Error> {
+pub(crate) async fn show(call: ApiRequest) -> Result<SecretAnswer, Error> {
     let name = call.required(&SECRET);
-    let (cluster, fresh) = read(&call).await?;
-    let secret = cluster.fleet.secrets.get(&name);
-    let names = || cluster.fleet.secrets.keys().map(|key| &**key);
-    let secret = secret.ok_or_else(|| not_found("secret", &name, names()))?;
-    let secret = secret_info(&cluster, &name, secret);
-    reply(SecretAnswer { secret, fresh })
+    let (cluster, fresh) = call.cluster().await?;
+    let secret = secret_info(&cluster, &name, find(&cluster.fleet, &name)?);
+    Ok(SecretAnswer { secret, fresh })
 }
 
-pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
     let name = call.required(&SECRET);
-    commit_command(&call, Command::SecretRemove { name }).await
+    call.commit(Command::SecretRemove { name }).await
 }

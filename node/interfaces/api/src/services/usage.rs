@@ -1,10 +1,8 @@
 //! The processor time and memory of tasks, as their workers measure them.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
+use crate::services::TaskFilter;
 use crate::services::logs::ask_json;
-use crate::services::responses::worker_name;
-use crate::services::{TaskFilter, read};
 use api_types::Call;
 use api_types::operations::ShowUsage;
 use api_types::usage::UsageAnswer;
@@ -17,15 +15,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Workers that are asked at the same time.
 const ASKED_MAX: usize = 32;
 
-pub(crate) async fn usage(call: ApiRequest) -> Result<Reply<UsageAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
+pub(crate) async fn usage(call: ApiRequest) -> Result<UsageAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
     let filter = TaskFilter::of(&call);
     let mut wanted: BTreeMap<WorkerId, BTreeSet<TaskId>> = BTreeMap::new();
     for task in cluster.fleet.view.tasks.values() {
         if let Some(worker) = task.worker
             && !task.state.is_end()
             && !task.is_lost()
-            && filter.matches(&cluster, task)
+            && filter.matches(&cluster.fleet, task)
         {
             wanted.entry(worker).or_default().insert(task.id);
         }
@@ -42,7 +40,7 @@ pub(crate) async fn usage(call: ApiRequest) -> Result<Reply<UsageAnswer>, Error>
             Err(error) => all.errors.push(error.message),
         }
     }
-    reply(all)
+    Ok(all)
 }
 
 async fn of_worker(
@@ -51,13 +49,8 @@ async fn of_worker(
     worker: WorkerId,
     mut tasks: BTreeSet<TaskId>,
 ) -> Result<UsageAnswer, Error> {
-    let details = fleet.worker_details.get(&worker);
-    let address = details.map_or("", |details| details.address.as_str());
-    let (node, target) = (
-        worker_name(fleet, worker),
-        Call::<ShowUsage>::new().into_parts().target,
-    );
-    let mut answer: UsageAnswer = ask_json(call, (worker, &node, address), target).await?;
+    let target = Call::<ShowUsage>::new().into_parts().target;
+    let mut answer: UsageAnswer = ask_json(&call.api, fleet, worker, target).await?;
     answer.tasks.retain(|usage| tasks.remove(&usage.task));
     Ok(answer)
 }

@@ -1,23 +1,19 @@
 //! Volume routes: create, list and remove volumes. A volume never moves to another node.
 
 use crate::server::lists::{is_called, page};
-use crate::server::reply::{Reply, reply};
-use crate::server::request::ApiRequest;
+use crate::server::request::{ApiRequest, not_found};
 use crate::services::responses::{VolumeUsers, volume_info};
-use crate::services::{not_found, read};
-use crate::workers::nodes::commit_command;
 use api_types::header::WriteHeader;
 use api_types::params::{NAME_PREFIX, ON_NODE, VOLUME};
 use api_types::volumes::{VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer};
 use base::error::Error;
 use fleet::Command;
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
-    let users = VolumeUsers::of(&cluster);
+pub(crate) async fn list(call: ApiRequest) -> Result<VolumesAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
+    let users = VolumeUsers::of(&cluster.fleet);
     let volumes = cluster.fleet.view.volumes.values();
-    let volumes =
-        volumes.map(|volume| volume_info(&cluster.fleet, &users, &volume.name, volume.worker));
+    let volumes = volumes.map(|volume| volume_info(&cluster.fleet, &users, volume));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let node = call.get(&ON_NODE);
     let is_on = |volume: &VolumeInfo, wanted: &String| match (volume.node_id, &volume.node) {
@@ -28,38 +24,31 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<VolumesAnswer>, Error
         volume.name.starts_with(&prefix) && node.as_ref().is_none_or(|node| is_on(volume, node))
     });
     let (volumes, next_page) = page(&call, volumes.map(|volume| (volume.name.clone(), volume)))?;
-    reply(VolumesAnswer {
+    Ok(VolumesAnswer {
         volumes,
         next_page,
         fresh,
     })
 }
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<VolumeAnswer>, Error> {
+pub(crate) async fn show(call: ApiRequest) -> Result<VolumeAnswer, Error> {
     let name = call.required(&VOLUME);
-    let (cluster, fresh) = read(&call).await?;
+    let (cluster, fresh) = call.cluster().await?;
     let volumes = &cluster.fleet.view.volumes;
     let volume = volumes.get(&name);
     let volume =
         volume.ok_or_else(|| not_found("volume", &name, volumes.keys().map(|key| &**key)))?;
-    let volume = volume_info(
-        &cluster.fleet,
-        &VolumeUsers::of(&cluster),
-        &name,
-        volume.worker,
-    );
-    reply(VolumeAnswer { volume, fresh })
+    let volume = volume_info(&cluster.fleet, &VolumeUsers::of(&cluster.fleet), volume);
+    Ok(VolumeAnswer { volume, fresh })
 }
 
-pub(crate) async fn create(
-    call: ApiRequest,
-    body: VolumeRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn create(call: ApiRequest, body: VolumeRequest) -> Result<WriteHeader, Error> {
     let VolumeRequest { name, node } = body;
-    commit_command(&call, Command::VolumeCreate { name, worker: node }).await
+    call.commit(Command::VolumeCreate { name, worker: node })
+        .await
 }
 
-pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
     let name = call.required(&VOLUME);
-    commit_command(&call, Command::VolumeRemove { name }).await
+    call.commit(Command::VolumeRemove { name }).await
 }

@@ -10,7 +10,7 @@
 //! ([`fleet::Fleet::recent`]), even if it looks unchanged. If that is not known any
 //! more, the response is a `compacted` error, and the client lists again.
 
-use crate::keys::watch::write_event;
+use crate::keys::watch::format_event;
 use crate::server::request::ApiRequest;
 use crate::services::fleet_stream::{Source, respond};
 use crate::services::responses::{service_info, service_name, task_info};
@@ -20,6 +20,7 @@ use api_types::services::{FleetProgress, ServiceInfo, ServiceRemoved, TaskInfo, 
 use axum::response::Response;
 use base::error::{Code, Error};
 use base::types::{Index, ServiceId, TaskId};
+use fleet::Fleet;
 use fleet::recent::Touched;
 use serde::Serialize;
 use service::spec::Mode;
@@ -75,18 +76,10 @@ trait Filter: Send + 'static {
     type Removed: Serialize;
 
     /// The selected objects that differ, by id.
-    fn changes(
-        &self,
-        before: &ClusterState,
-        now: &ClusterState,
-    ) -> Vec<Change<Self::Info, Self::Removed>>;
+    fn changes(&self, before: &Fleet, now: &Fleet) -> Vec<Change<Self::Info, Self::Removed>>;
 
     /// The touched objects. Those that are not selected count as deleted.
-    fn touched(
-        &self,
-        touched: &Touched,
-        now: &ClusterState,
-    ) -> Vec<Change<Self::Info, Self::Removed>>;
+    fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<Self::Info, Self::Removed>>;
 }
 
 /// What happened to an object, from the client's point of view.
@@ -113,15 +106,11 @@ impl Filter for ServiceFilter {
     type Info = ServiceInfo;
     type Removed = ServiceRemoved;
 
-    fn changes(
-        &self,
-        before: &ClusterState,
-        now: &ClusterState,
-    ) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
-        let info = |cluster: &ClusterState, id: ServiceId| {
-            let service = cluster.fleet.view.services.get(&id);
+    fn changes(&self, before: &Fleet, now: &Fleet) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
+        let info = |fleet: &Fleet, id: ServiceId| {
+            let service = fleet.view.services.get(&id);
             let service = service.filter(|service| self.matches(service));
-            service.map(|service| service_info(&cluster.fleet, service))
+            service.map(|service| service_info(fleet, service))
         };
         let removed = |service: ServiceInfo| ServiceRemoved {
             id: service.id,
@@ -132,11 +121,7 @@ impl Filter for ServiceFilter {
             .collect()
     }
 
-    fn touched(
-        &self,
-        touched: &Touched,
-        now: &ClusterState,
-    ) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
+    fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
         // Names with another prefix never matched. The client may not be allowed to see them.
         let deleted = touched.deleted.iter();
         let deleted = deleted.filter(|(_, name)| self.has_prefix(name));
@@ -144,7 +129,7 @@ impl Filter for ServiceFilter {
             let name = name.clone();
             Change::Delete(ServiceRemoved { id, name })
         });
-        let services = now.fleet.view.services.values();
+        let services = now.view.services.values();
         let services = services.filter(|service| {
             let needs_workers = service.current.spec.mode == Mode::Global;
             let is_touched = touched.services.contains(&service.id);
@@ -153,7 +138,7 @@ impl Filter for ServiceFilter {
         });
         let existing = services.map(|service| {
             if self.matches(service) {
-                Change::Put(service_info(&now.fleet, service))
+                Change::Put(service_info(now, service))
             } else {
                 Change::Delete(ServiceRemoved {
                     id: service.id,
@@ -166,29 +151,17 @@ impl Filter for ServiceFilter {
 }
 
 /// Services whose information may differ: it also counts their tasks.
-fn changed_services(before: &ClusterState, now: &ClusterState) -> BTreeSet<ServiceId> {
-    let services = before
-        .fleet
-        .view
-        .services
-        .differences(&now.fleet.view.services);
-    let times = before
-        .fleet
-        .service_details
-        .differences(&now.fleet.service_details);
+fn changed_services(before: &Fleet, now: &Fleet) -> BTreeSet<ServiceId> {
+    let services = before.view.services.differences(&now.view.services);
+    let times = before.service_details.differences(&now.service_details);
     let mut found: BTreeSet<ServiceId> = services.into_iter().chain(times).copied().collect();
-    for id in before.fleet.view.tasks.differences(&now.fleet.view.tasks) {
-        let task = now
-            .fleet
-            .view
-            .tasks
-            .get(id)
-            .or_else(|| before.fleet.view.tasks.get(id));
+    for id in before.view.tasks.differences(&now.view.tasks) {
+        let task = now.view.tasks.get(id).or_else(|| before.view.tasks.get(id));
         found.extend(task.map(|task| task.service));
     }
-    if !before.fleet.view.workers.is_shared(&now.fleet.view.workers) {
+    if !before.view.workers.is_shared(&now.view.workers) {
         // A global service has a task on each suitable worker.
-        let services = now.fleet.view.services.values();
+        let services = now.view.services.values();
         let global = services.filter(|service| service.current.spec.mode == Mode::Global);
         found.extend(global.map(|service| service.id));
     }
@@ -199,21 +172,14 @@ impl Filter for TaskFilter {
     type Info = TaskInfo;
     type Removed = TaskRemoved;
 
-    fn changes(
-        &self,
-        before: &ClusterState,
-        now: &ClusterState,
-    ) -> Vec<Change<TaskInfo, TaskRemoved>> {
-        let info = |cluster: &ClusterState, id: TaskId| {
-            let task = cluster.fleet.view.tasks.get(&id);
-            let task = task.filter(|task| self.matches(cluster, task));
-            task.map(|task| task_info(cluster, task))
+    fn changes(&self, before: &Fleet, now: &Fleet) -> Vec<Change<TaskInfo, TaskRemoved>> {
+        let info = |fleet: &Fleet, id: TaskId| {
+            let task = fleet.view.tasks.get(&id);
+            let task = task.filter(|task| self.matches(fleet, task));
+            task.map(|task| task_info(fleet, task))
         };
-        let tasks = before.fleet.view.tasks.differences(&now.fleet.view.tasks);
-        let details = before
-            .fleet
-            .task_details
-            .differences(&now.fleet.task_details);
+        let tasks = before.view.tasks.differences(&now.view.tasks);
+        let details = before.task_details.differences(&now.task_details);
         let ids: BTreeSet<TaskId> = tasks.into_iter().chain(details).copied().collect();
         let removed = |task: TaskInfo| TaskRemoved { id: task.id };
         ids.into_iter()
@@ -221,9 +187,9 @@ impl Filter for TaskFilter {
             .collect()
     }
 
-    fn touched(&self, touched: &Touched, now: &ClusterState) -> Vec<Change<TaskInfo, TaskRemoved>> {
+    fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<TaskInfo, TaskRemoved>> {
         let change = |&id: &TaskId| {
-            let task = now.fleet.view.tasks.get(&id);
+            let task = now.view.tasks.get(&id);
             let task = task.filter(|task| self.matches(now, task));
             task.map_or(Change::Delete(TaskRemoved { id }), |task| {
                 Change::Put(task_info(now, task))
@@ -231,7 +197,7 @@ impl Filter for TaskFilter {
         };
         // Tasks of other services never matched. The client may not be allowed to see them.
         let is_of_service = |id: &&TaskId| {
-            let existing = now.fleet.view.tasks.get(*id).map(|task| &task.service);
+            let existing = now.view.tasks.get(*id).map(|task| &task.service);
             let service = existing.or_else(|| touched.deleted_tasks.get(*id));
             service.is_none_or(|&service| {
                 let deleted = touched.deleted.get(&service).cloned();
@@ -263,12 +229,12 @@ impl<F: Filter> Source for Changes<F> {
 
     fn new_events(&mut self, cluster: &Arc<ClusterState>) -> Result<String, Error> {
         let changes = match &self.known {
-            Some(known) => self.filter.changes(known, cluster),
+            Some(known) => self.filter.changes(&known.fleet, &cluster.fleet),
             None if cluster.index <= self.index.0 => return Ok(String::new()),
             None => {
                 let touched = cluster.fleet.recent.after(self.index.0);
                 let touched = touched.ok_or_else(|| compacted(self.index))?;
-                self.filter.touched(&touched, cluster)
+                self.filter.touched(&touched, &cluster.fleet)
             }
         };
         self.known = Some(Arc::clone(cluster));
@@ -283,21 +249,14 @@ impl<F: Filter> Source for Changes<F> {
                 Change::Put(_) => "put",
                 Change::Delete(_) => "delete",
             };
-            write_event(&mut text, id, kind, &change);
+            text += &format_event(id, kind, &change);
         }
         Ok(text)
     }
 
     fn progress(&self) -> String {
-        let mut text = String::new();
         let index = self.index;
-        write_event(
-            &mut text,
-            Some(index.0),
-            "progress",
-            &FleetProgress { index },
-        );
-        text
+        format_event(Some(index.0), "progress", &FleetProgress { index })
     }
 }
 
@@ -320,7 +279,7 @@ mod tests {
                 service: Some(service.to_owned()),
                 node: None,
             };
-            let changes = filter.touched(&touched, &cluster).into_iter();
+            let changes = filter.touched(&touched, &cluster.fleet).into_iter();
             let named = changes.map(|change| match change {
                 Change::Put(task) => task.id.0,
                 Change::Delete(task) => task.id.0,

@@ -1,7 +1,6 @@
 //! Routes with which a site reads its peer. They change nothing. Each response contains everything
 //! that was acknowledged before its request.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::site::{
     OBJECTS_MAX, SECRET_PREFIX, SERVICE_PREFIX, SiteCatalogAnswer, SiteCatalogRequest,
@@ -27,14 +26,11 @@ use std::time::Duration;
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) async fn state(call: ApiRequest) -> Result<Reply<SiteSource>, Error> {
-    reply(current(&call.api.handle).await?.1)
+pub(crate) async fn state(call: ApiRequest) -> Result<SiteSource, Error> {
+    Ok(current(&call.api.handle).await?.1)
 }
 
-pub(crate) async fn keys(
-    call: ApiRequest,
-    body: SiteKeysRequest,
-) -> Result<Reply<SiteFeedAnswer>, Error> {
+pub(crate) async fn keys(call: ApiRequest, body: SiteKeysRequest) -> Result<SiteFeedAnswer, Error> {
     let handle = &call.api.handle;
     let copied_key = from_text("copied_key", None, body.copied_key_base64)?;
     let mut status = handle.subscribe_status();
@@ -71,7 +67,7 @@ pub(crate) async fn keys(
 pub(crate) async fn leases(
     call: ApiRequest,
     body: SiteLeasesRequest,
-) -> Result<Reply<SiteFeedAnswer>, Error> {
+) -> Result<SiteFeedAnswer, Error> {
     let query = FeedQuery::Leases { from: body.from };
     let (source, mut feed) = read_feed(&call.api.handle, query).await?;
     if feed.leases_digest == body.digest {
@@ -83,7 +79,7 @@ pub(crate) async fn leases(
 pub(crate) async fn catalog(
     call: ApiRequest,
     body: SiteCatalogRequest,
-) -> Result<Reply<SiteCatalogAnswer>, Error> {
+) -> Result<SiteCatalogAnswer, Error> {
     let (cluster, source) = current(&call.api.handle).await?;
     let digest = stamps(&cluster.fleet).fold(0u64, |sum, (_, name, stamp)| {
         sum.wrapping_add(record_hash(name.as_bytes(), &stamp.to_le_bytes()))
@@ -91,7 +87,7 @@ pub(crate) async fn catalog(
     let named =
         stamps(&cluster.fleet).map(|(prefix, name, stamp)| (format!("{prefix}{name}"), stamp));
     let objects = (body.digest != Some(digest)).then(|| named.collect());
-    reply(SiteCatalogAnswer {
+    Ok(SiteCatalogAnswer {
         source,
         digest,
         objects,
@@ -131,7 +127,7 @@ fn stamps(fleet: &Fleet) -> impl Iterator<Item = (&'static str, &str, u64)> {
 pub(crate) async fn objects(
     call: ApiRequest,
     body: SiteObjectsRequest,
-) -> Result<Reply<SiteObjectsAnswer>, Error> {
+) -> Result<SiteObjectsAnswer, Error> {
     if body.names.len() > OBJECTS_MAX {
         return Err(invalid(format!(
             "`names` has more than {OBJECTS_MAX} items"
@@ -151,9 +147,7 @@ pub(crate) async fn objects(
             continue;
         }
         let Some(name) = name.strip_prefix(SECRET_PREFIX) else {
-            return Err(invalid(
-                "a name must start with `service/` or `secret/`".to_owned(),
-            ));
+            return Err(invalid("a name must start with `service/` or `secret/`"));
         };
         if let Some(secret) = cluster
             .fleet
@@ -172,7 +166,7 @@ pub(crate) async fn objects(
             secrets.insert(name.to_owned(), secret);
         }
     }
-    reply(SiteObjectsAnswer {
+    Ok(SiteObjectsAnswer {
         source,
         services,
         secrets,
@@ -195,7 +189,7 @@ async fn seal(
     let sealed = handle.vault()?.seal_for_site(key, name, version, &value);
     sealed
         .map(Some)
-        .ok_or_else(|| invalid("`public_key` is not a usable key".to_owned()))
+        .ok_or_else(|| invalid("`public_key` is not a usable key"))
 }
 
 pub(crate) async fn current(handle: &Handle) -> Result<(Arc<ClusterState>, SiteSource), Error> {
@@ -221,9 +215,9 @@ async fn read_feed(handle: &Handle, query: FeedQuery) -> Result<(SiteSource, Fee
     Ok((source, handle.site_feed(query).await?))
 }
 
-fn feed_reply(source: SiteSource, feed: &Feed) -> Result<Reply<SiteFeedAnswer>, Error> {
+fn feed_reply(source: SiteSource, feed: &Feed) -> Result<SiteFeedAnswer, Error> {
     let data_base64 = STANDARD.encode(feed.to_bytes());
-    reply(SiteFeedAnswer {
+    Ok(SiteFeedAnswer {
         source,
         data_base64,
     })

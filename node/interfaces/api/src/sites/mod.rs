@@ -6,9 +6,7 @@ pub(crate) mod topics;
 
 use crate::access::handle_for;
 use crate::cluster::health::not_ready;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
-use crate::services::read;
 use api_types::header::WriteHeader;
 use api_types::site::{
     PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SeedRequest, SiteAnswer, SiteInfo,
@@ -31,8 +29,8 @@ const ENDPOINTS_MAX: usize = 16;
 /// Longest endpoint or API key, bytes.
 const TEXT_LEN_MAX: usize = 260;
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn show(call: ApiRequest) -> Result<SiteAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let handle = &call.api.handle;
     let position = handle.site_feed(FeedQuery::Position).await?;
     let site = cluster.site.as_deref().cloned().map(|site| {
@@ -58,14 +56,14 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SiteAnswer>, Error> {
             witness_problem: site.witness_problem,
         }
     });
-    reply(SiteAnswer {
+    Ok(SiteAnswer {
         cluster_id: handle.status().cluster_id,
         site,
         fresh,
     })
 }
 
-pub(crate) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Error> {
+pub(crate) async fn primary(call: ApiRequest) -> Result<PrimaryAnswer, Error> {
     let handle = &call.api.handle;
     if let Some(error) = not_ready(&handle.status()) {
         return Err(error);
@@ -80,10 +78,10 @@ pub(crate) async fn primary(call: ApiRequest) -> Result<Reply<PrimaryAnswer>, Er
         ));
     }
     let epoch = handle.site().map_or(0, |site| site.state.epoch);
-    reply(PrimaryAnswer { epoch })
+    Ok(PrimaryAnswer { epoch })
 }
 
-pub(crate) async fn pair(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn pair(call: ApiRequest) -> Result<WriteHeader, Error> {
     let body: PairRequest = crate::services::secrets::body(&call)?;
     check_pair(&body).map_err(invalid)?;
     if !body.topics.is_empty() {
@@ -166,41 +164,33 @@ fn check_pair(body: &PairRequest) -> Result<(), String> {
     }
 }
 
-pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
     commit(&call, SiteChange::Remove).await
 }
 
-pub(crate) async fn promote(
-    call: ApiRequest,
-    body: Promotion,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn promote(call: ApiRequest, body: Promotion) -> Result<WriteHeader, Error> {
     if body.wait_ms > WAIT_MS_MAX {
-        return Err(invalid(
-            "a failover waits for 10 minutes at most".to_owned(),
-        ));
+        return Err(invalid("a failover waits for 10 minutes at most"));
     }
     commit(&call, SiteChange::StartPromotion(body)).await
 }
 
-pub(crate) async fn rejoin(
-    call: ApiRequest,
-    body: RejoinRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn rejoin(call: ApiRequest, body: RejoinRequest) -> Result<WriteHeader, Error> {
     commit(&call, SiteChange::Rejoin { epoch: body.epoch }).await
 }
 
-pub(crate) async fn seed(call: ApiRequest, body: SeedRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn seed(call: ApiRequest, body: SeedRequest) -> Result<WriteHeader, Error> {
     let Some(page) = api_types::text::from_text("page", None, body.page_base64)? else {
         return commit(&call, SiteStep::StartSeed(body.revision)).await;
     };
     let page = Feed::from_bytes(page).ok().map(|feed| feed.batch);
     match page.filter(|page| page.revision == body.revision && page.events.is_empty()) {
         Some(page) => commit(&call, SiteStep::Seed(Box::new(page))).await,
-        None => Err(invalid("this is no page of keys at `revision`".to_owned())),
+        None => Err(invalid("this is no page of keys at `revision`")),
     }
 }
 
-async fn commit(call: &ApiRequest, step: impl Into<SiteStep>) -> Result<Reply<WriteHeader>, Error> {
+async fn commit(call: &ApiRequest, step: impl Into<SiteStep>) -> Result<WriteHeader, Error> {
     let command = SiteCommand {
         step: Some(step.into()),
         ..SiteCommand::default()
@@ -208,5 +198,5 @@ async fn commit(call: &ApiRequest, step: impl Into<SiteStep>) -> Result<Reply<Wr
     let outcome = handle_for(call)
         .site_command(command, call.timeout())
         .await?;
-    reply(crate::keys::responses::write_header(&outcome))
+    Ok(crate::keys::responses::write_header(&outcome))
 }

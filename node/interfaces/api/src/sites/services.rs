@@ -1,9 +1,7 @@
 //! How ready the services of a standby are. Only the workers know which images they have.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
 use crate::services::logs::ask_json;
-use crate::services::read;
 use crate::services::responses::service_info;
 use api_types::site::{SiteServicesAnswer, StandbyService};
 use base::error::Error;
@@ -21,14 +19,14 @@ const ASKED_MAX: usize = 32;
 
 type Reports = BTreeMap<WorkerId, Result<PullResults, Error>>;
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
-    if !cluster.fleet.view.is_standby {
-        return reply(SiteServicesAnswer::default());
+pub(crate) async fn list(call: ApiRequest) -> Result<SiteServicesAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
+    let fleet = &cluster.fleet;
+    if !fleet.view.is_standby {
+        return Ok(SiteServicesAnswer::default());
     }
     let services = || {
-        cluster
-            .fleet
+        fleet
             .view
             .services
             .values()
@@ -36,31 +34,21 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteServicesAnswer>, 
     };
     let has_images = services().any(|service| service.current.spec.image.is_some());
     let mut asking = Vec::new();
-    for worker in cluster.fleet.view.workers.values() {
+    for worker in fleet.view.workers.values() {
         if has_images && worker.containers && worker.status != Status::Down {
-            asking.push(report(&call, &cluster.fleet, worker));
+            let report = ask_json(&call.api, fleet, worker.id, "/v1/images".to_owned());
+            asking.push(async move { (worker.id, report.await) });
         }
     }
     let reports: Reports = stream::iter(asking).buffered(ASKED_MAX).collect().await;
     let described = services().map(|service| StandbyService {
         name: service.current.spec.name.clone(),
         standby: service.current.spec.standby,
-        problem: problem(&cluster.fleet, service, &reports),
+        problem: problem(fleet, service, &reports),
     });
-    reply(SiteServicesAnswer {
+    Ok(SiteServicesAnswer {
         services: described.collect(),
     })
-}
-
-async fn report(
-    call: &ApiRequest,
-    fleet: &Fleet,
-    worker: &Worker,
-) -> (WorkerId, Result<PullResults, Error>) {
-    let details = fleet.worker_details.get(&worker.id);
-    let address = details.map_or("", |details| details.address.as_str());
-    let to = (worker.id, worker.name.as_str(), address);
-    (worker.id, ask_json(call, to, "/v1/images".to_owned()).await)
 }
 
 fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String> {
@@ -98,32 +86,38 @@ fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String
     ))
 }
 
-#[test]
-fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
-    let mut spec = service::Spec::new("web", &[]);
-    spec.image = Some("web:1".to_owned());
-    let (service, mut cluster) = (
-        Service::new(base::types::ServiceId(1), spec),
-        state::ClusterState::default(),
-    );
-    let mut reports = Reports::new();
-    assert_eq!(
-        problem(&cluster.fleet, &service, &reports).unwrap(),
-        "no worker can run it"
-    );
-    for (id, containers) in [(1, true), (2, true), (3, false)] {
-        let worker = Worker {
-            id: WorkerId(id),
-            name: format!("w{id}"),
-            containers,
-            ..Worker::default()
-        };
-        cluster.fleet.view.workers.insert(WorkerId(id), worker);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prepared_service_is_ready_when_each_matching_worker_has_its_image() {
+        let mut spec = service::Spec::new("web", &[]);
+        spec.image = Some("web:1".to_owned());
+        let (service, mut cluster) = (
+            Service::new(base::types::ServiceId(1), spec),
+            state::ClusterState::default(),
+        );
+        let mut reports = Reports::new();
+        assert_eq!(
+            problem(&cluster.fleet, &service, &reports).unwrap(),
+            "no worker can run it"
+        );
+        for (id, containers) in [(1, true), (2, true), (3, false)] {
+            let worker = Worker {
+                id: WorkerId(id),
+                name: format!("w{id}"),
+                containers,
+                ..Worker::default()
+            };
+            cluster.fleet.view.workers.insert(WorkerId(id), worker);
+        }
+        let problems =
+            [(1, Ok(())), (2, Err("denied".to_owned())), (2, Ok(()))].map(|(id, result)| {
+                reports.insert(WorkerId(id), Ok([("web:1".to_owned(), result)].into()));
+                problem(&cluster.fleet, &service, &reports)
+            });
+        let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
+        assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);
     }
-    let problems = [(1, Ok(())), (2, Err("denied".to_owned())), (2, Ok(()))].map(|(id, result)| {
-        reports.insert(WorkerId(id), Ok([("web:1".to_owned(), result)].into()));
-        problem(&cluster.fleet, &service, &reports)
-    });
-    let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
-    assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);
 }

@@ -2,7 +2,6 @@
 //! everything that was acknowledged before its request. The other site may reach only some
 //! managers, so a manager passes requests on to the leaders of partitions.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::sites::feed::current;
 use crate::topics::leaders::ask;
@@ -59,7 +58,7 @@ pub(crate) fn lags(site: Option<&Site>, now_ms: u64) -> BTreeMap<String, CopyLag
     lags.collect()
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteTopicsAnswer>, Error> {
+pub(crate) async fn list(call: ApiRequest) -> Result<SiteTopicsAnswer, Error> {
     let (cluster, source) = current(&call.api.handle).await?;
     let shared = cluster.site.as_ref().map(|site| site.topics.clone());
     let shared = shared.unwrap_or_default();
@@ -84,7 +83,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteTopicsAnswer>, Er
         };
         (name.clone(), topic)
     });
-    reply(SiteTopicsAnswer {
+    Ok(SiteTopicsAnswer {
         source,
         topics: topics.collect(),
         patterns: shared.patterns,
@@ -95,7 +94,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<SiteTopicsAnswer>, Er
 pub(crate) async fn records(
     call: ApiRequest,
     mut body: SiteRecordsRequest,
-) -> Result<Reply<SiteRecordsAnswer>, Error> {
+) -> Result<SiteRecordsAnswer, Error> {
     if body.partitions.len() > PARTITIONS_MAX {
         return Err(invalid(format!(
             "`partitions` has more than {PARTITIONS_MAX} items"
@@ -103,7 +102,7 @@ pub(crate) async fn records(
     }
     if let Some(leader) = other_manager(&call, body.leader.take())? {
         let request = Call::<ReadSiteRecords>::new().body(&body);
-        return reply(ask(&call, &leader, request, FORWARD_TIMEOUT).await?);
+        return ask(&call, &leader, request, FORWARD_TIMEOUT).await;
     }
     let broker = broker(&call)?;
     let (_, source) = current(&call.api.handle).await?;
@@ -119,7 +118,7 @@ pub(crate) async fn records(
         Ok(records) => SiteRecords::DataBase64(STANDARD.encode(records.to_bytes())),
         Err(code) => SiteRecords::Error(reason(code)),
     });
-    reply(SiteRecordsAnswer {
+    Ok(SiteRecordsAnswer {
         source,
         partitions: partitions.collect(),
     })
@@ -128,7 +127,7 @@ pub(crate) async fn records(
 pub(crate) async fn offsets(
     call: ApiRequest,
     mut body: SiteOffsetsRequest,
-) -> Result<Reply<SiteOffsetsAnswer>, Error> {
+) -> Result<SiteOffsetsAnswer, Error> {
     let broker = broker(&call)?;
     let (_, source) = current(&call.api.handle).await?;
     let is_forwarded = std::mem::replace(&mut body.is_forwarded, true);
@@ -136,7 +135,7 @@ pub(crate) async fn offsets(
     let coordinator = coordinator.map(|id| NodeId(id.unsigned_abs().into()));
     if let Some(leader) = other_manager(&call, coordinator.filter(|_| !is_forwarded))? {
         let request = Call::<ReadSiteOffsets>::new().body(&body);
-        return reply(ask(&call, &leader, request, FORWARD_TIMEOUT).await?);
+        return ask(&call, &leader, request, FORWARD_TIMEOUT).await;
     }
     check_fence(&source, body.fence)?;
     let page = feed(&*broker)?.offsets(body.after, body.fence).await;
@@ -146,7 +145,7 @@ pub(crate) async fn offsets(
     })?;
     let data = page.to_bytes();
     let digest = base::view::record_hash(&[], &data);
-    reply(SiteOffsetsAnswer {
+    Ok(SiteOffsetsAnswer {
         source,
         digest,
         data_base64: (body.digest != Some(digest)).then(|| STANDARD.encode(data)),
@@ -183,18 +182,23 @@ fn feed(broker: &dyn Broker) -> Result<&dyn SiteFeed, Error> {
     broker.site_feed().ok_or_else(missing)
 }
 
-#[test]
-fn a_request_fences_only_a_site_that_has_yielded() {
-    let source = |role: &str| {
-        let source = serde_json::json!({
-            "cluster_id": base::types::ClusterId(1), "feature_level": 1,
-            "state": { "pair": 1, "role": role, "epoch": 1, "version": 5, "peer_version": 0,
-                       "has_standby": true },
-        });
-        serde_json::from_value::<SiteSource>(source).unwrap()
-    };
-    assert!(check_fence(&source("primary"), None).is_ok());
-    assert!(check_fence(&source("primary"), Some(5)).is_err());
-    assert!(check_fence(&source("yielding"), Some(5)).is_ok());
-    assert!(check_fence(&source("yielding"), Some(6)).is_err());
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_fences_only_a_site_that_has_yielded() {
+        let source = |role: &str| {
+            let source = serde_json::json!({
+                "cluster_id": base::types::ClusterId(1), "feature_level": 1,
+                "state": { "pair": 1, "role": role, "epoch": 1, "version": 5, "peer_version": 0,
+                           "has_standby": true },
+            });
+            serde_json::from_value::<SiteSource>(source).unwrap()
+        };
+        assert!(check_fence(&source("primary"), None).is_ok());
+        assert!(check_fence(&source("primary"), Some(5)).is_err());
+        assert!(check_fence(&source("yielding"), Some(5)).is_ok());
+        assert!(check_fence(&source("yielding"), Some(6)).is_err());
+    }
 }

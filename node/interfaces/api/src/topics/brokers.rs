@@ -1,10 +1,6 @@
 //! Routes for brokers: their list, drains and rebalances.
 
-use crate::access::handle_for;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::services::{commit, read};
-use crate::workers::nodes::commit_command;
 use api_types::brokers::{
     BrokerInfo, BrokerState, BrokersAnswer, MAX_MOVES_DEFAULT, PartitionMove, RebalanceAnswer,
     RebalanceRequest,
@@ -12,13 +8,13 @@ use api_types::brokers::{
 use api_types::header::WriteHeader;
 use api_types::params::MEMBER;
 use base::error::{Code, Error};
-use base::types::{Consistency, NodeId};
+use base::types::NodeId;
 use handle::Status;
 use topics::placement::Assignments;
 use topics::{Command, Streams};
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn list(call: ApiRequest) -> Result<BrokersAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let (streams, status) = (&cluster.streams, call.api.handle.status());
     let partitions = || streams.partitions.values();
     let brokers = streams.brokers.iter().map(|(&id, broker)| {
@@ -41,7 +37,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error
             leaders,
         }
     });
-    reply(BrokersAnswer {
+    Ok(BrokersAnswer {
         brokers: brokers.collect(),
         moving: partitions()
             .filter(|partition| partition.is_moving())
@@ -51,19 +47,19 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<BrokersAnswer>, Error
     })
 }
 
-pub(crate) async fn drain(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn drain(call: ApiRequest) -> Result<WriteHeader, Error> {
     let (node, is_drained) = (call.required(&MEMBER), true);
-    commit_command(&call, Command::BrokerDrain { node, is_drained }).await
+    call.commit(Command::BrokerDrain { node, is_drained }).await
 }
 
-pub(crate) async fn activate(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn activate(call: ApiRequest) -> Result<WriteHeader, Error> {
     let (node, is_drained) = (call.required(&MEMBER), false);
-    commit_command(&call, Command::BrokerDrain { node, is_drained }).await
+    call.commit(Command::BrokerDrain { node, is_drained }).await
 }
 
-pub(crate) async fn show_rebalance(call: ApiRequest) -> Result<Reply<RebalanceAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
-    reply(describe(
+pub(crate) async fn show_rebalance(call: ApiRequest) -> Result<RebalanceAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
+    Ok(describe(
         &call,
         &cluster.streams,
         remaining(&cluster.streams),
@@ -74,28 +70,26 @@ pub(crate) async fn show_rebalance(call: ApiRequest) -> Result<Reply<RebalanceAn
 pub(crate) async fn rebalance(
     call: ApiRequest,
     body: RebalanceRequest,
-) -> Result<Reply<RebalanceAnswer>, Error> {
-    let handle = handle_for(&call);
-    let reading = handle.read_cluster(Consistency::Linearizable, call.timeout());
-    let (cluster, _) = reading.await?;
+) -> Result<RebalanceAnswer, Error> {
+    let cluster = call.newest_cluster().await?;
     let streams = &cluster.streams;
     let plan = plan(streams);
     let is_new = streams.counters.rebalance.is_none();
     if is_new && !body.dry_run {
-        check_targets(&handle.status(), streams, &plan)?;
+        check_targets(&call.api.handle.status(), streams, &plan)?;
     }
     let mut answer = describe(&call, streams, plan);
     if !body.dry_run && !answer.moves.is_empty() {
         let asked = body.max_moves.map(u32::from);
         let max_moves = asked.or(answer.max_moves).unwrap_or(MAX_MOVES_DEFAULT);
-        commit(&call, &Command::BrokersRebalance { max_moves }).await?;
+        call.commit(Command::BrokersRebalance { max_moves }).await?;
         (answer.in_progress, answer.max_moves) = (true, Some(max_moves));
     }
-    reply(answer)
+    Ok(answer)
 }
 
-pub(crate) async fn cancel_rebalance(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
-    commit_command(&call, Command::BrokersRebalanceCancel).await
+pub(crate) async fn cancel_rebalance(call: ApiRequest) -> Result<WriteHeader, Error> {
+    call.commit(Command::BrokersRebalanceCancel).await
 }
 
 /// Refuses moves to a broker that is down: they would wait for it.
@@ -159,9 +153,6 @@ fn describe(call: &ApiRequest, streams: &Streams, plan: Assignments) -> Rebalanc
 
 /// The name of a manager; its id if it is no member any more.
 fn name_of(status: &Status, id: NodeId) -> String {
-    let member = status
-        .members
-        .iter()
-        .find(|member| member.member.id == id.0);
+    let member = status.member(id);
     member.map_or_else(|| id.to_string(), |member| member.member.name.clone())
 }

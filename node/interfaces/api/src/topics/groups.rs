@@ -1,11 +1,9 @@
 //! Consumer groups: list, show and delete them, and set their offsets.
 
 use crate::server::lists::page;
-use crate::server::reply::{Reply, reply};
-use crate::server::request::{ApiRequest, invalid};
-use crate::services::not_found;
+use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::topics::leaders::ask;
-use crate::topics::streams::{broker, find_topic, group_error, manager, not_leader, within};
+use crate::topics::streams::{broker, find_topic, group_error, not_leader, other_manager, within};
 use crate::topics::{extents, show_anywhere};
 use api_types::Call;
 use api_types::operations::{ListGroups, ShowGroup};
@@ -29,8 +27,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The coordinator, if it is another manager and the caller wants the request forwarded.
 fn forward_to(call: &ApiRequest, broker: &dyn Broker) -> Option<Leader> {
     call.get(&FORWARD).filter(|is_wanted| *is_wanted)?;
-    let coordinator = manager(call, broker.coordinator("").ok()?)?;
-    (coordinator.id != call.api.handle.status().id).then_some(coordinator)
+    other_manager(call, broker.coordinator("").ok()?)
 }
 
 /// Refuses a request for a group that another manager coordinates.
@@ -43,11 +40,9 @@ fn check_coordinator(call: &ApiRequest, broker: &dyn Broker, group: &str) -> Res
             group_error(group, code)
         }
     })?;
-    match manager(call, id) {
-        Some(leader) if leader.id != call.api.handle.status().id => {
-            Err(not_leader("the consumer groups", leader))
-        }
-        _ => Ok(()),
+    match other_manager(call, id) {
+        Some(leader) => Err(not_leader("the consumer groups", leader)),
+        None => Ok(()),
     }
 }
 
@@ -61,14 +56,14 @@ async fn committed(
     committed.map_err(|code| group_error(group, code))
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<GroupsAnswer>, Error> {
+pub(crate) async fn list(call: ApiRequest) -> Result<GroupsAnswer, Error> {
     let broker = broker(&call)?;
     if let Some(coordinator) = forward_to(&call, &*broker) {
         let request = Call::<ListGroups>::new()
             .with_some(&LIMIT, call.get(&LIMIT))
             .with_some(&CONTINUE, call.get(&CONTINUE))
             .with_some(&NAME_PREFIX, call.get(&NAME_PREFIX));
-        return reply(ask(&call, &coordinator, request, FORWARD_TIMEOUT).await?);
+        return ask(&call, &coordinator, request, FORWARD_TIMEOUT).await;
     }
     // One manager coordinates all groups.
     match check_coordinator(&call, &*broker, "") {
@@ -91,14 +86,14 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<GroupsAnswer>, Error>
         Some((name, info))
     });
     let (groups, next_page) = page(&call, groups)?;
-    reply(GroupsAnswer { groups, next_page })
+    Ok(GroupsAnswer { groups, next_page })
 }
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<GroupAnswer>, Error> {
+pub(crate) async fn show(call: ApiRequest) -> Result<GroupAnswer, Error> {
     let (broker, name) = (broker(&call)?, call.required(&GROUP));
     if let Some(coordinator) = forward_to(&call, &*broker) {
         let request = Call::<ShowGroup>::new().with(&GROUP, name);
-        return reply(ask(&call, &coordinator, request, FORWARD_TIMEOUT).await?);
+        return ask(&call, &coordinator, request, FORWARD_TIMEOUT).await;
     }
     check_coordinator(&call, &*broker, &name)?;
     let group = broker.describe_group(&name);
@@ -137,7 +132,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<GroupAnswer>, Error> 
         client_id: member.client_id.clone(),
         host: member.client_host.clone(),
     });
-    reply(GroupAnswer {
+    Ok(GroupAnswer {
         members: members.collect(),
         state: group.state.to_owned(),
         assignor: group.protocol.clone(),
@@ -152,10 +147,7 @@ fn unknown(broker: &dyn Broker, name: &str) -> Error {
     not_found("consumer group", name, groups.iter().map(String::as_str))
 }
 
-pub(crate) async fn reset(
-    call: ApiRequest,
-    body: ResetRequest,
-) -> Result<Reply<ResetAnswer>, Error> {
+pub(crate) async fn reset(call: ApiRequest, body: ResetRequest) -> Result<ResetAnswer, Error> {
     let (broker, name) = (broker(&call)?, call.required(&GROUP));
     check_coordinator(&call, &*broker, &name)?;
     let group = broker.describe_group(&name);
@@ -195,7 +187,7 @@ pub(crate) async fn reset(
         let committed = within(&call, committing).await?;
         committed.map_err(|code| changing_error(&name, code))?;
     }
-    reply(ResetAnswer {
+    Ok(ResetAnswer {
         name,
         offsets,
         dry_run: body.dry_run,
@@ -211,7 +203,7 @@ fn selected(
 ) -> Result<Vec<TopicPartition>, Error> {
     let Some(name) = &body.topic else {
         if !body.partitions.is_empty() {
-            return Err(invalid("`partitions` needs `topic`".to_owned()));
+            return Err(invalid("`partitions` needs `topic`"));
         }
         if committed.is_empty() {
             let error = unknown(broker, group);
@@ -259,7 +251,7 @@ async fn new_offset(
     })
 }
 
-pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Error> {
+pub(crate) async fn delete(call: ApiRequest) -> Result<RemovedAnswer, Error> {
     let (broker, name) = (broker(&call)?, call.required(&GROUP));
     check_coordinator(&call, &*broker, &name)?;
     let deleted = within(&call, broker.delete_group(&name)).await?;
@@ -267,7 +259,7 @@ pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Err
         ErrorCode::GroupIdNotFound => unknown(&*broker, &name),
         code => changing_error(&name, code),
     })?;
-    reply(RemovedAnswer { name })
+    Ok(RemovedAnswer { name })
 }
 
 /// The error of a change that may be in a log.

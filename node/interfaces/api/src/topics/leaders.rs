@@ -2,7 +2,7 @@
 
 use crate::access::credentials;
 use crate::server::request::ApiRequest;
-use crate::services::logs::connect;
+use crate::services::logs::{Clusters, connect};
 use api_types::operation::Response as _;
 use api_types::{Call, CallParts, Operation};
 use base::error::{Code, Error, Leader};
@@ -41,7 +41,7 @@ async fn send(
     parts: CallParts,
 ) -> Result<RawResponse, String> {
     let expected = Expected::Manager(manager.id);
-    let mut connection = connect(call, expected, &manager.http).await?;
+    let mut connection = connect(&call.api, expected, &manager.http, Clusters::Own).await?;
     let key = credentials::forwarded(call).await;
     let key = key.map_err(|error| error.message)?;
     let request = request::build(&manager.http, parts, key.as_ref().map(|key| key.as_str()));

@@ -15,9 +15,7 @@ pub(crate) mod tests;
 
 use crate::access::caller;
 use crate::server::lists::page;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::services::read;
 use crate::topics::leaders::ask;
 use crate::topics::streams::{
     broker, find_topic, manager, partition_error, place, refused, within,
@@ -34,7 +32,7 @@ use api_types::streams::{
 use base::error::{Code, Error};
 use futures::future::join_all;
 use kafka::Broker;
-use kafka::broker::{self, At, Shape};
+use kafka::broker::{self, At, Position, Shape};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
@@ -46,10 +44,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of requests to other managers at the same time.
 const ASKED_MAX: usize = 16;
 
-pub(crate) async fn create(
-    call: ApiRequest,
-    body: TopicRequest,
-) -> Result<Reply<TopicInfo>, Error> {
+pub(crate) async fn create(call: ApiRequest, body: TopicRequest) -> Result<TopicInfo, Error> {
     let broker = broker(&call)?;
     let size = |count: Option<u32>| count.map(|count| count as usize);
     let shape = Shape {
@@ -59,43 +54,40 @@ pub(crate) async fn create(
     let user = caller::user(&call);
     let creating = broker.create_topic(&user, &body.name, shape, body.settings, false);
     let topic = within(&call, creating).await?.map_err(refused)?;
-    reply(topic_info(&call.api.handle.cluster(), &topic))
+    Ok(topic_info(&call.api.handle.cluster(), &topic))
 }
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<TopicsAnswer>, Error> {
+pub(crate) async fn list(call: ApiRequest) -> Result<TopicsAnswer, Error> {
     let broker = broker(&call)?;
-    let (_, fresh) = read(&call).await?;
+    let (_, fresh) = call.cluster().await?;
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let topics = broker.topics(None).into_iter();
     let topics = topics.filter(|topic| topic.name.starts_with(&prefix));
     let cluster = call.api.handle.cluster();
     let topics = topics.map(|topic| (topic.name.clone(), topic_info(&cluster, &topic)));
     let (topics, next_page) = page(&call, topics)?;
-    reply(TopicsAnswer {
+    Ok(TopicsAnswer {
         topics,
         next_page,
         fresh,
     })
 }
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<TopicAnswer>, Error> {
+pub(crate) async fn show(call: ApiRequest) -> Result<TopicAnswer, Error> {
     let broker = broker(&call)?;
-    let (_, fresh) = read(&call).await?;
+    let (_, fresh) = call.cluster().await?;
     let topic = find_topic(&*broker, &call.required(&TOPIC))?;
-    let places = (0..).zip(&topic.partitions).map(|(partition, _)| {
-        let topic = topic.name.clone();
-        TopicPartition { topic, partition }
-    });
+    let place = |partition| TopicPartition {
+        topic: topic.name.clone(),
+        partition,
+    };
+    let numbered = || (0..).zip(&topic.partitions);
+    let places = numbered().map(|(partition, _)| place(partition));
     let mut extents = extents(&call, &*broker, places.collect()).await;
-    let partitions = (0..).zip(&topic.partitions).map(|(partition, info)| {
-        let name = topic.name.clone();
-        let extent = extents.remove(&TopicPartition {
-            topic: name,
-            partition,
-        });
-        partition_info(&call, partition, info, extent)
+    let partitions = numbered().map(|(partition, info)| {
+        partition_info(&call, partition, info, extents.remove(&place(partition)))
     });
-    reply(TopicAnswer {
+    Ok(TopicAnswer {
         partitions: partitions.collect(),
         replicas: topic_info(&call.api.handle.cluster(), &topic).replicas,
         settings: settings(&*broker, &topic.name)?,
@@ -104,10 +96,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<TopicAnswer>, Error> 
     })
 }
 
-pub(crate) async fn set(
-    call: ApiRequest,
-    body: SettingsRequest,
-) -> Result<Reply<SettingsAnswer>, Error> {
+pub(crate) async fn set(call: ApiRequest, body: SettingsRequest) -> Result<SettingsAnswer, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
     let settings_now = broker.settings(&name).map_err(refused)?.into_iter();
@@ -125,37 +114,37 @@ pub(crate) async fn set(
     let changing = broker.set_settings(&user, &name, own, false);
     within(&call, changing).await?.map_err(refused)?;
     let settings = settings(&*broker, &name).map_err(Error::with_unknown_outcome)?;
-    reply(SettingsAnswer { name, settings })
+    Ok(SettingsAnswer { name, settings })
 }
 
 pub(crate) async fn add_partitions(
     call: ApiRequest,
     body: PartitionsRequest,
-) -> Result<Reply<TopicInfo>, Error> {
+) -> Result<TopicInfo, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
     let user = caller::user(&call);
     let growing = broker.grow_topic(&user, &name, body.partitions as usize, false);
     within(&call, growing).await?.map_err(refused)?;
     let topic = find_topic(&*broker, &name).map_err(Error::with_unknown_outcome)?;
-    reply(topic_info(&call.api.handle.cluster(), &topic))
+    Ok(topic_info(&call.api.handle.cluster(), &topic))
 }
 
-pub(crate) async fn delete(call: ApiRequest) -> Result<Reply<RemovedAnswer>, Error> {
+pub(crate) async fn delete(call: ApiRequest) -> Result<RemovedAnswer, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
     let user = caller::user(&call);
     let deleting = broker.delete_topic(&user, &name);
     within(&call, deleting).await?.map_err(refused)?;
-    reply(RemovedAnswer { name })
+    Ok(RemovedAnswer { name })
 }
 
 /// Answers only if this manager leads the partition: others may ask for it (`show_anywhere`).
-pub(crate) async fn show_partition(call: ApiRequest) -> Result<Reply<PartitionAnswer>, Error> {
+pub(crate) async fn show_partition(call: ApiRequest) -> Result<PartitionAnswer, Error> {
     let broker = broker(&call)?;
     let (place, time_ms) = (place(&call)?, call.get(&AT_TIME));
     let shown = show_here(&call, &*broker, &place, time_ms).await;
-    reply(shown.map_err(|code| partition_error(&call, &*broker, &place, code))?)
+    shown.map_err(|code| partition_error(&call, &*broker, &place, code))
 }
 
 /// A partition as its leader sees it. Asks the leader if that is another manager.
@@ -202,34 +191,21 @@ async fn show_here(
         .pop();
     let index = usize::try_from(place.partition).unwrap_or(usize::MAX);
     let info = topic.as_ref().and_then(|topic| topic.partitions.get(index));
-    let extent = Extent {
-        start: position.start,
-        end: position.end,
-        bytes: broker.bytes(place),
-        remote: remote_info(broker, place),
-    };
+    let info = info.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let extent = Extent::of(broker, place, position);
     Ok(PartitionAnswer {
-        partition: partition_info(
-            call,
-            place.partition,
-            info.ok_or(ErrorCode::UnknownTopicOrPartition)?,
-            Some(extent),
-        ),
+        partition: partition_info(call, place.partition, info, Some(extent)),
         found_offset,
     })
 }
 
-pub(crate) async fn runbook_partitions(
-    call: ApiRequest,
-) -> Result<Reply<RunbookPartitions>, Error> {
+pub(crate) async fn runbook_partitions(call: ApiRequest) -> Result<RunbookPartitions, Error> {
     let partitions = all_partitions(&call)?;
     let count = partitions.len() as u32;
-    reply(RunbookPartitions { count, partitions })
+    Ok(RunbookPartitions { count, partitions })
 }
 
-pub(crate) async fn runbook_partitions_of(
-    call: ApiRequest,
-) -> Result<Reply<RunbookPartitions>, Error> {
+pub(crate) async fn runbook_partitions_of(call: ApiRequest) -> Result<RunbookPartitions, Error> {
     let id = call.required(&MEMBER).0;
     let member = i32::try_from(id).ok().and_then(|id| manager(&call, id));
     // A replica on a removed manager has its id as its name.
@@ -237,24 +213,22 @@ pub(crate) async fn runbook_partitions_of(
     let mut partitions = all_partitions(&call)?;
     partitions.retain(|partition| partition.replicas.contains(&name));
     let count = partitions.len() as u32;
-    reply(RunbookPartitions { count, partitions })
+    Ok(RunbookPartitions { count, partitions })
 }
 
-pub(crate) async fn runbook_health(
-    call: ApiRequest,
-) -> Result<Reply<RunbookPartitionHealth>, Error> {
+pub(crate) async fn runbook_health(call: ApiRequest) -> Result<RunbookPartitionHealth, Error> {
     let partitions = all_partitions(&call)?.into_iter();
     let (healthy, unhealthy): (Vec<_>, Vec<_>) = partitions.partition(|partition| {
         !partition.leader.is_empty() && partition.in_sync.len() == partition.replicas.len()
     });
-    reply(RunbookPartitionHealth {
+    Ok(RunbookPartitionHealth {
         healthy: healthy.len() as u32,
         unhealthy,
     })
 }
 
-pub(crate) async fn runbook_metadata(call: ApiRequest) -> Result<Reply<RunbookMetadata>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn runbook_metadata(call: ApiRequest) -> Result<RunbookMetadata, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let streams = &cluster.streams;
     let brokers = streams.brokers.iter().map(|(id, broker)| RunbookBroker {
         id: *id,
@@ -275,7 +249,7 @@ pub(crate) async fn runbook_metadata(call: ApiRequest) -> Result<Reply<RunbookMe
                 .collect(),
         }
     });
-    reply(RunbookMetadata {
+    Ok(RunbookMetadata {
         brokers: brokers.collect(),
         topics: topics.collect(),
         fresh,
@@ -310,12 +284,20 @@ pub(crate) struct Extent {
     remote: Option<RemoteInfo>,
 }
 
-fn remote_info(broker: &dyn Broker, place: &TopicPartition) -> Option<RemoteInfo> {
-    broker.remote(place).map(|remote| RemoteInfo {
-        bytes: remote.bytes,
-        local_start_offset: remote.local_start,
-        problem: remote.problem,
-    })
+impl Extent {
+    /// As this manager knows it.
+    fn of(broker: &dyn Broker, place: &TopicPartition, position: Position) -> Extent {
+        Extent {
+            start: position.start,
+            end: position.end,
+            bytes: broker.bytes(place),
+            remote: broker.remote(place).map(|remote| RemoteInfo {
+                bytes: remote.bytes,
+                local_start_offset: remote.local_start,
+                problem: remote.problem,
+            }),
+        }
+    }
 }
 
 /// The extents of partitions, as far as this manager or their leaders say them in time.
@@ -327,22 +309,16 @@ pub(crate) async fn extents(
     let mut found = BTreeMap::new();
     let mut unknown = Vec::new();
     for place in places {
-        match broker.known_position(&place) {
-            Some(position) => {
-                let extent = Extent {
-                    start: position.start,
-                    end: position.end,
-                    bytes: broker.bytes(&place),
-                    remote: remote_info(broker, &place),
-                };
-                // Only the leader knows the problems of remote storage.
-                if extent.remote.is_some() && broker.position(&place).is_err() {
-                    unknown.push(place.clone());
-                }
-                found.insert(place, extent);
-            }
-            None => unknown.push(place),
+        let Some(position) = broker.known_position(&place) else {
+            unknown.push(place);
+            continue;
+        };
+        let extent = Extent::of(broker, &place, position);
+        // Only the leader knows the problems of remote storage.
+        if extent.remote.is_some() && broker.position(&place).is_err() {
+            unknown.push(place.clone());
         }
+        found.insert(place, extent);
     }
     let until = call.api.clock.now().plus(ASK_TIMEOUT);
     for places in unknown.chunks(ASKED_MAX) {

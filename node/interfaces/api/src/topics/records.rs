@@ -1,7 +1,6 @@
 //! Writing records to a partition, and reading them. Readers get no records of open or aborted
 //! transactions.
 
-use crate::server::reply::{Reply, reply};
 use crate::server::request::{ApiRequest, invalid};
 use crate::topics::streams::{broker, find_topic, partition_error, place, within};
 use api_types::params::{
@@ -37,7 +36,7 @@ const WAIT_MS_MAX: u64 = 60_000;
 pub(crate) async fn produce(
     call: ApiRequest,
     body: ProduceRequest,
-) -> Result<Reply<ProducedAnswer>, Error> {
+) -> Result<ProducedAnswer, Error> {
     let broker = broker(&call)?;
     // The broker refuses too, but its code names neither the primary nor that nothing was written.
     if let Some(reason) = call.api.handle.site().and_then(|site| site.refusal()) {
@@ -45,7 +44,7 @@ pub(crate) async fn produce(
     }
     let topic = find_topic(&*broker, &call.required(&TOPIC))?;
     if body.records.is_empty() {
-        return Err(invalid("`records` is empty: send at least one".to_owned()));
+        return Err(invalid("`records` is empty: send at least one"));
     }
     let now_ms = i64::try_from(call.api.clock.wall_ms()).unwrap_or(i64::MAX);
     let records = body.records.iter().map(|record| to_record(record, now_ms));
@@ -77,7 +76,7 @@ pub(crate) async fn produce(
             _ => error.with_unknown_outcome(),
         }
     })?;
-    reply(ProducedAnswer {
+    Ok(ProducedAnswer {
         topic: place.topic,
         partition,
         offset: produced.base_offset,
@@ -131,7 +130,7 @@ fn choose_partition(
     Ok(choices[turn % choices.len()])
 }
 
-pub(crate) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error> {
+pub(crate) async fn read(call: ApiRequest) -> Result<RecordsAnswer, Error> {
     let (broker, place) = (broker(&call)?, place(&call)?);
     let failed = |code| partition_error(&call, &*broker, &place, code);
     let (offset, since_ms) = first_offset(&call, &*broker, &place).await?;
@@ -183,7 +182,7 @@ pub(crate) async fn read(call: ApiRequest) -> Result<Reply<RecordsAnswer>, Error
         }
     }
     let Position { start, stable, .. } = broker.position(&place).map_err(failed)?;
-    reply(RecordsAnswer {
+    Ok(RecordsAnswer {
         topic: place.topic.clone(),
         partition: place.partition.cast_unsigned(),
         records,
@@ -220,9 +219,7 @@ async fn first_offset(
     let position = broker.position(place).map_err(failed)?;
     let offset = match (call.get(&RECORD_OFFSET), call.get(&AT_TIME)) {
         (Some(_), Some(_)) => {
-            return Err(invalid(
-                "use `offset` or `time_ms`, but not both".to_owned(),
-            ));
+            return Err(invalid("use `offset` or `time_ms`, but not both"));
         }
         (None, Some(time_ms)) => {
             let time_ms = i64::try_from(time_ms).unwrap_or(i64::MAX);

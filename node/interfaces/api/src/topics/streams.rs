@@ -1,8 +1,7 @@
 //! What the operations for topics, records and consumer groups share: the broker, its errors, and
 //! the managers that lead partitions.
 
-use crate::server::request::{ApiRequest, invalid};
-use crate::services::not_found;
+use crate::server::request::{ApiRequest, invalid, not_found};
 use api_types::params::{PARTITION, TOPIC};
 use base::error::{Code, Error, Leader};
 use kafka::Broker;
@@ -47,6 +46,11 @@ pub(crate) fn manager(call: &ApiRequest, id: i32) -> Option<Leader> {
         name: found.member.name,
         http: found.member.http,
     })
+}
+
+/// As [`manager`], unless it is this one.
+pub(crate) fn other_manager(call: &ApiRequest, id: i32) -> Option<Leader> {
+    manager(call, id).filter(|manager| manager.id != call.api.handle.status().id)
 }
 
 pub(crate) fn find_topic(broker: &dyn Broker, name: &str) -> Result<TopicInfo, Error> {
@@ -97,12 +101,9 @@ pub(crate) fn partition_error(
         return Error::new(Code::NotFound, message).hint(hint);
     };
     let name = format!("partition {partition} of topic {topic}");
-    let leader = known.leader.and_then(|id| manager(call, id));
-    let here = call.api.handle.status().id;
+    let leader = known.leader.and_then(|id| other_manager(call, id));
     match (code, leader) {
-        (ErrorCode::NotLeaderOrFollower, Some(leader)) if leader.id != here => {
-            not_leader(&name, leader)
-        }
+        (ErrorCode::NotLeaderOrFollower, Some(leader)) => not_leader(&name, leader),
         (ErrorCode::NotLeaderOrFollower | ErrorCode::LeaderNotAvailable, _) => {
             let message = format!("{name} has no leader at the moment");
             Error::new(Code::NoLeader, message)

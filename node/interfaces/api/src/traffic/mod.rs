@@ -5,10 +5,9 @@ pub(crate) mod switches;
 
 use crate::Api;
 use crate::access::caller_grants;
-use crate::server::reply::{Reply, reply};
 use crate::server::request::ApiRequest;
-use crate::services::logs::read_json;
-use crate::services::{find, read};
+use crate::services::find;
+use crate::services::logs::ask_json;
 use api_types::conditions::{ConditionKind, HealthCondition};
 use api_types::params::SERVICE;
 use api_types::slo::{CascadeRoot, Percentiles};
@@ -22,7 +21,7 @@ use identity::rights::{Kind, Needed, Object, Role};
 use manager::calls::budgets::Budgets;
 use manager::calls::cascade::{CallMap, has_errors};
 use manager::calls::ramps::{self, Workers};
-use scheduler::model::{Service, Status, Worker};
+use scheduler::model::{Service, Status};
 use serde::de::DeserializeOwned;
 use service::latency::Histogram;
 use service::slo::Tally;
@@ -48,8 +47,8 @@ const TARGET: &str = "/v1/traffic";
 /// The name of a worker, and what it has counted.
 type Report<T = WorkerTraffic> = (String, Result<T, Error>);
 
-pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
+pub(crate) async fn traffic(call: ApiRequest) -> Result<TrafficAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
     let found = find(&cluster, &call.required(&SERVICE))?;
     let (service, mut budgets) = (found.id, Budgets::default());
     let (mut nodes, mut sums) = (Vec::new(), Sums::default());
@@ -76,7 +75,7 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<Reply<TrafficAnswer>, Er
     for traffic in nodes.iter().flat_map(|node| &node.traffic) {
         latency += traffic.outcomes.recent_latency;
     }
-    reply(TrafficAnswer {
+    Ok(TrafficAnswer {
         nodes,
         calls,
         latency: Percentiles::of(&latency),
@@ -118,8 +117,8 @@ pub(crate) async fn roots(
     Ok((roots, unread))
 }
 
-pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error> {
-    let (cluster, _) = read(&call).await?;
+pub(crate) async fn calls(call: ApiRequest) -> Result<CallsAnswer, Error> {
+    let (cluster, _) = call.cluster().await?;
     let (mut problems, mut sums) = (Vec::new(), Sums::default());
     let (mut budgets, mut map) = (Budgets::default(), CallMap::default());
     let mut reports = reports(&call.api, &cluster);
@@ -135,7 +134,7 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<Reply<CallsAnswer>, Error>
     }
     let calls = sums.named(|id| name_of(&cluster.fleet, id));
     let services = cluster.fleet.view.services.values();
-    reply(CallsAnswer {
+    Ok(CallsAnswer {
         calls,
         problems,
         budgets: services.filter_map(|service| budgets.of(service)).collect(),
@@ -264,22 +263,10 @@ fn requests<T: DeserializeOwned>(
     let workers = fleet.view.workers.values();
     let mut asking = Vec::new();
     for worker in workers.filter(|worker| worker.status != Status::Down) {
-        asking.push(report(api, fleet, worker, target.clone()));
+        let report = ask_json(api, fleet, worker.id, target.clone());
+        asking.push(async move { (worker.name.clone(), report.await) });
     }
     asking
-}
-
-async fn report<T: DeserializeOwned>(
-    api: &Api,
-    fleet: &Fleet,
-    worker: &Worker,
-    target: String,
-) -> Report<T> {
-    let details = fleet.worker_details.get(&worker.id);
-    let address = details.map_or("", |details| details.address.as_str());
-    let to = (worker.id, worker.name.as_str(), address);
-    let response = read_json(api, to, target).await;
-    (worker.name.clone(), response)
 }
 
 fn name_of(fleet: &Fleet, id: ServiceId) -> Option<&str> {

@@ -1,13 +1,11 @@
 //! Routes for the degradation level, feature switches, and the admitted share of a service.
 
-use crate::keys::watch::write_event;
-use crate::server::reply::{Reply, reply};
+use crate::keys::watch::format_event;
+use crate::server::reply::Reply;
 use crate::server::request::ApiRequest;
+use crate::services::change_service;
 use crate::services::fleet_stream::{Source, respond};
-use crate::services::{read, write_service};
-use crate::workers::nodes::commit_command;
 use api_types::header::WriteHeader;
-use api_types::params::SERVICE;
 use api_types::services::{FleetProgress, ServiceWritten};
 use api_types::switches::{
     AdmitRequest, DegradationRequest, DegradedService, FeatureInfo, FeatureRequest, SwitchesAnswer,
@@ -27,43 +25,41 @@ pub(crate) async fn admit(
     call: ApiRequest,
     AdmitRequest { percent }: AdmitRequest,
 ) -> Result<Reply<ServiceWritten>, Error> {
-    let name = call.required(&SERVICE);
-    write_service(&call, name.clone(), Command::ServiceAdmit { name, percent }).await
+    change_service(call, |name| Command::ServiceAdmit { name, percent }).await
 }
 
 pub(crate) async fn resume(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
-    let name = call.required(&SERVICE);
-    write_service(&call, name.clone(), Command::ServiceResumeCalls { name }).await
+    change_service(call, |name| Command::ServiceResumeCalls { name }).await
 }
 
 pub(crate) async fn set_level(
     call: ApiRequest,
     DegradationRequest { level }: DegradationRequest,
-) -> Result<Reply<WriteHeader>, Error> {
-    commit_command(&call, Command::DegradationSet { level }).await
+) -> Result<WriteHeader, Error> {
+    call.commit(Command::DegradationSet { level }).await
 }
 
 pub(crate) async fn set_feature(
     call: ApiRequest,
     body: FeatureRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+) -> Result<WriteHeader, Error> {
     let command = Command::FeatureSet {
         name: body.name,
         is_category: body.is_category,
         is_enabled: body.enabled,
     };
-    commit_command(&call, command).await
+    call.commit(command).await
 }
 
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<SwitchesAnswer>, Error> {
-    let (cluster, fresh) = read(&call).await?;
+pub(crate) async fn show(call: ApiRequest) -> Result<SwitchesAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
     let switches = info(&cluster.fleet);
-    reply(SwitchesAnswer { switches, fresh })
+    Ok(SwitchesAnswer { switches, fresh })
 }
 
 pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
     let is_local = matches!(call.consistency()?, base::types::Consistency::Local);
-    read(&call).await?;
+    call.cluster().await?;
     Ok(respond(call.api, Watch::default(), is_local))
 }
 
@@ -83,7 +79,7 @@ impl Source for Watch {
         if self.sent.is_none() || self.index.0 != cluster.index {
             let now = Some(info(&cluster.fleet));
             if self.sent != now {
-                write_event(&mut text, None, "put", &now);
+                text += &format_event(None, "put", &now);
             }
             (self.index, self.sent) = (Index(cluster.index), now);
         }
@@ -91,9 +87,7 @@ impl Source for Watch {
     }
 
     fn progress(&self) -> String {
-        let (mut text, index) = (String::new(), self.index);
-        write_event(&mut text, None, "progress", &FleetProgress { index });
-        text
+        format_event(None, "progress", &FleetProgress { index: self.index })
     }
 }
 

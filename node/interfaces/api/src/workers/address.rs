@@ -3,8 +3,9 @@
 //! know where a registration came from.
 
 use crate::Api;
+use crate::server::request::invalid;
 use crate::services::logs::exchange;
-use base::error::{Code, Error};
+use base::error::Error;
 use bytes::Bytes;
 use fleet::Fleet;
 use http::Request;
@@ -48,7 +49,7 @@ pub(crate) fn check_address(
     let message = format!(
         "worker {name} connects from {caller}, but its address {address} is valid only on its own machine"
     );
-    Err(Error::new(Code::InvalidArgument, message).hint(
+    Err(invalid(message).hint(
         "start it with an address that managers can reach (--listen, --advertise); \
          on the machine of a manager, it can also join through 127.0.0.1",
     ))
@@ -75,7 +76,7 @@ pub(crate) async fn confirm_address(api: &Api, machine: &MachineInfo) -> Result<
             let (name, address) = (name.escape_debug(), address.escape_debug());
             let message = format!("worker {name} does not answer at its address {address}");
             let hint = "start it with an address that managers can reach (--listen, --advertise)";
-            Err(Error::new(Code::InvalidArgument, message).hint(hint))
+            Err(invalid(message).hint(hint))
         }
     }
 }

@@ -5,8 +5,7 @@ pub(crate) mod access;
 mod address;
 pub(crate) mod nodes;
 
-use crate::server::reply::{Reply, reply};
-use crate::server::request::ApiRequest;
+use crate::server::request::{ApiRequest, invalid};
 use crate::workers::access::{check_incarnation, proven_authority};
 use crate::workers::address::{check_address, confirm_address};
 use ::access::AuthMode;
@@ -36,7 +35,7 @@ const ENDPOINTS_DELAY: Duration = Duration::from_millis(20);
 pub(crate) async fn register(
     call: ApiRequest,
     body: RegisterCall,
-) -> Result<Reply<worker_protocol::Reply>, Error> {
+) -> Result<worker_protocol::Reply, Error> {
     check_limits(body.worker_state.tasks.values())?;
     let request = body.signing_request.clone();
     let handle = call.api.handle.clone();
@@ -62,7 +61,7 @@ pub(crate) async fn register(
     {
         *certificate = issue_certificate(&handle, *worker, &request).await;
     }
-    reply(answer)
+    Ok(answer)
 }
 
 /// The certificate of a worker that has just registered. None if this manager cannot issue one now:
@@ -79,7 +78,7 @@ async fn issue_certificate(handle: &Handle, worker: WorkerId, request: &str) -> 
 pub(crate) async fn heartbeat(
     call: ApiRequest,
     body: HeartbeatCall,
-) -> Result<Reply<worker_protocol::Reply>, Error> {
+) -> Result<worker_protocol::Reply, Error> {
     check_cluster(&call)?;
     let body = HeartbeatCall {
         authority: proven_authority(&call, body.worker),
@@ -91,7 +90,7 @@ pub(crate) async fn heartbeat(
 pub(crate) async fn report(
     call: ApiRequest,
     body: WorkerReports,
-) -> Result<Reply<worker_protocol::Reply>, Error> {
+) -> Result<worker_protocol::Reply, Error> {
     check_cluster(&call)?;
     check_limits(body.reports.iter().map(|report| &report.observation))?;
     forward_to_leader(call, worker_protocol::Call::Report(body)).await
@@ -103,7 +102,7 @@ fn check_limits<'o>(mut tasks: impl Iterator<Item = &'o Observation>) -> Result<
         return Ok(());
     }
     let message = format!("a task has more than {} ports", Observation::PORTS_MAX);
-    Err(Error::new(Code::InvalidArgument, message))
+    Err(invalid(message))
 }
 
 /// Refuses a worker whose session is with another cluster. A restored cluster knows the workers of
@@ -126,15 +125,15 @@ fn check_cluster(call: &ApiRequest) -> Result<(), Error> {
 async fn forward_to_leader(
     call: ApiRequest,
     worker_call: worker_protocol::Call,
-) -> Result<Reply<worker_protocol::Reply>, Error> {
+) -> Result<worker_protocol::Reply, Error> {
     let handle = &call.api.handle;
-    reply(handle.dispatch(None, worker_call, call.timeout()).await?)
+    handle.dispatch(None, worker_call, call.timeout()).await
 }
 
 /// Responds when there are newer assignments than the worker
 /// has, or after `wait_ms`. If the session has ended, the response is a conflict error and the
 /// worker registers again.
-pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAnswer>, Error> {
+pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, Error> {
     check_cluster(&call)?;
     let (worker, epoch) = (call.required(&WORKER), call.required(&EPOCH));
     let assignments_version = call.required(&ASSIGNMENTS_VERSION);
@@ -188,7 +187,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<Reply<AssignmentsAns
     };
     let managers = manager_addresses(&status.borrow());
     let trust = handle.trust();
-    reply(AssignmentsAnswer {
+    Ok(AssignmentsAnswer {
         assignments: found,
         pulls: pulls(&call, worker).await?,
         managers,
@@ -216,7 +215,7 @@ async fn pulls(
 }
 
 /// Responds when healthy tasks behind published ports have changed, or after `wait_ms`.
-pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>, Error> {
+pub(crate) async fn endpoints(call: ApiRequest) -> Result<EndpointsAnswer, Error> {
     check_cluster(&call)?;
     let (worker, after) = (call.required(&WORKER), call.required(&ENDPOINTS_INDEX));
     let wait = call.get(&WAIT_MS).unwrap_or(0).min(WAIT_MS_MAX);
@@ -233,7 +232,7 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
                     .add_certificates(&cluster, node, worker, &mut answer)
                     .await;
             }
-            return reply(answer);
+            return Ok(answer);
         }
         tokio::select! {
             biased; // Shutdown first, and changes before the timeout.
@@ -241,7 +240,7 @@ pub(crate) async fn endpoints(call: ApiRequest) -> Result<Reply<EndpointsAnswer>
             changed = states.changed() => changed.map_err(|_| stopping())?,
             () = &mut waited => {
                 let unchanged = EndpointsAnswer { index: after, ..EndpointsAnswer::default() };
-                return reply(unchanged);
+                return Ok(unchanged);
             }
         }
         // One answer for all changes that follow each other.

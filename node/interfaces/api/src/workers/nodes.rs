@@ -1,16 +1,13 @@
 //! Node routes: list managers and workers; drain, label and remove workers.
 
 use crate::server::lists::{has_label, page};
-use crate::server::reply::{Reply, reply};
-use crate::server::request::ApiRequest;
+use crate::server::request::{ApiRequest, not_found};
 use crate::services::responses::{manager_info, task_info, worker_info};
-use crate::services::{commit, not_found, read};
 use api_types::header::{ReadHeader, WriteHeader};
 use api_types::nodes::{LabelsRequest, NodeAnswer, NodeInfo, NodeRole, NodesAnswer};
 use api_types::params::{FORCE, NAME_PREFIX, NODE, OF_ROLE, WITH_LABEL};
 use api_types::services::TaskInfo;
 use base::error::{Code, Error};
-use base::records::JsonCommand;
 use base::types::{Consistency, WorkerId};
 use fleet::{Command, Fleet};
 
@@ -23,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::LastContact;
 
-pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> {
+pub(crate) async fn list(call: ApiRequest) -> Result<NodesAnswer, Error> {
     let (cluster, fresh, silences) = read_with_last_contacts(&call).await?;
     let status = call.api.handle.status();
     let managers = status.members.iter().map(manager_info);
@@ -43,7 +40,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> 
     let nodes = managers.chain(workers).filter(matches);
     let key = |node: &NodeInfo| [u64::from(node.role == NodeRole::Worker), node.id];
     let (nodes, next_page) = page(&call, nodes.map(|node| (key(&node), node)))?;
-    reply(NodesAnswer {
+    Ok(NodesAnswer {
         nodes,
         next_page,
         fresh,
@@ -51,7 +48,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<Reply<NodesAnswer>, Error> 
 }
 
 /// The worker with this name, or else the manager.
-pub(crate) async fn show(call: ApiRequest) -> Result<Reply<NodeAnswer>, Error> {
+pub(crate) async fn show(call: ApiRequest) -> Result<NodeAnswer, Error> {
     let name = call.required(&NODE);
     let (cluster, fresh, silences) = read_with_last_contacts(&call).await?;
     let status = call.api.handle.status();
@@ -59,13 +56,13 @@ pub(crate) async fn show(call: ApiRequest) -> Result<Reply<NodeAnswer>, Error> {
         Some(worker) => {
             let here = cluster.fleet.view.tasks.of_worker(worker.id);
             let here = here.filter(|task| !task.state.is_end());
-            let tasks = here.map(|task| silences.of_task(task_info(&cluster, task)));
+            let tasks = here.map(|task| silences.of_task(task_info(&cluster.fleet, task)));
             let node = silences.of_node(worker_info(&cluster.fleet, worker));
             (node, tasks.collect())
         }
         None => (manager(&cluster.fleet, &status, &name)?, Vec::new()),
     };
-    reply(NodeAnswer { node, tasks, fresh })
+    Ok(NodeAnswer { node, tasks, fresh })
 }
 
 /// Timeout for the leader's last contact times. The response is sent without them if they do not
@@ -83,10 +80,10 @@ pub(crate) async fn read_with_last_contacts(
 ) -> Result<(Arc<ClusterState>, ReadHeader, LastContacts), Error> {
     if let Consistency::Local = call.consistency()? {
         // A local read sends no request to other nodes.
-        let (cluster, fresh) = read(call).await?;
+        let (cluster, fresh) = call.cluster().await?;
         return Ok((cluster, fresh, LastContacts::default()));
     }
-    let (read, silences) = futures::future::join(read(call), LastContacts::ask(call)).await;
+    let (read, silences) = futures::future::join(call.cluster(), LastContacts::ask(call)).await;
     let (cluster, fresh) = read?;
     Ok((cluster, fresh, silences))
 }
@@ -175,24 +172,21 @@ pub(crate) fn worker<'a>(
     })
 }
 
-pub(crate) async fn remove(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
-    let name = worker_from_path(&call).await?;
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let name = worker_from_path(&call)?;
     let force = call.flag(&FORCE);
-    commit_command(&call, Command::WorkerRemove { name, force }).await
+    call.commit(Command::WorkerRemove { name, force }).await
 }
 
-pub(crate) async fn drain(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn drain(call: ApiRequest) -> Result<WriteHeader, Error> {
     set(call, Some(Availability::Drain), BTreeMap::new()).await
 }
 
-pub(crate) async fn activate(call: ApiRequest) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn activate(call: ApiRequest) -> Result<WriteHeader, Error> {
     set(call, Some(Availability::Active), BTreeMap::new()).await
 }
 
-pub(crate) async fn label(
-    call: ApiRequest,
-    body: LabelsRequest,
-) -> Result<Reply<WriteHeader>, Error> {
+pub(crate) async fn label(call: ApiRequest, body: LabelsRequest) -> Result<WriteHeader, Error> {
     set(call, None, body.labels).await
 }
 
@@ -200,32 +194,23 @@ async fn set(
     call: ApiRequest,
     availability: Option<Availability>,
     labels: BTreeMap<String, Option<String>>,
-) -> Result<Reply<WriteHeader>, Error> {
-    let name = worker_from_path(&call).await?;
+) -> Result<WriteHeader, Error> {
+    let name = worker_from_path(&call)?;
     let command = Command::WorkerSet {
         name,
         availability,
         labels,
     };
-    commit_command(&call, command).await
+    call.commit(command).await
 }
 
 /// The worker's name from the path, unless it names a manager. This node may not have applied the
 /// worker's registration yet, so an unknown name is no error here.
-async fn worker_from_path(call: &ApiRequest) -> Result<String, Error> {
+fn worker_from_path(call: &ApiRequest) -> Result<String, Error> {
     let name = call.required(&NODE);
     let (cluster, status) = (call.api.handle.cluster(), call.api.handle.status());
     match worker(&cluster.fleet, &status, &name) {
         Err(error) if error.code == Code::Conflict => Err(error),
         _ => Ok(name),
     }
-}
-
-/// Commits a command without a result of its own.
-pub(crate) async fn commit_command(
-    call: &ApiRequest,
-    command: impl JsonCommand + Send,
-) -> Result<Reply<WriteHeader>, Error> {
-    let (_, place) = commit(call, &command).await?;
-    reply(place)
 }
