@@ -5,7 +5,6 @@ use crate::encoding::Answer;
 use crate::messages::SnapshotResponse;
 use crate::status::{Code, Status};
 use backup::Manifest;
-use base::types::Consistency;
 use rt::budget::Purpose;
 
 /// etcd's files are whole sectors and a checksum. Its clients refuse every other length.
@@ -58,10 +57,8 @@ pub(crate) async fn snapshot(call: &mut Call, answer: &mut Answer) -> Result<(),
 /// Takes a snapshot with everything that was acknowledged before, and keeps it readable.
 async fn take(call: &Call) -> Result<Manifest, Status> {
     let handle = &call.node.handle;
-    let started_ms = Some(call.node.clock.wall_ms());
-    handle
-        .read_cluster(Consistency::Linearizable, call.timeout)
-        .await?;
+    let started_ms = call.node.clock.wall_ms();
+    call.read_cluster().await?;
     let (state, status) = (handle.cluster(), handle.status());
     let sealed = handle.sealed_keys().await?;
     if sealed.is_empty()

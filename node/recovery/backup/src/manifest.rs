@@ -36,9 +36,8 @@ pub struct Manifest {
     /// It has no later write.
     pub time_ms: u64,
     /// When the snapshot was requested, by the same clock. It has all writes that were acknowledged
-    /// before. None in backups of earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub started_ms: Option<u64>,
+    /// before.
+    pub started_ms: u64,
     /// Name of the manager that took the snapshot.
     pub node: String,
     /// Names of the managers.

@@ -145,7 +145,7 @@ fn snapshot_file(
         term: Term(2),
         revision: Revision(0),
         time_ms: 5,
-        started_ms: None,
+        started_ms: 5,
         node: "n1".to_owned(),
         members: vec!["n1".to_owned()],
         version: "0.1.0".to_owned(),

@@ -4,13 +4,15 @@
 //! base offset and the leader epoch, which the batch's checksum does not cover, and the append time
 //! if the topic asks for it. Compaction removes records later. All numbers are big-endian.
 
+use bytes::Buf;
+
 /// Length of the header, bytes; also the length of the shortest batch.
 pub const HEADER_BYTES: usize = 61;
 /// Bytes before the part that `batch length` counts.
-pub(crate) const PREFIX_BYTES: usize = 12;
+const PREFIX_BYTES: usize = 12;
 /// The checksum covers everything from here on.
 pub(crate) const CHECKED_FROM: usize = 21;
-pub(crate) const CHECKSUM_AT: usize = 17;
+const CHECKSUM_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
 const LAST_OFFSET_AT: usize = 23;
 const BASE_TIMESTAMP_AT: usize = 27;
@@ -68,20 +70,20 @@ impl Header {
         if magic != MAGIC {
             return Err(BatchError::OldFormat(magic));
         }
-        let length = usize::try_from(i32_at(head, 8)).unwrap_or(0);
+        let (mut prefix, mut fields) = (&head[..16], &head[CHECKSUM_AT..]);
         let header = Header {
-            base_offset: i64_at(head, 0),
-            bytes: PREFIX_BYTES + length,
-            leader_epoch: i32_at(head, 12),
-            checksum: i32_at(head, CHECKSUM_AT).cast_unsigned(),
-            attributes: i16_at(head, ATTRIBUTES_AT),
-            last_offset_delta: i32_at(head, LAST_OFFSET_AT),
-            base_timestamp: i64_at(head, BASE_TIMESTAMP_AT),
-            max_timestamp: i64_at(head, MAX_TIMESTAMP_AT),
-            producer_id: i64_at(head, 43),
-            producer_epoch: i16_at(head, 51),
-            base_sequence: i32_at(head, 53),
-            record_count: i32_at(head, RECORD_COUNT_AT),
+            base_offset: prefix.get_i64(),
+            bytes: PREFIX_BYTES + usize::try_from(prefix.get_i32()).unwrap_or(0),
+            leader_epoch: prefix.get_i32(),
+            checksum: fields.get_u32(),
+            attributes: fields.get_i16(),
+            last_offset_delta: fields.get_i32(),
+            base_timestamp: fields.get_i64(),
+            max_timestamp: fields.get_i64(),
+            producer_id: fields.get_i64(),
+            producer_epoch: fields.get_i16(),
+            base_sequence: fields.get_i32(),
+            record_count: fields.get_i32(),
         };
         if header.bytes < HEADER_BYTES {
             return Err(BatchError::Invalid("the batch is shorter than its header"));
@@ -157,23 +159,25 @@ pub fn check_new(batch: &[u8]) -> Result<Header, BatchError> {
     Ok(header)
 }
 
+/// The whole batches at the start of `bytes`, with their headers. Does not check their checksums.
+pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
+    std::iter::from_fn(move || {
+        let header = Header::parse(bytes).ok()?;
+        Some((header, bytes.split_off(..header.bytes)?))
+    })
+}
+
 /// Number of the records in whole batches.
-pub fn count_records(mut batches: &[u8]) -> u64 {
-    let mut count = 0;
-    while let Ok(header) = Header::parse(batches) {
-        count += u64::try_from(header.record_count).unwrap_or(0);
-        batches = batches.get(header.bytes..).unwrap_or_default();
-    }
-    count
+pub fn count_records(batches: &[u8]) -> u64 {
+    let counts = split(batches).map(|(header, _)| u64::try_from(header.record_count).unwrap_or(0));
+    counts.sum()
 }
 
 /// The length of the batches that begin before `end`, and the offset after them. `None` if there
 /// are none.
 pub fn before(batches: &[u8], end: i64) -> Option<(usize, i64)> {
     let (mut length, mut next) = (0, None);
-    while let Some(Ok(header)) = batches.get(length..).map(Header::parse)
-        && header.base_offset < end
-    {
+    for (header, _) in split(batches).take_while(|(header, _)| header.base_offset < end) {
         length += header.bytes;
         next = Some(header.next_offset());
     }
@@ -202,7 +206,7 @@ pub(crate) fn set_control(batch: &mut [u8]) {
 }
 
 fn add_attributes(batch: &mut [u8], bits: i16) {
-    set_attributes(batch, i16_at(batch, ATTRIBUTES_AT) | bits);
+    set_attributes(batch, attributes(batch) | bits);
 }
 
 /// A batch without records, in the place of the offsets that compaction has removed.
@@ -229,7 +233,7 @@ pub(crate) fn with_records(
     out[8..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
     out[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
     out[RECORD_COUNT_AT..HEADER_BYTES].copy_from_slice(&count.to_be_bytes());
-    let others = i16_at(batch, ATTRIBUTES_AT) & !COMPRESSION_BITS;
+    let others = attributes(batch) & !COMPRESSION_BITS;
     set_attributes(&mut out, others | codec);
     out
 }
@@ -241,16 +245,6 @@ fn set_attributes(batch: &mut [u8], attributes: i16) {
     batch[CHECKSUM_AT..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 
-fn i16_at(bytes: &[u8], at: usize) -> i16 {
-    i16::from_be_bytes([bytes[at], bytes[at + 1]])
-}
-
-fn i32_at(bytes: &[u8], at: usize) -> i32 {
-    let part = bytes[at..].first_chunk().expect("the header is complete");
-    i32::from_be_bytes(*part)
-}
-
-fn i64_at(bytes: &[u8], at: usize) -> i64 {
-    let part = bytes[at..].first_chunk().expect("the header is complete");
-    i64::from_be_bytes(*part)
+fn attributes(batch: &[u8]) -> i16 {
+    (&batch[ATTRIBUTES_AT..]).get_i16()
 }

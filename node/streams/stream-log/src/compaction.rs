@@ -151,9 +151,7 @@ impl Pass {
             return log.discard_replacement();
         };
         log.check_kept(rewrite.offsets.start)?;
-        let at = log
-            .segments
-            .partition_point(|segment| segment.next <= self.next);
+        let at = log.position_of(self.next);
         (self.piece, self.next) = read_piece(log, self.next)?;
         // The new segment gets a new checksum, which would hide damage.
         rewrite.checksum = crc32c::crc32c_append(rewrite.checksum, &self.piece);
@@ -170,7 +168,7 @@ impl Pass {
         let piece = std::mem::take(&mut self.piece);
         match std::mem::replace(&mut self.phase, Phase::ChoosingSegments) {
             Phase::FindingKeys => {
-                for (header, batch) in batches(&piece) {
+                for (header, batch) in batch::split(&piece) {
                     self.filter.find_keys(&header, batch, self.next);
                     self.next = header.next_offset();
                 }
@@ -178,7 +176,7 @@ impl Pass {
             }
             Phase::ChoosingSegments => {}
             Phase::Rewriting(mut rewrite) => {
-                for (header, batch) in batches(&piece) {
+                for (header, batch) in batch::split(&piece) {
                     rewrite.add(&header, batch, self.filter.keep(&header, batch))?;
                 }
                 if self.next < rewrite.offsets.end {
@@ -194,9 +192,7 @@ impl Pass {
 
     /// Begins to write the next segment again, with as many following ones as fit.
     fn choose_segments(&mut self, log: &StreamLog) -> Result<Phase, Error> {
-        let at = log
-            .segments
-            .partition_point(|segment| segment.next <= self.next);
+        let at = log.position_of(self.next);
         let end = self.filter.result.end;
         let mut due = log
             .segments
@@ -346,16 +342,7 @@ fn digest(key: &[u8]) -> [u8; 16] {
 fn read_piece(log: &mut StreamLog, offset: i64) -> Result<(Bytes, i64), Error> {
     let piece = log.read_segment(offset, PIECE_BYTES)?;
     let next = batch::before(&piece, i64::MAX).map(|(_, next)| next);
-    let at = log
-        .segments
-        .partition_point(|segment| segment.next <= offset);
+    let at = log.position_of(offset);
     let missing = || damaged(log.segments[at].base, 0, "the segment ends too early");
     Ok((piece, next.ok_or_else(missing)?))
-}
-
-fn batches(mut piece: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
-    std::iter::from_fn(move || {
-        let header = Header::parse(piece).ok()?;
-        Some((header, piece.split_off(..header.bytes)?))
-    })
 }

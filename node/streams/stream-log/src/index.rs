@@ -3,6 +3,7 @@
 //! In memory it describes the whole segment. Its file describes the segment at the last sync.
 
 use crate::batch::Header;
+use bytes::Buf;
 
 /// One entry is added for at least this many bytes of batches.
 pub(crate) const INTERVAL_BYTES: u64 = 16 << 10;
@@ -51,7 +52,8 @@ impl Index {
 
     /// Adds the batch that follows in the file.
     pub(crate) fn add(&mut self, header: &Header, batch: &[u8]) {
-        assert_eq!(header.base_offset, self.next, "batches have no gaps");
+        // Committed entries are applied through here: a panic would return with each restart.
+        debug_assert_eq!(header.base_offset, self.next, "batches have no gaps");
         let last = self.entries.last().map(|entry| entry.position);
         if last.is_none_or(|last| self.bytes - last >= INTERVAL_BYTES) {
             self.entries.push(Entry {
@@ -121,23 +123,22 @@ impl Index {
         if !rest.is_empty() {
             return None;
         }
-        let entry = |bytes: &[u8; ENTRY_BYTES]| Entry {
-            offset: i64_at(bytes, 0),
-            position: i64_at(bytes, 8).cast_unsigned(),
-            time_before: i64_at(bytes, 16),
+        let entry = |bytes: &[u8; ENTRY_BYTES]| {
+            let mut fields = &bytes[..];
+            Entry {
+                offset: fields.get_i64_le(),
+                position: fields.get_u64_le(),
+                time_before: fields.get_i64_le(),
+            }
         };
+        let mut fields = &head[12..];
         Some(Index {
-            base: i64_at(head, 12),
-            next: i64_at(head, 20),
-            bytes: i64_at(head, 28).cast_unsigned(),
-            max_time: i64_at(head, 36),
-            checksum: u32::from_le_bytes([head[44], head[45], head[46], head[47]]),
+            base: fields.get_i64_le(),
+            next: fields.get_i64_le(),
+            bytes: fields.get_u64_le(),
+            max_time: fields.get_i64_le(),
+            checksum: fields.get_u32_le(),
             entries: entries.iter().map(entry).collect(),
         })
     }
-}
-
-fn i64_at(bytes: &[u8], at: usize) -> i64 {
-    let part = bytes[at..].first_chunk().expect("the length was checked");
-    i64::from_le_bytes(*part)
 }

@@ -46,6 +46,7 @@ use base::disk_error::is_shortage;
 use batch::BatchError;
 use bytes::Bytes;
 use disk::{Dir, TEMPORARY_SUFFIX};
+use index::Index;
 use segment::{INDEX_SUFFIX, LOG_SUFFIX, Segment, base_of, index_name, log_name, read_index};
 use std::collections::VecDeque;
 use std::io;
@@ -131,17 +132,23 @@ struct Known {
 }
 
 impl Known {
-    fn opened(segment: Segment) -> Known {
-        let index = &segment.index;
+    /// A segment that is synced, and not open.
+    fn closed(index: &Index) -> Known {
         Known {
             base: index.base,
             next: index.next,
             bytes: index.bytes,
             max_time: index.max_time,
             checksum: index.checksum,
-            dirty: !segment.is_indexed,
-            open: Some(segment),
+            dirty: false,
+            open: None,
         }
+    }
+
+    fn opened(segment: Segment) -> Known {
+        let mut known = Known::closed(&segment.index);
+        (known.dirty, known.open) = (!segment.is_indexed, Some(segment));
+        known
     }
 }
 
@@ -182,11 +189,7 @@ impl StreamLog {
             None => !durable.is_empty(),
         };
         if missing {
-            return Err(Error::Damaged {
-                file: log_name(durable.start),
-                position: 0,
-                detail: "the segment is missing".to_owned(),
-            });
+            return Err(segment::damaged(durable.start, 0, "the segment is missing"));
         }
         let mut segments = VecDeque::new();
         for (at, base) in bases.iter().enumerate() {
@@ -239,7 +242,8 @@ impl StreamLog {
     /// [`StreamLog::sync`].
     pub fn append(&mut self, batch: &[u8]) -> Result<(), Error> {
         let header = batch::check(batch)?;
-        assert_eq!(
+        // Committed entries are applied through here: a panic would return with each restart.
+        debug_assert_eq!(
             header.base_offset,
             self.end(),
             "the owner assigns offsets without gaps"
@@ -292,9 +296,7 @@ impl StreamLog {
 
     /// Batches of the segment that has `offset`.
     fn read_segment(&mut self, offset: i64, bytes_max: usize) -> Result<Bytes, Error> {
-        let at = self
-            .segments
-            .partition_point(|segment| segment.next <= offset);
+        let at = self.position_of(offset);
         debug_assert!((self.segments[at].base..self.segments[at].next).contains(&offset));
         self.use_segment(at)?.read(offset, bytes_max)
     }
@@ -413,6 +415,11 @@ impl StreamLog {
         Ok(())
     }
 
+    /// Position of the segment that has `offset`; the number of segments if none has it yet.
+    fn position_of(&self, offset: i64) -> usize {
+        self.segments.partition_point(|known| known.next <= offset)
+    }
+
     fn last(&self) -> &Known {
         self.segments.back().expect("there is always a segment")
     }
@@ -469,19 +476,10 @@ impl StreamLog {
 /// Opens a segment that ends where the next one begins, or at the end of the log.
 fn open_segment(dir: &Dir, base: i64, next: Option<i64>, end: i64) -> Result<Known, Error> {
     if let Some(next) = next {
-        let index = read_index(dir, base)?.filter(|index| index.next == next);
-        if let Some(index) = index {
-            return Ok(Known {
-                base,
-                next,
-                bytes: index.bytes,
-                max_time: index.max_time,
-                checksum: index.checksum,
-                dirty: false,
-                open: None,
-            });
-        }
-        return Ok(Known::opened(Segment::open(dir, base, next)?));
+        return match read_index(dir, base)? {
+            Some(index) if index.next == next => Ok(Known::closed(&index)),
+            _ => Segment::open(dir, base, next).map(Known::opened),
+        };
     }
     let segment = Segment::open(dir, base, end)?;
     // What follows was never durable, and is written again.

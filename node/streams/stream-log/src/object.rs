@@ -49,9 +49,7 @@ pub struct Block {
 impl StreamLog {
     /// Opens the segment that has `offset`; `None` if that is not a closed one.
     pub fn open_closed(&self, offset: i64) -> Result<Option<ClosedSegment>, Error> {
-        let at = self
-            .segments
-            .partition_point(|segment| segment.next <= offset);
+        let at = self.position_of(offset);
         // During a swap, the files are not those of the segments.
         if offset < self.start || at + 1 >= self.segments.len() || self.swap.is_some() {
             return Ok(None);
@@ -149,12 +147,9 @@ pub fn decode_index(index: &[u8]) -> Option<Vec<Block>> {
 }
 
 /// The batches of a checked block that end after `offset`.
-fn batches_after(mut block: &[u8], offset: i64) -> impl Iterator<Item = &[u8]> {
-    let all = std::iter::from_fn(move || {
-        let header = Header::parse(block).ok()?;
-        Some((header.next_offset(), block.split_off(..header.bytes)?))
-    });
-    all.filter_map(move |(next, batch)| (next > offset).then_some(batch))
+fn batches_after(block: &[u8], offset: i64) -> impl Iterator<Item = &[u8]> {
+    let later = batch::split(block).filter(move |(header, _)| header.next_offset() > offset);
+    later.map(|(_, batch)| batch)
 }
 
 /// As [`StreamLog::read`], in a checked block. A copy: an answer must not keep the whole block.

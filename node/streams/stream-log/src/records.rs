@@ -3,7 +3,7 @@
 //!
 //! Reading is bounded by the batch and never panics.
 
-use crate::batch::{CHECKED_FROM, CHECKSUM_AT, HEADER_BYTES, Header, MAGIC, PREFIX_BYTES};
+use crate::batch::{self, CHECKED_FROM, HEADER_BYTES, Header, MAGIC};
 use crate::compression;
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -59,17 +59,17 @@ pub fn encode(records: &[Record], producer: ProducerStamp) -> Vec<u8> {
     let first = records.first().map_or(0, |record| record.timestamp);
     let latest = records.iter().map(|record| record.timestamp).max();
     let count = i32::try_from(records.len()).expect("a batch has fewer than 2^31 records");
-    let mut out = vec![0; CHECKED_FROM];
-    out[16] = MAGIC;
-    out.extend(0_i16.to_be_bytes());
-    out.extend((count - 1).to_be_bytes());
-    out.extend(first.to_be_bytes());
-    out.extend(latest.unwrap_or(first).to_be_bytes());
-    out.extend(producer.id.to_be_bytes());
-    out.extend(producer.epoch.to_be_bytes());
-    out.extend(producer.sequence.to_be_bytes());
-    out.extend(count.to_be_bytes());
-    let mut body = Vec::new();
+    let mut head = vec![0; CHECKED_FROM];
+    head[16] = MAGIC;
+    head.extend(0_i16.to_be_bytes());
+    head.extend((count - 1).to_be_bytes());
+    head.extend(first.to_be_bytes());
+    head.extend(latest.unwrap_or(first).to_be_bytes());
+    head.extend(producer.id.to_be_bytes());
+    head.extend(producer.epoch.to_be_bytes());
+    head.extend(producer.sequence.to_be_bytes());
+    head.extend(count.to_be_bytes());
+    let (mut out, mut body) = (Vec::new(), Vec::new());
     for (delta, record) in records.iter().enumerate() {
         body.clear();
         body.push(0);
@@ -85,11 +85,7 @@ pub fn encode(records: &[Record], producer: ProducerStamp) -> Vec<u8> {
         put_number(&mut out, body.len() as i64);
         out.extend(&body);
     }
-    let length = i32::try_from(out.len() - PREFIX_BYTES).expect("a batch is below 2 GiB");
-    out[8..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
-    let checksum = crc32c::crc32c(&out[CHECKED_FROM..]);
-    out[CHECKSUM_AT..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());
-    out
+    batch::with_records(&head, 0, &out, count, latest.unwrap_or(first))
 }
 
 /// The control batch that ends a transaction, with base offset 0.
@@ -102,17 +98,14 @@ pub fn encode_marker(id: i64, epoch: i16, commit: bool, timestamp: i64) -> Vec<u
         value: Some(Bytes::from_static(&[0; 6])),
         headers: Vec::new(),
     };
-    let sequence = -1;
-    let mut batch = encode(
-        &[record],
-        ProducerStamp {
-            id,
-            epoch,
-            sequence,
-        },
-    );
-    crate::batch::set_control(&mut batch);
-    batch
+    let producer = ProducerStamp {
+        id,
+        epoch,
+        sequence: -1,
+    };
+    let mut marker = encode(&[record], producer);
+    batch::set_control(&mut marker);
+    marker
 }
 
 /// Whether a marker commits its transaction. None if the batch has no marker.

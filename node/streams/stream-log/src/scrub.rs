@@ -45,9 +45,7 @@ impl StreamLog {
     /// the next segment.
     pub fn scrub(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         let Cursor { offset, begun } = std::mem::take(&mut self.scrubbing);
-        let at = self
-            .segments
-            .partition_point(|segment| segment.next <= offset);
+        let at = self.position_of(offset);
         // During a swap, the files are not those of the segments.
         let Some(segment) = self.segments.get(at).filter(|_| self.swap.is_none()) else {
             return Ok(Scrubbed {

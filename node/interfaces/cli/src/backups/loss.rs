@@ -74,7 +74,7 @@ impl Loss {
 /// The time until which a restored state has all acknowledged writes. A snapshot can lack those
 /// that arrived while it was written.
 fn complete_until_ms(manifest: &Manifest, last_ms: u64) -> u64 {
-    manifest.started_ms.unwrap_or(manifest.time_ms).max(last_ms)
+    manifest.started_ms.max(last_ms)
 }
 
 #[cfg(test)]
@@ -83,14 +83,12 @@ mod tests {
 
     #[test]
     fn the_loss_begins_when_the_snapshot_was_requested() {
-        let earlier_version = json!({
+        let manifest = json!({
             "cluster": base::types::ClusterId(1), "index": 7, "term": 2, "revision": 0,
-            "time_ms": 61_000, "node": "n1", "members": [], "version": "",
+            "time_ms": 61_000, "started_ms": 1_000, "node": "n1", "members": [], "version": "",
             "snapshot_bytes": 0, "snapshot_checksum": "",
         });
-        let mut manifest: Manifest = serde_json::from_value(earlier_version).unwrap();
-        assert_eq!(complete_until_ms(&manifest, 0), 61_000);
-        manifest.started_ms = Some(1_000);
+        let manifest: Manifest = serde_json::from_value(manifest).unwrap();
         assert_eq!(complete_until_ms(&manifest, 0), 1_000);
         assert_eq!(complete_until_ms(&manifest, 30_000), 30_000);
     }

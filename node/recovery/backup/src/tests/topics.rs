@@ -135,7 +135,7 @@ async fn old_backups_and_leftovers_lose_their_objects_but_a_running_backup_does_
 
 /// `seaworthy backup create` wrote them. Add a directory for a new format, and never change one.
 #[tokio::test]
-async fn backups_of_earlier_versions_still_read() {
+async fn stored_backups_of_format_1_still_read() {
     for (fixture, records) in [("without-topics", 0), ("partition-v1", 3)] {
         let world = World::new();
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
