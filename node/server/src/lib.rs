@@ -201,7 +201,8 @@ pub async fn start_with_remote(
                 listeners: named_addresses,
                 bytes_max,
                 zone,
-                ..broker::Options::new(address, remote)
+                address,
+                remote,
             },
             &env,
             &tasks,

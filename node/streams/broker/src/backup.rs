@@ -45,13 +45,7 @@ impl ClusterBroker {
             let until = self.shared.clock.now().plus(MARKERS_PAUSE + more);
             self.markers.pause(&state.transactions, until);
         }
-        Ok(Checkpoint::new(
-            led.group.0,
-            &state.partition,
-            &state.progress,
-            state.offsets.save(),
-            &state.transactions,
-        ))
+        Ok(state.checkpoint(led.group))
     }
 
     pub(crate) async fn read_with_bounds(

@@ -13,10 +13,9 @@ use crate::markers::{self, Markers};
 use crate::options::Options;
 use crate::reads::Reads;
 use crate::reconcile::Reconciler;
-use crate::scrub::Scrubber;
 use crate::shared::{Led, Shared, broker_id, find_group, leader_of, settings_of};
 use crate::topics::info;
-use crate::{remote, retention, space};
+use crate::{remote, retention, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use bytes::Bytes;
@@ -48,9 +47,7 @@ const PRODUCER_IDS: u32 = 1_000;
 
 /// The streams of a cluster, as one of its managers serves them.
 pub struct ClusterBroker {
-    pub(crate) options: Options,
     pub(crate) shared: Arc<Shared>,
-    metrics: Metrics,
     pub(crate) reads: Reads,
     keys: KeyCheck,
     pub(crate) coordinator: Coordinator,
@@ -77,6 +74,8 @@ impl ClusterBroker {
             roles: groups.subscribe_roles(),
             groups,
             clock: env.clock.clone(),
+            metrics,
+            knobs: knobs.clone(),
             locals: Mutex::default(),
             changes: Arc::new(changes),
             is_full: AtomicBool::new(false),
@@ -85,48 +84,35 @@ impl ClusterBroker {
             is_reserve_near: AtomicBool::new(false),
         });
         let incarnation = env.rngs.stream("broker").next_u64();
-        let coordinator = Coordinator::new(options.groups, incarnation, env.clock.clone());
+        let coordinator = Coordinator::new(incarnation, env.clock.clone());
         tasks.spawn(coordinator.clone().run_timer());
         let reads = env.io_threads.open("stream-read");
-        let (state, interval) = (Arc::clone(&shared), knobs.stream_compaction_interval);
-        let retention = retention::run(state, coordinator.clone(), reads.clone(), interval);
+        let retention = retention::run(Arc::clone(&shared), coordinator.clone(), reads.clone());
         tasks.spawn(retention);
-        let scrubber = Scrubber {
-            shared: Arc::clone(&shared),
-            thread: reads.clone(),
-            metrics: metrics.clone(),
-            knobs: knobs.clone(),
-        };
-        tasks.spawn(scrubber.run());
+        tasks.spawn(scrub::run(Arc::clone(&shared), reads.clone()));
         let compactor = Compactor {
             shared: Arc::clone(&shared),
             thread: env.io_threads.open("stream-compact"),
-            metrics: metrics.clone(),
-            knobs: knobs.clone(),
         };
         tasks.spawn(compactor.run());
         let files = env.io_threads.open("stream-space");
         let install_reserve = Arc::new(space::install_reserve(knobs, 0).into());
+        let (quota, reserve) = (options.bytes_max, Arc::clone(&install_reserve));
         tasks.spawn(space::run(
             Arc::clone(&shared),
             files.clone(),
-            metrics.clone(),
-            knobs.clone(),
-            options.bytes_max,
-            Arc::clone(&install_reserve),
+            quota,
+            reserve,
         ));
         let reconciler = Reconciler {
             shared: Arc::clone(&shared),
             coordinator: coordinator.clone(),
-            address: options.address.clone(),
-            listeners: options.listeners.clone(),
-            zone: options.zone.clone(),
+            options: options.clone(),
             sizes: Sizes {
                 segment_bytes: knobs.stream_segment_bytes,
                 unsaved_bytes_max: Arc::new(AtomicUsize::new(knobs.stream_unsaved_bytes)),
                 install_reserve,
             },
-            unsaved_bytes_max: knobs.stream_unsaved_bytes,
             files: files.clone(),
             is_current: false,
             tasks: tasks.clone(),
@@ -149,17 +135,12 @@ impl ClusterBroker {
             Arc::clone(&markers),
             tasks.clone(),
         ));
-        let remote = options.remote.clone().map(|objects| {
-            let store = remote::Store {
-                objects,
-                shared: Arc::clone(&shared),
-                metrics: metrics.clone(),
-            };
-            store.start(env, tasks, knobs.stream_segment_bytes)
+        let remote = options.remote.map(|objects| {
+            let shared = Arc::clone(&shared);
+            remote::Store { objects, shared }.start(env, tasks)
         });
         let reads = Reads {
             shared: Arc::clone(&shared),
-            metrics: metrics.clone(),
             thread: reads,
             remote,
         };
@@ -170,9 +151,7 @@ impl ClusterBroker {
                 tasks,
             ),
             keys: KeyCheck::default(),
-            options,
             shared,
-            metrics,
             reads,
             coordinator,
             markers,
@@ -291,19 +270,14 @@ impl Broker for ClusterBroker {
             let view = self.shared.control.view();
             self.shared.check_writable()?;
             let group = find_group(view.streams(), place)?;
-            let partition = view.streams().partitions.get(&group);
-            let streams = view.streams();
-            let is_full = |partition| {
-                streams.is_full(partition) || space::exceeds_quota(&self.shared, streams, partition)
-            };
-            if partition.is_some_and(is_full) {
+            if space::is_exhausted(&self.shared, view.streams(), group) {
                 return Err(ErrorCode::KafkaStorageError);
             }
             let led = self.shared.led(group)?;
             if self.shared.is_at_quota.load(Ordering::Relaxed) {
                 return Err(ErrorCode::KafkaStorageError);
             }
-            let settings = settings_of(streams, &place.topic);
+            let settings = settings_of(view.streams(), &place.topic);
             let settings = settings.ok_or(ErrorCode::InvalidConfig)?;
             if batch.len() > settings.message_bytes_max {
                 return Err(ErrorCode::MessageTooLarge);
@@ -327,7 +301,7 @@ impl Broker for ClusterBroker {
             batch::set_append_time(&mut changed, append_time_ms);
             batch = changed.into();
         }
-        let (metrics, topic) = (self.metrics.clone(), place.topic.clone());
+        let (metrics, topic) = (self.shared.metrics.clone(), place.topic.clone());
         let (records, bytes) = (batch::count_records(&batch), batch.len());
         let append = partition::Op::Append(Append { batch });
         let appended = self.shared.propose_to(led.group, append);
@@ -368,8 +342,7 @@ impl Broker for ClusterBroker {
                 }
                 let checked = crate::epochs::check(&lock(&led.local.state).partition, &batches);
                 if let Err(damage) = checked {
-                    let metrics = &self.metrics;
-                    self.shared.report_damage(led.group, &damage, metrics).await;
+                    self.shared.report_damage(led.group, &damage).await;
                     return Err(ErrorCode::KafkaStorageError);
                 }
                 if isolation == Isolation::ReadUncommitted {
@@ -384,7 +357,8 @@ impl Broker for ClusterBroker {
             };
             let batches = &fetched.batches;
             let (records, bytes) = (batch::count_records(batches), batches.len());
-            self.metrics.count_records_out(&place.topic, records, bytes);
+            let metrics = &self.shared.metrics;
+            metrics.count_records_out(&place.topic, records, bytes);
             Ok(fetched)
         })
     }
@@ -554,13 +528,12 @@ impl Broker for ClusterBroker {
     fn heartbeat(&self, sender: &Sender) -> Result<(), ErrorCode> {
         self.shared.offsets()?;
         self.coordinator
-            .tell(|groups, now| (groups.heartbeat(sender, now), Vec::new()))
+            .tell(|groups, now| groups.heartbeat(sender, now))
     }
 
     fn leave_group(&self, sender: &Sender) -> Result<(), ErrorCode> {
         self.shared.offsets()?;
-        self.coordinator
-            .tell(|groups, now| groups.leave(sender, now))
+        self.coordinator.leave(sender)
     }
 
     fn commit_offsets<'a>(
@@ -579,8 +552,7 @@ impl Broker for ClusterBroker {
             // commit in between, and this older offset would replace the newer one.
             self.coordinator.tell(|groups, now| {
                 let allowed = groups.check_commit(sender, now);
-                let proposed = allowed.map(|()| self.shared.propose(led.group, op));
-                (proposed, Vec::new())
+                allowed.map(|()| self.shared.propose(led.group, op))
             })
         };
         let proposed = propose();
@@ -616,10 +588,7 @@ impl Broker for ClusterBroker {
         let Ok(led) = self.shared.offsets() else {
             return Vec::new();
         };
-        let mut names = self.coordinator.tell(|groups, _| {
-            let names = groups.names().map(str::to_owned);
-            (names.collect::<Vec<_>>(), Vec::new())
-        });
+        let mut names = self.coordinator.names();
         let state = lock(&led.local.state);
         names.extend(state.offsets.groups().map(str::to_owned));
         names.sort();
@@ -629,9 +598,7 @@ impl Broker for ClusterBroker {
 
     fn describe_group(&self, group: &str) -> Result<Option<GroupInfo>, ErrorCode> {
         let led = self.shared.offsets()?;
-        let described = self
-            .coordinator
-            .tell(|groups, _| (groups.describe(group), Vec::new()));
+        let described = self.coordinator.tell(|groups, _| groups.describe(group));
         let has_offsets = lock(&led.local.state).offsets.get(group).is_some();
         Ok(described.or_else(|| {
             has_offsets.then(|| GroupInfo {
@@ -647,8 +614,7 @@ impl Broker for ClusterBroker {
         Box::pin(async move {
             self.shared.check_writable()?;
             let led = self.shared.offsets()?;
-            self.coordinator
-                .tell(|groups, _| (groups.remove(group), Vec::new()))?;
+            self.coordinator.tell(|groups, _| groups.remove(group))?;
             if lock(&led.local.state).offsets.get(group).is_none() {
                 return Err(ErrorCode::GroupIdNotFound);
             }
@@ -669,11 +635,9 @@ impl Broker for ClusterBroker {
                 return Err(ErrorCode::GroupIdNotFound);
             }
             // The members of the group could commit again at any time.
-            self.coordinator.tell(|groups, _| {
-                let has_members = groups.names().any(|name| name == group);
-                let refused = Err(ErrorCode::GroupSubscribedToTopic);
-                (if has_members { refused } else { Ok(()) }, Vec::new())
-            })?;
+            if self.coordinator.names().iter().any(|name| name == group) {
+                return Err(ErrorCode::GroupSubscribedToTopic);
+            }
             let commits = places.into_iter().map(|place| Commit {
                 topic: place.topic,
                 partition: place.partition,

@@ -72,11 +72,6 @@ impl Op {
         let op = Some(self);
         Command { op, fence }.encode_to_vec()
     }
-
-    #[cfg(test)]
-    pub(crate) fn into_command(self) -> Vec<u8> {
-        self.into_fenced(None)
-    }
 }
 
 /// Result of a command, from the state machine to the requester.

@@ -8,9 +8,8 @@
 #[cfg(test)]
 mod tests;
 
-use crate::local::{Handover, LocalPartition, SavedCompaction, State, lock};
+use crate::local::{Handover, LocalPartition, lock};
 use crate::shared::{Shared, settings_of};
-use base::knobs::Knobs;
 use base::types::GroupId;
 use rt::{Instant, IoThread};
 use std::collections::BTreeMap;
@@ -23,7 +22,6 @@ use stream::partition::Op;
 use stream::topics::Settings;
 use stream_log::compaction::{Compacted, Pass, Plan, Step};
 use stream_log::{Error, Replacement, StreamLog};
-use telemetry::Metrics;
 use tokio::sync::oneshot;
 
 /// Replicas look for work so many times between two decisions of a leader.
@@ -37,8 +35,6 @@ const PERIODS: i64 = 8;
 pub(crate) struct Compactor {
     pub(crate) shared: Arc<Shared>,
     pub(crate) thread: IoThread,
-    pub(crate) metrics: Metrics,
-    pub(crate) knobs: Knobs,
 }
 
 /// Why a pass has ended early. The next one does its work.
@@ -70,7 +66,8 @@ impl From<Error> for Stopped {
 impl Compactor {
     /// Runs as long as the broker.
     pub(crate) async fn run(self) {
-        let (clock, interval) = (&self.shared.clock, self.knobs.stream_compaction_interval);
+        let clock = &self.shared.clock;
+        let interval = self.shared.knobs.stream_compaction_interval;
         let mut decided = clock.now();
         // When a pass has failed. The next one waits for an interval.
         let mut failed: BTreeMap<GroupId, Instant> = BTreeMap::new();
@@ -102,9 +99,7 @@ impl Compactor {
             };
             for group in &topic.partitions {
                 if let Err(Stopped::Unreadable(error)) = self.decide(*group, &settings).await {
-                    self.shared
-                        .report_damage(*group, &error, &self.metrics)
-                        .await;
+                    self.shared.report_damage(*group, &error).await;
                 }
             }
         }
@@ -154,7 +149,7 @@ impl Compactor {
         let view = self.shared.control.view();
         let streams = view.streams();
         let settings = settings_of(streams, &streams.partitions.get(&group)?.topic)?;
-        let keys_max = self.knobs.stream_compaction_keys_max;
+        let keys_max = self.shared.knobs.stream_compaction_keys_max;
         Job::begin(local, &settings, keys_max, self.shared.wall_ms())
     }
 
@@ -171,7 +166,8 @@ impl Compactor {
                 Step::Replace(segment) => self.hand_over(group, job.offer(segment)).await?,
                 Step::Done(compacted) => {
                     job.finish(compacted, self.shared.wall_ms());
-                    self.metrics.stream_compacted.increment(compacted.removed);
+                    let metrics = &self.shared.metrics;
+                    metrics.stream_compacted.increment(compacted.removed);
                     return Ok(());
                 }
             }
@@ -203,14 +199,12 @@ impl Compactor {
             drop(log.as_mut().map(StreamLog::discard_replacement));
         };
         _ = self.thread.run(discard).await;
-        let open = lock(&self.shared.locals).get(&group).cloned();
+        let open = self.shared.local(group);
         match stopped {
             _ if !open.is_some_and(|open| Arc::ptr_eq(&open, local)) => {}
             Stopped::Interrupted => {}
             Stopped::Unreadable(error) => {
-                self.shared
-                    .report_damage(group, &error, &self.metrics)
-                    .await;
+                self.shared.report_damage(group, &error).await;
             }
             Stopped::NotWritten(error) => {
                 tracing::warn!(%group, %error, "a partition cannot be compacted now");
@@ -271,13 +265,8 @@ impl Job {
         now_ms: i64,
     ) -> Option<Job> {
         let mut state = lock(&local.state);
-        let (
-            SavedCompaction {
-                wanted,
-                done: saved,
-            },
-            done,
-        ) = (state.saved_compaction, state.progress.done);
+        let (wanted, saved) = (state.saved_compaction.wanted, state.saved_compaction.done);
+        let done = state.progress.done;
         // A replica that is late may lead next, so it gives its own consumers the full time.
         let expired = state
             .progress
@@ -340,16 +329,13 @@ impl Job {
         if state.generation != self.generation {
             return;
         }
-        let State {
-            progress,
-            partition,
-            ..
-        } = &mut *state;
         let done = Compaction {
             end: compacted.end,
             tombstones_end: self.tombstones_end,
         };
-        progress.record(done, compacted.has_tombstones, now_ms);
-        partition.transactions.forget_aborted(done.end);
+        state
+            .progress
+            .record(done, compacted.has_tombstones, now_ms);
+        state.partition.transactions.forget_aborted(done.end);
     }
 }

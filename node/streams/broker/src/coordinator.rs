@@ -11,11 +11,10 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::group::{Answer, Answers, Groups, Options, Ticket};
+use stream::group::{Answer, Answers, Groups, Options, Sender, Ticket};
 use tokio::sync::{Notify, oneshot};
 
 struct State {
-    options: Options,
     /// Distinguishes the ids of members from those of other coordinators.
     incarnation: u64,
     /// The term in which this node coordinates; none if it does not.
@@ -36,12 +35,11 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(crate) fn new(options: Options, incarnation: u64, clock: Clock) -> Self {
+    pub(crate) fn new(incarnation: u64, clock: Clock) -> Self {
         let state = State {
-            options,
             incarnation,
             term: None,
-            groups: Groups::new(options, incarnation),
+            groups: Groups::new(Options::default(), incarnation),
             waiting: BTreeMap::new(),
             tickets: 0,
             timer_at: None,
@@ -60,7 +58,7 @@ impl Coordinator {
         if state.term != term {
             state.term = term;
             let incarnation = state.incarnation ^ term.unwrap_or_default().0;
-            state.groups = Groups::new(state.options, incarnation);
+            state.groups = Groups::new(Options::default(), incarnation);
             state.waiting.clear();
         }
     }
@@ -114,13 +112,22 @@ impl Coordinator {
         }
     }
 
-    /// A request that is answered at once.
-    pub(crate) fn tell<T>(&self, request: impl FnOnce(&mut Groups, u64) -> (T, Answers)) -> T {
+    /// A request that is answered at once, and answers no other one.
+    pub(crate) fn tell<T>(&self, request: impl FnOnce(&mut Groups, u64) -> T) -> T {
+        self.step(|state, now| request(&mut state.groups, now))
+    }
+
+    pub(crate) fn leave(&self, sender: &Sender) -> Result<(), ErrorCode> {
         self.step(|state, now| {
-            let (result, answers) = request(&mut state.groups, now);
+            let (result, answers) = state.groups.leave(sender, now);
             state.deliver(answers);
             result
         })
+    }
+
+    /// Names of the groups with members.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.tell(|groups, _| groups.names().map(str::to_owned).collect())
     }
 
     fn step<T>(&self, step: impl FnOnce(&mut State, u64) -> T) -> T {

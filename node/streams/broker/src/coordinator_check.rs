@@ -8,7 +8,7 @@ use base::types::NodeId;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::Refusal;
+use stream::topics::{Refusal, refuse};
 
 /// Time for the coordinator to respond.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,8 +83,7 @@ impl CoordinatorCheck {
                     "topic {name} cannot be created yet: {problem}. It may not know that a topic of this name was deleted. Try again, or ask another manager. If this persists, start the coordinator or repair its network: see `seaworthy cluster health`"
                 );
                 // Clients retry this error.
-                let code = ErrorCode::LeaderNotAvailable;
-                return Err(Refusal { code, message });
+                return refuse(ErrorCode::LeaderNotAvailable, message);
             }
             clock.sleep(RETRY_PAUSE).await;
         }

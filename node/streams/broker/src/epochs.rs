@@ -2,11 +2,11 @@
 //! epoch, and a consumer that gets a wrong one takes the partition for truncated.
 
 use stream::partition::Partition;
-use stream_log::batch::Header;
+use stream_log::batch;
 
 /// An error if one of `batches` has another leader epoch than `partition` gave it.
-pub(crate) fn check(partition: &Partition, mut batches: &[u8]) -> Result<(), String> {
-    while let Ok(header) = Header::parse(batches) {
+pub(crate) fn check(partition: &Partition, batches: &[u8]) -> Result<(), String> {
+    for (header, _) in batch::split(batches) {
         // An empty batch of compaction has the epoch of its last offset, unless it has the greatest
         // length: then it is a part of a longer gap.
         let is_part = header.last_offset_delta == i32::MAX - 1;
@@ -16,7 +16,6 @@ pub(crate) fn check(partition: &Partition, mut batches: &[u8]) -> Result<(), Str
                 "the batch with offset {offset} is damaged: its leader epoch is not {epoch}"
             ));
         }
-        batches = batches.get(header.bytes..).unwrap_or_default();
     }
     Ok(())
 }

@@ -33,11 +33,7 @@ impl ClusterBroker {
         mut records: Records,
     ) -> Result<Position, ErrorCode> {
         let view = self.shared.control.view();
-        let streams = view.streams();
-        let is_full = |partition| {
-            streams.is_full(partition) || space::exceeds_quota(&self.shared, streams, partition)
-        };
-        if !records.batches.is_empty() && streams.partitions.get(&group).is_some_and(is_full) {
+        if !records.batches.is_empty() && space::is_exhausted(&self.shared, view.streams(), group) {
             return Err(ErrorCode::KafkaStorageError);
         }
         if let Some(from) = from {

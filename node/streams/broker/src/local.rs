@@ -1,13 +1,14 @@
 //! A partition on this node, as its state machine and the requests share it.
 
 use crate::remote::Problems;
-use base::types::{Index, NodeId};
+use base::types::{GroupId, Index, NodeId};
 use bytes::Bytes;
 use kafka::broker::{Fetched, Position};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stream::ErrorCode;
+use stream::backup::Checkpoint;
 use stream::compaction::{Compaction, Progress};
 use stream::offsets::Offsets;
 use stream::partition::Partition;
@@ -107,6 +108,18 @@ impl State {
             batches: batches.slice(..length),
             aborted: self.partition.transactions.aborted(offset..next),
         })
+    }
+
+    /// What a backup or a restore keeps of this replica of `group`.
+    pub(crate) fn checkpoint(&self, group: GroupId) -> Checkpoint {
+        let (offsets, transactions) = (self.offsets.save(), &self.transactions);
+        Checkpoint::new(
+            group.0,
+            &self.partition,
+            &self.progress,
+            offsets,
+            transactions,
+        )
     }
 
     pub(crate) fn is_compaction_saved(&self) -> bool {

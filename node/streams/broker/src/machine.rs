@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use store::snapshot::{self, SnapshotInfo};
 use stream::compaction::Progress;
-use stream::offsets::{Offsets, SavedOffsets, TopicPartition};
+use stream::offsets::{Commit, Offsets, SavedOffsets};
 use stream::partition::{self, BatchInfo, Partition};
 use stream::transactions::Transactions;
 use stream_log::batch::{self, Header};
@@ -233,11 +233,8 @@ impl Machine {
                 Outcome::Done
             }
             Op::DeleteOffsets(Commits { group, commits }) => {
-                let places = commits.into_iter().map(|commit| TopicPartition {
-                    topic: commit.topic,
-                    partition: commit.partition,
-                });
-                offsets.remove(&group, &places.collect::<Vec<_>>());
+                let places: Vec<_> = commits.iter().map(Commit::place).collect();
+                offsets.remove(&group, &places);
                 Outcome::Done
             }
             Op::ForgetTopics(topics) => {
@@ -554,11 +551,13 @@ impl StateMachine for Machine {
 }
 
 /// Why a command could not be applied.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// No disk space, memory or file descriptor: try again later.
+    #[error("{0}")]
     Full(String),
     /// The partition cannot be used.
+    #[error("{0}")]
     Broken(String),
 }
 
@@ -572,13 +571,6 @@ impl Failure {
                 Failure::Broken(reason)
             }
         }
-    }
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Failure::Full(reason) | Failure::Broken(reason)) = self;
-        out.write_str(reason)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::shared::{Led, Shared};
 use crate::transactions::propose;
 use base::types::GroupId;
 use futures::StreamExt;
-use rt::{Instant, TaskGroup};
+use rt::{Clock, Instant, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,6 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Missing markers are logged after this time. Also the pause between two warnings.
 const WARN_AFTER: Duration = Duration::from_secs(10);
+/// How long an answer waits for the markers of decided transactions.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Partitions that get a command of one transaction at once.
 const PARALLEL_MAX: usize = 16;
 
@@ -34,7 +36,7 @@ pub(crate) struct Markers {
     /// Tells [`run`] of a decision.
     pub(crate) decided: Notify,
     /// Changes when a transaction is complete.
-    pub(crate) completed: watch::Sender<()>,
+    completed: watch::Sender<()>,
     /// The transactions that a task is ending.
     ending: Mutex<BTreeSet<Serial>>,
     warned: Mutex<Option<Instant>>,
@@ -80,6 +82,13 @@ impl Markers {
             until if now < until => until.since(now).min(CHECK_INTERVAL),
             _ => CHECK_INTERVAL,
         }
+    }
+
+    /// Waits for a while until the end of a transaction makes `is_done` true. False otherwise.
+    pub(crate) async fn wait_until(&self, clock: &Clock, is_done: impl Fn() -> bool) -> bool {
+        let mut completed = self.completed.subscribe();
+        let waiting = async move { completed.wait_for(move |()| is_done()).await.is_ok() };
+        clock.timeout(WAIT_MAX, waiting).await.unwrap_or(false)
     }
 
     /// Limits the warnings about transactions that wait.

@@ -107,7 +107,7 @@ async fn move_on(
     }
     let status = shared.groups.status(group).await?;
     let mut step = next_step(&status, partition, brokers, me);
-    let Some(local) = lock(&shared.locals).get(&group).cloned() else {
+    let Some(local) = shared.local(group) else {
         return Ok(()); // It was closed meanwhile.
     };
     if !lock(&local.state).partition.remote.segments().is_empty() {

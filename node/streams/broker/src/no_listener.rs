@@ -33,10 +33,6 @@ fn next_command(control: &dyn ControlGroup) -> Option<Command> {
     if broker.details != details {
         return Some(Command::BrokerUpdate { node, details });
     }
-    let groups: Vec<_> = broker
-        .removing
-        .iter()
-        .map(|replica| replica.group)
-        .collect();
+    let groups = broker.removing_groups();
     (!groups.is_empty()).then_some(Command::ReplicasRemoved { node, groups })
 }

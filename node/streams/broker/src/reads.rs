@@ -15,14 +15,12 @@ use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::topics::is_remote;
 use stream_log::StreamLog;
-use telemetry::Metrics;
 
 /// Offset and timestamp of a record, if there is one.
 type Found = Result<Option<(i64, i64)>, ErrorCode>;
 
 pub(crate) struct Reads {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) metrics: Metrics,
     pub(crate) thread: IoThread,
     /// None if this manager has no remote storage.
     pub(crate) remote: Option<Reader>,
@@ -82,10 +80,6 @@ impl Reads {
         }
     }
 
-    pub(crate) fn has_remote(&self) -> bool {
-        self.remote.is_some()
-    }
-
     pub(crate) fn describe_remote(&self, place: &TopicPartition) -> Option<RemoteInfo> {
         let view = self.shared.control.view();
         let topic = view.streams().topics.get(&place.topic);
@@ -124,11 +118,7 @@ impl Reads {
                 let TopicPartition { topic, partition } = place;
                 tracing::error!("reading partition {partition} of topic {topic}: {error}");
             }
-            Err(error) => {
-                self.shared
-                    .report_damage(group, &error, &self.metrics)
-                    .await
-            }
+            Err(error) => self.shared.report_damage(group, &error).await,
         }
         Err(ErrorCode::KafkaStorageError)
     }

@@ -11,12 +11,14 @@ use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
 use crate::moves::STEP_PAUSE;
+use crate::options::Options;
 use crate::removals::{self, Removals};
 use crate::shared::{Led, Shared};
 use crate::space::FullPartitions;
 use base::error::Error;
 use base::types::{GroupId, NodeId, Role, Term};
 use host::BOOTSTRAP_POSITION;
+use host::groups::Membership;
 use raft::eraftpb::ConfState;
 use replica::RemovedBefore;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,14 +46,8 @@ const RETURN_AFTER: Duration = Duration::from_secs(5);
 pub(crate) struct Reconciler {
     pub(crate) shared: Arc<Shared>,
     pub(crate) coordinator: Coordinator,
-    /// The address for clients.
-    pub(crate) address: String,
-    /// The same for named listeners, by name.
-    pub(crate) listeners: BTreeMap<String, String>,
-    pub(crate) zone: Option<String>,
+    pub(crate) options: Options,
     pub(crate) sizes: Sizes,
-    /// Bytes of commands that all partitions together may have since they were saved.
-    pub(crate) unsaved_bytes_max: usize,
     pub(crate) files: rt::IoThread,
     /// True when this node has seen the state of the cluster since its start.
     pub(crate) is_current: bool,
@@ -186,20 +182,22 @@ impl Reconciler {
         let me = status.id;
         let is_full = self.shared.is_full.load(Ordering::Relaxed);
         let known = streams.brokers.get(&me);
-        if known.is_none_or(|broker| (&broker.address, broker.is_full) != (&self.address, is_full))
-            || known.is_some_and(|broker| broker.zone != self.zone)
-        {
+        let Options { address, zone, .. } = &self.options;
+        let is_registered = known.is_some_and(|broker| {
+            (&broker.address, broker.is_full, &broker.zone) == (address, is_full, zone)
+        });
+        if !is_registered {
             let command = Command::BrokerRegister {
                 node: me,
-                address: self.address.clone(),
+                address: address.clone(),
                 is_full,
-                zone: self.zone.clone(),
+                zone: zone.clone(),
             };
             self.shared.control.propose("", &command).await?;
         }
         let details = BrokerDetails {
             is_at_quota: self.shared.is_at_quota.load(Ordering::Relaxed),
-            listeners: self.listeners.clone(),
+            listeners: self.options.listeners.clone(),
         };
         if known.is_some_and(|broker| broker.details != details) {
             let command = Command::BrokerUpdate { node: me, details };
@@ -229,7 +227,7 @@ impl Reconciler {
             }
         }
         let count = lock(&self.shared.locals).len().max(1);
-        let unsaved = (self.unsaved_bytes_max / count).max(UNSAVED_BYTES_MIN);
+        let unsaved = (self.shared.knobs.stream_unsaved_bytes / count).max(UNSAVED_BYTES_MIN);
         self.sizes
             .unsaved_bytes_max
             .store(unsaved, Ordering::Relaxed);
@@ -243,11 +241,7 @@ impl Reconciler {
         let pause = self.return_leaderships(streams, status).await;
         // Last, because it fails while the control group has no leader.
         if let Some(broker) = known.filter(|broker| !broker.removing.is_empty()) {
-            let groups = broker
-                .removing
-                .iter()
-                .map(|replica| replica.group)
-                .collect();
+            let groups = broker.removing_groups();
             let command = Command::ReplicasRemoved { node: me, groups };
             self.shared.control.propose("", &command).await?;
         }
@@ -257,17 +251,14 @@ impl Reconciler {
             self.settled.streams = Some(streams.clone());
         }
         let reopens = self.closed.values().map(|(_, at)| at.since(now));
-        let pause = reopens.fold(pause, |pause, due| pause.min(due.max(RETRY_PAUSE)));
-        let pause = if self.removals.is_running() {
-            pause.min(RETRY_PAUSE)
-        } else {
-            pause
-        };
-        Ok(if is_moving {
-            pause.min(STEP_PAUSE)
-        } else {
-            pause
-        })
+        let mut pause = reopens.fold(pause, |pause, due| pause.min(due.max(RETRY_PAUSE)));
+        if self.removals.is_running() {
+            pause = pause.min(RETRY_PAUSE);
+        }
+        if is_moving {
+            pause = pause.min(STEP_PAUSE);
+        }
+        Ok(pause)
     }
 
     /// Wakes the groups whose leader is not connected. Clients would ask only that one. Returns
@@ -371,18 +362,15 @@ impl Reconciler {
                 Vec::new()
             };
         let (index, term) = (partition.voters_index, partition.term);
-        let (groups, removed) = (&self.shared.groups, RemovedBefore { index, term });
-        // During a move the group may have voters that are not reported yet.
-        let is_only_member = voters[..] == [status.id] && !partition.is_moving();
+
         let has_returned = partition.deleted.contains(&status.id);
-        let opened = if is_only_member {
-            let removed = has_returned.then_some(removed);
-            (groups.open_only_member(group, machine, founders, removed)).await
-        } else if has_returned {
-            groups.rejoin(group, machine, removed).await
-        } else {
-            groups.open(group, machine, founders).await
+        let membership = Membership {
+            founders,
+            removed: has_returned.then_some(RemovedBefore { index, term }),
+            // During a move the group may have voters that are not reported yet.
+            is_only_member: voters[..] == [status.id] && !partition.is_moving(),
         };
+        let opened = self.shared.groups.open(group, machine, membership).await;
         match opened {
             Ok(()) => {
                 lock(&self.shared.locals).insert(group, local);

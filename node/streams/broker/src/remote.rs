@@ -24,7 +24,6 @@ use stream::partition::Partition;
 use stream::remote::ObjectId;
 use stream::topics::{Settings, is_remote};
 use stream_log::{Retention, StreamLog};
-use telemetry::Metrics;
 
 /// How often leaders look for segments to upload, and for objects to delete.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -66,14 +65,13 @@ impl Problems {
 pub(crate) struct Store {
     pub(crate) objects: Objects,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) metrics: Metrics,
 }
 
 impl Store {
     /// Starts the tasks that upload and delete objects.
-    pub(crate) fn start(self, env: &Env, tasks: &TaskGroup, segment_bytes: u64) -> Reader {
+    pub(crate) fn start(self, env: &Env, tasks: &TaskGroup) -> Reader {
         let thread = env.io_threads.open("stream-upload");
-        tasks.spawn(upload::Uploader::new(self.clone(), thread, segment_bytes).run());
+        tasks.spawn(upload::Uploader::new(self.clone(), thread).run());
         tasks.spawn(sweep::Sweeper::new(self.clone()).run());
         Reader::new(self, tasks.clone())
     }
@@ -115,7 +113,7 @@ impl Store {
         let result = self.shared.clock.timeout(timeout, call).await;
         let result = result.unwrap_or_else(late);
         if let Err(Error::Failed(_)) = result {
-            self.metrics.stream_remote_errors.increment(1);
+            self.shared.metrics.stream_remote_errors.increment(1);
         }
         result
     }

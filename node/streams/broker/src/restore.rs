@@ -19,49 +19,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::backup::Checkpoint;
+use stream::backup::{Checkpoint, Contents, PartitionLoss, RestoredPartition};
 use stream::isolation::{Isolation, Serial};
 use stream::offsets::TopicPartition;
 use stream::partition::{Command, Op};
-use stream_log::StreamLog;
 use stream_log::batch::{self, Header};
+use stream_log::{Options, StreamLog};
 use topics::{OFFSETS, Partition, Streams};
 
 /// Pause before a check asks a partition without a leader again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// A partition of the new cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestoredPartition {
-    /// Name of its topic, or [`OFFSETS`].
-    pub topic: String,
-    pub number: u32,
-    pub start: i64,
-    pub end: i64,
-    pub contents: Contents,
-    /// Whether it needs the objects that the old cluster has in remote storage.
-    pub has_remote_segments: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Contents {
-    /// Everything in the backup, or everything that was acknowledged.
-    Complete,
-    /// From a replica that may lack the last acknowledged records.
-    Incomplete,
-    /// There was no copy. It begins empty.
-    Missing,
-}
-
-/// A partition that has lost records, or may have.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionLoss {
-    /// Name of its topic, or [`OFFSETS`].
-    pub topic: String,
-    pub number: u32,
-    /// Never [`Contents::Complete`].
-    pub contents: Contents,
-}
 
 /// The cluster that is being created.
 #[derive(Clone)]
@@ -88,7 +55,7 @@ impl Target {
 /// Takes the partitions one after the other, the one of the committed offsets first.
 pub struct Restorer {
     new: Target,
-    options: stream_log::Options,
+    options: Options,
     now_ms: i64,
     /// The records of the current partition.
     log: Option<StreamLog>,
@@ -102,7 +69,7 @@ impl Restorer {
         Restorer {
             now_ms: i64::try_from(new.time_ms).unwrap_or(i64::MAX),
             new,
-            options: stream_log::Options {
+            options: Options {
                 segment_bytes: knobs.stream_segment_bytes,
             },
             log: None,
@@ -319,7 +286,19 @@ impl Restorer {
 fn append(
     log: &mut Option<StreamLog>,
     dir: &Path,
-    options: stream_log::Options,
+    options: Options,
+    batches: &[u8],
+) -> Result<(), Failure> {
+    append_unsynced(log, dir, options, batches)?;
+    // A segment that is not synced stays open.
+    Ok(log.as_mut().map_or(Ok(()), StreamLog::sync)?)
+}
+
+/// As [`append`], without a sync. The first batch may begin before the first offset that is served.
+pub(crate) fn append_unsynced(
+    log: &mut Option<StreamLog>,
+    dir: &Path,
+    options: Options,
     mut batches: &[u8],
 ) -> Result<(), Failure> {
     while !batches.is_empty() {
@@ -336,15 +315,14 @@ fn append(
         log.append(bytes)?;
         batches = rest;
     }
-    // A segment that is not synced stays open.
-    Ok(log.as_mut().map_or(Ok(()), StreamLog::sync)?)
+    Ok(())
 }
 
 /// `log`, or an empty one in `dir`. It must have the local offsets of `state`.
-fn take_records(
+pub(crate) fn take_records(
     log: Option<StreamLog>,
     dir: &Path,
-    options: stream_log::Options,
+    options: Options,
     state: &stream::partition::Partition,
 ) -> Result<StreamLog, Failure> {
     let start = state.local_start();

@@ -37,13 +37,8 @@ const USE_RECORDED_MS: i64 = 24 * 3_600_000;
 const COORDINATOR_GRACE: Duration = Duration::from_secs(3_600);
 
 /// Runs as long as the broker.
-pub(crate) async fn run(
-    shared: Arc<Shared>,
-    coordinator: Coordinator,
-    thread: IoThread,
-    compaction_interval: Duration,
-) {
-    let interval = compaction_interval.min(INTERVAL_MAX);
+pub(crate) async fn run(shared: Arc<Shared>, coordinator: Coordinator, thread: IoThread) {
+    let interval = shared.knobs.stream_compaction_interval.min(INTERVAL_MAX);
     let mut rounds = 0_u32;
     let mut coordinates = None;
     loop {
@@ -100,8 +95,7 @@ async fn expire_offsets(
             before_ms: time_ms - OFFSETS_KEPT_MS,
         };
         let is_needed = state.offsets.must_expire(&expire);
-        let proposed = is_needed.then(|| shared.propose(led.group, Op::ExpireOffsets(expire)));
-        (proposed, Vec::new())
+        is_needed.then(|| shared.propose(led.group, Op::ExpireOffsets(expire)))
     });
     if let Some(expired) = expired
         && let Err(code) = expired.await

@@ -5,11 +5,13 @@ use crate::control::ControlGroup;
 use crate::fences;
 use crate::local::{LocalPartition, lock};
 use base::error::{Code, Error};
+use base::knobs::Knobs;
 use base::types::{GroupId, NodeId, Role, Term};
 use host::Groups;
 use host::groups::GroupRoles;
 use rt::Clock;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::future::Future;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -30,6 +32,8 @@ pub(crate) struct Shared {
     pub(crate) control: Arc<dyn ControlGroup>,
     pub(crate) groups: Groups,
     pub(crate) clock: Clock,
+    pub(crate) metrics: Metrics,
+    pub(crate) knobs: Knobs,
     /// The partitions of which this node has a replica.
     pub(crate) locals: Mutex<BTreeMap<GroupId, Arc<LocalPartition>>>,
     /// Counts the batches that were applied to any partition of this node.
@@ -83,8 +87,7 @@ impl Shared {
     /// A partition that this node leads. It has applied everything that other leaders have
     /// acknowledged.
     pub(crate) fn led(&self, group: GroupId) -> Result<Led, ErrorCode> {
-        let local = lock(&self.locals).get(&group).cloned();
-        let local = local.ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let local = self.local(group).ok_or(ErrorCode::NotLeaderOrFollower)?;
         let term = self.leads(group).ok_or(ErrorCode::NotLeaderOrFollower)?;
         // A new leader is not ready before its own first command.
         let is_ready = lock(&local.state).partition.leader_term == term.0;
@@ -99,10 +102,14 @@ impl Shared {
         self.led(find_group(self.control.view().streams(), place)?)
     }
 
+    /// This node's replica of a group, if it is open.
+    pub(crate) fn local(&self, group: GroupId) -> Option<Arc<LocalPartition>> {
+        lock(&self.locals).get(&group).cloned()
+    }
+
     /// This node's copy of a partition.
     pub(crate) fn copy_of(&self, place: &TopicPartition) -> Option<Arc<LocalPartition>> {
-        let group = find_group(self.control.view().streams(), place).ok()?;
-        lock(&self.locals).get(&group).cloned()
+        self.local(find_group(self.control.view().streams(), place).ok()?)
     }
 
     /// The managers that respond, as this one sees it. Without partitions of its own it gets no
@@ -157,12 +164,7 @@ impl Shared {
 
     /// Reports that the records of a partition cannot be read. If there is another replica, this
     /// one gets them from there.
-    pub(crate) async fn report_damage(
-        &self,
-        group: GroupId,
-        error: &(impl std::fmt::Display + Sync),
-        metrics: &Metrics,
-    ) {
+    pub(crate) async fn report_damage(&self, group: GroupId, error: &(impl Display + Sync)) {
         let view = self.control.view();
         let partition = view.streams().partitions.get(&group);
         // The files of a partition that has left this node are being removed.
@@ -173,7 +175,7 @@ impl Shared {
         };
         let (topic, number) = (&partition.topic, partition.number);
         tracing::error!("reading partition {number} of topic {topic}: {error}");
-        metrics.stream_damage.increment(1);
+        self.metrics.stream_damage.increment(1);
         drop(self.groups.report_damage(group, error.to_string()).await); // The node is stopping.
     }
 

@@ -13,7 +13,6 @@ use kafka::Broker;
 use kafka::broker::{Pending, SiteFeed};
 use rt::net::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
 use stream::ErrorCode;
 use stream::follow::{OffsetsPage, Records};
 use stream::isolation::Isolation;
@@ -23,8 +22,6 @@ use stream_log::batch;
 /// Partitions whose leadership is confirmed at once.
 const PARALLEL_MAX: usize = 32;
 const PAGE_BYTES: usize = 256 << 10;
-/// How long a response waits for the markers of committed transactions.
-const MARKERS_WAIT: Duration = Duration::from_secs(1);
 
 impl SiteFeed for ClusterBroker {
     fn records<'a>(
@@ -34,10 +31,7 @@ impl SiteFeed for ClusterBroker {
         fence: Option<u64>,
     ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>> {
         Box::pin(async move {
-            let groups: Vec<GroupId> = partitions
-                .iter()
-                .map(|partition| GroupId(partition.0))
-                .collect();
+            let groups: Vec<_> = partitions.iter().map(|(id, _)| GroupId(*id)).collect();
             let current = futures::stream::iter(groups).map(|group| self.current(group, fence));
             let current: Vec<_> = current.buffered(PARALLEL_MAX).collect().await;
             let (mut results, mut left) = (Vec::new(), bytes_max);
@@ -88,17 +82,16 @@ impl ClusterBroker {
     }
 
     async fn wait_for_commits(&self, led: &Led) -> Result<(), ErrorCode> {
-        let are_complete = |_: &()| {
+        let are_complete = || {
             let state = lock(&led.local.state);
             let mut open = state.transactions.open.values();
             open.all(|transaction| transaction.is_committed != Some(true))
         };
-        let mut completed = self.markers.completed.subscribe();
-        let waiting = async { completed.wait_for(are_complete).await.is_ok() };
-        match self.shared.clock.timeout(MARKERS_WAIT, waiting).await {
-            Ok(true) => Ok(()),
-            _ => Err(ErrorCode::ConcurrentTransactions),
-        }
+        let waiting = self.markers.wait_until(&self.shared.clock, are_complete);
+        waiting
+            .await
+            .then_some(())
+            .ok_or(ErrorCode::ConcurrentTransactions)
     }
 
     /// With a `bytes_max` of zero, it reads no batch.

@@ -4,6 +4,7 @@
 use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Failure, Saved};
+use crate::restore::{append_unsynced, take_records};
 use base::types::{ClusterId, Index, Term};
 use base::view::{Error, Scan, View};
 use bytes::Bytes;
@@ -12,8 +13,7 @@ use replica::state_machine::SnapshotTarget;
 use std::path::Path;
 use std::sync::Arc;
 use store::snapshot::{self, Description, SnapshotInfo};
-use stream_log::StreamLog;
-use stream_log::batch::Header;
+use stream_log::{StreamLog, batch};
 
 /// Key of the state. It is less than all others.
 const STATE: &[u8] = b"partition";
@@ -66,13 +66,7 @@ impl Frozen {
             },
             error => unreadable(error.to_string()),
         })?;
-        let (mut length, mut next) = (0, offset);
-        while next < end && length < bytes.len() {
-            let header = Header::parse(&bytes[length..]);
-            let header = header.map_err(|error| unreadable(error.to_string()))?;
-            length += header.bytes;
-            next = header.next_offset();
-        }
+        let (length, next) = batch::before(&bytes, end).unwrap_or((0, offset));
         bytes.truncate(length);
         if let Some(state) = &self.state {
             crate::epochs::check(&state.partition, &bytes).map_err(unreadable)?;
@@ -145,15 +139,7 @@ pub(crate) fn read(
         return Err(failure);
     }
     let saved = unpacked.saved.ok_or("the snapshot has no state")?;
-    let (start, end) = (saved.partition.local_start(), saved.partition.end);
-    let mut log = match unpacked.log {
-        Some(log) => log,
-        None => StreamLog::open(dir, options, start..start)?,
-    };
-    log.advance_start(start)?;
-    if log.end() != end {
-        return Err("the snapshot lacks records".into());
-    }
+    let log = take_records(unpacked.log, dir, options, &saved.partition)?;
     Ok((meta, saved, log))
 }
 
@@ -176,7 +162,7 @@ impl Unpacked {
     fn take(
         &mut self,
         key: &[u8],
-        mut value: &[u8],
+        value: &[u8],
         dir: &Path,
         options: stream_log::Options,
     ) -> Result<(), Failure> {
@@ -185,23 +171,7 @@ impl Unpacked {
             self.saved = Some(saved);
             return Ok(());
         }
-        while !value.is_empty() {
-            let header = Header::parse(value).map_err(|error| error.to_string())?;
-            let (batch, rest) = value
-                .split_at_checked(header.bytes)
-                .ok_or("the snapshot has an incomplete batch")?;
-            let log = match &mut self.log {
-                Some(log) => log,
-                // The first batch may begin before the first offset that is served.
-                None => {
-                    let first = header.base_offset..header.base_offset;
-                    self.log.insert(StreamLog::open(dir, options, first)?)
-                }
-            };
-            log.append(batch)?;
-            value = rest;
-        }
-        Ok(())
+        append_unsynced(&mut self.log, dir, options, value)
     }
 }
 
@@ -249,7 +219,7 @@ pub(crate) mod tests {
         let entry = Entry {
             index,
             term: 1,
-            data: op.into_command().into(),
+            data: op.into_fenced(None).into(),
             ..Entry::default()
         };
         let applied = machine.apply(vec![Committed { entry, conf: None }]);

@@ -10,7 +10,6 @@ use rt::IoThread;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use telemetry::Metrics;
 use topics::{Partition, Streams};
 
 /// Records need this much free space, as a multiple of `Knobs::disk_low_bytes`. Entries of other
@@ -32,11 +31,10 @@ pub(crate) fn install_reserve(knobs: &Knobs, reserved_bytes: u64) -> u64 {
 pub(crate) async fn run(
     shared: Arc<Shared>,
     thread: IoThread,
-    metrics: Metrics,
-    knobs: Knobs,
     quota: Option<u64>,
     reserve: Arc<AtomicU64>,
 ) {
+    let (metrics, knobs) = (&shared.metrics, &shared.knobs);
     let least = knobs.disk_low_bytes * LOW_BYTES_FACTOR;
     loop {
         let dir = shared.groups.volume();
@@ -47,7 +45,7 @@ pub(crate) async fn run(
         let was_full = shared.is_full.load(Ordering::Relaxed);
         let least = if was_full { least + least / 8 } else { least };
         let reserved = shared.groups.reserved_bytes();
-        reserve.store(install_reserve(&knobs, reserved), Ordering::Relaxed);
+        reserve.store(install_reserve(knobs, reserved), Ordering::Relaxed);
         let least = least + reserved;
         // If the space is not known, the log of the groups reports a full disk.
         let free = space.map_or(u64::MAX, |space| space.free);
@@ -107,9 +105,16 @@ fn is_quota_reached(was_reached: bool, used: u64, quota: u64) -> bool {
     u128::from(used) * 100 >= u128::from(quota) * percent
 }
 
+/// Whether a partition refuses records, because of the disks or the quotas of its brokers.
+pub(crate) fn is_exhausted(shared: &Shared, streams: &Streams, group: GroupId) -> bool {
+    let lacks_space =
+        |partition| streams.is_full(partition) || exceeds_quota(shared, streams, partition);
+    streams.partitions.get(&group).is_some_and(lacks_space)
+}
+
 /// Whether a connected broker with a replica is at its quota. One is enough: unlike a nearly full
 /// disk, a quota does not stop a follower, because that could then not remove old records either.
-pub(crate) fn exceeds_quota(shared: &Shared, streams: &Streams, partition: &Partition) -> bool {
+fn exceeds_quota(shared: &Shared, streams: &Streams, partition: &Partition) -> bool {
     let brokers = streams.brokers.iter();
     let mut reached = brokers.filter(|(_, broker)| broker.details.is_at_quota);
     reached.any(|(node, _)| partition.has_replica(*node) && shared.control.is_connected(*node))

@@ -11,9 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::{Refusal, check_name, is_remote};
+use stream::topics::{Refusal, check_name, is_remote, refuse};
 use topics::{Command, Partition, Streams, StreamsView};
 
+/// Partitions of a topic that names no number.
+const PARTITIONS_DEFAULT: usize = 1;
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
 /// A new topic waits this long for the brokers to stop an earlier one of its name, and as long for
@@ -25,12 +27,6 @@ const BROKERS_WAIT: Duration = Duration::from_secs(3);
 impl ClusterBroker {
     /// Creates a topic with default settings because a client has asked for it.
     pub(crate) async fn create_missing(&self, user: &str, name: &str) -> Result<(), Refusal> {
-        if !self.options.create_on_demand {
-            return Err(Refusal {
-                code: ErrorCode::UnknownTopicOrPartition,
-                message: format!("there is no topic {name}"),
-            });
-        }
         // Without retries: other topics of the same request would wait, too. The client asks again.
         self.shared.control.view().streams().check_removed(name)?;
         check_name(name)?;
@@ -65,7 +61,7 @@ impl ClusterBroker {
             view = self.current_view().await?;
         }
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let partitions = number(shape.partitions.unwrap_or(self.options.partitions));
+        let partitions = number(shape.partitions.unwrap_or(PARTITIONS_DEFAULT));
         let replicas = shape.replicas.map(number);
         let replicas = replicas.unwrap_or_else(|| view.streams().default_replicas());
         let streams = view.streams();
@@ -144,11 +140,9 @@ impl ClusterBroker {
 
     /// Refuses to turn remote storage on if this manager has none.
     fn check_remote(&self, settings: &BTreeMap<String, String>) -> Result<(), Refusal> {
-        if is_remote(settings) && !self.reads.has_remote() {
-            return Err(Refusal {
-                code: ErrorCode::InvalidConfig,
-                message: format!("this manager has no remote storage: {NOT_CONFIGURED}"),
-            });
+        if is_remote(settings) && self.reads.remote.is_none() {
+            let message = format!("this manager has no remote storage: {NOT_CONFIGURED}");
+            return refuse(ErrorCode::InvalidConfig, message);
         }
         Ok(())
     }

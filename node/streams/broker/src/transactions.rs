@@ -11,7 +11,6 @@ use kafka::Broker;
 use kafka::broker::{Pending, TransactionCoordinator, Transactional};
 use prost::Message;
 use std::collections::BTreeSet;
-use std::time::Duration;
 use stream::group::Sender;
 use stream::isolation::{Begin, Serial};
 use stream::offsets::{Commit, TopicPartition};
@@ -19,9 +18,6 @@ use stream::transactions::{
     self, Add, Command, Decide, Init, ProducerEpoch, STAGED_BYTES_MAX, Stage,
 };
 use stream::{ErrorCode, partition};
-
-/// How long an answer waits for the markers of a decided transaction.
-const MARKERS_WAIT: Duration = Duration::from_secs(1);
 
 /// Executes a command of the coordinator.
 pub(crate) async fn propose(
@@ -56,22 +52,17 @@ impl ClusterBroker {
 
     /// Waits for a while until `id` has no decided transaction. Returns whether that is so.
     async fn wait_for_markers(&self, led: &Led, id: &str) -> bool {
-        let is_complete = |_: &()| {
+        let is_complete = || {
             let state = lock(&led.local.state);
             let open = state.transactions.open.get(id);
             open.is_none_or(|open| open.is_committed.is_none())
         };
-        if is_complete(&()) {
+        if is_complete() {
             return true;
         }
         self.markers.decided.notify_one();
-        let mut completed = self.markers.completed.subscribe();
-        let waiting = async { completed.wait_for(is_complete).await.is_ok() };
-        self.shared
-            .clock
-            .timeout(MARKERS_WAIT, waiting)
-            .await
-            .unwrap_or(false)
+        let clock = &self.shared.clock;
+        self.markers.wait_until(clock, is_complete).await
     }
 
     /// Refuses a member of a consumer group whose partitions may have another owner.
@@ -83,10 +74,8 @@ impl ClusterBroker {
         if member.generation < 0 && member.member_id.is_empty() {
             return Ok(());
         }
-        match self
-            .coordinator
-            .tell(|groups, now| (groups.check_commit(member, now), Vec::new()))
-        {
+        let coordinator = &self.coordinator;
+        match coordinator.tell(|groups, now| groups.check_commit(member, now)) {
             // The member has the current generation.
             Err(ErrorCode::RebalanceInProgress) => Ok(()),
             checked => checked,
@@ -109,7 +98,7 @@ impl TransactionCoordinator for ClusterBroker {
     fn newest(&self) -> Serial {
         let view = self.shared.control.view();
         let newest = view.streams().offsets().and_then(|(group, _)| {
-            let local = lock(&self.shared.locals).get(&group).cloned()?;
+            let local = self.shared.local(group)?;
             let number = lock(&local.state).transactions.last_number;
             Some(Serial {
                 coordinator: group.0,
@@ -239,12 +228,8 @@ impl TransactionCoordinator for ClusterBroker {
             } else {
                 0
             };
-            self.execute(
-                &led,
-                sender,
-                transactions::Op::Decide(Decide { commit, number_max }),
-            )
-            .await?;
+            let op = transactions::Op::Decide(Decide { commit, number_max });
+            self.execute(&led, sender, op).await?;
             // The decision is final. Waiting only lets consumers see it when the producer does.
             self.wait_for_markers(&led, sender.id).await;
             Ok(())

@@ -21,7 +21,7 @@ impl ClusterBroker {
     /// None if this node has no open replica of `group`.
     pub(crate) async fn digest(&self, group: u64, wanted: Range<i64>) -> Option<ReplicaDigest> {
         let group = GroupId(group);
-        let local = lock(&self.shared.locals).get(&group).cloned()?;
+        let local = self.shared.local(group)?;
         let mut records = self.read_digest(group, &local, wanted.clone()).await?;
         let state = lock(&local.state);
         let partition = &state.partition;
@@ -61,8 +61,7 @@ impl ClusterBroker {
                 Err(stream_log::Error::OutOfRange { .. }) => return Some(RecordsDigest::Gone),
                 Err(stream_log::Error::Full(_)) => return None,
                 Err(error) => {
-                    let metrics = &self.reads.metrics;
-                    self.shared.report_damage(group, &error, metrics).await;
+                    self.shared.report_damage(group, &error).await;
                     return Some(RecordsDigest::Damaged(error.to_string()));
                 }
             }

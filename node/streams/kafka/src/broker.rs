@@ -176,8 +176,7 @@ pub trait Broker: Send + Sync {
     fn cluster(&self, listener: Option<&str>) -> Cluster;
     /// The topics with these names that exist; all of them for `None`.
     fn topics(&self, names: Option<&[String]>) -> Vec<TopicInfo>;
-    /// Creates a topic with default settings because a client has asked for it. Refused if the
-    /// cluster does not allow it.
+    /// Creates a topic with default settings because a client has asked for it.
     fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
 
     fn position(&self, place: &TopicPartition) -> Result<Position, ErrorCode>;

@@ -123,9 +123,10 @@ enum NotJoined {
 /// Answers of one step, in order.
 pub type Answers = Vec<(Ticket, Answer)>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     /// No members.
+    #[default]
     Empty,
     /// Members join, until all have, or until the time limit.
     Joining {
@@ -155,7 +156,7 @@ struct Member {
     syncing: Option<Ticket>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Group {
     phase: Phase,
     generation: i32,

@@ -41,13 +41,6 @@ pub mod unknown_producers;
 pub use error::ErrorCode;
 
 /// A replica cannot apply a command because a newer version wrote it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the log has a command of a newer version: run that version")]
 pub struct UnknownOperation;
-
-impl std::fmt::Display for UnknownOperation {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("the log has a command of a newer version: run that version")
-    }
-}
-
-impl std::error::Error for UnknownOperation {}

@@ -99,6 +99,15 @@ pub struct Expire {
     pub before_ms: i64,
 }
 
+impl Commit {
+    pub fn place(&self) -> TopicPartition {
+        TopicPartition {
+            topic: self.topic.clone(),
+            partition: self.partition,
+        }
+    }
+}
+
 impl Offsets {
     pub fn commit(&mut self, group: &str, commits: &[Commit]) -> Result<(), ErrorCode> {
         if commits.is_empty() {
@@ -108,7 +117,7 @@ impl Offsets {
         self.insert(group, commits);
         debug_assert!(commits.last().is_some_and(|last| {
             self.get(group)
-                .and_then(|offsets| offsets.get(&place_of(last)))
+                .and_then(|offsets| offsets.get(&last.place()))
                 == Some(&last.committed)
         }));
         Ok(())
@@ -128,7 +137,7 @@ impl Offsets {
     pub fn check_bytes(&self, group: &str, commits: &[Commit]) -> Result<(), ErrorCode> {
         let known = self.get(group);
         let growth = commits.iter().map(|commit| {
-            let old = known.and_then(|known| known.get(&place_of(commit)));
+            let old = known.and_then(|known| known.get(&commit.place()));
             let old = old.map_or(0, |old| offset_bytes(&commit.topic, old));
             offset_bytes(&commit.topic, &commit.committed).saturating_sub(old)
         });
@@ -150,7 +159,7 @@ impl Offsets {
             group.used_ms = group.used_ms.max(commit.committed.time_ms);
             let old = group
                 .offsets
-                .insert(place_of(commit), commit.committed.clone());
+                .insert(commit.place(), commit.committed.clone());
             self.bytes += offset_bytes(&commit.topic, &commit.committed);
             self.bytes -= old.map_or(0, |old| offset_bytes(&commit.topic, &old));
         }
@@ -350,13 +359,6 @@ fn offset_bytes(topic: &str, committed: &Committed) -> usize {
     OVERHEAD_BYTES + topic.len() + committed.metadata.len()
 }
 
-fn place_of(commit: &Commit) -> TopicPartition {
-    TopicPartition {
-        topic: commit.topic.clone(),
-        partition: commit.partition,
-    }
-}
-
 fn to_commit((place, committed): (&TopicPartition, &Committed)) -> Commit {
     Commit {
         topic: place.topic.clone(),
@@ -443,7 +445,7 @@ mod tests {
     fn each_removal_frees_its_bytes() {
         let removals: [fn(&mut Offsets); 6] = [
             |offsets| _ = offsets.remove_group("g"),
-            |offsets| offsets.remove("g", &[place_of(&commit("a", 0, 1))]),
+            |offsets| offsets.remove("g", &[commit("a", 0, 1).place()]),
             |offsets| offsets.remove_topics(&[97]),
             |offsets| offsets.limit(|topic, _| (topic == 97).then_some(0)),
             |offsets| offsets.replace(&Offsets::default().page(None, vec![97], 1)),

@@ -486,13 +486,7 @@ impl Partition {
     pub(crate) fn begin_epoch(&mut self, epoch: i32) {
         debug_assert!(self.epochs.last().is_none_or(|last| last.epoch <= epoch));
         // An epoch without records needs no place.
-        if self
-            .epochs
-            .last()
-            .is_some_and(|start| start.offset == self.end)
-        {
-            self.epochs.pop();
-        }
+        self.epochs.pop_if(|start| start.offset == self.end);
         self.epochs.push(EpochStart {
             epoch,
             offset: self.end,

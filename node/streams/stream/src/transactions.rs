@@ -186,11 +186,7 @@ impl Transactions {
             .flat_map(|transaction| &transaction.staged);
         let staged = staged.filter(|stage| stage.group == group);
         let commits = staged.flat_map(|stage| &stage.commits);
-        let places = commits.map(|commit| TopicPartition {
-            topic: commit.topic.clone(),
-            partition: commit.partition,
-        });
-        places.collect()
+        commits.map(Commit::place).collect()
     }
 
     /// Drops staged offsets for which `group` has committed others since, without a transaction.

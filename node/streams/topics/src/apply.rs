@@ -18,52 +18,55 @@ impl Streams {
     pub fn apply(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {
         let is_checked = cfg!(debug_assertions) && at.index.is_multiple_of(CHECK_INTERVAL);
         let before = is_checked.then(|| self.clone());
-        let result = match command {
+        let result = self.execute(command, at);
+        if let Some(before) = &before {
+            self.check_transition(before);
+        }
+        result
+    }
+
+    fn execute(&mut self, command: &Command, at: EntryContext) -> Result<CommandResult, Refused> {
+        match command {
             Command::BrokerRegister {
                 node,
                 address,
                 is_full,
                 zone,
-            } => Ok(self.register_broker(*node, address, *is_full, zone.as_deref(), at)),
-            Command::BrokerDrain { node, is_drained } => self.drain_broker(*node, *is_drained, at),
-            Command::BrokersRebalance { max_moves } => self.rebalance_brokers(*max_moves, at),
-            Command::BrokersRebalanceCancel => Ok(self.cancel_rebalance("on request", at)),
-            Command::ReplicasDeleted { node, groups } => {
-                Ok(self.confirm_deleted(*node, groups, at))
+            } => self.register_broker(*node, address, *is_full, zone.as_deref(), at),
+            Command::BrokerDrain { node, is_drained } => {
+                self.drain_broker(*node, *is_drained, at)?
             }
+            Command::BrokersRebalance { max_moves } => self.rebalance_brokers(*max_moves, at)?,
+            Command::BrokersRebalanceCancel => self.cancel_rebalance("on request", at),
+            Command::ReplicasDeleted { node, groups } => self.confirm_deleted(*node, groups, at),
             Command::BrokerLeave { node, is_leaving } => {
-                Ok(self.set_broker_leaving(*node, *is_leaving, at))
+                self.set_broker_leaving(*node, *is_leaving, at)
             }
-            Command::BrokerUpdate { node, details } => Ok(self.update_broker(*node, details, at)),
-            Command::BrokerRemove { node } => Ok(self.remove_broker(*node, at)),
+            Command::BrokerUpdate { node, details } => self.update_broker(*node, details, at),
+            Command::BrokerRemove { node } => self.remove_broker(*node, at),
             Command::TopicCreate {
                 name,
                 partitions,
                 replicas,
                 settings,
-            } => self.create_topic(name, *partitions, *replicas, settings, at),
-            Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at),
-            Command::TopicSet { name, settings } => self.set_topic(name, settings, at),
-            Command::TopicRemove { name } => self.remove_topic(name, at),
-            Command::PartitionsLead { node, terms } => Ok(self.lead_partitions(*node, terms)),
+            } => self.create_topic(name, *partitions, *replicas, settings, at)?,
+            Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at)?,
+            Command::TopicSet { name, settings } => self.set_topic(name, settings, at)?,
+            Command::TopicRemove { name } => self.remove_topic(name, at)?,
+            Command::PartitionsLead { node, terms } => self.lead_partitions(*node, terms),
             Command::PartitionVoters {
                 group,
                 term,
                 index,
                 voters,
                 absent,
-            } => Ok(self.set_voters(*group, *term, *index, voters, absent, at)),
-            Command::PartitionsBehind { node, partitions } => {
-                Ok(self.set_behind(*node, partitions))
-            }
-            Command::ReplicasRemoved { node, groups } => Ok(self.confirm_removed(*node, groups)),
-            Command::OffsetsCreate => Ok(self.create_offsets()),
-            Command::ProducerIds { count } => Ok(self.give_producer_ids(*count)),
-        };
-        if let Some(before) = &before {
-            self.check_transition(before);
+            } => self.set_voters(*group, *term, *index, voters, absent, at),
+            Command::PartitionsBehind { node, partitions } => self.set_behind(*node, partitions),
+            Command::ReplicasRemoved { node, groups } => self.confirm_removed(*node, groups),
+            Command::OffsetsCreate => self.create_offsets(),
+            Command::ProducerIds { count } => return Ok(self.give_producer_ids(*count)),
         }
-        result
+        Ok(CommandResult::Nothing)
     }
 
     /// Marks a record as changed.

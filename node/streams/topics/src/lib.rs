@@ -34,7 +34,7 @@ use base::types::{GroupId, Index, NodeId, Term};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
-use stream::topics::{Refusal, Settings, check_name};
+use stream::topics::{Refusal, Settings, check_name, refuse};
 
 /// Maximum number of partitions of all topics.
 pub const PARTITIONS_MAX: usize = 2_000;
@@ -86,6 +86,13 @@ pub struct BrokerDetails {
     /// The addresses for clients of its named listeners, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listeners: BTreeMap<String, String>,
+}
+
+impl Broker {
+    /// The groups of [`Broker::removing`].
+    pub fn removing_groups(&self) -> Vec<GroupId> {
+        self.removing.iter().map(|replica| replica.group).collect()
+    }
 }
 
 impl BrokerDetails {
@@ -250,13 +257,6 @@ impl Partition {
     pub(crate) fn may_vote(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.cancelled.contains(&node)
     }
-}
-
-fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal {
-        code,
-        message: message.into(),
-    })
 }
 
 /// A refusal for Kafka clients as that of a command.

@@ -29,9 +29,9 @@ impl ClusterState {
     }
 
     fn remove_topic(&mut self, name: &str, at: EntryContext) -> Result<CommandResult, Refused> {
-        let result = self.streams.remove_topic(name, at)?;
+        self.streams.remove_topic(name, at)?;
         self.forget_copy(name);
-        Ok(result)
+        Ok(CommandResult::Nothing)
     }
 
     pub(super) fn follow_topics(

@@ -232,7 +232,7 @@ impl Reader {
         part: Part,
         sender: watch::Sender<Option<Bytes>>,
     ) {
-        let (name, metrics) = (&part.name, &self.store.metrics);
+        let (name, metrics) = (&part.name, &self.store.shared.metrics);
         let is_intact = |bytes: &Bytes| {
             bytes.len() as u64 == part.len() && crc32c::crc32c(bytes) == part.checksum
         };

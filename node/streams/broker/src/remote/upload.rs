@@ -28,7 +28,6 @@ const PAUSES_MAX: u32 = 10;
 pub(crate) struct Uploader {
     store: Store,
     thread: IoThread,
-    block_bytes: u64,
     /// The managers that have written to this store.
     managers: BTreeSet<NodeId>,
     /// Failures in a row, and the time of the next attempt.
@@ -36,13 +35,12 @@ pub(crate) struct Uploader {
 }
 
 impl Uploader {
-    pub(crate) fn new(store: Store, thread: IoThread, segment_bytes: u64) -> Self {
+    pub(crate) fn new(store: Store, thread: IoThread) -> Self {
         // Moves wait for the first answer of the store.
         *lock(&store.shared.store_users) = Some(BTreeSet::new());
         Uploader {
             store,
             thread,
-            block_bytes: BLOCK_BYTES_MAX.min(segment_bytes / 4),
             managers: BTreeSet::new(),
             failed: BTreeMap::new(),
         }
@@ -180,7 +178,7 @@ impl Uploader {
         written.map_err(|error| format!("cannot upload {name}: {error}"))?;
         // A shared directory may have been unmounted. Then the object is on this machine's disk.
         self.check_brokers(&self.list_managers().await?)?;
-        let metrics = &self.store.metrics;
+        let metrics = &self.store.shared.metrics;
         metrics.stream_remote_uploaded.increment(object.bytes);
         attempts.fetch_add(1, Ordering::Relaxed);
         let shared = &self.store.shared;
@@ -191,7 +189,8 @@ impl Uploader {
 
     /// The closed segment with `offset`, if there is one.
     async fn read_segment(&self, led: &Led, offset: i64) -> Result<Option<Object>, String> {
-        let (local, block_bytes) = (Arc::clone(&led.local), self.block_bytes);
+        let (local, shared) = (Arc::clone(&led.local), &self.store.shared);
+        let block_bytes = BLOCK_BYTES_MAX.min(shared.knobs.stream_segment_bytes / 4);
         let job = move || {
             // Appends do not wait while the segment is read.
             let closed = lock(&local.log).as_ref().map(|log| log.open_closed(offset));
@@ -199,15 +198,13 @@ impl Uploader {
             let object = closed.map(|closed| closed.into_object(offset, block_bytes));
             object.transpose()
         };
-        let (read, shared) = (self.thread.run(job).await, &self.store.shared);
-        match read.unwrap_or(Ok(None)) {
+        match self.thread.run(job).await.unwrap_or(Ok(None)) {
             Ok(object) => Ok(object),
             // The replica may have been opened again, which cuts its files.
             Err(_) if shared.leads(led.group) != Some(led.term) => Ok(None),
             Err(error) => {
                 if let stream_log::Error::Damaged { .. } = error {
-                    let metrics = &self.store.metrics;
-                    shared.report_damage(led.group, &error, metrics).await;
+                    shared.report_damage(led.group, &error).await;
                 }
                 Err(error.to_string())
             }
@@ -222,7 +219,7 @@ impl Uploader {
             let range = position..position + piece.len() as u64;
             position = range.end;
             if self.store.read(name, range).await? != piece {
-                self.store.metrics.stream_remote_damage.increment(1);
+                self.store.shared.metrics.stream_remote_damage.increment(1);
                 return Err(Error::Failed("the storage returns other bytes".to_owned()));
             }
         }

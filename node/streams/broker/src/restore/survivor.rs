@@ -113,13 +113,7 @@ pub(super) fn copy(
     }
     let log = lock(&local.log).take();
     let state = lock(&local.state);
-    let mut checkpoint = Checkpoint::new(
-        group.0,
-        &state.partition,
-        &state.progress,
-        state.offsets.save(),
-        &state.transactions,
-    );
+    let mut checkpoint = state.checkpoint(group);
     // Unlike a backup, a replica lacks the records that are only in remote storage.
     checkpoint.partition.remote = state.partition.remote.clone();
     Ok((checkpoint, log))
@@ -207,7 +201,7 @@ mod tests {
         Entry {
             index,
             term: 1,
-            data: Op::Partition(command).into_command().into(),
+            data: Op::Partition(command).into_fenced(None).into(),
             ..Entry::default()
         }
     }

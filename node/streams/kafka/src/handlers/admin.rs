@@ -8,7 +8,7 @@ use crate::server::Context;
 use identity::rights::{Kind, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
-use stream::topics::{CLEANUP_POLICY, Refusal};
+use stream::topics::{CLEANUP_POLICY, Refusal, refuse};
 
 /// Type of a resource whose settings are meant.
 const TOPIC: i8 = 2;
@@ -25,13 +25,6 @@ const NUMBER: i8 = 5;
 /// Operations that add values to a list, and remove them.
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
-
-fn refuse<T>(code: ErrorCode, message: &str) -> Result<T, Refusal> {
-    Err(Refusal {
-        code,
-        message: message.to_owned(),
-    })
-}
 
 fn may_change(header: &Header, topic: &str) -> Result<(), Refusal> {
     header.caller.check(Role::Operate, Kind::Topic, topic)
@@ -109,7 +102,7 @@ async fn create_topic(
         let why = "the cluster places the replicas; give their number instead";
         return refuse(ErrorCode::InvalidReplicaAssignment, why);
     }
-    let number = |number: i64, code, why| match number {
+    let number = |number: i64, code, why: &str| match number {
         -1 => Ok(None),
         number if number > 0 => Ok(usize::try_from(number).ok()),
         _ => refuse(code, why),
@@ -163,15 +156,10 @@ pub(crate) async fn delete_topics(
     header: &Header,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let mut response = DeleteTopicsResponse::default();
+    let (mut response, user) = (DeleteTopicsResponse::default(), header.caller.user());
     for name in request.topic_names {
         let deleted = match may_change(header, &name) {
-            Ok(()) => {
-                context
-                    .broker
-                    .delete_topic(header.caller.user(), &name)
-                    .await
-            }
+            Ok(()) => context.broker.delete_topic(user, &name).await,
             refused => refused,
         };
         let (error_code, error_message) = outcome(&deleted);
@@ -323,39 +311,32 @@ pub(crate) async fn alter_configs(
 ) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
-        let name = resource.resource_name;
-        let settings = settings_of(resource.configs);
-        let altered = alter(
-            context,
-            header,
-            resource.resource_type,
-            &name,
-            settings,
-            request.validate_only,
-        );
-        let altered = altered.await;
-        response
-            .responses
-            .push(answer(resource.resource_type, name, &altered));
+        let (kind, name) = (resource.resource_type, resource.resource_name);
+        let settings = check_resource(header, kind, &name).map(|()| settings_of(resource.configs));
+        let altered = alter(context, header, &name, settings, request.validate_only).await;
+        response.responses.push(answer(kind, name, &altered));
     }
     response
 }
 
+/// Whether the caller may change the settings of a resource.
+fn check_resource(header: &Header, resource_type: i8, name: &str) -> Result<(), Refusal> {
+    if resource_type != TOPIC {
+        let why = "only the settings of topics can be changed";
+        return refuse(ErrorCode::InvalidRequest, why);
+    }
+    may_change(header, name)
+}
+
+/// Gives a topic the `wanted` settings, unless they were refused already.
 async fn alter(
     context: &Context,
     header: &Header,
-    resource_type: i8,
     name: &str,
-    mut settings: BTreeMap<String, String>,
+    wanted: Result<BTreeMap<String, String>, Refusal>,
     check_only: bool,
 ) -> Result<(), Refusal> {
-    if resource_type != TOPIC {
-        return refuse(
-            ErrorCode::InvalidRequest,
-            "only the settings of topics can be changed",
-        );
-    }
-    may_change(header, name)?;
+    let mut settings = wanted?;
     let fixed = fixed_settings::take(&mut settings);
     if !fixed.is_empty() {
         let Some(replicas) = replicas(context, name) else {
@@ -387,31 +368,11 @@ pub(crate) async fn change_configs(
 ) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
-        let name = resource.resource_name;
-        let altered = match changed(
-            context,
-            header,
-            resource.resource_type,
-            &name,
-            resource.configs,
-        ) {
-            Ok(settings) => {
-                let kind = resource.resource_type;
-                alter(
-                    context,
-                    header,
-                    kind,
-                    &name,
-                    settings,
-                    request.validate_only,
-                )
-                .await
-            }
-            Err(refusal) => Err(refusal),
-        };
-        response
-            .responses
-            .push(answer(resource.resource_type, name, &altered));
+        let (kind, name) = (resource.resource_type, resource.resource_name);
+        let allowed = check_resource(header, kind, &name);
+        let settings = allowed.and_then(|()| changed(context, &name, resource.configs));
+        let altered = alter(context, header, &name, settings, request.validate_only).await;
+        response.responses.push(answer(kind, name, &altered));
     }
     response
 }
@@ -419,16 +380,9 @@ pub(crate) async fn change_configs(
 /// The settings of a topic after the changes.
 fn changed(
     context: &Context,
-    header: &Header,
-    resource_type: i8,
     name: &str,
     changes: Vec<ConfigChange>,
 ) -> Result<BTreeMap<String, String>, Refusal> {
-    if resource_type != TOPIC {
-        // `alter` says why.
-        return Ok(BTreeMap::new());
-    }
-    may_change(header, name)?;
     let now = context.broker.settings(name)?;
     let policy = now.iter().find(|setting| setting.name == CLEANUP_POLICY);
     let policy = policy
@@ -450,7 +404,7 @@ fn changed(
             }
             _ => {
                 let message = format!("only {CLEANUP_POLICY} is a list: set or delete the others");
-                return refuse(ErrorCode::InvalidConfig, &message);
+                return refuse(ErrorCode::InvalidConfig, message);
             }
         }
     }

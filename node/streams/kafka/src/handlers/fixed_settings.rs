@@ -4,7 +4,7 @@
 use crate::broker::{Setting, TopicInfo};
 use std::collections::BTreeMap;
 use stream::ErrorCode;
-use stream::topics::Refusal;
+use stream::topics::{Refusal, refuse};
 
 const IN_SYNC: &str = "min.insync.replicas";
 
@@ -67,10 +67,8 @@ pub(super) fn check(wanted: &BTreeMap<String, String>, replicas: usize) -> Resul
             && !is_kept(&setting, value)
         {
             let (name, only, about) = (setting.name, setting.value, setting.about);
-            return Err(Refusal {
-                code: ErrorCode::InvalidConfig,
-                message: format!("{name} = {value} is not supported: it is {only}. {about}"),
-            });
+            let message = format!("{name} = {value} is not supported: it is {only}. {about}");
+            return refuse(ErrorCode::InvalidConfig, message);
         }
     }
     Ok(())

@@ -17,11 +17,13 @@ pub(crate) async fn join(
     header: &Header,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
+    let refused = |code: ErrorCode, member_id| JoinGroupResponse {
+        error_code: code.number(),
+        member_id,
+        ..JoinGroupResponse::default()
+    };
     if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
-        return JoinGroupResponse {
-            error_code: code.number(),
-            ..JoinGroupResponse::default()
-        };
+        return refused(code, String::new());
     }
     let positive = |number: i32| u64::try_from(number).unwrap_or(0);
     let protocols = request.protocols.into_iter();
@@ -39,11 +41,6 @@ pub(crate) async fn join(
             .collect(),
         knows_id_first: header.envelope.version >= 4,
     });
-    let refused = |code: ErrorCode, member_id| JoinGroupResponse {
-        error_code: code.number(),
-        member_id,
-        ..JoinGroupResponse::default()
-    };
     match answer.await {
         Answer::Joined(joined) => JoinGroupResponse {
             generation_id: joined.generation,
@@ -83,12 +80,6 @@ pub(crate) async fn sync(
     header: &Header,
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
-    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
-        return SyncGroupResponse {
-            error_code: code.number(),
-            ..SyncGroupResponse::default()
-        };
-    }
     let sender = Sender {
         group: request.group_id,
         member_id: request.member_id,
@@ -98,7 +89,11 @@ pub(crate) async fn sync(
     let plan = request.assignments.into_iter();
     let plan = plan.map(|assignment| (assignment.member_id, copy(&assignment.assignment)));
     let plan = plan.collect();
-    match context.broker.sync_group(sender, plan).await {
+    let answer = match header.caller.may_operate(Group, &sender.group) {
+        Ok(()) => context.broker.sync_group(sender, plan).await,
+        Err(code) => Answer::Refused(code),
+    };
+    match answer {
         Answer::Synced(synced) => SyncGroupResponse {
             protocol_type: Some(synced.protocol_type),
             protocol_name: Some(synced.protocol),
@@ -120,20 +115,15 @@ pub(crate) async fn heartbeat(
     header: &Header,
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
-    if let Err(code) = header.caller.may_operate(Group, &request.group_id) {
-        return HeartbeatResponse {
-            error_code: code.number(),
-            ..HeartbeatResponse::default()
-        };
-    }
     let sender = Sender {
         group: request.group_id,
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id,
     };
+    let allowed = header.caller.may_operate(Group, &sender.group);
     HeartbeatResponse {
-        error_code: code(&context.broker.heartbeat(&sender)),
+        error_code: code(&allowed.and_then(|()| context.broker.heartbeat(&sender))),
         ..HeartbeatResponse::default()
     }
 }

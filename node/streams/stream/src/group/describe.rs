@@ -38,17 +38,16 @@ impl Groups {
             Phase::Assigning { .. } => "CompletingRebalance",
             Phase::Stable => "Stable",
         };
-        let members = group.members.iter().map(|(id, member)| {
-            let mut protocols = member.protocols.iter();
-            let chosen = protocols.find(|(name, _)| *name == group.protocol);
-            MemberInfo {
-                member_id: id.clone(),
-                instance_id: member.instance_id.clone(),
-                client_id: member.client_id.clone(),
-                client_host: member.client_host.clone(),
-                metadata: chosen.map(|(_, data)| data.clone()).unwrap_or_default(),
-                assignment: member.assignment.clone(),
-            }
+        let members = group.members.iter().map(|(id, member)| MemberInfo {
+            member_id: id.clone(),
+            instance_id: member.instance_id.clone(),
+            client_id: member.client_id.clone(),
+            client_host: member.client_host.clone(),
+            metadata: member
+                .metadata(&group.protocol)
+                .cloned()
+                .unwrap_or_default(),
+            assignment: member.assignment.clone(),
         });
         Some(GroupInfo {
             state,

@@ -7,20 +7,6 @@ use crate::ErrorCode;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Default for Group {
-    fn default() -> Self {
-        Group {
-            phase: Phase::Empty,
-            generation: 0,
-            protocol_type: String::new(),
-            protocol: String::new(),
-            leader: String::new(),
-            members: BTreeMap::new(),
-            invited: BTreeMap::new(),
-        }
-    }
-}
-
 /// Memory of a member besides its texts and data, bytes. Roughly.
 const MEMBER_BYTES: usize = 512;
 /// The same for one of its protocols.
@@ -60,6 +46,16 @@ impl Member {
             joining: Some(ticket),
             syncing: None,
         }
+    }
+
+    /// Its metadata for a protocol; none if it does not support that.
+    pub(super) fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        let found = self.protocols.iter().find(|(name, _)| name == protocol);
+        found.map(|(_, data)| data)
+    }
+
+    fn supports(&self, protocol: &str) -> bool {
+        self.metadata(protocol).is_some()
     }
 
     fn is_waiting(&self) -> bool {
@@ -144,9 +140,7 @@ impl Group {
                 .filter(|(id, _)| **id != join.member_id)
                 .map(|(_, member)| member)
         };
-        let is_common = |name: &str| {
-            others().all(|member| member.protocols.iter().any(|protocol| protocol.0 == name))
-        };
+        let is_common = |name: &str| others().all(|member| member.supports(name));
         let same_type = others().next().is_none() || self.protocol_type == join.protocol_type;
         same_type && join.protocols.iter().any(|(name, _)| is_common(name))
     }
@@ -284,7 +278,7 @@ impl Group {
         }
         self.check_instance(&id, instance)?;
         if self.members.contains_key(&id) {
-            self.remove(&[id], now, answers);
+            self.remove(|other, _| other == id, now, answers);
             Ok(())
         } else {
             Err(ErrorCode::UnknownMemberId)
@@ -295,21 +289,21 @@ impl Group {
     pub(super) fn expire(&mut self, now: u64, answers: &mut Answers) {
         self.invited.retain(|_, until| *until > now);
         let silent = |member: &Member| !member.is_waiting() && member.expires_at <= now;
-        let ids = self.members.iter().filter(|(_, member)| silent(member));
-        let ids: Vec<String> = ids.map(|(id, _)| id.clone()).collect();
-        self.remove(&ids, now, answers);
+        self.remove(|_, member| silent(member), now, answers);
     }
 
-    fn remove(&mut self, ids: &[String], now: u64, answers: &mut Answers) {
-        if ids.is_empty() {
-            return;
+    /// Removes the chosen members. If there are any, a rebalance follows.
+    fn remove(&mut self, is_gone: impl Fn(&str, &Member) -> bool, now: u64, answers: &mut Answers) {
+        let before = self.members.len();
+        for (_, mut member) in self
+            .members
+            .extract_if(.., |id, member| is_gone(id, member))
+        {
+            member.refuse(ErrorCode::UnknownMemberId, answers);
         }
-        for id in ids {
-            if let Some(mut member) = self.members.remove(id) {
-                member.refuse(ErrorCode::UnknownMemberId, answers);
-            }
+        if self.members.len() < before {
+            self.rebalance(now, 0, answers);
         }
-        self.rebalance(now, 0, answers);
     }
 
     /// Begins a rebalance, or continues it.
@@ -319,12 +313,7 @@ impl Group {
             self.generation += 1;
             return;
         }
-        let longest = self
-            .members
-            .values()
-            .map(|member| member.rebalance_ms)
-            .max();
-        let until = now + longest.unwrap_or(0);
+        let until = self.end_of_phase(now);
         self.phase = match self.phase {
             Phase::Joining { not_before, until } if not_before > now => Phase::Joining {
                 // Each new member extends the wait for more.
@@ -350,6 +339,12 @@ impl Group {
         }
     }
 
+    /// The time limit of a phase that begins `now`: that of the most patient member.
+    fn end_of_phase(&self, now: u64) -> u64 {
+        let limits = self.members.values().map(|member| member.rebalance_ms);
+        now + limits.max().unwrap_or(0)
+    }
+
     /// Ends a phase that is complete or has timed out.
     pub(super) fn progress(&mut self, now: u64, answers: &mut Answers) {
         match self.phase {
@@ -359,12 +354,7 @@ impl Group {
                 self.begin_generation(now, answers);
             }
             Phase::Assigning { until } if now >= until => {
-                let silent = self
-                    .members
-                    .iter()
-                    .filter(|(_, member)| member.syncing.is_none());
-                let ids: Vec<String> = silent.map(|(id, _)| id.clone()).collect();
-                self.remove(&ids, now, answers);
+                self.remove(|_, member| member.syncing.is_none(), now, answers);
             }
             _ => {}
         }
@@ -394,20 +384,13 @@ impl Group {
         }
         self.generation += 1;
         self.protocol = self.choose_protocol();
-        debug_assert!(self.members.values().all(|member| {
-            member
-                .protocols
-                .iter()
-                .any(|(name, _)| *name == self.protocol)
-        }));
-        let longest = self
-            .members
-            .values()
-            .map(|member| member.rebalance_ms)
-            .max();
-        self.phase = Phase::Assigning {
-            until: now + longest.unwrap_or(0),
-        };
+        debug_assert!(
+            self.members
+                .values()
+                .all(|member| member.supports(&self.protocol))
+        );
+        let until = self.end_of_phase(now);
+        self.phase = Phase::Assigning { until };
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
             let answer = Answer::Joined(self.joined(&id));
@@ -422,10 +405,7 @@ impl Group {
 
     /// Of the protocols that all members support, the one that most members like best.
     fn choose_protocol(&self) -> String {
-        let supports = |member: &Member, name: &str| {
-            member.protocols.iter().any(|protocol| protocol.0 == name)
-        };
-        let is_common = |name: &str| self.members.values().all(|member| supports(member, name));
+        let is_common = |name: &str| self.members.values().all(|member| member.supports(name));
         let first = self
             .members
             .values()
@@ -445,11 +425,8 @@ impl Group {
     }
 
     fn joined(&self, id: &str) -> Joined {
-        let metadata = |member: &Member| {
-            let mut protocols = member.protocols.iter();
-            let chosen = protocols.find(|(name, _)| *name == self.protocol);
-            chosen.map(|(_, data)| data.clone()).unwrap_or_default()
-        };
+        let metadata =
+            |member: &Member| member.metadata(&self.protocol).cloned().unwrap_or_default();
         let members = if self.leader == id {
             self.members
                 .iter()

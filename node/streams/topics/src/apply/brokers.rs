@@ -2,7 +2,7 @@
 
 use crate::records::Key;
 use crate::{Broker, BrokerDetails, Streams};
-use base::records::{CommandResult, EntryContext};
+use base::records::EntryContext;
 use base::types::NodeId;
 
 impl Streams {
@@ -13,7 +13,7 @@ impl Streams {
         is_full: bool,
         zone: Option<&str>,
         at: EntryContext,
-    ) -> CommandResult {
+    ) {
         let known = self.brokers.get(&node);
         let broker = Broker {
             address: address.to_owned(),
@@ -38,15 +38,9 @@ impl Streams {
             self.emit("broker.registered", message, at);
             self.replace_missing_replicas(at);
         }
-        CommandResult::Nothing
     }
 
-    pub fn set_broker_leaving(
-        &mut self,
-        node: NodeId,
-        is_leaving: bool,
-        at: EntryContext,
-    ) -> CommandResult {
+    pub fn set_broker_leaving(&mut self, node: NodeId, is_leaving: bool, at: EntryContext) {
         if let Some(broker) = self.brokers.get_mut(&node)
             && broker.is_leaving != is_leaving
         {
@@ -63,7 +57,6 @@ impl Streams {
             }
         }
         self.replace_missing_replicas(at);
-        CommandResult::Nothing
     }
 
     pub(super) fn update_broker(
@@ -71,9 +64,9 @@ impl Streams {
         node: NodeId,
         details: &BrokerDetails,
         at: EntryContext,
-    ) -> CommandResult {
+    ) {
         let Some(broker) = self.brokers.get_mut(&node) else {
-            return CommandResult::Nothing;
+            return;
         };
         let before = std::mem::replace(&mut broker.details, details.clone());
         self.mark_dirty(Key::Broker(node));
@@ -85,10 +78,9 @@ impl Streams {
             };
             self.emit("broker.updated", message, at);
         }
-        CommandResult::Nothing
     }
 
-    pub(super) fn remove_broker(&mut self, node: NodeId, at: EntryContext) -> CommandResult {
+    pub(super) fn remove_broker(&mut self, node: NodeId, at: EntryContext) {
         if self.brokers.remove(&node).is_some() {
             self.mark_dirty(Key::Broker(node));
             let message = format!("manager {node} does not serve Kafka clients any more");
@@ -98,6 +90,5 @@ impl Streams {
             self.replace_lost_offsets(at);
             self.replace_missing_replicas(at);
         }
-        CommandResult::Nothing
     }
 }

@@ -7,7 +7,7 @@
 use crate::records::Key;
 use crate::{Partition, Rebalance, Streams};
 use base::error::Refusal;
-use base::records::{CommandResult, EntryContext, Refused, refuse};
+use base::records::{EntryContext, Refused, refuse};
 use base::types::{GroupId, Index, NodeId, Term};
 
 impl Streams {
@@ -16,13 +16,13 @@ impl Streams {
         node: NodeId,
         is_drained: bool,
         at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
+    ) -> Result<(), Refused> {
         let Some(broker) = self.brokers.get(&node) else {
             let message = format!("manager {node} is no broker: it serves no Kafka clients");
             return refuse(Refusal::NotFound, message);
         };
         if broker.is_drained == is_drained {
-            return Ok(CommandResult::Nothing);
+            return Ok(());
         }
         if is_drained {
             self.check_drain(node)?;
@@ -44,7 +44,7 @@ impl Streams {
             });
         }
         self.replace_missing_replicas(at);
-        Ok(CommandResult::Nothing)
+        Ok(())
     }
 
     fn check_drain(&self, node: NodeId) -> Result<(), Refused> {
@@ -75,7 +75,7 @@ impl Streams {
         &mut self,
         max_moves: u32,
         at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
+    ) -> Result<(), Refused> {
         if max_moves == 0 {
             return refuse(Refusal::Invalid, "`max_moves` is 0: it must be at least 1");
         }
@@ -84,7 +84,7 @@ impl Streams {
             None => {
                 let plan = self.plan_rebalance();
                 if plan.is_empty() {
-                    return Ok(CommandResult::Nothing);
+                    return Ok(());
                 }
                 let count = plan.len();
                 for (group, replicas) in plan {
@@ -101,11 +101,11 @@ impl Streams {
         });
         self.mark_dirty(Key::Counters);
         self.advance_rebalance(at);
-        Ok(CommandResult::Nothing)
+        Ok(())
     }
 
     /// Drops the plan, and undoes the moves whose new replicas do not vote yet.
-    pub(super) fn cancel_rebalance(&mut self, reason: &str, at: EntryContext) -> CommandResult {
+    pub(super) fn cancel_rebalance(&mut self, reason: &str, at: EntryContext) {
         if self.counters.rebalance.take().is_some() {
             self.mark_dirty(Key::Counters);
             self.undo_moves(Partition::is_rebalancing);
@@ -115,7 +115,6 @@ impl Streams {
             let message = format!("rebalance cancelled: {reason}");
             self.emit("rebalance.cancelled", message, at);
         }
-        CommandResult::Nothing
     }
 
     /// Starts as many planned moves as the budget allows. Ends the rebalance after the last one.
@@ -182,7 +181,7 @@ impl Streams {
         voters: &[NodeId],
         absent: &[NodeId],
         at: EntryContext,
-    ) -> CommandResult {
+    ) {
         let partition = self.partitions.get(&group);
         if partition
             .is_some_and(|partition| term >= partition.term && index >= partition.voters_index)
@@ -200,7 +199,6 @@ impl Streams {
             });
             self.advance_rebalance(at);
         }
-        CommandResult::Nothing
     }
 
     /// The node has deleted its replicas of these partitions, so it can get new ones. The index
@@ -210,7 +208,7 @@ impl Streams {
         node: NodeId,
         groups: &[(GroupId, Index)],
         at: EntryContext,
-    ) -> CommandResult {
+    ) {
         for (group, index) in groups {
             let partition = self.partitions.get(group);
             if partition.is_some_and(|partition| {
@@ -223,7 +221,6 @@ impl Streams {
             }
         }
         self.replace_missing_replicas(at);
-        CommandResult::Nothing
     }
 
     /// Leaves the chosen partitions on their voters, unless a new replica is known to vote. That is

@@ -7,12 +7,11 @@ use base::types::{GroupId, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Streams {
-    pub(super) fn create_offsets(&mut self) -> CommandResult {
+    pub(super) fn create_offsets(&mut self) {
         if self.offsets().is_none() && !self.brokers.is_empty() {
             let replicas = self.default_replicas();
             self.add_partition(OFFSETS, 0, replicas);
         }
-        CommandResult::Nothing
     }
 
     /// Creates an empty group for committed offsets if most of their replicas were removed.
@@ -27,8 +26,7 @@ impl Streams {
         let replicas = self.default_replicas();
         self.add_partition(OFFSETS, 0, replicas);
         let message = "the committed offsets of all consumer groups are lost: most managers that had them were removed";
-        let message = message.to_owned();
-        self.emit("offsets.lost", message, at);
+        self.emit("offsets.lost", message.to_owned(), at);
     }
 
     pub fn create_topic(
@@ -38,7 +36,7 @@ impl Streams {
         replicas: u32,
         settings: &BTreeMap<String, String>,
         at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
+    ) -> Result<(), Refused> {
         self.check_create(name, partitions, replicas, settings)
             .map_err(refused)?;
         self.create_offsets();
@@ -55,7 +53,7 @@ impl Streams {
         let message =
             format!("topic {name} created: {partitions} partitions with {replicas} replicas");
         self.emit("topic.created", message, at);
-        Ok(CommandResult::Nothing)
+        Ok(())
     }
 
     fn add_partition(&mut self, topic: &str, number: u32, replicas: u32) -> GroupId {
@@ -77,12 +75,7 @@ impl Streams {
         group
     }
 
-    pub fn grow_topic(
-        &mut self,
-        name: &str,
-        total: u32,
-        at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
+    pub fn grow_topic(&mut self, name: &str, total: u32, at: EntryContext) -> Result<(), Refused> {
         self.check_grow(name, total).map_err(refused)?;
         let mut topic = self.topic(name).map_err(refused)?.clone();
         let now = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
@@ -94,7 +87,7 @@ impl Streams {
         self.mark_dirty(Key::Topic(name.to_owned()));
         let message = format!("topic {name} has {total} partitions, was {now}");
         self.emit("topic.updated", message, at);
-        Ok(CommandResult::Nothing)
+        Ok(())
     }
 
     pub fn set_topic(
@@ -102,7 +95,7 @@ impl Streams {
         name: &str,
         settings: &BTreeMap<String, String>,
         at: EntryContext,
-    ) -> Result<CommandResult, Refused> {
+    ) -> Result<(), Refused> {
         self.check_set(name, settings).map_err(refused)?;
         let mut topic = self.topic(name).map_err(refused)?.clone();
         topic.settings = settings.clone();
@@ -110,10 +103,10 @@ impl Streams {
         self.mark_dirty(Key::Topic(name.to_owned()));
         let message = format!("settings of topic {name} changed");
         self.emit("topic.updated", message, at);
-        Ok(CommandResult::Nothing)
+        Ok(())
     }
 
-    pub fn remove_topic(&mut self, name: &str, at: EntryContext) -> Result<CommandResult, Refused> {
+    pub fn remove_topic(&mut self, name: &str, at: EntryContext) -> Result<(), Refused> {
         let topic = self.topic(name).map_err(refused)?.clone();
         for group in topic.partitions {
             self.await_removal(group);
@@ -128,7 +121,7 @@ impl Streams {
             ..Event::new("topic.removed", message, at)
         });
         self.advance_rebalance(at);
-        Ok(CommandResult::Nothing)
+        Ok(())
     }
 
     /// Asks the brokers of a partition to confirm that they have stopped their replicas.
@@ -152,11 +145,10 @@ impl Streams {
     }
 
     /// The node has stopped its replicas of these deleted partitions.
-    pub(super) fn confirm_removed(&mut self, node: NodeId, groups: &[GroupId]) -> CommandResult {
+    pub(super) fn confirm_removed(&mut self, node: NodeId, groups: &[GroupId]) {
         let groups: BTreeSet<&GroupId> = groups.iter().collect();
         self.forget_removed(node, |replica| groups.contains(&replica.group));
         self.forget_stopped_partitions();
-        CommandResult::Nothing
     }
 
     /// Stops waiting for the deleted partitions that have too few replicas left for a quorum.
@@ -192,11 +184,7 @@ impl Streams {
     }
 
     /// The node leads these groups since these terms.
-    pub(super) fn lead_partitions(
-        &mut self,
-        node: NodeId,
-        terms: &[(GroupId, Term)],
-    ) -> CommandResult {
+    pub(super) fn lead_partitions(&mut self, node: NodeId, terms: &[(GroupId, Term)]) {
         for (group, term) in terms {
             let Some(partition) = self.partitions.get_mut(group) else {
                 continue;
@@ -208,15 +196,10 @@ impl Streams {
                 self.mark_dirty(Key::Partition(*group));
             }
         }
-        CommandResult::Nothing
     }
 
     /// The node leads these groups, and says which replicas are not up to date.
-    pub(super) fn set_behind(
-        &mut self,
-        node: NodeId,
-        partitions: &[(GroupId, Vec<NodeId>)],
-    ) -> CommandResult {
+    pub(super) fn set_behind(&mut self, node: NodeId, partitions: &[(GroupId, Vec<NodeId>)]) {
         for (group, behind) in partitions {
             if let Some(partition) = self.partitions.get_mut(group)
                 && partition.leader == node
@@ -226,7 +209,6 @@ impl Streams {
                 self.mark_dirty(Key::Partition(*group));
             }
         }
-        CommandResult::Nothing
     }
 
     pub(super) fn give_producer_ids(&mut self, count: u32) -> CommandResult {
