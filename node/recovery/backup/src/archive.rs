@@ -71,6 +71,13 @@ pub async fn list(storage: &Storage) -> Result<Vec<ListedBackup>, Error> {
     Ok(listed)
 }
 
+/// The manifests of a cluster's backups, without those that are unusable.
+pub async fn manifests_of(storage: &Storage, cluster: ClusterId) -> Result<Vec<Manifest>, Error> {
+    let listed = list(storage).await?.into_iter();
+    let all = listed.filter_map(|backup| backup.manifest.ok());
+    Ok(all.filter(|manifest| manifest.cluster == cluster).collect())
+}
+
 async fn read_manifest(storage: &Storage, object: &Object) -> Result<Manifest, Error> {
     let damaged = |why: String| Error::Damaged {
         name: object.name.clone(),
@@ -195,20 +202,15 @@ pub async fn fetch_snapshot(
     object: &Object,
     path: &Path,
 ) -> Result<Manifest, Error> {
-    let failed = |source| Error::Io {
-        what: "write",
-        path: path.display().to_string(),
-        source,
-    };
     let to = path.to_owned();
     let created = io_thread.run(move || File::create(&to)).await?;
-    let file = Arc::new(created.map_err(failed)?);
+    let file = Arc::new(created.map_err(file::io("write", path))?);
     let mut offset = 0;
     while let Some(part) = next_part(storage, object, offset).await? {
         offset += part.len() as u64;
         let file = Arc::clone(&file);
         let written = io_thread.run(move || (&*file).write_all(&part)).await?;
-        written.map_err(failed)?;
+        written.map_err(file::io("write", path))?;
     }
     let at = path.to_owned();
     let extracted = io_thread.run(move || file::extract_snapshot(&at)).await?;

@@ -35,8 +35,10 @@ pub struct FetchedBackup {
 /// Where a restore ends; by default after the last archived entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Until {
+    /// The last entry to apply.
     pub entry: Option<Index>,
-    /// Milliseconds since the Unix epoch.
+    /// No command after this time is applied, by the clocks of the leaders, milliseconds since the
+    /// Unix epoch.
     pub time_ms: Option<u64>,
 }
 

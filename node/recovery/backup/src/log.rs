@@ -9,7 +9,7 @@
 //! Numbers are little-endian. The name of a part has its cluster, first and last entry. Two
 //! archivers may store parts that overlap: committed entries never change, so either part is right.
 
-use super::archive::list;
+use super::archive::manifests_of;
 use super::{Error, Manifest};
 use base::types::{ClusterId, Index};
 use bytes::Bytes;
@@ -144,9 +144,7 @@ pub async fn newest_stored(storage: &Storage, backup: &Manifest) -> Result<(Inde
 
 /// The last entry and the time of the newest backup of the cluster of `backup`.
 async fn newest_backup(storage: &Storage, backup: &Manifest) -> Result<(Index, u64), Error> {
-    let listed = list(storage).await?.into_iter();
-    let all = listed.filter_map(|listed| listed.manifest.ok());
-    let own = all.filter(|manifest| manifest.cluster == backup.cluster);
+    let own = manifests_of(storage, backup.cluster).await?.into_iter();
     let own = own.map(|manifest| (manifest.index, manifest.time_ms));
     Ok(own.fold((backup.index, backup.time_ms), Ord::max))
 }
@@ -154,7 +152,7 @@ async fn newest_backup(storage: &Storage, backup: &Manifest) -> Result<(Index, u
 /// The latest time of a command in verified entries; zero if they have none.
 fn last_time_ms(encoded: &[u8]) -> u64 {
     let entries = decode_entries(encoded).unwrap_or_default();
-    entries.iter().filter_map(time_of).max().unwrap_or(0)
+    entries.iter().map(time_of).max().unwrap_or(0)
 }
 
 /// The field of `state::command::Command` that backups read.
@@ -164,11 +162,12 @@ struct Command {
     time_ms: u64,
 }
 
-/// When a leader proposed the command of an entry; none for all other entries.
-fn time_of(entry: &Entry) -> Option<u64> {
-    let is_command = entry.get_entry_type() == EntryType::EntryNormal;
-    let command = is_command.then(|| Command::decode(entry.data.clone()))?;
-    Some(command.ok()?.time_ms)
+/// When a leader proposed the command of an entry; zero for all other entries.
+pub fn time_of(entry: &Entry) -> u64 {
+    if entry.get_entry_type() != EntryType::EntryNormal {
+        return 0;
+    }
+    Command::decode(entry.data.clone()).map_or(0, |command| command.time_ms)
 }
 
 /// The parts of all logs in the storage, by cluster and first entry.

@@ -63,16 +63,13 @@ fn open_with(
     access: Access,
     retry: RetryConfig,
 ) -> Result<Opened, String> {
-    let opened = match location.strip_prefix(S3) {
-        Some(place) => open_s3(place, variables, retry)?,
-        None if location.contains("://") => {
-            return Err(format!(
-                "unknown kind of storage {location}: use a directory or {S3}BUCKET/PREFIX"
-            ));
-        }
-        None => open_dir(PathBuf::from(location), access)?,
-    };
-    Ok(opened)
+    match location.strip_prefix(S3) {
+        Some(place) => open_s3(place, variables, retry),
+        None if location.contains("://") => Err(format!(
+            "unknown kind of storage {location}: use a directory or {S3}BUCKET/PREFIX"
+        )),
+        None => open_dir(PathBuf::from(location), access),
+    }
 }
 
 fn open_dir(dir: PathBuf, access: Access) -> Result<Opened, String> {

@@ -7,6 +7,7 @@
 
 use crate::{Access, Opened};
 use bytes::Bytes;
+use object_store::path::Path;
 use object_store::{ObjectStoreExt, RetryConfig};
 use rt::objects::{Error, ObjectStore, Objects, Pending};
 use std::collections::BTreeMap;
@@ -31,13 +32,16 @@ enum Location {
 }
 
 impl Location {
-    async fn open(self) -> Result<Opened, Error> {
-        match self {
-            Location::Bucket(opened) => Ok(opened),
+    /// The store, and the path of `name` in it.
+    async fn open(self, name: String) -> Result<(Arc<dyn object_store::ObjectStore>, Path), Error> {
+        let opened = match self {
+            Location::Bucket(opened) => opened,
             Location::Dir(dir) => {
-                blocking(|| crate::open_dir(dir, Access::Write).map_err(io::Error::other)).await
+                blocking(|| crate::open_dir(dir, Access::Write).map_err(io::Error::other)).await?
             }
-        }
+        };
+        let path = opened.path(&name).map_err(failed)?;
+        Ok((opened.store, path))
     }
 }
 
@@ -108,21 +112,19 @@ impl Drop for Remote {
 impl ObjectStore for Remote {
     /// One request, so that S3 keeps no parts of an interrupted upload.
     fn put(&self, name: &str, content: Bytes) -> Pending<()> {
-        let (location, name) = (self.location.clone(), name.to_owned());
+        let opening = self.location.clone().open(name.to_owned());
         self.run(&self.uploads, async move {
-            let opened = location.open().await?;
-            let (store, path) = (&opened.store, opened.path(&name));
-            let put = store.put(&path.map_err(failed)?, content.into()).await;
+            let (store, path) = opening.await?;
+            let put = store.put(&path, content.into()).await;
             put.map(drop).map_err(failed)
         })
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> Pending<Bytes> {
-        let (location, name) = (self.location.clone(), name.to_owned());
+        let opening = self.location.clone().open(name.to_owned());
         self.run(&self.calls, async move {
-            let opened = location.open().await?;
-            let (store, path) = (&opened.store, opened.path(&name));
-            match store.get_range(&path.map_err(failed)?, range).await {
+            let (store, path) = opening.await?;
+            match store.get_range(&path, range).await {
                 Err(object_store::Error::NotFound { .. }) => Err(Error::NotFound),
                 read => read.map_err(failed),
             }
@@ -135,11 +137,9 @@ impl ObjectStore for Remote {
             let dir = root.join(dir);
             return self.run(&self.calls, blocking(move || list_files(dir)));
         }
-        let (location, dir) = (self.location.clone(), dir.to_owned());
+        let opening = self.location.clone().open(dir.to_owned());
         self.run(&self.calls, async move {
-            let opened = location.open().await?;
-            let (store, path) = (&opened.store, opened.path(&dir));
-            let path = path.map_err(failed)?;
+            let (store, path) = opening.await?;
             let found = store.list_with_delimiter(Some(&path)).await;
             let found = found.map_err(failed)?;
             let objects = found.objects.into_iter().map(|object| object.location);
@@ -154,11 +154,10 @@ impl ObjectStore for Remote {
             let file = root.join(name);
             return self.run(&self.calls, blocking(move || delete_file(file)));
         }
-        let (location, name) = (self.location.clone(), name.to_owned());
+        let opening = self.location.clone().open(name.to_owned());
         self.run(&self.calls, async move {
-            let opened = location.open().await?;
-            let (store, path) = (&opened.store, opened.path(&name));
-            match store.delete(&path.map_err(failed)?).await {
+            let (store, path) = opening.await?;
+            match store.delete(&path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),
                 deleted => deleted.map_err(failed),
             }

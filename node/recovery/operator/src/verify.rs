@@ -14,8 +14,8 @@ use api_types::repair::{
 use base::error::Code;
 use base::types::{Index, Role};
 use client::remote::{Error, Remote, decode};
-use futures::StreamExt;
 use futures::future::join_all;
+use futures::{StreamExt, TryFutureExt};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -147,17 +147,11 @@ impl Verifier<'_> {
             scan: false,
             partitions: false,
         };
-        let mut pending = Vec::new();
-        for (member, failure) in members {
-            pending.push(async move {
-                let answer = match failure {
-                    Some(why) => Err(why.clone()),
-                    None => (self.ask_state(member, request).await).map_err(|e| e.message),
-                };
-                (member.name.clone(), answer)
-            });
-        }
-        join_all(pending).await.into_iter().collect()
+        let ask = |member| {
+            self.ask_state(member, request)
+                .map_err(|error| error.message)
+        };
+        ask_each(members, ask).await
     }
 
     async fn compare_state(&self, members: &Members<'_>) -> Comparison {
@@ -222,20 +216,6 @@ impl Verifier<'_> {
         answer.replica.ok_or_else(missing)
     }
 
-    async fn ask_replicas(&self, members: &Members<'_>, group: u64) -> Answers<ReplicaState> {
-        let mut pending = Vec::new();
-        for (member, failure) in members {
-            pending.push(async move {
-                let answer = match failure {
-                    Some(why) => Err(why.clone()),
-                    None => self.ask_replica(member, group, 0..0).await,
-                };
-                (member.name.clone(), answer)
-            });
-        }
-        join_all(pending).await.into_iter().collect()
-    }
-
     async fn compare_partition(
         &self,
         partition: &VerifyPartition,
@@ -259,7 +239,7 @@ impl Verifier<'_> {
     }
 
     async fn compare_replicas(&self, members: &Members<'_>, group: u64) -> Comparison {
-        let ask = || self.ask_replicas(members, group);
+        let ask = || ask_each(members, move |member| self.ask_replica(member, group, 0..0));
         let (mut found, mut answers) = self.compare_hashes(ask, |answer| &answer.hashes).await;
         answers.retain(|name, _| found.hashes.contains_key(name));
         let replicas = || answers.values().flatten();
@@ -321,6 +301,25 @@ impl Verifier<'_> {
         }
         Ok(Ok(sum))
     }
+}
+
+/// Asks all members at the same time, except those that cannot be asked.
+async fn ask_each<'a, T, F: Future<Output = Result<T, String>>>(
+    members: &Members<'a>,
+    ask: impl Fn(&'a MemberInfo) -> F,
+) -> Answers<T> {
+    let mut pending = Vec::new();
+    for (member, failure) in members {
+        let asking = ask(member);
+        pending.push(async move {
+            let answer = match failure {
+                Some(why) => Err(why.clone()),
+                None => asking.await,
+            };
+            (member.name.clone(), answer)
+        });
+    }
+    join_all(pending).await.into_iter().collect()
 }
 
 /// The hashes at the entry, from `first` on, that most copies have.

@@ -1,49 +1,31 @@
 //! Applies entries of another cluster's log to a restored state: of a data directory, or of an
 //! archive after a backup.
 
+use backup::fetched::Until;
+use backup::log::time_of;
+use backup::restored::Replayed;
 use base::types::{Index, Term};
 use control::control_state::{BATCH_BYTES_MAX, conf_entry};
 use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType};
 use state::Batch;
-use state::command::Command;
 use store::Store;
 
 /// Most entries of one write to the store.
 const BATCH_ENTRIES: usize = 100;
 
-/// Where a restore ends. By default after the last entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RestoreEnd {
-    /// The last entry to apply.
-    pub entry: Option<Index>,
-    /// No command after this time is applied, by the clocks of the leaders, milliseconds since the
-    /// Unix epoch.
-    pub time_ms: Option<u64>,
-}
-
-/// Applied entries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Replayed {
-    pub entries: u64,
-    /// Time of the last command, milliseconds since the Unix epoch; zero if unknown.
-    pub last_ms: u64,
-    /// Whether the end that was asked for was reached.
-    pub is_at_end: bool,
-}
-
 /// Applies entries to a state, in order.
 pub(super) struct Replay<'a> {
     store: &'a Store,
     level_max: u32,
-    end: RestoreEnd,
+    end: Until,
     conf: ConfState,
     applied: Index,
     pub(super) done: Replayed,
 }
 
 impl<'a> Replay<'a> {
-    pub(super) fn new(store: &'a Store, level_max: u32, end: RestoreEnd) -> Result<Self, String> {
+    pub(super) fn new(store: &'a Store, level_max: u32, end: Until) -> Result<Self, String> {
         let describe_error = |error: base::view::Error| error.to_string();
         let meta = state::meta(store).map_err(describe_error)?;
         let applied = base::view::applied(store).map_err(describe_error)?;
@@ -100,14 +82,6 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// When a leader proposed the command of an entry; zero for all other entries.
-pub(super) fn time_of(entry: &Entry) -> u64 {
-    if entry.get_entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
-        return 0;
-    }
-    Command::decode(entry.data.clone()).map_or(0, |command| command.time_ms)
-}
-
 /// Applies a membership change to the configuration. Ignores all other entries.
 pub(super) fn change_conf(conf: &mut ConfState, entry: &Entry) -> Result<(), String> {
     if entry.get_entry_type() == EntryType::EntryNormal {
@@ -150,7 +124,7 @@ mod tests {
     use base::member::Member;
     use base::types::ClusterId;
     use kv::command::{Compare, Put, Relation, Target, Txn};
-    use state::command::{Limits, Op};
+    use state::command::{Command, Limits, Op};
 
     fn member(id: u64) -> Member {
         Member {
@@ -198,7 +172,7 @@ mod tests {
         let written = || base::view::applied(&store).unwrap().unwrap().index;
         let entries = entries.iter();
         let entries = entries.inspect(|entry| assert!(entry.index < written() + 20));
-        let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();
+        let mut replay = Replay::new(&store, 1, Until::default()).unwrap();
         replay.apply(entries).unwrap();
         assert_eq!(written(), 39);
     }
@@ -219,7 +193,7 @@ mod tests {
             compare: vec![range(b"a".to_vec(), "z"), range(vec![b'b'; 65_536], "c")],
             ..Txn::default()
         };
-        let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();
+        let mut replay = Replay::new(&store, 1, Until::default()).unwrap();
         replay.apply([entry(2, Op::Txn(txn))].iter()).unwrap();
     }
 
@@ -239,7 +213,7 @@ mod tests {
             data: removal.encode_to_vec().into(),
             ..Entry::default()
         };
-        let mut replay = Replay::new(&store, 1, RestoreEnd::default()).unwrap();
+        let mut replay = Replay::new(&store, 1, Until::default()).unwrap();
         replay.apply([entry].iter()).unwrap();
         assert_eq!(state::members(&store).unwrap(), [member(1)]);
     }

@@ -4,7 +4,9 @@
 //! Those hold only committed entries. It adds the log up to its first damage, which is the log
 //! that this member had at an earlier time.
 
-use super::replay::{Replay, RestoreEnd, change_conf, time_of};
+use super::replay::{Replay, change_conf};
+use backup::fetched::Until;
+use backup::log::time_of;
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, ClusterId, Index, NodeId, Term};
 use control::startup::RecoveredData;
@@ -119,7 +121,7 @@ impl Source {
 
     /// Applies all entries to `store`, which is a copy of the state.
     pub(super) fn apply_entries(&self, store: &Store, level_max: u32) -> Result<(), String> {
-        Replay::new(store, level_max, RestoreEnd::default())?.apply(self.entries.iter())
+        Replay::new(store, level_max, Until::default())?.apply(self.entries.iter())
     }
 }
 

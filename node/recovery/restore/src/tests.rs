@@ -1,10 +1,8 @@
 //! Clusters of one manager that are created from the state of another one, on real files.
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
-use super::{
-    ArchivedLog, Created, NewCluster, Replayed, RestoreEnd, Unfinished, begin_from_snapshot,
-    compare,
-};
+use super::{ArchivedLog, Created, NewCluster, Replayed, Unfinished, begin_from_snapshot, compare};
+use backup::fetched::Until;
 use base::config::Config;
 use base::feature_level::MAX;
 use base::knobs::Knobs;
@@ -144,7 +142,7 @@ async fn archived_log_continues_a_snapshot_up_to_any_entry_or_time() {
     });
     let times: Vec<u64> = times.collect();
     let file = old_home.path().join("n1").join(taken.file);
-    let restored = |end: RestoreEnd, mut parts: Vec<Result<Vec<Entry>, String>>| {
+    let restored = |end: Until, mut parts: Vec<Result<Vec<Entry>, String>>| {
         let home = tempfile::tempdir().unwrap();
         let (config, knobs) = (Config::single_node(home.path()), Knobs::default());
         let log = ArchivedLog {
@@ -159,8 +157,8 @@ async fn archived_log_continues_a_snapshot_up_to_any_entry_or_time() {
         // Parts of two archivers may overlap.
         vec![Ok(first.to_vec()), Ok(entries.clone()), Ok(second.to_vec())]
     };
-    assert_eq!(restored(RestoreEnd::default(), all()), Ok((4, 3)));
-    let until = |index: u64| RestoreEnd {
+    assert_eq!(restored(Until::default(), all()), Ok((4, 3)));
+    let until = |index: u64| Until {
         entry: Some(Index(index)),
         time_ms: None,
     };
@@ -168,13 +166,13 @@ async fn archived_log_continues_a_snapshot_up_to_any_entry_or_time() {
     assert_eq!(restored(until(taken.index.0), all()), Ok((1, 0)));
     let refused = restored(until(taken.index.0 + 9), all()).unwrap_err();
     assert!(refused.contains("before entry"), "{refused}");
-    let until_first = RestoreEnd {
+    let until_first = Until {
         entry: None,
         time_ms: Some(times[0]),
     };
     assert_eq!(restored(until_first, all()), Ok((2, 1)));
     let gap = vec![Ok(entries[1..].to_vec())];
-    let refused = restored(RestoreEnd::default(), gap).unwrap_err();
+    let refused = restored(Until::default(), gap).unwrap_err();
     assert!(refused.contains("is missing"), "{refused}");
     stop(old).await;
 }
@@ -644,6 +642,6 @@ fn from_snapshot<R: RngCore>(
 fn no_log(parts: &mut dyn Iterator<Item = Result<Vec<Entry>, String>>) -> ArchivedLog<'_> {
     ArchivedLog {
         parts,
-        end: RestoreEnd::default(),
+        end: Until::default(),
     }
 }

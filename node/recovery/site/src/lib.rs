@@ -2,13 +2,14 @@
 //! and keeps the primary's lease.
 //!
 //! Reading order: [`cluster_types::site`], the roles; [`run`], here; `peer`, requests to the other
-//! site; `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`;
+//! site; `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`; `age`;
 //! `chain`, a third site; [`witness`]; [`hook`]. [`state::site`] applies what arrives.
 //! `docs/operate/sites.md` is the contract.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
 //! or the leader changes. In a cluster that is not paired, it only waits for changes of the fleet.
 
+mod age;
 mod catalog;
 mod chain;
 mod failover;
@@ -241,13 +242,7 @@ impl Problems {
             return;
         }
         self.since = None;
-        let problem = error.map(|error| {
-            let text = error
-                .message
-                .chars()
-                .filter(|character| !character.is_control());
-            text.take(PROBLEM_LEN_MAX).collect::<String>()
-        });
+        let problem = error.map(describe);
         let known = context.handle.site().and_then(|site| {
             if self.is_witness {
                 site.witness_problem.clone()
@@ -269,6 +264,13 @@ impl Problems {
         // After a failure, a later call reports it.
         context.commit(change).await.ok();
     }
+}
+
+/// The report of a failure.
+fn describe(error: &Error) -> String {
+    let text = error.message.chars();
+    let text = text.filter(|character| !character.is_control());
+    text.take(PROBLEM_LEN_MAX).collect()
 }
 
 fn report(handle: &Handle, metrics: &Metrics) {

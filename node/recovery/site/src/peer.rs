@@ -96,14 +96,8 @@ impl<'a> Peer<'a> {
             return Err(conflict(format!("site {name} is {role} in epoch {epoch}")));
         }
         let level = source.feature_level;
-        if level
-            > self
-                .context
-                .handle
-                .subscribe_status()
-                .borrow()
-                .feature_level
-        {
+        let status = self.context.handle.subscribe_status();
+        if level > status.borrow().feature_level {
             return Err(conflict(format!(
                 "site {name} has feature level {level}: upgrade this site"
             )));

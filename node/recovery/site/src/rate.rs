@@ -25,7 +25,7 @@ impl Context {
         bytes.min(self.rate().unwrap_or(u64::MAX) / 2)
     }
 
-    fn rate(&self) -> Option<u64> {
+    pub(crate) fn rate(&self) -> Option<u64> {
         self.copy_bytes_per_s
             .filter(|_| self.site.promotion.is_none())
     }

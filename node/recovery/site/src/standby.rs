@@ -1,5 +1,6 @@
 //! The leader of a standby follows the primary, and carries out a failover.
 
+use crate::age::Age;
 use crate::catalog::Catalog;
 use crate::peer::Peer;
 use crate::{Context, Problems, RETRY_PAUSE, chain, failover, leases, topics};
@@ -61,29 +62,8 @@ struct Follower<'a> {
     is_uncertain: bool,
     /// What the last response with keys says of their age. Only the source of a follower lags.
     source_synced_ms: u64,
-    age: Age,
-}
-
-/// How old the keys of a standby are. Under load it may never have the primary's newest revision.
-#[derive(Default)]
-struct Age {
-    /// A revision of the primary that it lacks, and when that was the newest one.
-    target: Option<(u64, u64)>,
-    /// It has the writes before this time, and no checkpoint says so yet.
-    synced_ms: Option<u64>,
-}
-
-impl Age {
-    /// The standby has the revision `own`, after a read at `sent_ms` that has found `newest`.
-    fn advance(&mut self, own: u64, newest: u64, sent_ms: u64) {
-        for (revision, time_ms) in self.target.take().into_iter().chain([(newest, sent_ms)]) {
-            if revision <= own {
-                self.synced_ms = Some(time_ms);
-            } else {
-                self.target.get_or_insert((revision, time_ms));
-            }
-        }
-    }
+    /// Of the keys, by revision. A checkpoint takes its time.
+    age: Age<u64>,
 }
 
 impl<'a> Follower<'a> {
@@ -150,19 +130,11 @@ impl<'a> Follower<'a> {
             clock.sleep_until(self.next_read).await;
         }
         let sent_ms = clock.wall_ms();
-        let Some((
-            primary,
-            Feed {
-                revision,
-                batch,
-                backlog_bytes,
-                ..
-            },
-        )) = self.read_keys(&own.cursor, phase).await?
-        else {
+        let Some((primary, feed)) = self.read_keys(&own.cursor, phase).await? else {
             self.is_behind = false;
             return Ok(false);
         };
+        let (revision, batch) = (feed.revision, feed.batch);
         let applied = batch.revision;
         self.is_behind = applied < revision || phase == Phase::Copying;
         if phase == Phase::Copying
@@ -184,7 +156,7 @@ impl<'a> Follower<'a> {
             return Ok(false);
         }
         // The checkpoint became due during the read. The next one counts the backlog.
-        let Some(lag_bytes) = backlog_bytes.or((!self.is_behind).then_some(0)) else {
+        let Some(lag_bytes) = feed.backlog_bytes.or((!self.is_behind).then_some(0)) else {
             return Ok(false);
         };
         // Services and leases are read after the keys, so they are at least as new.
@@ -215,8 +187,7 @@ impl<'a> Follower<'a> {
         let until_checkpoint = self.next_checkpoint.since(context.env.clock.now());
         let may_wait = phase == Phase::Idle && context.site.promotion.is_none();
         // A failover reads the rest as fast as it can.
-        let rate = context.copy_bytes_per_s;
-        let rate = rate.filter(|_| context.site.promotion.is_none());
+        let rate = context.rate();
         let request = SiteKeysRequest {
             revision: cursor.revision,
             held_events: cursor.held_events,

@@ -8,7 +8,7 @@ use api_types::Call;
 use api_types::backup::BackupLogPart;
 use api_types::operations::ReadBackupLog;
 use api_types::params::FIRST_ENTRY;
-use backup::archive::list;
+use backup::archive::manifests_of;
 use backup::log::{list_log, store_part};
 use base::error::Code;
 use base::types::{ClusterId, Index};
@@ -212,12 +212,8 @@ impl<'a> Archiver<'a> {
         let cluster = cluster["cluster_id"].as_str().unwrap_or_default();
         let cluster = u64::from_str_radix(cluster, 16).map(ClusterId);
         let cluster = cluster.map_err(|_| local("the cluster has no id yet"))?;
-        let backups = list(storage).await.map_err(local)?;
-        let own = backups
-            .iter()
-            .filter_map(|backup| backup.manifest.as_ref().ok());
-        let own = own.filter(|manifest| manifest.cluster == cluster);
-        let Some(newest) = own.max_by_key(|manifest| manifest.position()) else {
+        let backups = manifests_of(storage, cluster).await.map_err(local)?;
+        let Some(newest) = backups.iter().max_by_key(|manifest| manifest.position()) else {
             return Ok(None);
         };
         let parts = list_log(storage).await.map_err(local)?;

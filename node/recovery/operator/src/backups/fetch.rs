@@ -1,10 +1,10 @@
 //! Finds a backup in its storage, downloads it, and verifies it.
 
-use super::Repository;
 use super::topics::{self, TopicChoice};
+use super::{Repository, append};
 use crate::local;
 use backup::Manifest;
-use backup::archive::{ListedBackup, fetch_snapshot, list, newest_of_each_cluster};
+use backup::archive::{ListedBackup, fetch_snapshot, list, manifests_of, newest_of_each_cluster};
 use backup::fetched::{FetchedBackup, Until};
 use backup::log::{LogPart, VerifiedLog, after, fetch_parts, list_log, verify_log};
 use client::remote::Error;
@@ -156,9 +156,8 @@ async fn find_gap(
         return Ok(None);
     };
     // After an interruption, the archive continues with a new backup. The operator chose this one.
-    let listed = list(storage).await?.into_iter();
-    let mut all = listed.filter_map(|backup| backup.manifest.ok());
-    let has_newer = all.any(|other| other.cluster == manifest.cluster && other.index > end);
+    let backups = manifests_of(storage, manifest.cluster).await?;
+    let has_newer = backups.iter().any(|other| other.index > end);
     if until.entry.is_some_and(|last| last <= end) || has_newer && until == Until::default() {
         return Ok(None);
     }
@@ -189,10 +188,7 @@ async fn fetch_log(
         })?;
         let to = dir.join(format!("log-{}", files.len()));
         files.push(to.clone());
-        let written = io_thread
-            .run(move || backup::file::append(&to, &entries))
-            .await;
-        written.map_err(local)?.map_err(local)?;
+        append(io_thread, to, entries).await?;
     }
     Ok(files)
 }
@@ -211,17 +207,11 @@ fn data_key(
     let Some(key) = recovery_key()? else {
         return Ok(None);
     };
-    match manifest.data_key(&key.pair()) {
-        Some(key) => Ok(Some(key)),
-        None => {
-            let message = format!(
-                "this recovery key does not open the backup: it needs the key with the public part {public}, this one has {}",
-                key.pair().public()
-            );
-            Err(Error::usage(
-                message,
-                "use the key that was valid when the backup was made",
-            ))
-        }
-    }
+    manifest.data_key(&key.pair()).map(Some).ok_or_else(|| {
+        let message = format!(
+            "this recovery key does not open the backup: it needs the key with the public part {public}, this one has {}",
+            key.pair().public()
+        );
+        Error::usage(message, "use the key that was valid when the backup was made")
+    })
 }

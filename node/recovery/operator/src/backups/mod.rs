@@ -20,12 +20,13 @@ use backup::archive::{remove_old, store};
 use backup::private_dir::PrivateDir;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use client::remote::{Error, Remote, decode, is_of_leader};
 use rt::storage::{Object, Storage};
 use rt::{Env, IoThread};
 use secrets::recovery::RecoveryKey;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use topics::TopicChoice;
 
@@ -181,13 +182,14 @@ async fn download(
             return Err(Error::local(message, "start the backup again"));
         }
         offset += part.len() as u64;
-        let to = path.to_owned();
-        let written = io_thread
-            .run(move || backup::file::append(&to, &part))
-            .await;
-        written.map_err(local)?.map_err(local)?;
+        append(io_thread, path.to_owned(), part.into()).await?;
     }
     Ok(())
+}
+
+async fn append(io_thread: &IoThread, path: PathBuf, part: Bytes) -> Result<(), Error> {
+    let written = io_thread.run(move || backup::file::append(&path, &part));
+    written.await.map_err(local)?.map_err(local)
 }
 
 fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Error> {
@@ -205,7 +207,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
         term: taken.term,
         revision: taken.revision,
         time_ms: taken.time_ms,
-        started_ms: Some(taken.started_ms),
+        started_ms: taken.started_ms,
         node: taken.node.clone(),
         members: taken.members.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -1,13 +1,12 @@
 //! Exports what a fenced site has and the new primary may lack. `docs/operate/sites.md` has the
 //! format.
 
-use super::export_topics;
+use super::export_topics::{self, put_bytes};
 use api_types::Call;
 use api_types::operations::{ReadSiteCatalog, ReadSiteKeys, ReadSiteObjects};
 use api_types::site::{
     Failover, OBJECTS_MAX, SiteCatalogRequest, SiteInfo, SiteKeysRequest, SiteObjectsRequest,
 };
-use api_types::text::to_text;
 use client::remote::{Error, Remote};
 use kv::command::KeyValue;
 use kv::site::Feed;
@@ -186,13 +185,8 @@ impl Export<'_> {
     ) -> Result<(), Error> {
         let kind = if is_deleted { "delete" } else { "put" };
         let mut line = json!({ "type": kind, "revision": kv.mod_revision, "time_ms": time_ms });
-        let value = (!is_deleted).then_some(("value", &kv.value));
-        for (name, bytes) in [("key", &kv.key)].into_iter().chain(value) {
-            match to_text(bytes) {
-                (Some(text), _) => line[name] = json!(text),
-                (_, base64) => line[format!("{name}_base64")] = json!(base64),
-            }
-        }
+        put_bytes(&mut line, "key", Some(&kv.key));
+        put_bytes(&mut line, "value", (!is_deleted).then_some(&kv.value));
         if kv.lease != 0 {
             line["lease"] = json!(kv.lease);
         }

@@ -144,7 +144,7 @@ fn record_line(offset: i64, record: &Record) -> Value {
     line
 }
 
-fn put_bytes(line: &mut Value, name: &str, bytes: Option<&Bytes>) {
+pub(super) fn put_bytes(line: &mut Value, name: &str, bytes: Option<&Bytes>) {
     match bytes.map(|bytes| to_text(bytes)) {
         None => {}
         Some((Some(text), _)) => line[name] = json!(text),

@@ -9,7 +9,7 @@ mod offsets;
 mod records;
 
 use crate::peer::{Peer, conflict};
-use crate::{Context, PROBLEM_DELAY, PROBLEM_LEN_MAX, RETRY_PAUSE};
+use crate::{Context, PROBLEM_DELAY, RETRY_PAUSE, describe};
 use api_types::Call;
 use api_types::operations::ReadSiteTopics;
 use api_types::site_topics::{SiteTopic, SiteTopicsAnswer};
@@ -73,13 +73,7 @@ pub(crate) async fn follow(context: &Context) {
 
 /// Writes a lasting failure, or its end, to the state.
 async fn report(context: &Context, error: Option<&Error>) {
-    let problem = error.map(|error| {
-        let text = error
-            .message
-            .chars()
-            .filter(|character| !character.is_control());
-        text.take(PROBLEM_LEN_MAX).collect::<String>()
-    });
+    let problem = error.map(describe);
     let known = context.handle.site();
     if known.is_some_and(|site| site.topics.problem != problem) {
         if problem.is_some() {

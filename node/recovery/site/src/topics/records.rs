@@ -3,6 +3,7 @@
 
 use super::{Followed, TIMEOUT_MAX, broker, commit, own_fence};
 use crate::Context;
+use crate::age::Age;
 use crate::peer::{Peer, conflict};
 use api_types::Call;
 use api_types::operations::ReadSiteRecords;
@@ -47,11 +48,7 @@ struct Progress {
     position: Position,
     /// The start and the compaction that it was told last.
     bounds: (i64, Compaction),
-    /// It has the records that were acknowledged before this time.
-    synced_ms: Option<u64>,
-    /// An end of the primary that it has not reached, and its time. Under load it may never reach
-    /// the newest one.
-    target: Option<(i64, u64)>,
+    age: Age<i64>,
     lag_records: u64,
     lag_bytes: u64,
 }
@@ -90,13 +87,7 @@ impl Progress {
     fn advance(&mut self, position: Position, end: i64, sent_ms: u64) {
         self.position = position;
         self.lag_records = u64::try_from(end - position.end).unwrap_or(0);
-        for (end, time_ms) in self.target.take().into_iter().chain([(end, sent_ms)]) {
-            if end <= position.end {
-                self.synced_ms = Some(time_ms);
-            } else {
-                self.target.get_or_insert((end, time_ms));
-            }
-        }
+        self.age.advance(position.end, end, sent_ms);
     }
 }
 
@@ -118,7 +109,7 @@ impl<'a> Partitions<'a> {
         let Some(known) = known.collect::<Option<Vec<_>>>() else {
             return;
         };
-        let times = known.iter().map(|progress| progress.synced_ms);
+        let times = known.iter().map(|progress| progress.age.synced_ms);
         copy.synced_ms = copy.synced_ms.max(times.fold(others_ms, Option::min));
         copy.offsets = known
             .iter()
@@ -304,7 +295,7 @@ fn a_copy_that_is_always_behind_still_gets_younger() {
     ];
     let times = reads.map(|(end, primary_end, sent_ms)| {
         progress.advance(Position { end, stable: end }, primary_end, sent_ms);
-        (progress.synced_ms, progress.lag_records)
+        (progress.age.synced_ms, progress.lag_records)
     });
     let expected = [
         (None, 15),
