@@ -51,17 +51,9 @@ fn format_of(name: &str) -> Option<Format> {
     }
 }
 
-/// Parses the file `name` with the contents `text`, or returns all errors. Compose settings that
-/// are not supported here are errors too, unless `ignore_unsupported` is set: then they are notes.
-pub fn read(name: &str, text: &str, ignore_unsupported: bool) -> Result<ParsedFile, Vec<String>> {
-    let project = Project {
-        ignore_unsupported,
-        ..Project::default()
-    };
-    read_in(name, text, &project)
-}
-
-/// As [`read`], with the variables and files that a Compose file may refer to.
+/// Parses the file `name` with the contents `text`, or returns all errors. `project` has the
+/// variables and files that a Compose file may refer to. Settings that are not supported here are
+/// errors too, unless [`Project::ignore_unsupported`] is set: then they are notes.
 pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFile, Vec<String>> {
     let single = |spec: Spec| ParsedFile {
         specs: vec![spec],
@@ -108,6 +100,18 @@ struct SpecInFile(#[serde(deserialize_with = "Spec::deserialize")] Spec);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    pub(crate) fn read(
+        name: &str,
+        text: &str,
+        ignore_unsupported: bool,
+    ) -> Result<ParsedFile, Vec<String>> {
+        let project = Project {
+            ignore_unsupported,
+            ..Project::default()
+        };
+        read_in(name, text, &project)
+    }
 
     #[test]
     fn toml_json_and_yaml_give_the_same_specification() {

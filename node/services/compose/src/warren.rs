@@ -130,7 +130,7 @@ fn local_port(address: &str) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use crate::read;
+    use crate::tests::read;
 
     const WARREN: &str = "\
 name: shop

@@ -44,7 +44,8 @@ pub(crate) struct Key {
 }
 
 /// A parse error with its position.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {message}")]
 pub(crate) struct ParseError {
     /// Counted from 1. Zero: not known yet.
     pub(crate) line: usize,
@@ -88,22 +89,19 @@ impl Node {
     }
 }
 
-/// A collection that is being parsed.
-enum Open {
-    /// A list and its anchor.
-    List(Node, usize),
-    /// A map, its anchor, and the key that waits for its value.
-    Map(Node, usize, Option<Key>),
+/// A list or a map that is being parsed.
+struct Open {
+    node: Node,
+    anchor: usize,
+    /// In a map: the key that waits for its value.
+    key: Option<Key>,
 }
 
 /// Parses `text`, which must be a single document.
 pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     let mut reader = Reader::default();
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| ParseError {
-            line: error.marker().line(),
-            message: error.info().to_owned(),
-        })?;
+        let (event, span) = event.map_err(|fault| error(fault.marker().line(), fault.info()))?;
         reader.take(event, span.start.line())?;
     }
     let nothing = error(1, "the file is empty");
@@ -153,29 +151,26 @@ impl Reader {
             }
             Event::SequenceStart(anchor, tag) => {
                 check_tag(tag.as_deref(), line)?;
-                let value = Value::List(Vec::new());
-                self.enter(Open::List(Node { line, value }, anchor), line)
+                self.enter(Value::List(Vec::new()), anchor, line)
             }
             Event::MappingStart(anchor, tag) => {
                 check_tag(tag.as_deref(), line)?;
-                let value = Value::Map(Vec::new());
-                self.enter(Open::Map(Node { line, value }, anchor, None), line)
+                self.enter(Value::Map(Vec::new()), anchor, line)
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(Open::List(node, anchor)) | Some(Open::Map(node, anchor, _)) => {
-                    self.put(node, anchor)
-                }
+                Some(open) => self.put(open.node, open.anchor),
                 None => Ok(()),
             },
             _ => Ok(()),
         }
     }
 
-    fn enter(&mut self, open: Open, line: usize) -> Result<(), ParseError> {
+    fn enter(&mut self, value: Value, anchor: usize, line: usize) -> Result<(), ParseError> {
         if self.open.len() >= DEPTH_MAX {
             return Err(error(line, format!("nested deeper than {DEPTH_MAX}")));
         }
-        self.open.push(open);
+        let (node, key) = (Node { line, value }, None);
+        self.open.push(Open { node, anchor, key });
         Ok(())
     }
 
@@ -193,18 +188,10 @@ impl Reader {
         }
         match self.open.last_mut() {
             None => self.root = Some(node),
-            Some(Open::List(list, _)) => {
-                if let Value::List(items) = &mut list.value {
-                    items.push(node);
-                }
-            }
-            Some(Open::Map(map, _, waiting)) => match waiting.take() {
-                None => *waiting = Some(key(node)?),
-                Some(key) => {
-                    if let Value::Map(fields) = &mut map.value {
-                        insert(fields, key, node)?;
-                    }
-                }
+            Some(open) => match (&mut open.node.value, open.key.take()) {
+                (Value::List(items), _) => items.push(node),
+                (Value::Map(fields), Some(key)) => insert(fields, key, node)?,
+                _ => open.key = Some(key(node)?),
             },
         }
         Ok(())
@@ -272,14 +259,6 @@ fn insert(fields: &mut Vec<(Key, Node)>, key: Key, node: Node) -> Result<(), Par
     Ok(())
 }
 
-impl fmt::Display for ParseError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "line {}: {}", self.line, self.message)
-    }
-}
-
-impl std::error::Error for ParseError {}
-
 impl de::Error for ParseError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         error(0, message.to_string())
@@ -327,7 +306,7 @@ impl<'de> de::Deserializer<'de> for &Node {
         match self.text() {
             Some(text) => visitor
                 .visit_str(text)
-                .map_err(|fault| error_at(fault, self)),
+                .map_err(|fault: ParseError| fault.at(self.line)),
             None => self.deserialize_any(visitor),
         }
     }
@@ -363,10 +342,6 @@ impl<'de> de::Deserializer<'de> for &Node {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char bytes byte_buf unit unit_struct
         newtype_struct seq tuple tuple_struct map struct ignored_any
     }
-}
-
-fn error_at(fault: ParseError, node: &Node) -> ParseError {
-    fault.at(node.line)
 }
 
 fn scalar<'de, V: Visitor<'de>>(

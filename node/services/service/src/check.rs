@@ -29,9 +29,7 @@ impl Spec {
     /// Returns all errors, one sentence each.
     pub fn check(&self) -> Result<(), Vec<String>> {
         let mut faults = Vec::new();
-        if let Err(fault) = name("the service's name", &self.name) {
-            faults.push(fault);
-        }
+        faults.extend(name("the service's name", &self.name).err());
         self.check_stack(&mut faults);
         self.check_program(&mut faults);
         self.check_container(&mut faults);
@@ -185,9 +183,7 @@ impl Spec {
         not_too_many("constraints", placement.constraints.len(), faults);
         not_too_many("spread", placement.spread.len(), faults);
         for text in &placement.constraints {
-            if let Err(fault) = Constraint::parse(text) {
-                faults.push(fault);
-            }
+            faults.extend(Constraint::parse(text).err());
         }
         let is_bad = |label: &String| label.is_empty() || label.contains(char::is_whitespace);
         if placement.spread.iter().any(is_bad) {
@@ -202,9 +198,7 @@ impl Spec {
         not_too_many("volumes", self.volumes.len(), faults);
         let (mut names, mut targets) = (BTreeSet::new(), BTreeSet::new());
         for mount in &self.volumes {
-            if let Err(fault) = name("the volume's name", &mount.volume) {
-                faults.push(fault);
-            }
+            faults.extend(name("the volume's name", &mount.volume).err());
             if mount.per_replica && mount.volume.len() > PER_REPLICA_NAME_LEN_MAX {
                 faults.push(format!(
                     "volume `{}` is `per_replica`: its name may have at most {PER_REPLICA_NAME_LEN_MAX} characters",
@@ -236,9 +230,7 @@ impl Spec {
         let mut targets = BTreeSet::new();
         for mount in &self.secrets {
             let (name, target) = (mount.secret.escape_debug(), &mount.target);
-            if let Err(fault) = secret_name(&mount.secret) {
-                faults.push(fault);
-            }
+            faults.extend(secret_name(&mount.secret).err());
             let is_path = self.image.is_some() && is_target(target);
             if secret_name(target).is_err() && !is_path {
                 faults.push(format!(

@@ -110,10 +110,6 @@ pub struct Ulimit {
 }
 
 impl Container {
-    pub fn is_default(&self) -> bool {
-        *self == Container::default()
-    }
-
     /// The capabilities of the container's root, without the prefix `CAP_`.
     pub fn capabilities(&self) -> BTreeSet<&str> {
         let is_kept = |name: &&str| !self.cap_drop.contains(*name) && !self.cap_drop.contains(ALL);
@@ -200,7 +196,7 @@ impl Spec {
     pub(crate) fn check_container(&self, faults: &mut Vec<String>) {
         let container = &self.container;
         let has_read_only = self.volumes.iter().any(|mount| mount.read_only);
-        if self.image.is_none() && (!container.is_default() || has_read_only) {
+        if self.image.is_none() && (!crate::is_default(container) || has_read_only) {
             faults.push("the settings of `container` and read-only volumes need an image: set `image`, or remove them".to_owned());
         }
         container.check_process(faults);

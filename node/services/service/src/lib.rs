@@ -43,6 +43,11 @@ pub mod upstreams;
 pub use spec::Spec;
 pub use task::{Desired, State};
 
+/// For `skip_serializing_if`.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Splits `SERVICE.SLOT`. None if `name` has another form. Service names have no dot.
 pub fn name_and_slot(name: &str) -> Option<(&str, u64)> {
     let (service, slot) = name.rsplit_once('.')?;

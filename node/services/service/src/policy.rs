@@ -52,12 +52,6 @@ pub struct CallPolicy {
     pub slo: Option<Slo>,
 }
 
-impl CallPolicy {
-    pub fn is_default(&self) -> bool {
-        *self == CallPolicy::default()
-    }
-}
-
 impl DegradationLevel {
     pub const ALL: [Self; 4] = [Self::Normal, Self::Partial, Self::Severe, Self::Emergency];
 
@@ -73,12 +67,8 @@ impl DegradationLevel {
 
 impl fmt::Display for DegradationLevel {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::Normal => "normal",
-            Self::Partial => "partial",
-            Self::Severe => "severe",
-            Self::Emergency => "emergency",
-        })
+        // The name in JSON.
+        self.serialize(out)
     }
 }
 
@@ -143,10 +133,6 @@ impl Spec {
             }
         }
     }
-}
-
-pub(crate) fn is_normal(class: &Class) -> bool {
-    *class == Class::Normal
 }
 
 #[cfg(test)]

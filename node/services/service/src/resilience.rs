@@ -144,10 +144,6 @@ fn check_ranges(
 }
 
 impl Timeouts {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Timeouts::default()
-    }
-
     pub(crate) fn check(&self, faults: &mut Vec<String>) {
         let keys = [
             ("queue_ms", self.queue_ms),

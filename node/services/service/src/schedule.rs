@@ -4,6 +4,7 @@
 
 use crate::Spec;
 use crate::spec::RestartCondition;
+use std::ops::RangeInclusive;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MINUTES: u64 = 24 * 60;
@@ -40,12 +41,12 @@ impl Schedule {
                 "write minute, hour, day, month and weekday, such as `30 2 * * *`".to_owned(),
             );
         };
-        let weekdays = field("weekday", weekday, (0, 7), WEEKDAYS)?;
+        let weekdays = field("weekday", weekday, 0..=7, WEEKDAYS)?;
         Ok(Schedule {
-            minutes: field("minute", minute, (0, 59), "")?,
-            hours: field("hour", hour, (0, 23), "")?,
-            days: field("day", day, (1, 31), "")?,
-            months: field("month", month, (1, 12), MONTHS)?,
+            minutes: field("minute", minute, 0..=59, "")?,
+            hours: field("hour", hour, 0..=23, "")?,
+            days: field("day", day, 1..=31, "")?,
+            months: field("month", month, 1..=12, MONTHS)?,
             weekdays: weekdays | (weekdays >> 7), // 0 and 7 are Sunday.
             is_either_day: !day.starts_with('*') && !weekday.starts_with('*'),
         })
@@ -97,7 +98,8 @@ fn has(bits: u64, value: u64) -> bool {
 }
 
 /// Parses a list of `*`, `N` or `N-M`, each with an optional `/STEP`.
-fn field(what: &str, text: &str, (min, max): (u64, u64), names: &str) -> Result<u64, String> {
+fn field(what: &str, text: &str, range: RangeInclusive<u64>, names: &str) -> Result<u64, String> {
+    let (min, max) = range.into_inner();
     let value = |word: &str| {
         let named = (min..)
             .zip(names.split_whitespace())

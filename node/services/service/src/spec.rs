@@ -3,6 +3,7 @@
 //! Unknown keys are errors. Omitted keys have the default documented at their field.
 
 use crate::check::{LIST_LEN_MAX, NAME_PATTERN, REPLICAS_MAX, SECRET_NAME_PATTERN, TIME_MS_MAX};
+use crate::is_default;
 use base::tolerant::UnknownField;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error, MapAccess, Visitor};
@@ -53,7 +54,7 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
     /// Settings that need an image.
-    #[serde(default, skip_serializing_if = "Container::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub container: Box<Container>,
     /// Resource limits and reservations of a task.
     #[serde(default)]
@@ -66,7 +67,7 @@ pub struct Spec {
     pub restart: Restart,
     /// Number of restarts that operators have requested. A higher number replaces all tasks. An
     /// update with a lower number keeps the current one.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
     /// Runs the tasks only at these times: the five fields of cron, in UTC, such as `30 2 * * *`.
     /// Needs the restart condition `never` or `on-failure`.
@@ -86,7 +87,7 @@ pub struct Spec {
     #[serde(default)]
     pub placement: Placement,
     /// What a standby site does with the service. Changes start no rollout.
-    #[serde(default, skip_serializing_if = "Standby::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub standby: Standby,
     /// Volumes. Each one is on one worker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -121,10 +122,10 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cluster_dns: bool,
     /// Limits for the connections to the service.
-    #[serde(default, skip_serializing_if = "is_unlimited")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub traffic: Traffic,
     /// Priority of the service. A degradation level refuses the calls to lower classes first.
-    #[serde(default, skip_serializing_if = "crate::policy::is_normal")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub class: crate::class::Class,
     /// While this feature is off, all calls to the service are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -149,26 +150,22 @@ pub enum Mode {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Resources {
     /// Upper limit of the task's usage, enforced by the executor.
-    #[serde(default)]
     pub limits: Amounts,
     /// Reserved for the task on its worker. The sum of reservations never exceeds the worker's
     /// capacity.
-    #[serde(default)]
     pub reservations: Amounts,
 }
 
 /// Amounts of resources. Zero: not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Amounts {
     /// Thousandths of a CPU.
-    #[serde(default)]
     pub cpu_milli: u64,
     /// Bytes.
-    #[serde(default)]
     pub memory_bytes: u64,
 }
 
@@ -221,25 +218,20 @@ pub enum HealthCheck {
 
 /// What to do when a task's process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Restart {
     /// When the worker restarts it.
-    #[serde(default)]
     pub condition: RestartCondition,
     /// Delay before the first restart, milliseconds. Doubles with each restart within the window.
-    #[serde(default = "restart_delay_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub delay_ms: u64,
     /// Maximum delay, milliseconds.
-    #[serde(default = "restart_delay_max_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub delay_max_ms: u64,
     /// Maximum number of restarts within the window. After that the task has failed, and its slot
     /// gets a new one. Zero: no limit.
-    #[serde(default = "restart_attempts_max")]
     pub attempts_max: u32,
     /// After running for this time, delay and number of restarts are reset, milliseconds.
-    #[serde(default = "restart_window_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub window_ms: u64,
 }
@@ -258,49 +250,40 @@ pub enum RestartCondition {
 
 /// How a new version replaces the old one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Update {
     /// Whether the new or the old task goes first. Always stop-first for services with a
     /// single-writer volume or a lease.
-    #[serde(default)]
     pub order: Order,
     /// Maximum number of tasks above the wanted number, for start-first.
-    #[serde(default = "one")]
     pub surge_max: u32,
     /// Maximum number of tasks below the wanted number. This or `surge_max` must be above zero.
-    #[serde(default)]
     pub unavailable_max: u32,
     /// Pause between two steps, milliseconds.
-    #[serde(default)]
     #[schemars(range(max = TIME_MS_MAX))]
     pub delay_ms: u64,
     /// How long a new task must run before it counts as good, milliseconds.
-    #[serde(default = "monitor_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub monitor_ms: u64,
     /// Maximum time from assignment to running, milliseconds. Pulling the image has its own limit,
     /// ten times as long.
-    #[serde(default = "progress_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub progress_ms: u64,
     /// Maximum share of new tasks that may fail, percent.
-    #[serde(default = "failures_max_percent")]
     #[schemars(range(max = 100))]
     pub failures_max_percent: u32,
     /// What to do when more tasks fail.
-    #[serde(default)]
     pub on_failure: OnFailure,
     /// Steps of a canary rollout: shares of the tasks, rising, percent. The rollout waits for
     /// `canary_window_ms` at each. Empty: no canary.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(inner(range(min = 1, max = 100)))]
     pub canary_percent: Vec<u32>,
     /// How long the rollout waits at each canary step, milliseconds.
-    #[serde(default = "canary_window_ms")]
     #[schemars(range(max = TIME_MS_MAX))]
     pub canary_window_ms: u64,
     /// Moves the calls to the new version in checked steps, while all old tasks stay.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub ramp: Option<crate::ramp::Ramp>,
 }
 
@@ -329,22 +312,20 @@ pub enum OnFailure {
 
 /// Which workers may run the tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Placement {
     /// Constraints that must all match: `node.labels.KEY == VALUE`, `node.name != VALUE`,
     /// `node.platform == linux/amd64`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub constraints: Vec<String>,
     /// Labels over whose values the tasks are spread, the most important first: `zone`, `rack`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub spread: Vec<String>,
     /// Maximum number of tasks on one worker. Zero: no limit.
-    #[serde(default)]
     pub replicas_per_node_max: u32,
     /// When running tasks are moved for a better spread.
-    #[serde(default)]
     pub rebalance: Rebalance,
 }
 
@@ -576,10 +557,10 @@ impl Default for Restart {
     fn default() -> Self {
         Restart {
             condition: RestartCondition::default(),
-            delay_ms: restart_delay_ms(),
-            delay_max_ms: restart_delay_max_ms(),
-            attempts_max: restart_attempts_max(),
-            window_ms: restart_window_ms(),
+            delay_ms: 1_000,
+            delay_max_ms: 60_000,
+            attempts_max: 5,
+            window_ms: 120_000,
         }
     }
 }
@@ -588,26 +569,18 @@ impl Default for Update {
     fn default() -> Self {
         Update {
             order: Order::default(),
-            surge_max: one(),
+            surge_max: 1,
             unavailable_max: 0,
             delay_ms: 0,
-            monitor_ms: monitor_ms(),
-            progress_ms: progress_ms(),
-            failures_max_percent: failures_max_percent(),
+            monitor_ms: 5_000,
+            progress_ms: 120_000,
+            failures_max_percent: 10,
             on_failure: OnFailure::default(),
             canary_percent: Vec::new(),
-            canary_window_ms: canary_window_ms(),
+            canary_window_ms: 300_000,
             ramp: None,
         }
     }
-}
-
-fn is_unlimited(traffic: &Traffic) -> bool {
-    *traffic == Traffic::default()
-}
-
-fn is_zero(count: &u32) -> bool {
-    *count == 0
 }
 
 fn one() -> u32 {
@@ -628,38 +601,6 @@ fn health_timeout_ms() -> u64 {
 
 fn health_retries() -> u32 {
     3
-}
-
-fn restart_delay_ms() -> u64 {
-    1_000
-}
-
-fn restart_delay_max_ms() -> u64 {
-    60_000
-}
-
-fn restart_attempts_max() -> u32 {
-    5
-}
-
-fn restart_window_ms() -> u64 {
-    120_000
-}
-
-fn monitor_ms() -> u64 {
-    5_000
-}
-
-fn progress_ms() -> u64 {
-    120_000
-}
-
-fn failures_max_percent() -> u32 {
-    10
-}
-
-fn canary_window_ms() -> u64 {
-    300_000
 }
 
 #[cfg(test)]

@@ -32,10 +32,6 @@ impl Standby {
         let found = Self::ALL.into_iter().find(|mode| mode.name() == text);
         found.ok_or_else(|| "use cold, prepared or warm".to_owned())
     }
-
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Standby::default()
-    }
 }
 
 impl Spec {

@@ -78,35 +78,14 @@ impl State {
 
 impl fmt::Display for State {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.pad(match self {
-            State::Pending => "pending",
-            State::Assigned => "assigned",
-            State::Preparing => "preparing",
-            State::Starting => "starting",
-            State::Running => "running",
-            State::Stopping => "stopping",
-            State::Complete => "complete",
-            State::Failed => "failed",
-            State::Rejected => "rejected",
-            State::Stopped => "stopped",
-        })
+        // The name in JSON.
+        self.serialize(out)
     }
 }
 
 /// What managers want a task to do. Only moves down this list.
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    JsonSchema,
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Desired {

@@ -1,6 +1,7 @@
 //! Limits for the connections to the published ports of a service. Each worker applies them to the
 //! connections that it forwards.
 
+use crate::is_default;
 use crate::resilience::{Outliers, Retry, Shed, Timeouts};
 use crate::routes::Route;
 use schemars::JsonSchema;
@@ -12,27 +13,27 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct Traffic {
     /// Connections at the same time. Zero: no limit.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub connections_max: u32,
     /// Connections of one client's address at the same time, with those that wait. Calls by name
     /// do not count. Zero: no limit.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub per_address_max: u32,
     /// Connections that may wait when a limit is reached. All others are closed.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub waiting_max: u32,
     /// New connections per second. Zero: no limit.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub rate_max: u32,
     /// New connections at once, after a time with fewer than `rate_max`. Zero: as many as in one
     /// second.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub burst_max: u32,
     /// Closes connections immediately while no task can serve them. Without a breaker they wait for
     /// a task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub breaker: Option<Breaker>,
-    #[serde(default, skip_serializing_if = "Timeouts::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: Timeouts,
     /// Without it, an idempotent request is repeated only if its connection fails: twice, at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,11 +78,6 @@ impl Default for Breaker {
             successes: 3,
         }
     }
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 impl Traffic {

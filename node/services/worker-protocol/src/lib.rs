@@ -251,10 +251,7 @@ pub struct ServiceEndpoints {
     pub replicas: u32,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
-    #[serde(
-        default,
-        skip_serializing_if = "service::policy::CallPolicy::is_default"
-    )]
+    #[serde(default, skip_serializing_if = "service::is_default")]
     pub policy: service::policy::CallPolicy,
     /// The newest certificates of the routes, by secret, sealed for this worker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -44,10 +44,10 @@ pub(super) fn read(
             size_bytes: report.parsed(path, node, bytes).unwrap_or(0),
         }),
         "ulimits" => {
-            for (key, node) in report.map(path, node) {
-                let limit = ulimit(&format!("{path}.{}", key.name), node, report);
-                to.ulimits
-                    .extend(limit.map(|limit| (key.name.clone(), limit)));
+            for (key, node, path) in report.fields(path, node) {
+                if let Some(limit) = ulimit(&path, node, report) {
+                    to.ulimits.insert(key.name.clone(), limit);
+                }
             }
         }
         "security_opt" => {
@@ -86,13 +86,9 @@ fn ulimit(path: &str, node: &Node, report: &mut Report) -> Option<Ulimit> {
             return None;
         }
     };
-    let number = |text: &str| {
-        text.parse()
-            .map_err(|_| format!("\"{text}\" is not a whole number"))
-    };
     Some(Ulimit {
-        soft: report.parsed(path, soft, number)?,
-        hard: report.parsed(path, hard, number)?,
+        soft: report.number(path, soft)?,
+        hard: report.number(path, hard)?,
     })
 }
 

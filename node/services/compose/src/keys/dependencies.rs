@@ -15,8 +15,7 @@ pub(super) fn read(path: &str, node: &Node, service: &str, report: &mut Report) 
             found.push((report.text(path, item), Condition::Started, item.line));
         }
     } else {
-        for (key, node) in report.map(path, node) {
-            let path = format!("{path}.{}", key.name);
+        for (key, node, path) in report.fields(path, node) {
             found.push((key.name.clone(), condition(&path, node, report), key.line));
         }
     }
@@ -40,8 +39,7 @@ pub(super) fn read(path: &str, node: &Node, service: &str, report: &mut Report) 
 
 fn condition(path: &str, node: &Node, report: &mut Report) -> Condition {
     let mut condition = Condition::Started;
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match (key.name.as_str(), node.text().unwrap_or_default()) {
             ("condition", "service_healthy") => condition = Condition::Healthy,
             ("condition", "service_completed_successfully") => condition = Condition::Completed,

@@ -1,17 +1,14 @@
 //! The keys of `deploy`.
 
 use super::{Report, value};
-use crate::yaml::{Key, Node};
+use crate::yaml::Node;
 use service::Spec;
 use service::constraint::Constraint;
 use service::spec::{Amounts, Mode, OnFailure, Order, RestartCondition, Update};
 use service::units::{bytes, cpu, time_ms};
 
 pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
-    let fields = report.map(path, node);
-    let is_update = |field: &&(Key, Node)| field.0.name == "update_config";
-    for (key, node) in fields.iter().filter(|field| !is_update(field)) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "mode" => mode(&path, node, spec, report),
             "replicas" => spec.replicas = report.number(&path, node).unwrap_or(spec.replicas),
@@ -19,6 +16,7 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
             "resources" => resources(&path, node, spec, report),
             "restart_policy" => restart(&path, node, spec, report),
             "placement" => placement(&path, node, spec, report),
+            "update_config" => {} // See below.
             "rollback_config" => {
                 let why = "rollbacks use update_config";
                 report.unsupported(key.line, &path, why);
@@ -36,7 +34,7 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
         spec.restart.condition = RestartCondition::OnFailure;
     }
     // Needs the number of replicas, so it comes last.
-    if let Some((_, node)) = fields.iter().find(is_update) {
+    if let Some(node) = super::field(node, "update_config") {
         update(&format!("{path}.update_config"), node, spec, report);
     }
 }
@@ -54,8 +52,7 @@ fn mode(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
 }
 
 fn resources(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "limits" => amounts(&path, node, &mut spec.resources.limits, report),
             "reservations" => amounts(&path, node, &mut spec.resources.reservations, report),
@@ -65,8 +62,7 @@ fn resources(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
 }
 
 fn amounts(path: &str, node: &Node, to: &mut Amounts, report: &mut Report) {
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "cpus" => to.cpu_milli = report.parsed(&path, node, cpu).unwrap_or(0),
             "memory" => to.memory_bytes = report.parsed(&path, node, bytes).unwrap_or(0),
@@ -81,8 +77,7 @@ fn amounts(path: &str, node: &Node, to: &mut Amounts, report: &mut Report) {
 
 fn restart(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let to = &mut spec.restart;
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "condition" => match node.text() {
                 Some("none") => to.condition = RestartCondition::Never,
@@ -109,8 +104,7 @@ fn restart(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
 
 fn placement(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let to = &mut spec.placement;
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "constraints" => {
                 for item in report.list(&path, node) {
@@ -191,8 +185,7 @@ pub(super) fn default_update() -> Update {
 fn update(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let (mut parallelism, mut order) = (1, Order::StopFirst);
     let to = &mut spec.update;
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "parallelism" => parallelism = report.number(&path, node).unwrap_or(1),
             "delay" => to.delay_ms = report.parsed(&path, node, time_ms).unwrap_or(0),

@@ -30,13 +30,11 @@ use crate::ParsedFile;
 use crate::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};
 use crate::yaml::{Key, Node, Value};
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 /// Whether the document is a Compose file: it has the key `services`.
 pub(crate) fn is_compose(root: &Node) -> bool {
-    match &root.value {
-        Value::Map(fields) => fields.iter().any(|(key, _)| key.name == "services"),
-        _ => false,
-    }
+    field(root, "services").is_some()
 }
 
 /// Converts a Compose file, or returns all errors.
@@ -226,8 +224,7 @@ impl Report<'_> {
 
     /// Reports an unknown key.
     fn unknown(&mut self, key: &Key, path: &str) {
-        let why = "unknown key";
-        self.unsupported(key.line, path, why);
+        self.unsupported(key.line, path, "unknown key");
     }
 
     /// The fields of a map. A null counts as an empty map.
@@ -241,6 +238,12 @@ impl Report<'_> {
                 &[]
             }
         }
+    }
+
+    /// As [`Report::map`], with the path of each field.
+    fn fields<'a>(&mut self, path: &str, node: &'a Node) -> Vec<(&'a Key, &'a Node, String)> {
+        let with_path = |(key, node): &'a (Key, Node)| (key, node, format!("{path}.{}", key.name));
+        self.map(path, node).iter().map(with_path).collect()
     }
 
     /// The items of a list. A null counts as an empty list.
@@ -279,16 +282,12 @@ impl Report<'_> {
             self.text(path, node);
             return None;
         };
-        match parse(text) {
-            Ok(value) => Some(value),
-            Err(why) => {
-                self.error(node.line, path, &why);
-                None
-            }
-        }
+        parse(text)
+            .inspect_err(|why| self.error(node.line, path, why))
+            .ok()
     }
 
-    fn number(&mut self, path: &str, node: &Node) -> Option<u32> {
+    fn number<T: FromStr>(&mut self, path: &str, node: &Node) -> Option<T> {
         self.parsed(path, node, |text| {
             text.parse()
                 .map_err(|_| format!("\"{text}\" is not a whole number"))

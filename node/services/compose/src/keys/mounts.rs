@@ -65,8 +65,7 @@ fn number(path: &str, line: usize, text: &str, report: &mut Report) -> Option<u1
 fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
     let (mut host, mut target, mut named) = (None, None, 0);
     let (mut mode, mut protocol) = (PortMode::Ingress, Protocol::Tcp);
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         let text = report.text(&path, node);
         match (key.name.as_str(), text.as_str()) {
             ("target", text) => {

@@ -53,9 +53,9 @@ impl Member {
         if let Value::List(items) = &node.value {
             names.extend(items.iter().map(|item| report.text(path, item)));
         } else {
-            for (network, node) in report.map(path, node) {
+            for (network, node, path) in report.fields(path, node) {
                 names.push(network.name.clone());
-                self.read_settings(&format!("{path}.{}", network.name), node, report);
+                self.read_settings(&path, node, report);
             }
         }
         for name in names {
@@ -70,8 +70,7 @@ impl Member {
     }
 
     fn read_settings(&mut self, path: &str, node: &Node, report: &mut Report) {
-        for (key, node) in report.map(path, node) {
-            let path = format!("{path}.{}", key.name);
+        for (key, node, path) in report.fields(path, node) {
             match key.name.as_str() {
                 "aliases" => {
                     for item in report.list(&path, node) {
@@ -134,13 +133,12 @@ pub(super) fn connect(specs: &mut [Spec], members: &[Member], report: &mut Repor
 pub(super) fn top_level(key: &Key, node: &Node, report: &mut Report) {
     let why = "other services of the cluster can reach these services, too";
     report.note(key.line, "networks", why);
-    for (network, node) in report.map("networks", node) {
-        let path = format!("networks.{}", network.name);
-        for (key, node) in report.map(&path, node) {
+    for (_, node, path) in report.fields("networks", node) {
+        for (key, node, path) in report.fields(&path, node) {
             match (key.name.as_str(), node.text()) {
                 ("driver", Some("bridge" | "overlay")) | ("name" | "attachable", _) => {}
                 (other, _) if other.starts_with("x-") => {}
-                (other, _) => report.unsupported(key.line, &format!("{path}.{other}"), ONE_NETWORK),
+                _ => report.unsupported(key.line, &path, ONE_NETWORK),
             }
         }
     }

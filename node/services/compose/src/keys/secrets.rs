@@ -42,8 +42,7 @@ pub(super) fn top_level(root: &Node, kind: Kind, report: &mut Report) -> BTreeMa
 /// The name of one secret or config in the cluster.
 fn define(path: &str, name: &str, node: &Node, report: &mut Report) -> Result<String, String> {
     let (mut name, mut is_external, mut values) = (name.to_owned(), false, Vec::new());
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "name" => name = report.text(&path, node),
             "external" => is_external = report.switch(&path, node),
@@ -77,8 +76,7 @@ pub(super) fn mount(
 ) -> Option<SecretMount> {
     let (mut source, mut target, mut mode) = (None, None, None);
     if let Value::Map(_) = node.value {
-        for (key, node) in report.map(path, node) {
-            let path = format!("{path}.{}", key.name);
+        for (key, node, path) in report.fields(path, node) {
             match key.name.as_str() {
                 "source" => source = Some(report.text(&path, node)),
                 "target" => target = Some(report.text(&path, node)),

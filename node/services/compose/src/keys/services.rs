@@ -3,7 +3,8 @@
 use super::networks::Member;
 use super::secrets::{self, Kind};
 use super::{
-    Defined, Report, container, dependencies, deploy, mounts, networks, value, variables, volumes,
+    Defined, Report, container, dependencies, deploy, field, mounts, networks, value, variables,
+    volumes,
 };
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
@@ -90,6 +91,7 @@ pub(super) fn read(
     defined: &Defined,
     report: &mut Report,
 ) -> (Spec, Member) {
+    let deploy = field(node, "deploy");
     let mut reading = ServiceReader {
         path: format!("services.{}", name.name),
         spec: Spec {
@@ -98,28 +100,26 @@ pub(super) fn read(
             ..Spec::new(report.full_name(&name.name), &[])
         },
         entrypoint: None,
+        has_restart_policy: deploy.is_some_and(|node| field(node, "restart_policy").is_some()),
         member: Member::new(name),
         defined,
         report,
     };
     let fields = reading.report.map(&reading.path, node);
-    if super::field(node, "x-schedule").is_some() {
+    if field(node, "x-schedule").is_some() {
         reading.spec.restart.condition = RestartCondition::Never;
     }
-    let is_deploy = |field: &&(Key, Node)| field.0.name == "deploy";
-    for (key, node) in fields.iter().filter(|field| !is_deploy(field)) {
-        reading.key(key, node, fields);
+    for (key, node) in fields.iter().filter(|(key, _)| key.name != "deploy") {
+        reading.key(key, node);
     }
     // `deploy` overrides the keys next to it, so it comes last.
-    if let Some((_, node)) = fields.iter().find(is_deploy) {
+    if let Some(node) = deploy {
         let path = format!("{}.deploy", reading.path);
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
     // The error about `build` already asks for an image.
-    let is_reported =
-        super::field(node, "build").is_some() && !reading.report.project.ignore_unsupported;
-    let needs_image =
-        super::field(node, "build").is_some() || super::field(node, "extends").is_some();
+    let is_reported = field(node, "build").is_some() && !reading.report.project.ignore_unsupported;
+    let needs_image = field(node, "build").is_some() || field(node, "extends").is_some();
     let has_command = reading.entrypoint.is_some() || !reading.spec.command.is_empty();
     if reading.spec.image.is_none() && !is_reported && (needs_image || !has_command) {
         let why = if needs_image {
@@ -140,13 +140,15 @@ struct ServiceReader<'a, 'p> {
     spec: Spec,
     /// Comes before the command. None: that of the image.
     entrypoint: Option<Vec<String>>,
+    /// Whether `deploy` has one. It overrides `restart`.
+    has_restart_policy: bool,
     member: Member,
     defined: &'a Defined,
     report: &'a mut Report<'p>,
 }
 
 impl ServiceReader<'_, '_> {
-    fn key(&mut self, key: &Key, node: &Node, fields: &[(Key, Node)]) {
+    fn key(&mut self, key: &Key, node: &Node) {
         let path = format!("{}.{}", self.path, key.name);
         let (spec, report) = (&mut self.spec, &mut *self.report);
         match key.name.as_str() {
@@ -210,7 +212,7 @@ impl ServiceReader<'_, '_> {
                 }
             }
             "healthcheck" => spec.health = health(&path, node, report),
-            "restart" if has(fields, "deploy", "restart_policy") => {
+            "restart" if self.has_restart_policy => {
                 report.note(
                     key.line,
                     &path,
@@ -269,15 +271,6 @@ impl ServiceReader<'_, '_> {
     }
 }
 
-/// Whether `fields` has a map `outer` with the key `inner`.
-fn has(fields: &[(Key, Node)], outer: &str, inner: &str) -> bool {
-    let found = fields.iter().find(|(key, _)| key.name == outer);
-    match found.map(|(_, node)| &node.value) {
-        Some(Value::Map(fields)) => fields.iter().any(|(key, _)| key.name == inner),
-        _ => false,
-    }
-}
-
 fn restart(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let text = report.text(path, node);
     let (word, count) = text.split_once(':').unwrap_or((&text, ""));
@@ -309,9 +302,7 @@ fn health(path: &str, node: &Node, report: &mut Report) -> Option<Health> {
         command: Vec::new(),
     });
     health.start_period_ms = START_PERIOD_MS;
-    let fields = report.map(path, node);
-    for (key, node) in fields {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "test" => test = Some(check(&path, node, report)),
             "interval" => set_if_some(&mut health.interval_ms, report.parsed(&path, node, time_ms)),

@@ -266,6 +266,6 @@ fn impossible_stacks_are_refused() {
 
 #[test]
 fn ignoring_build_never_runs_the_command_on_the_worker() {
-    let read = crate::read("c.yaml", "services: {a: {build: ., command: x}}", true);
+    let read = crate::tests::read("c.yaml", "services: {a: {build: ., command: x}}", true);
     assert!(read.unwrap_err()[0].contains("`image` is required"));
 }

@@ -1,7 +1,8 @@
 //! Every key of a Compose file is converted or refused with its line.
 
 use super::services::UNSUPPORTED;
-use crate::{ParsedFile, read};
+use crate::ParsedFile;
+use crate::tests::read;
 use service::Spec;
 use service::spec::{HealthCheck, OnFailure, Order, Port, PortMode, RestartCondition, StopSignal};
 

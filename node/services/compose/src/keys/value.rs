@@ -88,12 +88,8 @@ fn entries(path: &str, node: &Node, report: &mut Report) -> Vec<(String, Option<
             given.push((key, value, item.line));
         }
     } else {
-        for (key, node) in report.map(path, node) {
-            let value = if node.is_null() {
-                None
-            } else {
-                Some(report.text(&format!("{path}.{}", key.name), node))
-            };
+        for (key, node, path) in report.fields(path, node) {
+            let value = (!node.is_null()).then(|| report.text(&path, node));
             given.push((key.name.clone(), value, node.line));
         }
     }

@@ -36,8 +36,7 @@ pub(super) fn env_files(path: &str, node: &Node, report: &mut Report) -> Variabl
     for item in report.items(path, node) {
         let (mut file, mut required) = (item.text().map(str::to_owned), true);
         if file.is_none() {
-            for (key, node) in report.map(path, item) {
-                let path = format!("{path}.{}", key.name);
+            for (key, node, path) in report.fields(path, item) {
                 match key.name.as_str() {
                     "path" => file = Some(report.text(&path, node)),
                     "required" => required = report.switch(&path, node),

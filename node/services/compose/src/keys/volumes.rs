@@ -32,8 +32,7 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
     for (volume, node) in volumes {
         let path = format!("volumes.{}", volume.name);
         let (mut name, mut is_external, mut mount) = (None, false, Mount::default());
-        for (key, node) in report.map(&path, node) {
-            let path = format!("{path}.{}", key.name);
+        for (key, node, path) in report.fields(&path, node) {
             match key.name.as_str() {
                 "name" => name = Some(report.text(&path, node)),
                 "external" => is_external = report.switch(&path, node),
@@ -237,8 +236,7 @@ fn long(path: &str, node: &Node, report: &mut Report) -> Item {
         kind,
         ..Item::default()
     };
-    for (key, node) in report.map(path, node) {
-        let path = format!("{path}.{}", key.name);
+    for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "type" => {}
             "source" => item.source = report.text(&path, node),
