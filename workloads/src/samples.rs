@@ -159,7 +159,7 @@ impl Observations {
                 self.events.push(ObservedEvent::Drained { at, name });
             }
         }
-        for (id, task) in &cluster.fleet.view.tasks {
+        for (id, task) in cluster.fleet.view.tasks.iter() {
             let before = self.newest.fleet.view.tasks.get(id);
             if task.state.is_end() && before.is_some_and(|before| !before.state.is_end()) {
                 let service = cluster.fleet.view.services.get(&task.service);

@@ -96,7 +96,7 @@ impl Observer {
             return;
         }
         seen.index = cluster.index;
-        for (id, task) in &cluster.fleet.view.tasks {
+        for (id, task) in cluster.fleet.view.tasks.iter() {
             seen.versions.insert(*id, task.version);
         }
         let known_events = seen.observations.events.len();

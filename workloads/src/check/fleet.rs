@@ -117,7 +117,7 @@ pub fn steps(old: &ClusterState, new: &ClusterState) -> Vec<Finding> {
     if new.index < old.index {
         return found; // The manager restarted from an older state and will reach the same entries again.
     }
-    for (id, after) in &new.fleet.view.tasks {
+    for (id, after) in new.fleet.view.tasks.iter() {
         match old.fleet.view.tasks.get(id) {
             Some(before) => found.extend(task_step(before, after)),
             None if *id < old.fleet.view.next_task => {

@@ -171,7 +171,7 @@ impl DryRun {
             return false;
         };
         self.leader_context.now_ms += service.ramp_settings().hold_ms;
-        service.pass_rollout_step();
+        service.rollout.pass_step();
         true
     }
 

@@ -22,6 +22,7 @@ use crate::{Command, Fleet};
 use access::Access;
 use base::records::{CommandResult, EntryContext, Refused};
 use base::types::{ServiceId, TaskId, WorkerId};
+use scheduler::model::Service;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -137,10 +138,8 @@ impl Fleet {
     /// except for the newest ones.
     fn gc_specs(&mut self, service: ServiceId) {
         let entry = self.view.services.get(&service);
-        let named = entry.into_iter().flat_map(|service| {
-            let both = std::iter::once(&service.current).chain(&service.previous);
-            both.map(|version| version.template_version)
-        });
+        let named = entry.into_iter().flat_map(Service::versions);
+        let named = named.map(|version| version.template_version);
         let newest = self.versions(service).rev();
         let newest = newest.take(entry.map_or(0, |_| crate::VERSIONS_KEPT));
         let tasks = self.view.tasks.of_service(service);
@@ -148,14 +147,11 @@ impl Fleet {
             .chain(tasks.map(|task| task.version))
             .chain(newest)
             .collect();
-        let kept = self.specs.range((service, 0)..=(service, u64::MAX));
-        let kept = kept.map(|(key, _)| *key);
-        let gone: Vec<_> = kept
-            .filter(|(_, version)| !needed.contains(version))
-            .collect();
-        for key in gone {
-            self.remove_spec(key);
-            self.mark_dirty(Key::Spec(key.0, key.1));
+        for version in self.versions(service) {
+            if !needed.contains(&version) {
+                self.remove_spec((service, version));
+                self.mark_dirty(Key::Spec(service, version));
+            }
         }
     }
 

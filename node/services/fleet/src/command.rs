@@ -30,7 +30,7 @@ pub enum Command {
         #[serde(deserialize_with = "base::tolerant::read")]
         spec: Spec,
         /// Refused if it does not hold.
-        #[serde(default, skip_serializing_if = "PutCondition::is_none")]
+        #[serde(default, skip_serializing_if = "service::is_default")]
         condition: PutCondition,
     },
     /// Sets the number of copies of a replicated service. Returns `CommandResult::Service`.
@@ -86,7 +86,7 @@ pub enum Command {
     ServiceRemove {
         name: String,
         /// Refused if it does not hold.
-        #[serde(default, skip_serializing_if = "PutCondition::is_none")]
+        #[serde(default, skip_serializing_if = "service::is_default")]
         condition: PutCondition,
     },
     /// Registers a worker with everything it has. Returns `CommandResult::WorkerRegistered`.
@@ -180,12 +180,6 @@ pub enum PutCondition {
     Exists,
     /// The service is this one, not a successor of the same name, and has this version.
     Version { id: ServiceId, version: u64 },
-}
-
-impl PutCondition {
-    fn is_none(&self) -> bool {
-        *self == PutCondition::None
-    }
 }
 
 /// The JSON of [`Command::ServiceCreate`], parsed in one pass.

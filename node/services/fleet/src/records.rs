@@ -2,7 +2,6 @@
 //! secret, and one for the switches.
 
 use crate::Fleet;
-use crate::secret::Secret;
 use base::records::{Changed, Stored, write};
 use base::types::{ServiceId, TaskId, WorkerId};
 use base::view::{Error, number, record_key as key};
@@ -76,16 +75,13 @@ impl Fleet {
             }
             (VOLUME, _) => _ = self.view.volumes.insert(record.name()?, record.read()?),
             (SECRET, _) => {
-                let (name, secret): (String, Secret) = (record.name()?, record.read()?);
-                self.view.secrets.insert(name.clone(), secret.newest());
-                self.secrets.insert(name.clone(), secret);
-                self.update_secret_sizes(&name);
+                let name = record.name()?;
+                self.secrets.insert(name.clone(), record.read()?);
+                self.index_secret(&name);
             }
             (REMOVED, 8) => {
-                _ = self
-                    .view
-                    .removed
-                    .insert(WorkerId(record.id()), record.read()?)
+                let id = WorkerId(record.id());
+                self.view.removed.insert(id, record.read()?);
             }
             (SWITCHES, 0) => self.switches = Arc::new(record.read()?),
             _ => return Ok(false),

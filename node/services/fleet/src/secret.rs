@@ -35,13 +35,9 @@ impl Fleet {
     pub fn secret_users(&self, name: &str) -> Vec<&str> {
         let services = self.view.services.values();
         let users = services.filter(|service| {
-            let mut both = std::iter::once(&service.current).chain(&service.previous);
-            both.any(|version| {
-                version.spec.secret_names().any(|secret| secret == name)
-                    || version
-                        .spec
-                        .certificates()
-                        .any(|certificate| certificate == name)
+            service.versions().map(|version| &version.spec).any(|spec| {
+                spec.secret_names().any(|secret| secret == name)
+                    || spec.certificates().any(|certificate| certificate == name)
             })
         });
         users.map(|service| &*service.current.spec.name).collect()

@@ -1,6 +1,7 @@
 //! Tells the scheduler the sizes of specifications and secrets.
 
 use crate::Fleet;
+use crate::records::Key;
 use base::types::ServiceId;
 use serde_json::Value;
 use service::Spec;
@@ -24,12 +25,20 @@ impl Fleet {
     }
 
     /// Must follow each change of the versions of a secret, and its removal.
-    pub(crate) fn update_secret_sizes(&mut self, name: &str) {
+    pub(crate) fn secret_changed(&mut self, name: &str) {
+        self.index_secret(name);
+        self.changes.mark(Key::Secret(name.to_owned()));
+    }
+
+    /// Tells the scheduler the newest version of a secret, and the sizes of all its versions.
+    pub(crate) fn index_secret(&mut self, name: &str) {
         let sizes = &mut self.view.sizes.secrets;
         let Some(secret) = self.secrets.get(name) else {
+            self.view.secrets.remove(name);
             sizes.remove(name);
             return;
         };
+        self.view.secrets.insert(name.to_owned(), secret.newest());
         let versions = secret.versions.iter();
         let versions = versions.map(|(version, data)| (*version, data.sealed.len() as u64));
         sizes.insert(name.to_owned(), versions.collect());

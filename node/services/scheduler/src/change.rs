@@ -184,8 +184,7 @@ impl ClusterView {
 
     fn assign(&mut self, id: TaskId, worker: WorkerId, epoch: Epoch, now_ms: u64) {
         let there = self.workers.get(&worker).is_some_and(|w| w.epoch == epoch);
-        let waits = |task: &Task| task.state == State::Pending && task.desired == Desired::Run;
-        if !there || !self.tasks.get(&id).is_some_and(waits) {
+        if !there || !self.tasks.get(&id).is_some_and(Task::is_pending) {
             return;
         }
         debug_assert!(

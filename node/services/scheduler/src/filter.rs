@@ -11,9 +11,7 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use service::constraint::Constraint;
 use service::spec::{Amounts, Mode, Mount, Spec};
 use service::status::Availability;
-use service::{Desired, State};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 /// Longest constraint in a reason, characters. An explanation has a reason for each worker.
@@ -22,21 +20,32 @@ const QUOTED_LEN_MAX: usize = 200;
 const EXAMINED_TASKS_MAX: usize = 200;
 
 /// Why a worker does not fit a task.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The task of a global service belongs to another worker.
+    #[error("runs its own task of this global service")]
     OtherWorker,
+    #[error("down")]
     Down,
     /// It came back, and its first report has not been applied yet.
+    #[error("joining, its first report is still missing")]
     Joining,
+    #[error("drained")]
     Drained,
     /// The task needs a container image, and the worker cannot run any.
+    #[error("has no container runtime (crun or runc), or no network for it (see its /health)")]
     NoContainers,
     /// It does not satisfy this constraint.
+    #[error("does not match {0}")]
     Constraint(String),
     /// The constraint is invalid, so no worker satisfies it.
+    #[error("{0}")]
     BadConstraint(String),
     /// A volume is on another worker.
+    #[error(
+        "volume {volume} is on {worker}{}{unavailable_reason}",
+        if .unavailable_reason.is_empty() { "" } else { ", " }
+    )]
     VolumeElsewhere {
         volume: String,
         /// Name of the worker that holds the volume.
@@ -45,20 +54,24 @@ pub enum Reason {
         unavailable_reason: &'static str,
     },
     /// A volume is used by a task that does not share it.
+    #[error("volume {volume} is in use by task {by}")]
     VolumeInUse {
         volume: String,
         /// The task that uses it, or may use it until its lease has expired.
         by: TaskId,
     },
     /// A port is in use.
+    #[error("port {port} is in use by task {by}")]
     Port {
         port: u16,
         /// The task that uses it.
         by: TaskId,
     },
     /// The secret does not exist.
+    #[error("there is no secret {0}: create it with `secret create {0}`")]
     NoSecret(String),
     /// Not enough CPU is left.
+    #[error("not enough CPU (needs {}, free {})", cpu(*.needs), cpu(*.free))]
     Cpu {
         /// Reservation of the task, thousandths of a CPU.
         needs: u64,
@@ -66,6 +79,7 @@ pub enum Reason {
         free: u64,
     },
     /// Not enough memory is left.
+    #[error("not enough memory (needs {}, free {})", bytes(*.needs), bytes(*.free))]
     Memory {
         /// Reservation of the task, bytes.
         needs: u64,
@@ -73,10 +87,13 @@ pub enum Reason {
         free: u64,
     },
     /// It has the maximum number of copies per worker.
-    Copies {
-        max: u32,
-    },
+    #[error("already runs {max} replicas, the limit per worker")]
+    Copies { max: u32 },
     /// Its assignments would become too large.
+    #[error(
+        "specifications and secrets of its tasks would exceed {} (needs {}): add workers, or scale large services down",
+        bytes(ASSIGNMENT_BYTES_MAX), bytes(*.needs)
+    )]
     AssignmentSize {
         /// Size of the task's assignment, bytes.
         needs: u64,
@@ -107,6 +124,13 @@ pub struct Explanation {
     pub workers: Vec<(WorkerId, Reason)>,
     /// A summary in one line.
     pub summary: String,
+}
+
+impl Explanation {
+    fn without_workers(summary: String) -> Self {
+        let workers = Vec::new();
+        Explanation { workers, summary }
+    }
 }
 
 impl<'a> Requirements<'a> {
@@ -304,22 +328,20 @@ impl<'a> Explainer<'a> {
         if spec.is_some_and(|spec| spec.mode == Mode::Global) {
             let own = self.view.workers.get(&WorkerId(task.slot));
             let mut explanation = explain_over(self.view, &self.usage, task, own);
-            if own.is_none() && is_pending(task) {
+            if own.is_none() && task.is_pending() {
                 "its worker was removed".clone_into(&mut explanation.summary);
             }
             return Arc::new(explanation);
         }
-        if !is_pending(task) {
+        if !task.is_pending() {
             return Arc::new(explain_over(self.view, &self.usage, task, None));
         }
         let (view, usage) = (self.view, &self.usage);
         if spec.is_some_and(Spec::has_volumes_per_replica) {
             self.examined += 1;
             if self.examined > EXAMINED_TASKS_MAX {
-                return Arc::new(Explanation {
-                    workers: Vec::new(),
-                    summary: format!("only the first {EXAMINED_TASKS_MAX} tasks were examined"),
-                });
+                let summary = format!("only the first {EXAMINED_TASKS_MAX} tasks were examined");
+                return Arc::new(Explanation::without_workers(summary));
             }
             return Arc::new(explain_over(view, usage, task, view.workers.values()));
         }
@@ -330,10 +352,6 @@ impl<'a> Explainer<'a> {
     }
 }
 
-fn is_pending(task: &Task) -> bool {
-    task.state == State::Pending && task.desired == Desired::Run
-}
-
 /// Why `task` is pending, considering only `workers`.
 fn explain_over<'a>(
     view: &ClusterView,
@@ -341,19 +359,13 @@ fn explain_over<'a>(
     task: &Task,
     workers: impl IntoIterator<Item = &'a Worker>,
 ) -> Explanation {
-    if !is_pending(task) {
-        return Explanation {
-            workers: Vec::new(),
-            summary: placed(view, task),
-        };
+    if !task.is_pending() {
+        return Explanation::without_workers(placed(view, task));
     }
     let service = view.services.get(&task.service);
     let Some(spec) = service.and_then(|service| service.spec_of(task.version)) else {
-        return Explanation {
-            workers: Vec::new(),
-            summary: "the specification of its version was deleted: the task will be replaced"
-                .to_owned(),
-        };
+        let summary = "the specification of its version was deleted: the task will be replaced";
+        return Explanation::without_workers(summary.to_owned());
     };
     let need = Requirements::for_placement(view, (task.service, task.version), spec);
     let (mut total, mut unfit) = (0, Vec::new());
@@ -431,87 +443,19 @@ impl Reason {
     }
 }
 
-impl fmt::Display for Reason {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reason::OtherWorker => out.write_str("runs its own task of this global service"),
-            Reason::Down => out.write_str("down"),
-            Reason::Joining => out.write_str("joining, its first report is still missing"),
-            Reason::Drained => out.write_str("drained"),
-            Reason::NoContainers => out.write_str(
-                "has no container runtime (crun or runc), or no network for it (see its /health)",
-            ),
-            Reason::Constraint(rule) => write!(out, "does not match {rule}"),
-            Reason::BadConstraint(error) => out.write_str(error),
-            Reason::VolumeElsewhere {
-                volume,
-                worker,
-                unavailable_reason,
-            } => {
-                let comma = if unavailable_reason.is_empty() {
-                    ""
-                } else {
-                    ", "
-                };
-                write!(
-                    out,
-                    "volume {volume} is on {worker}{comma}{unavailable_reason}"
-                )
-            }
-            Reason::VolumeInUse { volume, by } => {
-                write!(out, "volume {volume} is in use by task {by}")
-            }
-            Reason::NoSecret(name) => {
-                write!(
-                    out,
-                    "there is no secret {name}: create it with `secret create {name}`"
-                )
-            }
-            Reason::Port { port, by } => write!(out, "port {port} is in use by task {by}"),
-            Reason::Cpu { needs, free } => {
-                let (needs, free) = (Cpu(*needs), Cpu(*free));
-                write!(out, "not enough CPU (needs {needs}, free {free})")
-            }
-            Reason::Memory { needs, free } => {
-                let (needs, free) = (Bytes(*needs), Bytes(*free));
-                write!(out, "not enough memory (needs {needs}, free {free})")
-            }
-            Reason::Copies { max } => {
-                write!(out, "already runs {max} replicas, the limit per worker")
-            }
-            Reason::AssignmentSize { needs } => {
-                let (needs, max) = (Bytes(*needs), Bytes(ASSIGNMENT_BYTES_MAX));
-                write!(
-                    out,
-                    "specifications and secrets of its tasks would exceed {max} (needs {needs}): add workers, or scale large services down"
-                )
-            }
-        }
-    }
-}
-
 /// Formats thousandths of a CPU for people.
-struct Cpu(u64);
-
-impl fmt::Display for Cpu {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, milli) = (self.0 / 1000, self.0 % 1000);
-        match milli {
-            0 => write!(out, "{whole} cpu"),
-            _ => write!(out, "{whole}.{milli:03} cpu"),
-        }
+fn cpu(milli: u64) -> String {
+    match (milli / 1000, milli % 1000) {
+        (whole, 0) => format!("{whole} cpu"),
+        (whole, milli) => format!("{whole}.{milli:03} cpu"),
     }
 }
 
 /// Formats bytes for people. Rounded down, so that too little never looks like enough.
-struct Bytes(u64);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            bytes if bytes >= 1 << 20 => write!(out, "{} MiB", bytes >> 20),
-            bytes if bytes >= 1 << 10 => write!(out, "{} KiB", bytes >> 10),
-            bytes => write!(out, "{bytes} bytes"),
-        }
+fn bytes(bytes: u64) -> String {
+    match bytes {
+        _ if bytes >= 1 << 20 => format!("{} MiB", bytes >> 20),
+        _ if bytes >= 1 << 10 => format!("{} KiB", bytes >> 10),
+        _ => format!("{bytes} bytes"),
     }
 }

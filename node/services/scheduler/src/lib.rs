@@ -4,7 +4,7 @@
 //!
 //! There is no clock, disk, network or random number here. [`reconcile()`] compares the desired
 //! state with the observed state and returns a [`Plan`]: changes to propose to the log, and the
-//! time of the next pass if nothing else happens. [`place()`] assigns pending tasks to workers; the
+//! time of the next pass if nothing else happens. [`place`] assigns pending tasks to workers; the
 //! reconciler calls it when it has nothing else to do. [`Explainer`] says why a task is pending.
 //! Every manager would compute the same result for the same [`ClusterView`] and [`LeaderContext`];
 //! only the leader does.
@@ -19,7 +19,7 @@
 //! - [`usage`]: resources in use on each worker
 //! - [`filter`]: whether a worker fits a task, and why not ([`service::constraint`]: placement
 //!   constraints)
-//! - [`mod@place`]: the best of the workers that fit
+//! - [`place`]: the best of the workers that fit
 //! - `slots`: the slots of a service and the state of each
 //! - [`mod@reconcile`]: changes that follow from desired and observed state
 //! - `rollout`: planned replacement of tasks
@@ -133,7 +133,6 @@ pub mod usage;
 pub use change::{Change, Plan};
 pub use filter::{Explainer, Explanation, Reason};
 pub use model::{ClusterView, LeaderContext};
-pub use place::place;
 pub use reconcile::reconcile;
 pub use reconciler::Reconciler;
 pub use slots::count_done;

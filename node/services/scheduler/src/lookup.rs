@@ -4,7 +4,7 @@
 //! must not affect an index: a service keeps its name, a task keeps its service.
 
 use super::model::{Service, Task};
-use base::map::{Iter, PersistentMap};
+use base::map::PersistentMap;
 use base::types::{ServiceId, TaskId, WorkerId};
 use std::ops::Deref;
 
@@ -127,24 +127,6 @@ impl Deref for Tasks {
 
     fn deref(&self) -> &PersistentMap<TaskId, Task> {
         &self.by_id
-    }
-}
-
-impl<'a> IntoIterator for &'a Services {
-    type Item = (&'a ServiceId, &'a Service);
-    type IntoIter = Iter<'a, ServiceId, Service>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.by_id.iter()
-    }
-}
-
-impl<'a> IntoIterator for &'a Tasks {
-    type Item = (&'a TaskId, &'a Task);
-    type IntoIter = Iter<'a, TaskId, Task>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.by_id.iter()
     }
 }
 

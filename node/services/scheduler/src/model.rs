@@ -308,6 +308,11 @@ impl LeaderContext {
 }
 
 impl Task {
+    /// Whether it must run, and waits for a worker.
+    pub fn is_pending(&self) -> bool {
+        self.state == State::Pending && self.desired == Desired::Run
+    }
+
     /// Whether it must run, has not ended and is not lost.
     pub fn is_live(&self) -> bool {
         self.desired == Desired::Run && !self.state.is_end() && self.lost_ms.is_none()
@@ -400,10 +405,14 @@ impl Service {
         }
     }
 
+    /// The current version, then the previous one.
+    pub fn versions(&self) -> impl Iterator<Item = &ServiceVersion> {
+        std::iter::once(&self.current).chain(&self.previous)
+    }
+
     /// The specification of `template_version`, if it is still stored.
     pub fn spec_of(&self, template_version: u64) -> Option<&Spec> {
-        std::iter::once(&self.current)
-            .chain(&self.previous)
+        self.versions()
             .find(|revision| revision.template_version == template_version)
             .map(|revision| &*revision.spec)
     }
@@ -511,6 +520,12 @@ impl Rollout {
             started_ms: now_ms,
             ..Rollout::default()
         }
+    }
+
+    /// Ends the wait at a step of a canary or of a ramp. The scheduler goes on with the next one.
+    pub fn pass_step(&mut self) {
+        self.canary += 1;
+        self.canary_since_ms = None;
     }
 
     /// Whether slots with another template are being replaced step by step.

@@ -13,15 +13,7 @@ use super::slots::{Slot, has_placed_volume};
 use super::usage::ClusterUsage;
 use base::types::{ServiceId, WorkerId};
 use service::spec::{Amounts, Mode, Spec};
-use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Assignments for all pending tasks that fit on some worker.
-pub fn place(view: &ClusterView, context: &LeaderContext) -> Vec<Change> {
-    let tasks = view.tasks.values();
-    let waits = |task: &&Task| task.state == State::Pending && task.desired == Desired::Run;
-    place_tasks(view, context, tasks.filter(waits))
-}
 
 /// Assignments for those of the pending `tasks` that fit on some worker.
 pub(super) fn place_tasks<'a>(
@@ -33,11 +25,7 @@ pub(super) fn place_tasks<'a>(
     if tasks.peek().is_none() {
         return Vec::new();
     }
-    let mut placer = Placer {
-        view,
-        usage: ClusterUsage::for_placement(view, context),
-        changes: Vec::new(),
-    };
+    let mut placer = Placer::new(view, context);
     let most_free = most_free(view, &placer.usage);
     // Replacements for which another task was stopped go first: the resources were freed for them.
     let mut groups: BTreeMap<(bool, ServiceId, u64), Vec<&Task>> = BTreeMap::new();
@@ -86,11 +74,7 @@ pub(super) fn best_move<'a>(
     if spec.mode == Mode::Global {
         return None;
     }
-    let placer = Placer {
-        view,
-        usage: ClusterUsage::for_placement(view, context),
-        changes: Vec::new(),
-    };
+    let placer = Placer::new(view, context);
     let version = (service.id, service.current.template_version);
     let need = Requirements::for_placement(view, version, spec);
     let suitable = view.workers.values();
@@ -124,6 +108,14 @@ struct Placer<'a> {
 type Score = (u32, u64, u32, WorkerId);
 
 impl<'a> Placer<'a> {
+    fn new(view: &'a ClusterView, context: &LeaderContext) -> Self {
+        Placer {
+            view,
+            usage: ClusterUsage::for_placement(view, context),
+            changes: Vec::new(),
+        }
+    }
+
     fn place_group(
         &mut self,
         service: ServiceId,

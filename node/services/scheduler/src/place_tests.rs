@@ -4,7 +4,7 @@
 use super::change::Change;
 use super::filter::{Explainer, Explanation, Reason, Requirements};
 use super::model::*;
-use super::place::place;
+use super::place::place_tasks;
 use super::usage::ClusterUsage;
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
 use proptest::prelude::*;
@@ -13,6 +13,11 @@ use service::status::Availability;
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+fn place(view: &ClusterView, context: &LeaderContext) -> Vec<Change> {
+    let pending = view.tasks.values().filter(|task| task.is_pending());
+    place_tasks(view, context, pending)
+}
 
 fn worker(id: u64, zone: u64, cpu_milli: u64) -> Worker {
     Worker {

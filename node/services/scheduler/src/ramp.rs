@@ -84,12 +84,6 @@ impl Service {
     pub fn ramp_settings(&self) -> Ramp {
         self.current.spec.update.ramp.clone().unwrap_or_default()
     }
-
-    /// Ends the hold of the rollout's step. The scheduler goes on with the next one.
-    pub fn pass_rollout_step(&mut self) {
-        self.rollout.canary += 1;
-        self.rollout.canary_since_ms = None;
-    }
 }
 
 #[cfg(test)]
@@ -141,7 +135,7 @@ mod tests {
                 assert_eq!(state(&world), ([replicas as usize, new], Some(percent)));
                 let holds = world.service(1).holds().map(|hold| hold.percent);
                 assert!(holds.eq([percent]));
-                web(&mut world).pass_rollout_step();
+                web(&mut world).rollout.pass_step();
                 before = percent;
             }
             world.converge(20_000);
@@ -194,7 +188,7 @@ mod tests {
     fn a_third_version_replaces_the_second_and_begins_with_the_first_step() {
         let mut world = ramping(2);
         world.run(30_000);
-        web(&mut world).pass_rollout_step();
+        web(&mut world).rollout.pass_step();
         world.run(30_000);
         world.revise(WEB, |spec| spec.command.push("3".to_owned()));
         world.run(30_000);

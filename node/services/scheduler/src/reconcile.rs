@@ -296,11 +296,9 @@ impl<'a> Round<'a> {
         self.changes.push(Change::SetDesired { task, desired });
     }
 
-    pub(super) fn change(&mut self, change: Change) {
-        self.changes.push(change);
-    }
-
-    pub(super) fn set_rollout(&mut self, service: &Service, rollout: Rollout) {
+    pub(super) fn update_rollout(&mut self, service: &Service, update: impl FnOnce(&mut Rollout)) {
+        let mut rollout = service.rollout;
+        update(&mut rollout);
         self.changes.push(Change::SetRollout {
             service: service.id,
             version: service.current.version,
@@ -317,11 +315,8 @@ impl<'a> Round<'a> {
     pub(super) fn is_due(&mut self, at_ms: u64) -> bool {
         let come = at_ms <= self.context.now_ms;
         if !come {
-            let wake_ms = self
-                .next_check
-                .wake_ms
-                .map_or(at_ms, |wake| wake.min(at_ms));
-            self.next_check.wake_ms = Some(wake_ms);
+            let wake_ms = self.next_check.wake_ms.get_or_insert(at_ms);
+            *wake_ms = at_ms.min(*wake_ms);
         }
         come
     }

@@ -27,7 +27,6 @@ use super::model::{ClusterView, LeaderContext, Limits, Task};
 use super::place::place_tasks;
 use super::reconcile::Round;
 use base::types::{ServiceId, TaskId};
-use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of rounds per pass. The changes of one moment have no longer chains of
@@ -110,7 +109,7 @@ impl Reconciler {
         look.extend(view.services.differences(&self.last_view.services));
         for id in view.tasks.differences(&self.last_view.tasks) {
             let (old, new) = (self.last_view.tasks.get(id), view.tasks.get(id));
-            look.extend(affected_service(old, new));
+            look.extend(new.or(old).map(|task| task.service));
             note_pending(&mut self.pending, *id, new);
         }
         self.last_view = view.clone();
@@ -139,7 +138,8 @@ impl Reconciler {
                 check_assignment(&self.last_view, context, change);
             }
             let task = change.task();
-            look.extend(task.and_then(|id| affected_service(self.last_view.tasks.get(&id), None)));
+            let known = task.and_then(|id| self.last_view.tasks.get(&id));
+            look.extend(known.map(|task| task.service));
             self.last_view.apply(change, context.now_ms);
             if let Some(id) = task {
                 note_pending(&mut self.pending, id, self.last_view.tasks.get(&id));
@@ -170,15 +170,9 @@ impl Reconciler {
     }
 }
 
-/// The service affected by a change of a task from `old` to `new`.
-fn affected_service(old: Option<&Task>, new: Option<&Task>) -> Option<ServiceId> {
-    new.or(old).map(|task| task.service)
-}
-
 /// Updates whether a task is pending.
 fn note_pending(pending: &mut BTreeSet<TaskId>, id: TaskId, task: Option<&Task>) {
-    let waits = |task: &Task| task.state == State::Pending && task.desired == Desired::Run;
-    if task.is_some_and(waits) {
+    if task.is_some_and(Task::is_pending) {
         pending.insert(id)
     } else {
         pending.remove(&id)

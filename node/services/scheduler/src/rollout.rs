@@ -36,11 +36,11 @@ impl<'a> Round<'a> {
                 continue;
             }
             if failed_early(service, task) {
-                self.change(Change::CountFailure { task: task.id });
+                self.changes.push(Change::CountFailure { task: task.id });
             } else if self.is_stuck(service, task)
                 || self.fits_nowhere(service, slot, task, &mut versions)
             {
-                self.change(Change::CountFailure { task: task.id });
+                self.changes.push(Change::CountFailure { task: task.id });
                 self.set_desired(task, Desired::Stop);
             }
         }
@@ -52,18 +52,14 @@ impl<'a> Round<'a> {
         match update.on_failure {
             OnFailure::Continue => (),
             OnFailure::Rollback if service.rollback_target().is_some() => {
-                self.change(Change::RollBack {
+                self.changes.push(Change::RollBack {
                     service: service.id,
                     version: service.current.version,
                 })
             }
-            OnFailure::Rollback | OnFailure::Pause => self.set_rollout(
-                service,
-                Rollout {
-                    phase: Phase::Paused,
-                    ..service.rollout
-                },
-            ),
+            OnFailure::Rollback | OnFailure::Pause => {
+                self.update_rollout(service, |rollout| rollout.phase = Phase::Paused);
+            }
         }
     }
 
@@ -238,14 +234,9 @@ impl<'a> Round<'a> {
             // The old tasks stay, so the surge limits only how many new ones start at a time.
             budget.surge = budget.surge.max(moves.len() as i64);
         }
+        let current = service.current.template_version;
         for slot in &moves {
-            self.replace(
-                service,
-                slot,
-                service.current.template_version,
-                &policy,
-                &mut budget,
-            );
+            self.replace(service, slot, current, &policy, &mut budget);
         }
         for slot in wanted {
             let mut live = slot.live();
@@ -255,11 +246,7 @@ impl<'a> Round<'a> {
             let chosen = moves.iter().any(|chosen| chosen.number == slot.number);
             if is_drained(self.view, task) && !chosen {
                 let kept = service.spec_of(task.version).is_some();
-                let version = if kept {
-                    task.version
-                } else {
-                    service.current.template_version
-                };
+                let version = if kept { task.version } else { current };
                 self.replace(service, slot, version, &policy, &mut budget);
             }
         }
@@ -320,7 +307,7 @@ impl<'a> Round<'a> {
         // copy is the one that stays.
         if waits.is_some_and(|task| self.is_due(task.created_ms.saturating_add(timeout_ms))) {
             let service = service.id;
-            return self.change(Change::EndRebalance { service });
+            return self.changes.push(Change::EndRebalance { service });
         }
         if busy {
             return;
@@ -330,7 +317,7 @@ impl<'a> Round<'a> {
         let task = slot.and_then(|slot| Some((slot, slot.available()?)));
         let Some((slot, task)) = task else {
             let service = service.id;
-            return self.change(Change::EndRebalance { service });
+            return self.changes.push(Change::EndRebalance { service });
         };
         let policy = ReplacementPolicy::new(&service.current.spec);
         let mut budget = Budget::new(service, &policy, wanted);
@@ -427,12 +414,10 @@ impl<'a> Round<'a> {
         let Some(ramp) = service.ramp() else {
             return false;
         };
-        let rollout = Rollout {
-            canary: ramp.steps_percent.len() as u32,
-            canary_since_ms: None,
-            ..service.rollout
-        };
-        self.set_rollout(service, rollout);
+        self.update_rollout(service, |rollout| {
+            rollout.canary = ramp.steps_percent.len() as u32;
+            rollout.canary_since_ms = None;
+        });
         true
     }
 
@@ -441,14 +426,10 @@ impl<'a> Round<'a> {
             Phase::RollingBack => Phase::RolledBack,
             _ => Phase::Completed,
         };
-        self.set_rollout(
-            service,
-            Rollout {
-                phase,
-                canary_since_ms: None,
-                ..service.rollout
-            },
-        );
+        self.update_rollout(service, |rollout| {
+            rollout.phase = phase;
+            rollout.canary_since_ms = None;
+        });
     }
 
     /// How many more slots may get the current template. None while a canary is being watched.
@@ -466,28 +447,13 @@ impl<'a> Round<'a> {
 
     /// Begins the wait at a step, and ends that of a canary. The leader ends that of a ramp.
     fn hold(&mut self, service: &Service) {
-        let rollout = service.rollout;
-        let Some(since_ms) = rollout.canary_since_ms else {
-            let canary_since_ms = Some(self.context.now_ms);
-            self.set_rollout(
-                service,
-                Rollout {
-                    canary_since_ms,
-                    ..rollout
-                },
-            );
-            return;
+        let Some(since_ms) = service.rollout.canary_since_ms else {
+            let now_ms = self.context.now_ms;
+            return self.update_rollout(service, |rollout| rollout.canary_since_ms = Some(now_ms));
         };
         let window_ms = service.current.spec.update.canary_window_ms;
         if service.ramp().is_none() && self.has_passed(window_ms, since_ms) {
-            self.set_rollout(
-                service,
-                Rollout {
-                    canary: rollout.canary + 1,
-                    canary_since_ms: None,
-                    ..rollout
-                },
-            );
+            self.update_rollout(service, Rollout::pass_step);
         }
     }
 

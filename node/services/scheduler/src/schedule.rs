@@ -10,19 +10,14 @@ use service::{Desired, State};
 
 impl<'a> Round<'a> {
     pub(super) fn run_on_schedule(&mut self, service: &'a Service, wanted: &[Slot<'a>]) {
-        let Some(Ok(schedule)) = service
-            .current
-            .spec
-            .schedule
-            .as_deref()
-            .map(Schedule::parse)
-        else {
+        let text = service.current.spec.schedule.as_deref();
+        let Some(Ok(schedule)) = text.map(Schedule::parse) else {
             return;
         };
         if service.rebalancing {
-            self.change(Change::EndRebalance {
-                service: service.id,
-            }); // A run is never moved.
+            // A run is never moved.
+            let service = service.id;
+            self.changes.push(Change::EndRebalance { service });
         }
         let version = service.current.template_version;
         for slot in wanted {

@@ -181,29 +181,28 @@ impl ClusterUsage {
 
     /// Resources of `worker` that are not reserved.
     pub fn free(&self, worker: &Worker) -> Amounts {
-        let reserved = self
-            .of(worker.id)
-            .map_or(Amounts::default(), |used| used.reserved);
+        let (capacity, reserved) = (worker.capacity, self.reserved(worker.id));
         Amounts {
-            cpu_milli: worker.capacity.cpu_milli.saturating_sub(reserved.cpu_milli),
-            memory_bytes: worker
-                .capacity
-                .memory_bytes
-                .saturating_sub(reserved.memory_bytes),
+            cpu_milli: capacity.cpu_milli.saturating_sub(reserved.cpu_milli),
+            memory_bytes: capacity.memory_bytes.saturating_sub(reserved.memory_bytes),
         }
     }
 
     /// Reserved share of the worker's capacity, in millionths, of the scarcer resource.
     pub fn share(&self, worker: &Worker) -> u64 {
-        let reserved = self
-            .of(worker.id)
-            .map_or(Amounts::default(), |used| used.reserved);
+        let (capacity, reserved) = (worker.capacity, self.reserved(worker.id));
         let share = |part: u64, whole: u64| match whole {
             0 => 0,
             _ => (u128::from(part) * 1_000_000 / u128::from(whole)) as u64,
         };
-        share(reserved.cpu_milli, worker.capacity.cpu_milli)
-            .max(share(reserved.memory_bytes, worker.capacity.memory_bytes))
+        share(reserved.cpu_milli, capacity.cpu_milli)
+            .max(share(reserved.memory_bytes, capacity.memory_bytes))
+    }
+
+    fn reserved(&self, worker: WorkerId) -> Amounts {
+        self.of(worker)
+            .map(|used| used.reserved)
+            .unwrap_or_default()
     }
 
     pub fn tasks(&self, worker: WorkerId) -> u32 {
@@ -213,13 +212,9 @@ impl ClusterUsage {
     fn add_task(&mut self, task: &Task, worker: WorkerId) {
         let used = self.by_worker.entry(worker).or_default();
         used.tasks += 1;
-        let reserved = &mut used.reserved;
-        reserved.cpu_milli = reserved
-            .cpu_milli
-            .saturating_add(task.reservations.cpu_milli);
-        reserved.memory_bytes = reserved
-            .memory_bytes
-            .saturating_add(task.reservations.memory_bytes);
+        let (reserved, more) = (&mut used.reserved, task.reservations);
+        reserved.cpu_milli = reserved.cpu_milli.saturating_add(more.cpu_milli);
+        reserved.memory_bytes = reserved.memory_bytes.saturating_add(more.memory_bytes);
         used.ports
             .extend(task.ports.iter().map(|&port| (port, task.id)));
         *used.present.entry(task.service).or_default() += 1;

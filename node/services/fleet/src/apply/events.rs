@@ -51,17 +51,13 @@ impl Fleet {
         message: String,
         at: EntryContext,
     ) {
-        let EventSubject {
-            service,
-            task,
-            worker,
-        } = about.into();
-        let named = service.and_then(|id| self.view.services.get(&id));
+        let about = about.into();
+        let named = about.service.and_then(|id| self.view.services.get(&id));
         self.changes.emit(Event {
-            service,
+            service: about.service,
             service_name: named.map(|service| service.current.spec.name.clone()),
-            task,
-            worker,
+            task: about.task,
+            worker: about.worker,
             ..Event::new(kind, message, at)
         });
     }
@@ -81,7 +77,7 @@ impl Fleet {
             return;
         };
         let place = match task.worker {
-            Some(worker) => format!(" on {}", self.worker_name(worker)),
+            Some(worker) => format!(" on {}", self.view.worker_name(worker)),
             None => String::new(),
         };
         let (state, kind) = (task.state, format!("task.{}", task.state));
@@ -104,7 +100,7 @@ impl Fleet {
         let (Some(worker), Some(details)) = (task.and_then(|task| task.worker), details) else {
             return;
         };
-        let place = self.worker_name(worker);
+        let place = self.view.worker_name(worker);
         let mut message = format!("restarted on {place}, attempt {}", details.attempts);
         if let Some(exit) = details.exit {
             message += &format!("; the previous attempt {}", exit.describe());
@@ -125,10 +121,5 @@ impl Fleet {
             || format!("service-{id}"),
             |service| service.current.spec.name.clone(),
         )
-    }
-
-    /// The name of a worker, also of a removed one.
-    pub(super) fn worker_name(&self, id: WorkerId) -> String {
-        self.view.worker_name(id)
     }
 }

@@ -8,7 +8,7 @@
 use crate::records::Key;
 use crate::{Fleet, TaskDetails};
 use base::records::{CommandResult, EntryContext};
-use base::types::{Epoch, ServiceId, TaskId, Term, WorkerId};
+use base::types::{ServiceId, TaskId, Term, WorkerId};
 use scheduler::Change;
 use scheduler::filter::Requirements;
 use scheduler::model::{LeaderContext, Leases, Rollout, Status};
@@ -32,18 +32,15 @@ impl Fleet {
         if term != at.term {
             return CommandResult::Nothing;
         }
-        let mut rest = changes;
         let mut freed = BTreeSet::new();
-        while let Some(first) = rest.first() {
-            let is_assign = |change: &&Change| matches!(change, Change::Assign { .. });
-            let assigns = rest.iter().take_while(is_assign).count();
-            if assigns > 0 {
-                self.assign_all(&rest[..assigns], at);
+        let is_assign = |change: &Change| matches!(change, Change::Assign { .. });
+        for run in changes.chunk_by(|a, b| is_assign(a) && is_assign(b)) {
+            if let [change] = run {
+                freed.extend(self.frees(change));
+                self.change(change, at);
             } else {
-                freed.extend(self.frees(first));
-                self.change(first, at);
+                self.assign_all(run, at);
             }
-            rest = &rest[assigns.max(1)..];
         }
         if !freed.is_empty() {
             self.drop_secret_versions();
@@ -63,7 +60,7 @@ impl Fleet {
         }
     }
 
-    /// Applies one change. Assignments are normally applied together, by `assign_all`.
+    /// Applies one change. Consecutive assignments are applied together, by `assign_all`.
     fn change(&mut self, change: &Change, at: EntryContext) {
         match *change {
             Change::Assign { .. } => self.assign_all(std::slice::from_ref(change), at),
@@ -126,13 +123,8 @@ impl Fleet {
     /// left after the assignments before.
     fn assign_all(&mut self, assigns: &[Change], at: EntryContext) {
         let mut specs: BTreeMap<(ServiceId, u64), Arc<Spec>> = BTreeMap::new();
-        for change in assigns {
-            let Change::Assign { task, .. } = change else {
-                continue;
-            };
-            let Some(task) = self.view.tasks.get(task) else {
-                continue;
-            };
+        let ids = assigns.iter().filter_map(Change::task);
+        for task in ids.filter_map(|id| self.view.tasks.get(&id)) {
             let key = (task.service, task.version);
             if let Some(spec) = self.specs.get(&key) {
                 specs.entry(key).or_insert_with(|| Arc::clone(spec));
@@ -152,7 +144,14 @@ impl Fleet {
             else {
                 continue;
             };
-            if !self.fits(&needs, &usage, task, (worker, epoch)) {
+            let pending = self.view.tasks.get(&task).filter(|task| task.is_pending());
+            let (Some(pending), Some(target)) = (pending, self.view.workers.get(&worker)) else {
+                continue;
+            };
+            let need = needs.get(&(pending.service, pending.version));
+            let fits =
+                |need: &Requirements<'_>| need.fits(&self.view, &usage, target, pending.slot);
+            if target.epoch != epoch || need.is_none_or(|need| fits(need).is_err()) {
                 continue;
             }
             self.assign(change, task, worker, at);
@@ -197,25 +196,6 @@ impl Fleet {
         }
     }
 
-    fn fits(
-        &self,
-        needs: &BTreeMap<(ServiceId, u64), Requirements<'_>>,
-        usage: &ClusterUsage,
-        task: TaskId,
-        (worker, epoch): (WorkerId, Epoch),
-    ) -> bool {
-        let (Some(task), Some(worker)) =
-            (self.view.tasks.get(&task), self.view.workers.get(&worker))
-        else {
-            return false;
-        };
-        let waits = task.state == State::Pending && task.desired == Desired::Run;
-        let need = needs.get(&(task.service, task.version));
-        let fits =
-            |need: &Requirements<'_>| need.fits(&self.view, usage, worker, task.slot).is_ok();
-        waits && worker.epoch == epoch && need.is_some_and(fits)
-    }
-
     fn assign(&mut self, change: &Change, id: TaskId, worker: WorkerId, at: EntryContext) {
         let Some(task) = self.view.tasks.get(&id) else {
             return;
@@ -232,7 +212,7 @@ impl Fleet {
         self.pin_secrets(id);
         self.mark_dirty(Key::Task(id));
         self.assignments_changed(worker, at);
-        let place = self.worker_name(worker);
+        let place = self.view.worker_name(worker);
         for (name, is_placed) in volumes {
             let message = format!("volume {name} placed on {place}");
             self.mark_dirty(Key::Volume(name));
@@ -287,13 +267,9 @@ impl Fleet {
         }
         self.view.apply(change, at.time_ms);
         self.mark_dirty(Key::Task(id));
-        let place = self.worker_name(worker);
-        self.emit_task(
-            "task.lost",
-            id,
-            &format!("lost: worker {place} is down"),
-            at,
-        );
+        let place = self.view.worker_name(worker);
+        let message = format!("lost: worker {place} is down");
+        self.emit_task("task.lost", id, &message, at);
     }
 
     fn clear_lost(&mut self, change: &Change, id: TaskId, at: EntryContext) {
@@ -317,12 +293,8 @@ impl Fleet {
         if self.view.services.contains_key(&service) {
             self.mark_dirty(Key::Service(service));
         }
-        self.emit_task(
-            "task.failure_counted",
-            id,
-            "counted as a failure of the rollout",
-            at,
-        );
+        let message = "counted as a failure of the rollout";
+        self.emit_task("task.failure_counted", id, message, at);
     }
 
     /// Deletes a task that has ended or is presumed to. An older plan must not delete a task whose

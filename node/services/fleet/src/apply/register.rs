@@ -54,8 +54,8 @@ impl Fleet {
         let Some(worker) = self.view.workers.get_mut(&id) else {
             return Ok(CommandResult::Nothing); // Unreachable: found or created above.
         };
-        let before = (worker.epoch, worker.status);
-        let over = worker.status != Status::Ready || worker_state.epoch < worker.epoch;
+        let (old_epoch, was_ready) = (worker.epoch, worker.status == Status::Ready);
+        let over = !was_ready || worker_state.epoch < worker.epoch;
         if over || worker_state.process_restarted || is_replacement {
             worker.epoch = Epoch(worker.epoch.max(worker_state.epoch).0.saturating_add(1));
         }
@@ -70,7 +70,7 @@ impl Fleet {
             details.public_key = registration.machine.public_key;
             details.acknowledged = worker_state.newest_report;
             details.release.clone_from(&registration.machine.release);
-            if before.1 != Status::Ready {
+            if !was_ready {
                 details.changed_ms = at.time_ms;
             }
         }
@@ -78,15 +78,15 @@ impl Fleet {
         if is_replacement {
             self.mark_volumes_lost(id);
         }
-        if epoch != before.0 || new_key {
+        if epoch != old_epoch || new_key {
             self.assignments_changed(id, at);
         }
-        self.emit_registration(id, &who, before, at);
+        self.emit_registration(id, &who, old_epoch, was_ready, at);
         for (&task, seen) in &worker_state.tasks {
             self.apply_report(id, task, seen, at);
         }
         self.end_missing(id, registration, at);
-        if before.1 != Status::Ready {
+        if !was_ready {
             self.rebalance_on_join(&registration.machine.name, at);
         }
         Ok(CommandResult::WorkerRegistered { worker: id, epoch })
@@ -120,10 +120,8 @@ impl Fleet {
         };
         let name = &worker.name;
         let details = self.worker_details.get(&worker.id);
-        if details.is_some_and(|details| details.incarnation == identity.incarnation) {
-            if details.is_some_and(|details| {
-                registration.worker_state.newest_report < details.acknowledged
-            }) {
+        if let Some(details) = details.filter(|known| known.incarnation == identity.incarnation) {
+            if registration.worker_state.newest_report < details.acknowledged {
                 let message = format!(
                     "this registration of worker {name} is older than reports that were already applied: the worker registers again; \
                      if its data directory was restored from a copy, give the worker an empty data directory and a token"
@@ -209,7 +207,8 @@ impl Fleet {
         &mut self,
         id: WorkerId,
         who: &Registrant,
-        before: (Epoch, Status),
+        old_epoch: Epoch,
+        was_ready: bool,
         at: EntryContext,
     ) {
         let Some(worker) = self.view.workers.get(&id) else {
@@ -227,11 +226,11 @@ impl Fleet {
                     "worker {name} rejoined with a new disk and token {token} and is ready (epoch {epoch})"
                 ),
             ),
-            Registrant::Known(_) if before.1 != Status::Ready => (
+            Registrant::Known(_) if !was_ready => (
                 "node.ready",
                 format!("worker {name} is ready again (epoch {epoch})"),
             ),
-            Registrant::Known(_) if before.0 != epoch => (
+            Registrant::Known(_) if old_epoch != epoch => (
                 "node.restarted",
                 format!("worker {name} restarted (epoch {epoch})"),
             ),
@@ -277,8 +276,9 @@ impl Fleet {
                 && !registration.worker_state.tasks.contains_key(&task.id)
         });
         let missing: Vec<TaskId> = missing.map(|task| task.id).collect();
+        let name = self.view.worker_name(worker);
+        let why = format!("worker {name} no longer has the task");
         for &id in &missing {
-            let why = format!("worker {} no longer has the task", self.worker_name(worker));
             self.end_task(id, &why, at);
         }
         if !missing.is_empty() {

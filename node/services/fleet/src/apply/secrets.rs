@@ -2,7 +2,6 @@
 
 use super::events::EventSubject;
 use crate::Fleet;
-use crate::records::Key;
 use crate::secret::Version;
 use access::{Keyring, SEALED_LEN_MAX};
 use base::error::Refusal;
@@ -59,9 +58,7 @@ impl Fleet {
         }
         secret.updated_ms = at.time_ms;
         secret.versions.insert(version, data.clone());
-        self.view.secrets.insert(name.to_owned(), version);
-        self.update_secret_sizes(name);
-        self.mark_dirty(Key::Secret(name.to_owned()));
+        self.secret_changed(name);
         self.drop_secret_versions();
         let (kind, message) = match version {
             1 => ("secret.created", format!("secret {name} created")),
@@ -94,10 +91,7 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
-        self.secrets.remove(name);
-        self.view.secrets.remove(name);
-        self.update_secret_sizes(name);
-        self.mark_dirty(Key::Secret(name.to_owned()));
+        self.drop_secret(name);
         let message = format!("secret {name} removed");
         self.emit("secret.removed", EventSubject::default(), message, at);
         Ok(CommandResult::Nothing)
@@ -116,8 +110,7 @@ impl Fleet {
         let stored = secret.and_then(|secret| secret.versions.get_mut(&version));
         if let Some(stored) = stored.filter(|stored| stored.key == from) {
             stored.clone_from(data);
-            self.update_secret_sizes(name);
-            self.mark_dirty(Key::Secret(name.to_owned()));
+            self.secret_changed(name);
         }
         CommandResult::Nothing
     }
@@ -177,8 +170,7 @@ impl Fleet {
             if let Some(secret) = self.secrets.get_mut(&name) {
                 secret.versions.remove(&version);
             }
-            self.update_secret_sizes(&name);
-            self.mark_dirty(Key::Secret(name));
+            self.secret_changed(&name);
         }
     }
 }

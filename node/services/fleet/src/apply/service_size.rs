@@ -63,16 +63,12 @@ impl Fleet {
             return;
         };
         // A rollback gives the tasks the mounts of the previous version.
-        let both = || std::iter::once(&service.current).chain(&service.previous);
+        let both = || service.versions().map(|version| &version.spec);
         let kept = self.specs.range((id, 0)..=(id, u64::MAX));
-        let specs = kept
-            .map(|(_, spec)| spec)
-            .chain(both().map(|version| &version.spec));
+        let specs = kept.map(|(_, spec)| spec).chain(both());
         let size = crate::ServiceSize {
             specs_bytes: specs.map(|spec| spec_bytes(spec)).sum(),
-            task_bytes: both()
-                .map(|version| task_bytes(&version.spec))
-                .fold(0, u64::max),
+            task_bytes: both().map(|spec| task_bytes(spec)).fold(0, u64::max),
         };
         if let Some(details) = self.service_details.get_mut(&id) {
             details.size = size;

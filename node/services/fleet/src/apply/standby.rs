@@ -85,17 +85,13 @@ impl Fleet {
                 .collect(),
         };
         self.secrets.insert(name.to_owned(), secret);
-        self.view.secrets.insert(name.to_owned(), version);
-        self.update_secret_sizes(name);
-        self.mark_dirty(Key::Secret(name.to_owned()));
+        self.secret_changed(name);
         self.drop_secret_versions();
         Ok(())
     }
 
     pub fn drop_secret(&mut self, name: &str) {
         self.secrets.remove(name);
-        self.view.secrets.remove(name);
-        self.update_secret_sizes(name);
-        self.mark_dirty(Key::Secret(name.to_owned()));
+        self.secret_changed(name);
     }
 }

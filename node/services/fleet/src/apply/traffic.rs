@@ -98,7 +98,9 @@ impl Fleet {
             .admitted
             .and_then(|admitted| admitted.resumed_from_percent);
         match (hold.kind, has_passed) {
-            (RampKind::Rollout, true) => self.with_service(id, Service::pass_rollout_step),
+            (RampKind::Rollout, true) => {
+                self.with_service(id, |service| service.rollout.pass_step())
+            }
             (RampKind::Rollout, false) => self.abort_rollout(&service, at),
             (RampKind::Resume, true) => {
                 let next = service.ramp_settings().step_above(percent);

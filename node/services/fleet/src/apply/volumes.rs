@@ -64,12 +64,8 @@ impl Fleet {
         let orphan = place.is_some_and(|worker| !self.view.workers.contains_key(&worker));
         let has = |mounts: &[service::spec::Mount]| mounts.iter().any(|mount| mount.volume == name);
         let user = self.view.services.values().find(|service| {
-            let mut both = std::iter::once(&service.current).chain(&service.previous);
-            both.any(|version| {
-                version
-                    .spec
-                    .uses_volume(name, service.current.spec.replicas)
-            })
+            let mut specs = service.versions().map(|version| &version.spec);
+            specs.any(|spec| spec.uses_volume(name, service.current.spec.replicas))
         });
         if let Some(user) = user.filter(|_| !orphan) {
             let user = &user.current.spec.name;
@@ -92,7 +88,7 @@ impl Fleet {
         let files = match (place, volume.first_task) {
             (Some(worker), Some(first)) => format!(
                 "; its files remain on {}, in volumes/{} of the data directory, until you delete them",
-                self.worker_name(worker),
+                self.view.worker_name(worker),
                 volume_dir(name, Some(first))
             ),
             _ => String::new(),

@@ -1,11 +1,11 @@
 //! Reports of workers, their status as set by the leader, and changes by operators.
 
 use crate::records::Key;
-use crate::{Fleet, REMOVED_MAX, WorkerDetails};
+use crate::{Fleet, REMOVED_MAX, TaskDetails, WorkerDetails};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::{Epoch, TaskId, Term, WorkerId};
-use scheduler::model::{RemovedWorker, Status, Worker};
+use scheduler::model::{RemovedWorker, Status, Task, Worker};
 use service::State;
 use service::status::Availability;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,32 +80,20 @@ impl Fleet {
             }
         }
         let details = self.task_details.or_default(id);
-        let message: String = seen.message.chars().take(MESSAGE_CHARS_MAX).collect();
-        let has_changes = (
-            task.restarting,
-            details.attempts,
-            details.exit,
-            &details.message,
-            &details.ports,
-            &details.container,
-        ) != (
-            seen.restarting,
-            seen.attempts,
-            seen.exit,
-            &message,
-            &seen.ports,
-            &seen.container,
-        );
+        let reported = TaskDetails {
+            attempts: seen.attempts,
+            exit: seen.exit,
+            message: seen.message.chars().take(MESSAGE_CHARS_MAX).collect(),
+            ports: seen.ports.clone(),
+            container: seen.container.clone(),
+        };
+        let has_changes = task.restarting != seen.restarting || *details != reported;
         let again = seen.attempts > details.attempts.max(1);
         let service = services.get(&task.service);
         let spec = service.and_then(|service| service.spec_of(task.version));
         let monitor_ms = spec.map_or(0, |spec| spec.update.monitor_ms);
         task.record_process(seen.restarting, again, monitor_ms, at.time_ms);
-        details.attempts = seen.attempts;
-        details.exit = seen.exit;
-        details.message = message;
-        details.ports.clone_from(&seen.ports);
-        details.container.clone_from(&seen.container);
+        *details = reported;
         if moves || has_changes {
             self.mark_dirty(Key::Task(id));
         }
@@ -209,12 +197,9 @@ impl Fleet {
         let (id, down) = (worker.id, worker.status == Status::Down);
         let all = self.view.tasks.values();
         let tasks = all.filter(|task| task.worker == Some(id) && !task.state.is_end());
-        let (count, alone) = tasks.clone().fold((0, 0), |(count, alone), task| {
-            (
-                count + 1,
-                alone + u32::from(task.is_single_writer() || task.needs_lease),
-            )
-        });
+        let is_alone = |task: &&Task| task.is_single_writer() || task.needs_lease;
+        let count = tasks.clone().count();
+        let alone = tasks.clone().filter(is_alone).count();
         if !force && !down && count > 0 {
             let message = format!(
                 "worker {name} has {count} tasks: drain it first with `node drain {name}`; if its machine is dead, use `node rm --force {name}`"
@@ -251,16 +236,13 @@ impl Fleet {
 
     /// Stores name and incarnation of a removed worker: volumes and events still refer to it.
     fn record_removed(&mut self, id: WorkerId, name: &str, by_force: bool, at: EntryContext) {
-        let incarnation = self
-            .worker_details
-            .get(&id)
-            .map(|details| details.incarnation);
-        let incarnation = incarnation.unwrap_or_default();
+        let details = self.worker_details.get(&id);
+        let incarnation = details.map(|details| details.incarnation);
         let removed = RemovedWorker {
             name: name.to_owned(),
             index: at.index,
             removed_ms: at.time_ms,
-            incarnation,
+            incarnation: incarnation.unwrap_or_default(),
             by_force,
         };
         self.view.removed.insert(id, removed);
@@ -280,15 +262,12 @@ impl Fleet {
     }
 
     pub(super) fn known_worker(&self, name: &str) -> Result<&Worker, Refused> {
-        let unknown = || {
-            let name = name.escape_debug();
-            let message = format!("there is no worker `{name}`: list them with `node ls`");
-            Refused {
-                why: Refusal::NotFound,
-                message,
-            }
-        };
-        self.worker(name).ok_or_else(unknown)
+        if let Some(worker) = self.worker(name) {
+            return Ok(worker);
+        }
+        let name = name.escape_debug();
+        let message = format!("there is no worker `{name}`: list them with `node ls`");
+        refuse(Refusal::NotFound, message)
     }
 }
 
