@@ -160,7 +160,7 @@ impl WorkerProcess {
             knobs.worker_drain = Duration::ZERO;
         }
         let proxy = self.machine.programs().map(|programs| programs.proxy(&env));
-        let started = worker::start_with_proxy(env, config, knobs, executor, proxy);
+        let started = worker::start(env, config, knobs, executor, proxy);
         let reason = match started.await {
             Ok(running) => self.run_until_exit(running).await,
             Err(error) => format!("cannot start: {error}"),

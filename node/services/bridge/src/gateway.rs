@@ -3,6 +3,7 @@
 
 use crate::conntrack::Conntrack;
 use crate::control::Caller;
+use crate::datagrams;
 use crate::dns::{self, QUERY_BYTES_MAX, Query};
 use crate::host::Host;
 use crate::names::Names;
@@ -16,7 +17,7 @@ use rt::{Clock, TaskGroup};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -375,17 +376,12 @@ pub(crate) fn adopt(proxy: &Proxy, named: Named, from: IpAddr, client: TcpStream
 
 /// Each query has its own socket, and so a source port that is hard to guess.
 async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
-    let any: IpAddr = match (transport, server) {
-        (Transport::Tcp, _) => {
-            let mut stream = TcpStream::connect(server).await?;
-            write_message(&mut stream, query).await?;
-            return read_message(&mut stream).await;
-        }
-        (Transport::Udp, SocketAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
-        (Transport::Udp, SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
+    if let Transport::Tcp = transport {
+        let mut stream = TcpStream::connect(server).await?;
+        write_message(&mut stream, query).await?;
+        return read_message(&mut stream).await;
+    }
+    let socket = datagrams::connect(server).await?;
     socket.send(query).await?;
     let mut response = vec![0; DATAGRAM_BYTES_MAX];
     let length = socket.recv(&mut response).await?;

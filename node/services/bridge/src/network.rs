@@ -202,22 +202,17 @@ impl Bridge {
             publish: self.publish_host.parse().ok(),
             host_ports: Vec::new(),
         };
-        for Container {
-            address,
-            attached,
-            host_ports,
-            ..
-        } in state.containers.values()
-        {
-            let Some((_, assignment)) = attached else {
+        for container in state.containers.values() {
+            let address = container.address;
+            let Some((_, assignment)) = &container.attached else {
                 continue;
             };
-            rules.containers.push(*address);
+            rules.containers.push(address);
             for (target, port) in assignment.port_map() {
                 if assignment.ports.contains(&port) {
-                    rules.task_ports.push((port, *address, target));
-                } else if host_ports.is_some() {
-                    rules.host_ports.push((port, *address, target));
+                    rules.task_ports.push((port, address, target));
+                } else if container.host_ports.is_some() {
+                    rules.host_ports.push((port, address, target));
                 }
             }
         }
@@ -374,16 +369,13 @@ impl Network for Bridge {
                         "this worker has {CONTAINERS_MAX} containers, the maximum: add a worker"
                     )
                 })?;
-            let (ports, attached) = (Vec::new(), None);
-            containers.insert(
-                task,
-                Container {
-                    address,
-                    ports,
-                    host_ports: None,
-                    attached,
-                },
-            );
+            let container = Container {
+                address,
+                ports: Vec::new(),
+                host_ports: None,
+                attached: None,
+            };
+            containers.insert(task, container);
             Ok(address)
         })
     }

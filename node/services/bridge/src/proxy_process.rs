@@ -273,36 +273,34 @@ impl Process {
 
     async fn serve(&mut self, channel: &mut Channel) -> io::Result<End> {
         loop {
-            match channel.receive().await? {
-                (Request::Hello {}, _) => {
+            let (request, socket) = channel.receive().await?;
+            match request {
+                Request::Hello {} => {
                     self.hello(channel).await?;
                     continue;
                 }
-                (Request::Socket { name }, socket) => {
+                Request::Socket { name } => {
                     let socket = socket.ok_or_else(|| invalid(format!("{name} is missing")))?;
                     lock(&self.sockets).insert(name, Arc::new(socket));
                 }
-                (
-                    Request::Configure {
-                        setup,
-                        table,
-                        certificates,
-                    },
-                    _,
-                ) => self.configure(setup, *table, certificates).await?,
-                (Request::Ping {}, _) => {}
-                (Request::Traffic {}, _) => {
+                Request::Configure {
+                    setup,
+                    table,
+                    certificates,
+                } => self.configure(setup, *table, certificates).await?,
+                Request::Ping {} => {}
+                Request::Traffic {} => {
                     let traffic = self.context.proxy.traffic().await.map_err(invalid)?;
                     channel.send(&Response::Traffic(traffic), None).await?;
                     continue;
                 }
-                (Request::Drain {}, _) => {
+                Request::Drain {} => {
                     self.drain().await;
                     // It drains even if the worker has just died.
                     channel.send(&Response::Done {}, None).await.ok();
                     return Ok(End::Drain);
                 }
-                (Request::Stop {}, _) => return Ok(End::Stop),
+                Request::Stop {} => return Ok(End::Stop),
             }
             channel.send(&Response::Done {}, None).await?;
         }

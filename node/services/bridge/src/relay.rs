@@ -15,7 +15,7 @@ use rt::net::IpFilter;
 use rt::{Clock, TaskGroup};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::Interest;
@@ -226,13 +226,7 @@ async fn connect(found: Vec<SocketAddr>, port: u16, is_allowed: IpFilter) -> io:
     let server = found.min_by_key(SocketAddr::is_ipv6);
     let mut server = server.ok_or_else(|| io::Error::other("a task must not have this address"))?;
     server.set_port(port);
-    let any: IpAddr = match server {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    Ok(socket)
+    datagrams::connect(server).await
 }
 
 /// The next datagram, or what ICMP has reported. A session that waits has no buffer.

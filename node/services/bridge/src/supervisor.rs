@@ -13,6 +13,7 @@ use crate::sockets::{self, Role, Sockets};
 use crate::subnet::Subnet;
 use api_types::traffic::WorkerTraffic;
 use base::sync::lock;
+use futures::future::OptionFuture;
 use proxy::{Named, Table, WorkerState};
 use rt::net::BoxFuture;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};
@@ -287,9 +288,10 @@ impl Loop {
             let result = self.reconcile().await;
             self.record(result);
             self.answer(ask.take()).await;
+            let ended = OptionFuture::from(self.proxy.as_mut().map(ProxyClient::ended));
             tokio::select! {
                 biased; // Each one leads to the same work, and a dead proxy must be known first.
-                () = ended(&mut self.proxy) => self.lost(&"it has ended"),
+                Some(()) = ended => self.lost(&"it has ended"),
                 asked = asks.recv() => ask = asked,
                 Ok(()) = self.tables.changed() => {}
                 () = shared.changed.notified() => {}
@@ -465,13 +467,5 @@ impl Loop {
         if let Some(why) = failure.filter(|why| before.as_ref() != Some(why)) {
             tracing::error!("{why}");
         }
-    }
-}
-
-/// Pending forever if there is no proxy.
-async fn ended(proxy: &mut Option<ProxyClient>) {
-    match proxy {
-        Some(proxy) => proxy.ended().await,
-        None => std::future::pending().await,
     }
 }

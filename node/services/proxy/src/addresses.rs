@@ -3,7 +3,7 @@
 use base::sync::lock;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 /// Clones share the counts.
 #[derive(Clone, Default)]
@@ -23,22 +23,18 @@ pub(crate) fn client_of(peer: &str) -> Option<IpAddr> {
 impl Addresses {
     /// None if `address` has `most` already.
     pub(crate) fn add(&self, address: IpAddr, most: usize) -> Option<Counted> {
-        let mut counts = self.lock();
+        let mut counts = lock(&self.0);
         let count = counts.get(&address).map_or(1, |count| count + 1);
         (count <= most).then(|| {
             counts.insert(address, count);
             Counted(self.clone(), address)
         })
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        lock(&self.0)
-    }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        let mut counts = self.0.lock();
+        let mut counts = lock(&self.0.0);
         if let Some(count @ 2..) = counts.remove(&self.1) {
             counts.insert(self.1, count - 1);
         }
@@ -53,5 +49,5 @@ fn a_network_of_ipv6_is_one_client() {
     assert!(first.is_some() && add("[2001:db8::2]:1").is_none());
     assert!(add("[2001:db8:0:1::1]:1").is_some() && add("10.0.0.1:1").is_some());
     drop(first);
-    assert!(addresses.lock().is_empty());
+    assert!(lock(&addresses.0).is_empty());
 }

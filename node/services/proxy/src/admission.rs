@@ -5,6 +5,7 @@ use crate::addresses::{Addresses, Counted};
 use crate::gate::{Entry, Gate};
 use crate::rate::Rate;
 use crate::shed;
+use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
 use rt::{Clock, Instant};
 use service::class::Class;
@@ -14,17 +15,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// The limits, as in [`Traffic`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rules {
-    pub open_max: u32,
-    pub waiting_max: u32,
-    pub rate_max: u32,
-    pub burst_max: u32,
-    /// None: all classes may use the whole limits.
-    pub shed_percent: Option<u32>,
-}
 
 /// Why a call was not let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,9 +31,7 @@ pub struct Admission(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    rules: Rules,
-    /// See [`Traffic::per_address_max`].
-    per_address_max: u32,
+    limits: Traffic,
     addresses: Addresses,
     gate: Gate,
     rate: Rate,
@@ -102,7 +90,7 @@ impl Drop for Queued<'_> {
 impl Inner {
     /// Lets in those whose turn it is.
     fn admit(&mut self) {
-        while let Some(ticket) = self.gate.next(self.rules.open_max) {
+        while let Some(ticket) = self.gate.next(self.limits.connections_max) {
             if let Some(waits) = self.waiting.remove(&ticket) {
                 waits.send(()).ok(); // See `Queued`.
             }
@@ -110,22 +98,20 @@ impl Inner {
     }
 
     fn count(&mut self, client: Option<IpAddr>) -> Result<Option<Counted>, Refused> {
-        let Some(client) = client.filter(|_| self.per_address_max > 0) else {
+        let most = self.limits.per_address_max as usize;
+        let Some(client) = client.filter(|_| most > 0) else {
             return Ok(None);
         };
-        let counted = self.addresses.add(client, self.per_address_max as usize);
+        let counted = self.addresses.add(client, most);
         self.refused += u64::from(counted.is_none());
         counted.map(Some).ok_or(Refused::Limit)
     }
 
     fn check_load(&self, class: Class) -> Result<(), Refused> {
-        let limits = (self.rules.open_max, self.rules.waiting_max);
-        match self.rules.shed_percent {
-            Some(percent) if shed::is_shed(class, percent, self.gate.load(), limits) => {
-                Err(Refused::Shed)
-            }
-            _ => Ok(()),
+        if shed::is_shed(class, self.gate.load(), &self.limits) {
+            return Err(Refused::Shed);
         }
+        Ok(())
     }
 
     /// How long a new call must wait because of the rate. If it must, it counts as delayed.
@@ -135,25 +121,26 @@ impl Inner {
         now: Instant,
         longest: Duration,
     ) -> Result<Duration, Refused> {
-        let rules = self.rules;
-        if rules.rate_max == 0 {
+        let limits = self.limits;
+        if limits.rate_max == 0 {
             return Ok(Duration::ZERO);
         }
         // A call that is shed anyway must not use up the rate.
         self.check_load(class)?;
-        let threshold = rules.shed_percent.filter(|_| class != Class::Critical);
+        let threshold = limits.shed.map(|shed| shed.threshold_percent);
+        let threshold = threshold.filter(|_| class != Class::Critical);
         let part = |limit| threshold.map_or(limit, |percent| shed::part(limit, class, percent));
-        let burst = match rules.burst_max {
-            0 => part(rules.rate_max),
+        let burst = match limits.burst_max {
+            0 => part(limits.rate_max),
             burst => part(burst),
         };
         let never_waits = threshold.is_some() && class == Class::Low;
-        let longest = if never_waits || self.delayed >= part(rules.waiting_max) {
+        let longest = if never_waits || self.delayed >= part(limits.waiting_max) {
             Duration::ZERO
         } else {
             longest
         };
-        let delay = self.rate.reserve(rules.rate_max, burst, now, longest);
+        let delay = self.rate.reserve(limits.rate_max, burst, now, longest);
         let delay = delay.ok_or(threshold.map_or(Refused::Limit, |_| Refused::Shed))?;
         self.delayed += u32::from(!delay.is_zero());
         Ok(delay)
@@ -162,8 +149,8 @@ impl Inner {
     /// None if the call is inside. Otherwise its ticket, and what tells it that it is inside.
     fn enter(&mut self, class: Class) -> Result<Option<(u64, oneshot::Receiver<()>)>, Refused> {
         self.check_load(class)?;
-        let rules = self.rules;
-        match self.gate.enter(class, rules.open_max, rules.waiting_max) {
+        let (open_max, waiting_max) = (self.limits.connections_max, self.limits.waiting_max);
+        match self.gate.enter(class, open_max, waiting_max) {
             Entry::Open => Ok(None),
             Entry::Refused => Err(Refused::Limit),
             Entry::Wait(ticket) => {
@@ -181,37 +168,25 @@ impl Admission {
     }
 
     /// Sets the limits. Those that wait come in if there is more space now.
-    pub fn set_rules(&self, rules: Rules) {
+    pub fn set_limits(&self, limits: Traffic) {
         let mut inner = self.lock();
-        if rules.rate_max != inner.rules.rate_max {
+        if limits.rate_max != inner.limits.rate_max {
             // What a lower rate has reserved would hold back a higher one.
             inner.rate = Rate::default();
         }
-        inner.rules = rules;
+        inner.limits = limits;
         inner.admit();
     }
 
-    pub(crate) fn set_limits(&self, limits: Traffic) {
-        self.lock().per_address_max = limits.per_address_max;
-        self.set_rules(Rules {
-            open_max: limits.connections_max,
-            waiting_max: limits.waiting_max,
-            rate_max: limits.rate_max,
-            burst_max: limits.burst_max,
-            shed_percent: limits.shed.map(|shed| shed.threshold_percent),
-        });
-    }
-
-    /// Calls that wait, and how many were refused.
-    pub(crate) fn counts(&self) -> (u64, u64) {
+    /// The calls that wait, those that were refused, and those of them that were shed.
+    pub(crate) fn counts(&self) -> ServiceTraffic {
         let inner = self.lock();
-        let waiting = inner.gate.waiting() as u64 + u64::from(inner.delayed);
-        (waiting, inner.refused)
-    }
-
-    /// How many of the refused calls were shed.
-    pub(crate) fn shed(&self) -> u64 {
-        self.lock().shed
+        ServiceTraffic {
+            waiting: inner.gate.waiting() as u64 + u64::from(inner.delayed),
+            refused: inner.refused,
+            shed: inner.shed,
+            ..ServiceTraffic::default()
+        }
     }
 
     /// Waits for at most `longest` in all, first because of the rate, then for a place. It may be
@@ -299,17 +274,17 @@ mod tests {
                 tokio::join!(admission.enter(&clock, Class::Normal, longest), leaves);
             drop(second);
         }
-        assert_eq!(admission.counts().0, 0);
+        assert_eq!(admission.counts().waiting, 0);
     }
 
     #[tokio::test]
     async fn a_client_that_gives_up_keeps_no_place() {
         let clock = real::env("test").unwrap().clock;
         let admission = Arc::new(Admission::default());
-        admission.set_rules(Rules {
-            open_max: 1,
+        admission.set_limits(Traffic {
+            connections_max: 1,
             waiting_max: 1,
-            ..Rules::default()
+            ..Traffic::default()
         });
         let enter = || Box::pin(admission.enter(&clock, Class::Normal, Duration::from_secs(600)));
         let first = enter().await;
@@ -326,14 +301,16 @@ mod tests {
     #[test]
     fn a_flood_leaves_a_part_of_the_rate_to_higher_classes() {
         let admission = Admission::default();
-        let mut rules = Rules {
+        let mut limits = Traffic {
             rate_max: 100,
             burst_max: 200,
             waiting_max: 10,
-            shed_percent: Some(80),
-            ..Rules::default()
+            shed: Some(service::spec::Shed {
+                threshold_percent: 80,
+            }),
+            ..Traffic::default()
         };
-        admission.set_rules(rules);
+        admission.set_limits(limits);
         let flood = |class| {
             let (now, longest) = (Instant::default(), Duration::from_secs(1));
             let delay = || admission.lock().delay(class, now, longest).ok();
@@ -343,8 +320,8 @@ mod tests {
         };
         let classes = [Class::Low, Class::Normal, Class::Critical];
         assert_eq!(classes.map(flood), [(160, 0), (20, 9), (11, 1)]);
-        rules.rate_max = 1_000;
-        admission.set_rules(rules);
+        limits.rate_max = 1_000;
+        admission.set_limits(limits);
         assert_eq!(flood(Class::Low), (160, 0), "a new rate applies at once");
     }
 }

@@ -3,6 +3,7 @@
 //! A call is a connection, or a request to an HTTP route.
 
 use crate::sliding::Sliding;
+use api_types::traffic::CallerTraffic;
 use base::types::ServiceId;
 use rt::Instant;
 use service::slo::Tally;
@@ -20,24 +21,21 @@ const ROW_PAUSE_MAX: Duration = Duration::from_secs(5);
 pub type Caller = Option<ServiceId>;
 
 /// The calls of one caller.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Calls {
-    /// Calls that have begun.
-    pub total: u64,
-    /// Calls that have failed for the caller. An attempt that another task made up for is none.
-    pub errors: u64,
-    /// Errors since the last call that succeeded. Zero if the calls have ended.
-    pub errors_in_row: u64,
-    /// When the last one was.
-    pub failed_at: Instant,
-    /// Calls that have ended in the last minute. Bad ones are errors.
-    pub recent: Tally,
+#[derive(Debug, Default)]
+struct Calls {
+    /// Number of its last call.
+    turn: u64,
+    /// An attempt that another task made up for is no error.
+    counts: CallerTraffic,
+    /// When the last error was.
+    failed_at: Instant,
+    /// Calls that have ended. Bad ones are errors.
+    recent: Sliding<Tally>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
-    /// With the number of each caller's last call.
-    counts: BTreeMap<Caller, (u64, Calls, Sliding<Tally>)>,
+    counts: BTreeMap<Caller, Calls>,
     /// Number of the last call.
     turn: u64,
 }
@@ -45,23 +43,28 @@ pub(crate) struct Callers {
 impl Callers {
     pub(crate) fn begin(&mut self, caller: Caller) {
         self.turn += 1;
-        let (last, calls, _) = self.counts.entry(caller).or_default();
-        *last = self.turn;
-        calls.total += 1;
+        let calls = self.counts.entry(caller).or_default();
+        calls.turn = self.turn;
+        calls.counts.calls += 1;
         if self.counts.len() > CALLERS_MAX {
-            let oldest = self.counts.values().map(|(last, ..)| *last).min();
-            self.counts.retain(|_, (last, ..)| Some(*last) != oldest);
+            let oldest = self.counts.values().map(|calls| calls.turn).min();
+            self.counts.retain(|_, calls| Some(calls.turn) != oldest);
         }
     }
 
     /// A call that has begun has its outcome.
     pub(crate) fn end(&mut self, caller: Caller, is_error: bool, now: Instant) {
         // The caller may have been replaced since the call began.
-        if let Some((_, calls, recent)) = self.counts.get_mut(&caller) {
-            calls.errors = calls.total.min(calls.errors + u64::from(is_error));
-            calls.errors_in_row = if is_error { calls.errors_in_row + 1 } else { 0 };
+        if let Some(calls) = self.counts.get_mut(&caller) {
+            let counts = &mut calls.counts;
+            counts.errors = counts.calls.min(counts.errors + u64::from(is_error));
+            counts.errors_in_row = if is_error {
+                counts.errors_in_row + 1
+            } else {
+                0
+            };
             calls.failed_at = if is_error { now } else { calls.failed_at };
-            recent.add(Tally::of(is_error), RECENT, now);
+            calls.recent.add(Tally::of(is_error), RECENT, now);
         }
     }
 
@@ -70,19 +73,16 @@ impl Callers {
     }
 
     /// `is_waiting`: the service has open connections.
-    pub(crate) fn counts(&self, now: Instant, is_waiting: bool) -> BTreeMap<Caller, Calls> {
-        let counts = self.counts.iter().map(|(id, (_, calls, recent))| {
-            let recent = recent.sum(RECENT, now);
+    pub(crate) fn counts(&self, now: Instant, is_waiting: bool) -> Vec<CallerTraffic> {
+        let counts = self.counts.iter().map(|(&caller, calls)| {
             let goes_on = is_waiting || now.since(calls.failed_at) <= ROW_PAUSE_MAX;
-            let errors_in_row = if goes_on { calls.errors_in_row } else { 0 };
-            (
-                *id,
-                Calls {
-                    recent,
-                    errors_in_row,
-                    ..*calls
-                },
-            )
+            let in_row = calls.counts.errors_in_row;
+            CallerTraffic {
+                caller,
+                errors_in_row: if goes_on { in_row } else { 0 },
+                recent: calls.recent.sum(RECENT, now),
+                ..calls.counts
+            }
         });
         counts.collect()
     }
@@ -100,9 +100,10 @@ mod tests {
             callers.begin(None);
         }
         callers.end(Some(ServiceId(0)), true, Instant::default());
-        let counts = callers.counts(Instant::default(), false);
+        let counts = callers.counts(Instant::default(), false).into_iter();
+        let counts = BTreeMap::from_iter(counts.map(|counts| (counts.caller, counts.calls)));
         assert_eq!(counts.len(), CALLERS_MAX);
-        assert_eq!(counts[&None].total, 1_000);
+        assert_eq!(counts[&None], 1_000);
         assert!(counts.contains_key(&Some(ServiceId(999))));
         assert!(!counts.contains_key(&Some(ServiceId(0))));
     }

@@ -56,6 +56,17 @@ pub(crate) struct ConnectionGuard {
 }
 
 impl ConnectionGuard {
+    /// The bytes from the client, and to it.
+    fn moved(&self) -> [u64; 2] {
+        [&self.received, &self.sent].map(|bytes| bytes.load(Ordering::Relaxed))
+    }
+
+    /// Whether the client has sent something, and the task nothing.
+    fn is_unanswered(&self) -> bool {
+        let [received, sent] = self.moved();
+        received > 0 && sent == 0
+    }
+
     /// Records the outcome, once.
     pub(crate) fn judge(&self, outcome: Outcome) {
         if self.is_judged.load(Ordering::Relaxed) || self.is_judged.swap(true, Ordering::Relaxed) {
@@ -112,8 +123,8 @@ impl ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.judge(Outcome::Unknown);
-        let bytes = [&self.received, &self.sent].map(|bytes| bytes.load(Ordering::Relaxed));
-        self.shared.pool().closed(self.choice.task, bytes.into());
+        let [received, sent] = self.moved();
+        self.shared.pool().closed(self.choice.task, received, sent);
     }
 }
 
@@ -121,7 +132,8 @@ impl Drop for ConnectionGuard {
 pub(crate) async fn forward(
     proxy: Proxy,
     shared: Arc<Shared>,
-    (caller, address): (Caller, Option<IpAddr>),
+    caller: Caller,
+    address: Option<IpAddr>,
     target: Target,
     client: Stream,
 ) {
@@ -365,23 +377,18 @@ async fn exchange(
         let ended = copy(from_server, to_client, &place.sent, responded).await;
         server_ended.store(true, Ordering::Relaxed);
         let is_waiting = !client_ended.is_cancelled();
-        if is_waiting
-            && place.received.load(Ordering::Relaxed) > 0
-            && place.sent.load(Ordering::Relaxed) == 0
-        {
+        if is_waiting && place.is_unanswered() {
             call.end(true);
             place.record(caller, Sample::NoResponse);
-            place
-                .shared
-                .pool()
-                .dropped(place.choice.task, place.clock.now());
+            let now = place.clock.now();
+            place.shared.pool().dropped(place.choice.task, now);
         }
         ended
     };
     // A task that needs no response to a client's bytes closes its side soon after the client.
     let hangs = async {
         client_ended.cancelled().await;
-        if place.received.load(Ordering::Relaxed) > 0 && place.sent.load(Ordering::Relaxed) == 0 {
+        if place.is_unanswered() {
             place.clock.sleep(HANG_MIN).await;
             call.end(true);
         }
@@ -440,14 +447,13 @@ pub(crate) async fn lost(place: &ConnectionGuard, longest: Duration) {
 
 /// Completes when nothing was forwarded for `longest`, or for up to twice as long.
 pub(crate) async fn idle(place: &ConnectionGuard, longest: Duration) {
-    let moved = || place.received.load(Ordering::Relaxed) + place.sent.load(Ordering::Relaxed);
-    let mut seen = moved();
+    let mut seen = place.moved();
     loop {
         place.clock.sleep(longest).await;
-        if moved() == seen {
+        if place.moved() == seen {
             return;
         }
-        seen = moved();
+        seen = place.moved();
     }
 }
 
@@ -456,12 +462,11 @@ pub(crate) async fn silent(place: &ConnectionGuard, longest: Option<Duration>) {
     let Some(longest) = longest else {
         return future::pending().await;
     };
-    let moved = || place.received.load(Ordering::Relaxed) + place.sent.load(Ordering::Relaxed);
-    let (mut seen, mut since) = (moved(), place.clock.now());
+    let (mut seen, mut since) = (place.moved(), place.clock.now());
     while place.clock.now().since(since) < longest {
         place.clock.sleep(longest / SILENT_CHECKS).await;
-        if moved() != seen {
-            (seen, since) = (moved(), place.clock.now());
+        if place.moved() != seen {
+            (seen, since) = (place.moved(), place.clock.now());
         }
     }
 }

@@ -40,7 +40,7 @@ use service::spec::Traffic;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -193,10 +193,6 @@ pub(crate) async fn serve(proxy: Proxy, port: u16, is_tls: bool, accepted: Accep
 }
 
 impl Client {
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     async fn run(mut self, mut stream: Stream, is_tls: bool) -> Result<(), Error> {
         let clock = self.proxy.clock.clone();
         if is_tls {
@@ -225,8 +221,8 @@ impl Client {
             .serve_connection(TokioIo::new(stream), service);
         let serving: BoxFuture<'static, hyper::Result<()>> = Box::pin(serving.with_upgrades());
         serving.await?;
-        let upgrade = client.state().upgrade.take();
-        let upstream = client.state().upstream.take();
+        let upgrade = lock(&client.state).upgrade.take();
+        let upstream = lock(&client.state).upstream.take();
         if let Some(((near, far, _admitted), upstream)) = upgrade.zip(upstream) {
             let (mut near, mut far) = (TokioIo::new(near.await?), TokioIo::new(far.await?));
             tokio::select! {
@@ -266,7 +262,7 @@ impl Client {
                 return Err(FAILED);
             }
             call.is_served = true;
-            self.state().upgrade = Some((near, hyper::upgrade::on(&mut response), admitted));
+            lock(&self.state).upgrade = Some((near, hyper::upgrade::on(&mut response), admitted));
             return Ok(response.map(BodyExt::boxed));
         }
         call.is_served = !response.status().is_server_error();
@@ -438,7 +434,7 @@ impl Client {
             let failure = failure.filter(|_| unsent.is_some() || copy.is_some());
             let Some(pause) = failure.and_then(|failure| self.retry(call, &mut tries, failure))
             else {
-                self.state().upstream = result.is_ok().then_some(upstream);
+                lock(&self.state).upstream = result.is_ok().then_some(upstream);
                 return result;
             };
             failed.insert(place.choice.task);
@@ -452,10 +448,7 @@ impl Client {
     /// The pause before the next try of a request that may be sent again. None if there is none.
     fn retry(&self, call: &Call, tries: &mut Tries, failure: Failure) -> Option<Duration> {
         let rules = call.traffic.retry.as_ref();
-        let random = rules.map_or(0, |_| {
-            let mut rng = lock(&self.proxy.rng);
-            rng.next_u32()
-        });
+        let random = rules.map_or(0, |_| lock(&self.proxy.rng).next_u32());
         let mut pool = call.shared.pool();
         let pause = tries.next(failure, rules, &mut pool.request_budget, random)?;
         if failure == Failure::Unavailable {
@@ -474,10 +467,10 @@ impl Client {
             upstream.destination == destination && shared.pool().may_reuse(task, now)
         };
         let divides = shared.pool().limits().current_percent.is_some();
-        self.state()
+        lock(&self.state)
             .spare
             .take_if(|upstream| !divides || !fits(upstream));
-        let mut next = self.state().upstream.take();
+        let mut next = lock(&self.state).upstream.take();
         for _ in 0..2 {
             let mut upstream = next.filter(fits)?;
             let ready = self.proxy.clock.timeout(REUSE_MAX, upstream.sender.ready());
@@ -487,7 +480,7 @@ impl Client {
                 shared.pool().budget.earn();
                 return Some(upstream);
             }
-            next = self.state().spare.replace(upstream);
+            next = lock(&self.state).spare.replace(upstream);
         }
         None
     }
@@ -577,7 +570,8 @@ fn full(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
-fn refuse((status, why): Refusal) -> Response<Body> {
+fn refuse(refusal: Refusal) -> Response<Body> {
+    let (status, why) = refusal;
     let mut response = Response::new(full(format!("{why}\n").into()));
     *response.status_mut() = status;
     let text = HeaderValue::from_static("text/plain");

@@ -5,6 +5,7 @@
 )]
 
 use crate::tests::{World, port};
+use api_types::slo::TaskOutcomes;
 use base::types::ServiceId;
 use rt::Stream;
 use std::io;
@@ -115,9 +116,11 @@ async fn the_share_of_a_version_holds_for_the_requests_of_one_connection() {
         assert_eq!(got, 8 * percent / 100);
     }
     let tasks = world.proxy.counts().remove(0).tasks;
-    let connections = Vec::from_iter(tasks.iter().map(|task| task.counts.connections));
+    let connections = Vec::from_iter(tasks.iter().map(|task| task.connections));
     assert_eq!(connections, [1, 1], "each version keeps its connection");
-    let (attempts, latency) = world.outcomes().tasks[&id];
+    let TaskOutcomes {
+        attempts, latency, ..
+    } = world.outcomes_of(id);
     assert_eq!(
         (attempts.calls, attempts.bad, latency.count()),
         (10, 10, 10)

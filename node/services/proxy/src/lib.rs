@@ -59,7 +59,7 @@ pub mod table;
 mod tls;
 
 pub use connection::allowed_ips;
-pub use listener::{Limits, Proxy, ServiceCounts};
+pub use listener::{Limits, Proxy};
 pub use table::{Backend, Named, Service, Table, WorkerState};
 pub use tls::Certificate;
 

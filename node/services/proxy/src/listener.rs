@@ -2,20 +2,21 @@
 
 use crate::addresses::{Addresses, client_of};
 use crate::admission::Admission;
-use crate::callers::{Caller, Callers, Calls};
+use crate::callers::{Caller, Callers};
 use crate::measured::Measured;
-use crate::outcomes::{Outcomes, Summary};
-use crate::pool::{Listed, Pool, Target};
+use crate::outcomes::Outcomes;
+use crate::pool::{Pool, Target};
 use crate::probe::Verdict;
 use crate::table::{Frontend, Named, Service, Table};
 use crate::{connection, http_routes};
+use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
 use rand_chacha::ChaCha8Rng;
 use rt::net::{Accepted, LimitedListener, Listener};
-use rt::{Clock, Env, Net, Stream, TaskGroup};
+use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use service::spec::Timeouts;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -85,8 +86,6 @@ impl Limits {
 /// A published service, as its connections use it.
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Name of the service.
-    name: Mutex<String>,
     pool: Mutex<Pool>,
     callers: Mutex<Callers>,
     outcomes: Mutex<Outcomes>,
@@ -97,18 +96,38 @@ pub(crate) struct Shared {
     pub(crate) changed: watch::Sender<()>,
     /// Connections that were closed because no task could be reached.
     pub(crate) unserved: AtomicU64,
-    /// See [`ServiceCounts`].
+    /// See [`ServiceTraffic`].
     pub(crate) retries: AtomicU64,
     pub(crate) timeouts: AtomicU64,
     pub(crate) ejections: AtomicU64,
 }
 
 impl Shared {
-    fn update(&self, service: &Service) {
-        lock(&self.name).clone_from(&service.name);
+    fn update(&self, service: &Service, now: Instant) {
+        self.pool().follow_resets(service.resets, now);
+        self.outcomes().update(service, now);
         self.admission.set_limits(service.limits);
         self.pool().update(service);
         self.changed.send_replace(());
+    }
+
+    fn counts(&self, service: ServiceId, name: &str, now: Instant) -> ServiceTraffic {
+        let tasks = Vec::from_iter(self.pool().tasks(now));
+        let is_waiting = tasks.iter().any(|task| task.open > 0);
+        let callers = self.callers().counts(now, is_waiting);
+        let outcomes = self.outcomes().summary(now);
+        ServiceTraffic {
+            service,
+            name: name.to_owned(),
+            retries: self.retries.load(Ordering::Relaxed),
+            timeouts: self.timeouts.load(Ordering::Relaxed),
+            ejections: self.ejections.load(Ordering::Relaxed),
+            unserved: self.unserved.load(Ordering::Relaxed),
+            tasks,
+            callers,
+            outcomes,
+            ..self.admission.counts()
+        }
     }
 
     pub(crate) fn callers(&self) -> MutexGuard<'_, Callers> {
@@ -122,32 +141,6 @@ impl Shared {
     pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
         lock(&self.pool)
     }
-}
-
-/// The connections to one service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceCounts {
-    pub service: ServiceId,
-    pub name: String,
-    /// Connections that wait because of a limit.
-    pub waiting: u64,
-    /// Connections that were closed because of a limit.
-    pub refused: u64,
-    /// Those of them that were refused because of their class.
-    pub shed: u64,
-    /// Requests that were sent again.
-    pub retries: u64,
-    /// Tries that got no response in time.
-    pub timeouts: u64,
-    /// Times that a task was ejected.
-    pub ejections: u64,
-    /// The tasks that are ejected now.
-    pub ejected: BTreeSet<TaskId>,
-    /// Connections that were closed because no task could be reached.
-    pub unserved: u64,
-    pub tasks: Vec<Listed>,
-    pub callers: BTreeMap<Caller, Calls>,
-    pub outcomes: Summary,
 }
 
 /// Host and port of a listener.
@@ -260,7 +253,7 @@ impl Proxy {
     /// Ports and routes that do not work, one sentence each.
     pub fn problems(&self) -> Vec<String> {
         let table = self.table();
-        self.lock_problems()
+        lock(&self.problems)
             .values()
             .chain(&table.problems)
             .cloned()
@@ -294,67 +287,33 @@ impl Proxy {
     }
 
     pub(crate) fn service(&self, id: ServiceId) -> Option<Arc<Shared>> {
-        self.lock_services().get(&id).cloned()
+        lock(&self.services).get(&id).cloned()
     }
 
     /// The connections to each service that is published, or that was called through this proxy.
-    pub fn counts(&self) -> Vec<ServiceCounts> {
-        let (table, services) = (self.table(), self.lock_services());
-        let shown = services.iter().filter(|(id, shared)| {
-            let known = table.services.get(id);
-            known.is_some_and(|service| !service.ports.is_empty() || !service.routes.is_empty())
-                || shared.callers().is_called()
-        });
-        let counts = shown.map(|(id, shared)| {
-            let (waiting, refused) = shared.admission.counts();
-            let ejected = shared.pool().outliers.ejected(self.clock.now()).collect();
-            let tasks: Vec<Listed> = shared.pool().tasks().collect();
-            let is_waiting = tasks.iter().any(|task| task.counts.open > 0);
-            let name = shared.name.lock();
-            ServiceCounts {
-                service: *id,
-                name: name
-                    .expect("no code panics while it holds this lock")
-                    .clone(),
-                waiting,
-                refused,
-                shed: shared.admission.shed(),
-                retries: shared.retries.load(Ordering::Relaxed),
-                timeouts: shared.timeouts.load(Ordering::Relaxed),
-                ejections: shared.ejections.load(Ordering::Relaxed),
-                ejected,
-                unserved: shared.unserved.load(Ordering::Relaxed),
-                tasks,
-                callers: shared.callers().counts(self.clock.now(), is_waiting),
-                outcomes: shared.outcomes().summary(self.clock.now()),
-            }
+    pub fn counts(&self) -> Vec<ServiceTraffic> {
+        // In this order: the table changes only while the services are locked.
+        let (services, table) = (lock(&self.services), self.table());
+        let counts = table.services.iter().filter_map(|(id, service)| {
+            let shared = services.get(id)?;
+            let is_published = !service.ports.is_empty() || !service.routes.is_empty();
+            let is_shown = is_published || shared.callers().is_called();
+            is_shown.then(|| shared.counts(*id, &service.name, self.clock.now()))
         });
         counts.collect()
     }
 
-    fn lock_services(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Arc<Shared>>> {
-        lock(&self.services)
-    }
-
-    fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<Address, String>> {
-        lock(&self.problems)
-    }
-
     fn update(&self, table: &Arc<Table>, ports: &mut BTreeMap<Address, Port>) {
-        let mut services = self.lock_services();
+        let mut services = lock(&self.services);
         services.retain(|id, _| table.services.contains_key(id));
         for (id, service) in &table.services {
             let shared = services.entry(*id).or_default();
-            let now = self.clock.now();
-            shared.pool().follow_resets(service.resets, now);
-            shared.outcomes().update(service, now);
-            shared.update(service);
+            shared.update(service, self.clock.now());
         }
         self.table.send_replace(Arc::clone(table));
         let wanted = table.frontends(&self.host);
         ports.retain(|port, _| wanted.contains_key(port));
-        self.lock_problems()
-            .retain(|port, _| wanted.contains_key(port));
+        lock(&self.problems).retain(|port, _| wanted.contains_key(port));
         for (address, frontend) in wanted {
             match ports.get(&address) {
                 Some(known) => drop(known.frontend.send_replace(frontend)),
@@ -424,8 +383,8 @@ impl Proxy {
             Frontend::Published(id, port) => {
                 if let Some(shared) = self.service(id) {
                     let caller = self.table().caller_at(&accepted.peer);
-                    let (from, target) = ((caller, client_of(&accepted.peer)), Target::any(port));
-                    connection::forward(self, shared, from, target, accepted.stream).await;
+                    let (from, target) = (client_of(&accepted.peer), Target::any(port));
+                    connection::forward(self, shared, caller, from, target, accepted.stream).await;
                 }
             }
             Frontend::Named(caller, named) => {
@@ -467,7 +426,7 @@ impl Proxy {
         drop(table);
         self.limits.idle_max = NAMED_IDLE_MAX;
         let target = Target { port, slot };
-        connection::forward(self, shared, (caller, None), target, client).await;
+        connection::forward(self, shared, caller, None, target, client).await;
     }
 
     /// Listens on a port, and retries until it is free.
@@ -477,13 +436,13 @@ impl Proxy {
         loop {
             let error = match self.listeners.listen(&address).await {
                 Ok(listener) => {
-                    self.lock_problems().remove(key);
+                    lock(&self.problems).remove(key);
                     return listener;
                 }
                 Err(error) => error,
             };
             let problem = format!("the published port {port} does not answer here: {error}");
-            if self.lock_problems().insert(key.clone(), problem.clone()) != Some(problem.clone()) {
+            if lock(&self.problems).insert(key.clone(), problem.clone()) != Some(problem.clone()) {
                 tracing::warn!(port, "{problem}");
             }
             self.clock.sleep(LISTEN_PAUSE).await;

@@ -7,7 +7,7 @@ use base::sync::lock;
 use base::types::TaskId;
 use rt::{Clock, Instant};
 use service::policy::Feature;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A request without a response counts against its task if it has waited this long. A task that
@@ -47,26 +47,22 @@ impl Measured {
             caller,
             progress: Mutex::default(),
         };
-        call.progress().began = clock.now();
+        lock(&call.progress).began = clock.now();
         shared.callers().begin(caller);
         let decision = shared.outcomes().admit(feature);
         decision.inspect_err(|_| call.end(true)).map(|()| call)
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        lock(&self.progress)
-    }
-
     /// The call goes to `task`, perhaps after another one has failed.
     pub(crate) fn sent_to(&self, task: TaskId) {
         let now = self.clock.now();
-        let earlier = self.progress().attempt.replace((task, now));
+        let earlier = lock(&self.progress).attempt.replace((task, now));
         self.unanswered(earlier, now);
     }
 
     /// The client of a connection has sent bytes. Its silence until the first ones is no latency.
     pub(crate) fn requested(&self) {
-        let mut progress = self.progress();
+        let mut progress = lock(&self.progress);
         if let Some((task, connected)) = progress.attempt.filter(|_| !progress.has_request) {
             let now = self.clock.now();
             progress.began = progress.began.plus(now.since(connected));
@@ -76,7 +72,7 @@ impl Measured {
 
     /// The task has begun its response. Returns false if it had done so before.
     pub(crate) fn responded(&self, is_error: bool) -> bool {
-        let mut progress = self.progress();
+        let mut progress = lock(&self.progress);
         let Some((task, since)) = progress.attempt.take() else {
             return false;
         };
@@ -90,7 +86,7 @@ impl Measured {
 
     /// The time for the response has passed. That counts against the task, however short it is.
     pub(crate) fn timed_out(&self) {
-        let attempt = self.progress().attempt.take();
+        let attempt = lock(&self.progress).attempt.take();
         if let Some((task, _)) = attempt {
             self.shared.outcomes().attempt(task, true, None);
         }
@@ -98,7 +94,7 @@ impl Measured {
 
     /// Records the outcome for the caller, once. A connection that needs no response has none.
     pub(crate) fn end(&self, is_error: bool) {
-        let mut progress = self.progress();
+        let mut progress = lock(&self.progress);
         if std::mem::replace(&mut progress.has_ended, true) {
             return;
         }
@@ -163,7 +159,7 @@ mod tests {
         call.end(false);
         let summary = call.shared.outcomes().summary(call.clock.now());
         assert_eq!(summary.latency.sum_us, 23_000);
-        assert_eq!(summary.tasks[&TaskId(1)].1.sum_us, 3_000);
+        assert_eq!(summary.tasks[0].latency.sum_us, 3_000);
     }
 
     #[test]
@@ -177,7 +173,7 @@ mod tests {
             let summary = call.shared.outcomes().summary(call.clock.now());
             assert_eq!(summary.ended, Tally::of(true));
             assert_eq!(
-                summary.tasks.get(&TaskId(1)).map(|counts| counts.0),
+                summary.tasks.first().map(|counts| counts.attempts),
                 expected
             );
         }

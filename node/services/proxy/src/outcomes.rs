@@ -4,15 +4,16 @@
 use crate::share::Share;
 use crate::sliding::Sliding;
 use crate::table::Service;
+use api_types::slo::{BudgetCounts, CallOutcomes, TaskOutcomes};
 use base::types::TaskId;
 use rt::Instant;
 use service::latency::Histogram;
 use service::policy::{CallPolicy, Feature};
-use service::slo::{BURN_WINDOWS, Slo, Tally};
+use service::slo::{BURN_WINDOWS, Tally};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The window of [`Summary::recent_latency`].
+/// The window of [`CallOutcomes::recent_latency`].
 const RECENT: Duration = Duration::from_secs(300);
 /// Tasks whose counts are kept although they get no new calls: they may return after a restart.
 const GONE_MAX: usize = 32;
@@ -32,7 +33,7 @@ pub(crate) struct Outcomes {
     switched_off: u64,
     latency: Histogram,
     recent_latency: Sliding<Histogram>,
-    tasks: BTreeMap<TaskId, (Tally, Histogram)>,
+    tasks: BTreeMap<TaskId, TaskOutcomes>,
     budget: Option<Budget>,
 }
 
@@ -43,26 +44,6 @@ struct Budget {
     window: Sliding<Tally>,
     /// One for each of [`BURN_WINDOWS`].
     recent: [Sliding<Tally>; 3],
-}
-
-/// The outcomes of the calls to one service. `api_types::slo` describes the fields.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
-    pub ended: Tally,
-    pub switched_off: u64,
-    pub latency: Histogram,
-    pub recent_latency: Histogram,
-    pub tasks: BTreeMap<TaskId, (Tally, Histogram)>,
-    pub budget: Option<BudgetSummary>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BudgetSummary {
-    pub slo: Slo,
-    pub counted: Duration,
-    pub total: Tally,
-    pub window: Tally,
-    pub recent: [Tally; 3],
 }
 
 impl Outcomes {
@@ -98,9 +79,10 @@ impl Outcomes {
 
     /// An attempt at a task has ended. It has a `latency` if the task has responded.
     pub(crate) fn attempt(&mut self, task: TaskId, is_error: bool, latency: Option<Duration>) {
-        let (attempts, latencies) = self.tasks.entry(task).or_default();
-        *attempts += Tally::of(is_error);
-        *latencies += latency.map(Histogram::of).unwrap_or_default();
+        let counts = self.tasks.entry(task).or_default();
+        counts.task = task;
+        counts.attempts += Tally::of(is_error);
+        counts.latency += latency.map(Histogram::of).unwrap_or_default();
     }
 
     /// A call has ended for its caller. It has a `latency` if a task has responded.
@@ -124,18 +106,18 @@ impl Outcomes {
         }
     }
 
-    pub(crate) fn summary(&self, now: Instant) -> Summary {
+    pub(crate) fn summary(&self, now: Instant) -> CallOutcomes {
         let sum = |calls: &Sliding<Tally>, ms| calls.sum(Duration::from_millis(ms), now);
         let budget = self.policy.slo.zip(self.budget.as_ref());
-        Summary {
+        CallOutcomes {
             ended: self.ended,
             switched_off: self.switched_off,
             latency: self.latency,
             recent_latency: self.recent_latency.sum(RECENT, now),
-            tasks: self.tasks.clone(),
-            budget: budget.map(|(slo, budget)| BudgetSummary {
+            tasks: self.tasks.values().cloned().collect(),
+            budget: budget.map(|(slo, budget)| BudgetCounts {
                 slo,
-                counted: now.since(budget.since),
+                counted_ms: now.since(budget.since).as_millis() as u64,
                 total: budget.total,
                 window: sum(&budget.window, slo.window_ms),
                 recent: std::array::from_fn(|at| sum(&budget.recent[at], BURN_WINDOWS[at].1)),
@@ -147,6 +129,7 @@ impl Outcomes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use service::slo::Slo;
 
     fn minute(number: u64) -> Instant {
         Instant(Duration::from_secs(60 * number))
@@ -187,7 +170,7 @@ mod tests {
         web.policy.slo = Some(slo);
         outcomes.update(&web, minute(400));
         let budget = outcomes.summary(minute(401)).budget.unwrap();
-        assert_eq!((budget.window.calls, budget.counted.as_secs()), (0, 60));
+        assert_eq!((budget.window.calls, budget.counted_ms), (0, 60_000));
     }
 
     #[test]

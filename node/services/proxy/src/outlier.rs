@@ -90,13 +90,14 @@ impl Record {
     }
 
     fn eject(&mut self, rules: &Rules, now: Instant) {
-        let is_forgiven = now.since(self.ejected_until) >= millis(rules.ejection_max_ms);
+        let is_forgiven =
+            now.since(self.ejected_until) >= Duration::from_millis(rules.ejection_max_ms);
         let before = if is_forgiven { 0 } else { self.ejections };
         let span_ms = rules
             .ejection_ms
             .saturating_mul(2u64.saturating_pow(before));
         *self = Record {
-            ejected_until: now.plus(millis(span_ms.min(rules.ejection_max_ms))),
+            ejected_until: now.plus(Duration::from_millis(span_ms.min(rules.ejection_max_ms))),
             is_held: true,
             ejections: before.saturating_add(1),
             ..Record::default()
@@ -165,19 +166,11 @@ impl Outliers {
             .is_some_and(|record| record.is_ejected(now))
     }
 
-    pub fn ejected(&self, now: Instant) -> impl Iterator<Item = TaskId> + '_ {
-        let ejected = self
-            .tasks
-            .iter()
-            .filter(move |(_, record)| record.is_ejected(now));
-        ejected.map(|(task, _)| *task)
-    }
-
     /// Whether the task is slow enough for a comparison with the others. They need calls for that.
     pub fn is_slow(&self, task: TaskId, now: Instant) -> bool {
         let latency = self.tasks.get(&task).and_then(|record| record.latency(now));
         latency.zip(self.rules).is_some_and(|(latency, rules)| {
-            rules.latency_factor > 0 && latency > millis(rules.latency_min_ms)
+            rules.latency_factor > 0 && latency > Duration::from_millis(rules.latency_min_ms)
         })
     }
 
@@ -209,14 +202,17 @@ fn median(values: &mut [Duration]) -> Option<Duration> {
     values.get(values.len() / 2).copied()
 }
 
-fn millis(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    impl Outliers {
+        fn ejected(&self, now: Instant) -> impl Iterator<Item = TaskId> {
+            let tasks = self.tasks.keys().copied();
+            tasks.filter(move |task| self.is_ejected(*task, now))
+        }
+    }
 
     /// Runs the steps of a script on tasks 1 to 4, and checks the ejected tasks after each.
     /// `1 fails 5` are five errors of task 1, `2 takes 400 11` eleven responses after 400 ms.
@@ -234,7 +230,10 @@ mod tests {
             };
             match words[..] {
                 [_, "fails", _] => observe(Sample::ServerError, number(2)),
-                [_, "takes", _, _] => observe(Sample::Served(Some(millis(number(2)))), number(3)),
+                [_, "takes", _, _] => observe(
+                    Sample::Served(Some(Duration::from_millis(number(2)))),
+                    number(3),
+                ),
                 ["wait", _] => now = now.plus(Duration::from_secs(number(1))),
                 ["keep", _] => outliers.update(Some(Rules::default()), (1..=number(1)).map(TaskId)),
                 ["reset"] => outliers.reset(),
@@ -323,7 +322,7 @@ mod tests {
             let rules = Rules { errors: 2, ejected_max_percent: percent, ..Rules::default() };
             let (mut outliers, mut now, mut count) = (Outliers::default(), Instant::default(), 0);
             for (step, task, ms) in steps {
-                now = now.plus(millis(ms));
+                now = now.plus(Duration::from_millis(ms));
                 let sample = match step {
                     0 => {
                         count = task;
@@ -331,12 +330,12 @@ mod tests {
                         Sample::NoResponse
                     }
                     1..10 => Sample::ServerError,
-                    _ => Sample::Served(Some(millis(ms * task))),
+                    _ => Sample::Served(Some(Duration::from_millis(ms * task))),
                 };
                 outliers.observe(TaskId(task), sample, now, |_| false);
                 let ejected = outliers.ejected(now).count() as u64;
                 prop_assert!(ejected * 100 <= count * u64::from(percent));
-                let later = now.plus(millis(rules.ejection_max_ms));
+                let later = now.plus(Duration::from_millis(rules.ejection_max_ms));
                 prop_assert_eq!(outliers.ejected(later).count(), 0);
             }
         }

@@ -9,6 +9,7 @@ use crate::outlier::{Outliers, Reason, Sample};
 use crate::retry::Budget;
 use crate::share::Share;
 use crate::table::{Backend, Service};
+use api_types::traffic::{Reachable, TaskTraffic};
 use base::types::TaskId;
 use rt::Instant;
 use service::spec::{Breaker as Rules, Traffic};
@@ -66,7 +67,11 @@ struct Member {
     silent_at: Option<Instant>,
     /// When it last began a response.
     responded_at: Instant,
-    counts: Counts,
+    /// Sum of the times to connect.
+    connect: Duration,
+    /// Open connections include those that are being opened. Errors are connections and requests
+    /// with [`Outcome::Failure`] or [`Outcome::Doubtful`].
+    counts: TaskTraffic,
 }
 
 impl Member {
@@ -77,25 +82,6 @@ impl Member {
     fn is_silent(&self, now: Instant) -> bool {
         self.silent_at.is_some_and(|at| now.since(at) < SILENT_TIME)
     }
-}
-
-/// The connections of one task.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Open connections, including those that are being opened.
-    pub open: u64,
-    /// Connections that the task accepted.
-    pub connections: u64,
-    /// Connections and requests with [`Outcome::Failure`] or [`Outcome::Doubtful`].
-    pub errors: u64,
-    /// Bytes from clients.
-    pub received: u64,
-    /// Bytes to clients.
-    pub sent: u64,
-    /// Sum of the times to connect.
-    pub connect: Duration,
-    /// Longest time to connect.
-    pub connect_max: Duration,
 }
 
 /// The tasks that may serve a connection.
@@ -137,16 +123,6 @@ pub enum Nobody {
     Wait,
     /// The breakers of all tasks are open.
     Broken,
-}
-
-/// A task as [`Pool::tasks`] lists it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed {
-    pub task: TaskId,
-    pub counts: Counts,
-    /// Whether it was taken out.
-    pub is_out: bool,
-    pub breaker: State,
 }
 
 impl Pool {
@@ -368,11 +344,13 @@ impl Pool {
 
     /// The task has accepted a connection.
     pub fn connected(&mut self, task: TaskId, took: Duration) {
+        let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
         if let Some(member) = self.members.get_mut(&task) {
             let counts = &mut member.counts;
             counts.connections += 1;
-            counts.connect = counts.connect.saturating_add(took);
-            counts.connect_max = counts.connect_max.max(took);
+            member.connect = member.connect.saturating_add(took);
+            counts.connect_us = micros(member.connect);
+            counts.connect_max_us = counts.connect_max_us.max(micros(took));
         }
     }
 
@@ -424,27 +402,32 @@ impl Pool {
 
     /// A connection to `task` has ended, or was never established. The numbers are the bytes from
     /// and to the client.
-    pub fn closed(&mut self, task: TaskId, (received, sent): (u64, u64)) {
+    pub fn closed(&mut self, task: TaskId, received: u64, sent: u64) {
         let Some(member) = self.members.get_mut(&task) else {
             return;
         };
         let counts = &mut member.counts;
         counts.open = counts.open.saturating_sub(1);
-        counts.received += received;
-        counts.sent += sent;
+        counts.received_bytes += received;
+        counts.sent_bytes += sent;
     }
 
     /// All tasks, also those that were taken out and still have connections.
-    pub fn tasks(&self) -> impl Iterator<Item = Listed> + '_ {
+    pub fn tasks(&self, now: Instant) -> impl Iterator<Item = TaskTraffic> + '_ {
         let listed = self
             .members
             .iter()
             .filter(|(_, member)| !member.has_ended());
-        listed.map(|(task, member)| Listed {
-            task: *task,
-            counts: member.counts,
-            is_out: member.backend.is_none(),
-            breaker: member.breaker.state(),
+        listed.map(move |(&task, member)| TaskTraffic {
+            task,
+            reachable: match member.breaker.state() {
+                _ if member.backend.is_none() => Reachable::Draining,
+                State::Closed { .. } if self.outliers.is_ejected(task, now) => Reachable::Ejected,
+                State::Closed { .. } => Reachable::Yes,
+                State::HalfOpen { .. } => Reachable::Probing,
+                State::Open { .. } => Reachable::No,
+            },
+            ..member.counts
         })
     }
 }
@@ -482,8 +465,8 @@ mod tests {
     }
 
     fn open(pool: &Pool) -> Vec<(u64, u64)> {
-        pool.tasks()
-            .map(|listed| (listed.task.0, listed.counts.open))
+        pool.tasks(Instant::default())
+            .map(|listed| (listed.task.0, listed.open))
             .collect()
     }
 
@@ -493,8 +476,8 @@ mod tests {
         pool.update(&service(&[(1, false, 2), (2, true, 2), (3, true, 2)]));
         assert_eq!(next(&mut pool, &[]), Ok(2));
         assert_eq!(next(&mut pool, &[]), Ok(3));
-        pool.closed(TaskId(2), (0, 0));
-        pool.closed(TaskId(3), (0, 0));
+        pool.closed(TaskId(2), 0, 0);
+        pool.closed(TaskId(3), 0, 0);
         assert_eq!(next(&mut pool, &[]), Ok(2), "its turn was longer ago");
         assert_eq!(next(&mut pool, &[2]), Ok(3));
         assert_eq!(next(&mut pool, &[2, 3]), Ok(1));
@@ -511,11 +494,14 @@ mod tests {
         pool.update(&service(&[(2, false, 2)]));
         assert_eq!(next(&mut pool, &[]), Ok(2));
         assert_eq!(open(&pool), [(1, 1), (2, 1)]);
-        pool.closed(TaskId(1), (5, 6));
+        pool.closed(TaskId(1), 5, 6);
         assert_eq!(open(&pool), [(2, 1)]);
         pool.update(&service(&[(1, true, 2)]));
         assert_eq!(
-            pool.tasks().next().unwrap().counts.received,
+            pool.tasks(Instant::default())
+                .next()
+                .unwrap()
+                .received_bytes,
             5,
             "it was restarted"
         );
@@ -557,7 +543,7 @@ mod tests {
         for _ in 0..count {
             let choice = pool.choose(Target::any(80), &BTreeSet::new(), NOW).unwrap();
             pool.judge(&choice, Outcome::Failure, NOW);
-            pool.closed(choice.task, (0, 0));
+            pool.closed(choice.task, 0, 0);
         }
     }
 
@@ -592,8 +578,8 @@ mod tests {
     }
 
     fn open_breakers(pool: &Pool) -> usize {
-        let is_open = |listed: &Listed| matches!(listed.breaker, State::Open { .. });
-        pool.tasks().filter(is_open).count()
+        let is_open = |listed: &TaskTraffic| listed.reachable == Reachable::No;
+        pool.tasks(Instant::default()).filter(is_open).count()
     }
 
     #[test]
@@ -603,11 +589,13 @@ mod tests {
             for _ in 0..100 {
                 let choice = pool.choose(Target::any(80), &BTreeSet::new(), NOW).unwrap();
                 pool.judge(&choice, Outcome::Doubtful, NOW);
-                pool.closed(choice.task, (0, 0));
+                pool.closed(choice.task, 0, 0);
             }
             assert_eq!(open_breakers(&pool) as u64, count / 2);
             assert_eq!(
-                pool.tasks().map(|listed| listed.counts.errors).sum::<u64>(),
+                pool.tasks(Instant::default())
+                    .map(|listed| listed.errors)
+                    .sum::<u64>(),
                 100
             );
         }
@@ -666,7 +654,7 @@ mod tests {
             let took = Duration::from_millis(if task.0 == 1 { 500 } else { 20 });
             let sample = Sample::Served(Some(took));
             pool.observe(task, sample, NOW);
-            pool.closed(task, (0, 0));
+            pool.closed(task, 0, 0);
             calls += &task.to_string();
         }
         assert_eq!(calls, "1".repeat(11) + &"21".repeat(11) + &"2".repeat(7));
@@ -702,7 +690,7 @@ mod tests {
                     }
                     1 if !begun.is_empty() => {
                         let task: u64 = begun.remove(number as usize % begun.len());
-                        pool.closed(TaskId(task), (1, 1));
+                        pool.closed(TaskId(task), 1, 1);
                     }
                     _ => {
                         let chosen = next(&mut pool, &[]).ok();

@@ -10,6 +10,7 @@ use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::probe;
 use crate::tests::World;
+use api_types::traffic::ServiceTraffic;
 use base::types::ServiceId;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -119,7 +120,7 @@ async fn a_lack_of_descriptors_is_no_failure_of_a_task() {
     let shared = world.proxy.service(ServiceId(1)).unwrap();
     let connecting = connection::connect(&world.proxy, &shared, Target::any(80), BTreeSet::new());
     assert!(connecting.await.is_none() && lost.connects.load(Ordering::Relaxed) > 0);
-    assert_eq!(world.counts().tasks[0].counts.errors, 0);
+    assert_eq!(world.counts().tasks[0].errors, 0);
 }
 
 /// N-S1.
@@ -144,8 +145,7 @@ async fn only_a_safe_request_with_a_try_left_leaves_a_lost_machine() {
         let mut client = world.connect().await;
         let request = format!("{method} / HTTP/1.1\r\nhost: shop\r\n\r\n");
         client.write_all(request.as_bytes()).await.unwrap();
-        let has_sent =
-            |all: &crate::ServiceCounts| count.load(Ordering::Relaxed) > 0 || all.timeouts > 0;
+        let has_sent = |all: &ServiceTraffic| count.load(Ordering::Relaxed) > 0 || all.timeouts > 0;
         world.until(has_sent).await;
         lost.port.store(hung, Ordering::Relaxed);
         world.publish_with(&[good, hung], limits);

@@ -5,10 +5,9 @@
     reason = "each test builds the runtime it runs on"
 )]
 
-use crate::ServiceCounts;
-use crate::breaker::State;
 use crate::http_tests::{ask, read, task, world};
 use crate::tests::{World, port};
+use api_types::traffic::{Reachable, ServiceTraffic};
 use base::types::{ServiceId, TaskId};
 use rt::Stream;
 use service::spec::{Breaker, Outliers, Retry, Shed, Traffic};
@@ -29,11 +28,11 @@ impl World {
             .await;
     }
 
-    pub(crate) fn counts(&self) -> ServiceCounts {
+    pub(crate) fn counts(&self) -> ServiceTraffic {
         self.proxy.counts().remove(0)
     }
 
-    pub(crate) async fn until(&self, holds: impl Fn(&ServiceCounts) -> bool) {
+    pub(crate) async fn until(&self, holds: impl Fn(&ServiceTraffic) -> bool) {
         let until = self.env.clock.now().plus(WAIT_MAX);
         while !holds(&self.counts()) {
             assert!(self.env.clock.now() < until, "{:?}", self.counts());
@@ -162,7 +161,7 @@ async fn a_request_whose_small_body_is_missing_holds_no_place() {
         client.write_all(request.as_bytes()).await.unwrap();
         held.push(client);
     }
-    let have_begun = |all: &ServiceCounts| all.callers.values().any(|calls| calls.total == 2);
+    let have_begun = |all: &ServiceTraffic| all.callers.iter().any(|counts| counts.calls == 2);
     world.until(have_begun).await;
     let mut client = world.connect().await;
     assert_eq!(world.status(&mut client, "GET /api", "\r\n").await, 200);
@@ -179,7 +178,7 @@ async fn a_task_that_hangs_behind_a_port_has_the_errors_that_a_ramp_reads() {
     let mut client = world.connect().await;
     client.write_all(b"x").await.unwrap();
     assert_eq!(world.rest(client).await, "");
-    let (attempts, _) = world.outcomes().tasks[&TaskId(hung.into())];
+    let attempts = world.outcomes_of(TaskId(hung.into())).attempts;
     assert_eq!((attempts.calls, attempts.bad), (1, 1));
     assert_eq!(world.callers(), [(None, 1, 1)]);
 }
@@ -203,19 +202,19 @@ async fn timeouts_of_services_open_a_breaker_and_a_reset_makes_it_half_open() {
             client.write_all(b"x").await.unwrap();
             assert_eq!(world.rest(client).await, "");
         }
-        world.counts().tasks[0].breaker
+        world.counts().tasks[0].reachable
     };
     let after_strangers = call_twice().await;
-    assert_eq!(after_strangers, State::Closed { failures: 0 });
+    assert_eq!(after_strangers, Reachable::Yes);
     world.call_as_service().await;
-    assert!(matches!(call_twice().await, State::Open { .. }));
+    assert_eq!(call_twice().await, Reachable::No);
     assert_eq!(world.callers(), [(None, 2, 2), (Some(8), 2, 2)]);
     let web = ServiceId(1);
     world
         .change(|table| table.services.get_mut(&web).unwrap().resets += 1)
         .await;
-    let state = world.counts().tasks[0].breaker;
-    assert!(matches!(state, State::HalfOpen { .. }), "{state:?}");
+    let state = world.counts().tasks[0].reachable;
+    assert_eq!(state, Reachable::Probing);
 }
 
 #[tokio::test]
@@ -280,7 +279,7 @@ async fn routes_are_shed_by_their_class_and_no_header_changes_it() {
             client.write_all(request.as_bytes()).await.unwrap();
             held.push(client);
         }
-        let are_inside = |_: &ServiceCounts| count.load(Ordering::Relaxed) == total as u32;
+        let are_inside = |_: &ServiceTraffic| count.load(Ordering::Relaxed) == total as u32;
         world.until(are_inside).await;
         let (mut client, line) = (world.connect().await, format!("GET {path}"));
         let (claim, began) = (
@@ -320,6 +319,10 @@ async fn one_kept_alive_client_leaves_a_task_that_fails_but_the_last_task_stays(
     assert_eq!(round("GET /api").await, 200);
     assert_eq!(round("GET /api/broken").await, 200);
     let counts = world.counts();
-    assert_eq!(counts.ejected, [TaskId(bad.into())].into());
+    let ejected = counts
+        .tasks
+        .iter()
+        .filter(|task| task.reachable == Reachable::Ejected);
+    assert!(ejected.map(|task| task.task).eq([TaskId(bad.into())]));
     assert_eq!(counts.ejections, 1);
 }

@@ -7,7 +7,7 @@ use base::sync::lock;
 use rt::{Clock, Instant};
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -32,13 +32,13 @@ impl ResponseTime {
     /// The task has got what may be the end of the request.
     pub(crate) fn ask(&self) {
         if !self.has_responded.load(Ordering::Relaxed) {
-            *self.asked_at() = Some(self.clock.now());
+            *lock(&self.asked_at) = Some(self.clock.now());
             self.asked.notify_one();
         }
     }
 
     pub(crate) fn is_asked(&self) -> bool {
-        self.asked_at().is_some()
+        lock(&self.asked_at).is_some()
     }
 
     /// The task sends something. Returns whether that is the beginning of its response.
@@ -51,7 +51,7 @@ impl ResponseTime {
         if is_server_error {
             Sample::ServerError
         } else {
-            Sample::Served(self.asked_at().map(|at| self.clock.now().since(at)))
+            Sample::Served(lock(&self.asked_at).map(|at| self.clock.now().since(at)))
         }
     }
 
@@ -60,7 +60,7 @@ impl ResponseTime {
         while let Some(longest) = longest
             && !self.has_responded.load(Ordering::Relaxed)
         {
-            let until = self.asked_at().map(|at| at.plus(longest));
+            let until = lock(&self.asked_at).map(|at| at.plus(longest));
             match until {
                 Some(until) if until <= self.clock.now() => return,
                 Some(until) => self.clock.sleep_until(until).await,
@@ -68,10 +68,6 @@ impl ResponseTime {
             }
         }
         pending().await
-    }
-
-    fn asked_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        lock(&self.asked_at)
     }
 }
 

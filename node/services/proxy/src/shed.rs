@@ -4,6 +4,7 @@
 //! 90 percent, and `critical` all of it.
 
 use service::class::Class;
+use service::spec::Traffic;
 
 /// The part of `limit` that calls of a class may use. It is zero only if the limit is.
 pub fn part(limit: u32, class: Class, threshold_percent: u32) -> u32 {
@@ -16,20 +17,17 @@ pub fn part(limit: u32, class: Class, threshold_percent: u32) -> u32 {
     (u64::from(limit) * percent).div_ceil(100) as u32
 }
 
-/// Whether a call is shed while `load` others are inside or wait. An `open_max` of zero is no
-/// limit. Critical calls are never shed: only a full queue refuses them.
-pub fn is_shed(
-    class: Class,
-    threshold_percent: u32,
-    load: u32,
-    (open_max, waiting_max): (u32, u32),
-) -> bool {
+/// Whether a call is shed while `load` others are inside or wait. Without a limit for connections,
+/// none is. Critical calls are never shed: only a full queue refuses them.
+pub fn is_shed(class: Class, load: u32, limits: &Traffic) -> bool {
+    let open_max = limits.connections_max;
     let limit = match class {
         Class::Low => open_max,
-        Class::Normal => open_max.saturating_add(waiting_max),
+        Class::Normal => open_max.saturating_add(limits.waiting_max),
         Class::Critical => return false,
     };
-    open_max > 0 && load >= part(limit, class, threshold_percent)
+    let shed = limits.shed.filter(|_| open_max > 0);
+    shed.is_some_and(|shed| load >= part(limit, class, shed.threshold_percent))
 }
 
 #[cfg(test)]
@@ -37,11 +35,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    fn traffic(threshold_percent: u32, limits: (u32, u32)) -> Traffic {
+        Traffic {
+            connections_max: limits.0,
+            waiting_max: limits.1,
+            shed: Some(service::spec::Shed { threshold_percent }),
+            ..Traffic::default()
+        }
+    }
+
     /// For each load, the classes that are shed.
     fn script(limits: (u32, u32), loads: &[u32]) -> String {
         let line = |load: &u32| {
             let classes = [Class::Low, Class::Normal, Class::Critical].into_iter();
-            let shed = classes.filter(|class| is_shed(*class, 80, *load, limits));
+            let shed = classes.filter(|class| is_shed(*class, *load, &traffic(80, limits)));
             format!("{load} {:?}\n", shed.collect::<Vec<_>>())
         };
         loads.iter().map(line).collect()
@@ -77,7 +84,7 @@ mod tests {
             limits in prop_oneof![(0u32..100, 0u32..100), any::<(u32, u32)>()],
         ) {
             let [low, normal, critical] = [Class::Low, Class::Normal, Class::Critical]
-                .map(|class| is_shed(class, threshold, load, limits));
+                .map(|class| is_shed(class, load, &traffic(threshold, limits)));
             prop_assert!(!critical && (low || !normal));
             prop_assert!(load > 0 || !low);
             prop_assert!(low || limits.0 == 0 || load < limits.0, "a low call would wait");

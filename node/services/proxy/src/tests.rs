@@ -5,6 +5,7 @@
 )]
 
 use crate::{Backend, Limits, Named, Proxy, Service, Table};
+use api_types::slo::{CallOutcomes, TaskOutcomes};
 use base::types::{ServiceId, TaskId};
 use rt::net::Listener;
 use rt::{Env, Stream, TaskGroup, real};
@@ -82,12 +83,17 @@ impl World {
     pub(crate) fn callers(&self) -> Vec<(Option<u64>, u64, u64)> {
         let callers = self.proxy.counts().remove(0).callers.into_iter();
         callers
-            .map(|(id, calls)| (id.map(|id| id.0), calls.total, calls.errors))
+            .map(|counts| (counts.caller.map(|id| id.0), counts.calls, counts.errors))
             .collect()
     }
 
-    pub(crate) fn outcomes(&self) -> crate::outcomes::Summary {
+    pub(crate) fn outcomes(&self) -> CallOutcomes {
         self.proxy.counts().remove(0).outcomes
+    }
+
+    pub(crate) fn outcomes_of(&self, task: TaskId) -> TaskOutcomes {
+        let mut tasks = self.outcomes().tasks.into_iter();
+        tasks.find(|counts| counts.task == task).unwrap()
     }
 
     /// Changes the service that was published last.
@@ -216,7 +222,7 @@ async fn only_the_admitted_share_of_connections_reaches_a_task() {
     }
     let outcomes = world.outcomes();
     assert_eq!((outcomes.switched_off, outcomes.latency.count()), (3, 3));
-    let (attempts, _) = outcomes.tasks[&TaskId(web.into())];
+    let attempts = world.outcomes_of(TaskId(web.into())).attempts;
     assert_eq!(
         (attempts.calls, attempts.bad),
         (3, 0),
@@ -270,7 +276,7 @@ async fn one_address_gets_its_share_of_a_service_and_of_the_worker() {
         for _ in 0..share {
             held.push(world.connect().await);
         }
-        while world.proxy.counts()[0].tasks[0].counts.connections < share {
+        while world.proxy.counts()[0].tasks[0].connections < share {
             world.env.clock.sleep(Duration::from_millis(5)).await;
         }
         assert_eq!(world.connect().await.read(&mut [0]).await.unwrap(), 0);
@@ -291,7 +297,7 @@ async fn connections_above_the_limit_wait_or_are_refused() {
     let mut first = world.connect().await;
     first.write_all(b"1").await.unwrap();
     let counts = || world.proxy.counts().remove(0);
-    while counts().tasks[0].counts.connections == 0 {
+    while counts().tasks[0].connections == 0 {
         world.env.clock.sleep(Duration::from_millis(5)).await;
     }
     let second = world.connect().await;
@@ -328,7 +334,7 @@ async fn a_breaker_closes_connections_at_once() {
         stream.read_to_end(&mut answer).await.unwrap();
     }
     let counts = world.proxy.counts().remove(0);
-    assert_eq!((counts.unserved, counts.tasks[0].counts.errors), (2, 2));
+    assert_eq!((counts.unserved, counts.tasks[0].errors), (2, 2));
     assert_eq!(world.callers(), [(None, 2, 2)]);
 }
 

@@ -84,7 +84,7 @@ pub fn images(file: Option<&Path>) -> Result<Images, String> {
     // An error means that another part of this program has chosen a provider; any is fine.
     drop(rustls::crypto::ring::default_provider().install_default());
     credentials(&read(file)?).map_err(|why| with_file_name(file, &why))?;
-    Ok(Images::new(Registries {
+    Ok(Arc::new(Registries {
         file: file.map(Path::to_owned),
         own: None,
         cached: Arc::default(),
@@ -170,7 +170,7 @@ impl Registries {
 impl ImagesDriver for Registries {
     fn with_credentials(&self, text: &str) -> Result<Images, String> {
         let own = Some(Arc::new(Clients::new(text.to_owned())?));
-        Ok(Images::new(Registries {
+        Ok(Arc::new(Registries {
             own,
             ..self.clone()
         }))
@@ -179,12 +179,9 @@ impl ImagesDriver for Registries {
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>> {
         let (found, image) = (self.find(image), image.to_owned());
         Box::pin(async move {
-            let ImageClient {
-                client,
-                reference,
-                auth,
-            } = found?;
-            let asked = client.pull_manifest_raw(&reference, &auth, &MANIFESTS);
+            let found = found?;
+            let client = found.client;
+            let asked = client.pull_manifest_raw(&found.reference, &found.auth, &MANIFESTS);
             let (bytes, _) = asked.await.map_err(|error| refusal(&image, &error))?;
             Ok(bytes)
         })
@@ -193,14 +190,11 @@ impl ImagesDriver for Registries {
     fn blob(&self, image: &str, digest: &str) -> BoxFuture<'static, Result<Blob, Error>> {
         let (found, image, digest) = (self.find(image), image.to_owned(), digest.to_owned());
         Box::pin(async move {
-            let ImageClient {
-                client,
-                reference,
-                auth,
-            } = found?;
+            let found = found?;
+            let (client, reference) = (found.client, found.reference);
             let what = format!("{digest} of {image}");
             let pull = RegistryOperation::Pull;
-            let allowed = client.auth(&reference, &auth, pull);
+            let allowed = client.auth(&reference, &found.auth, pull);
             allowed.await.map_err(|error| refusal(&what, &error))?;
             let asked = client.pull_blob_stream(&reference, digest.as_str());
             let sized = asked.await.map_err(|error| refusal(&what, &error))?;

@@ -19,8 +19,9 @@ use service::{Desired, Spec};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use worker::container::{ContainerConfig, ContainerExecutor};
+use worker::container::{ContainerConfig, ContainerExecutor, IMAGE_BYTES_MAX};
 use worker::executor::Executor;
+use worker::process::ProcessExecutor;
 use worker::task::types::ExecutorError;
 use worker_protocol::assignment::Assignment;
 
@@ -182,9 +183,11 @@ async fn prepare_with(
         },
         images: images.clone(),
         platform: real::host().platform,
+        image_bytes_max: IMAGE_BYTES_MAX,
     };
     let env = real::env("test").unwrap();
-    let executor = ContainerExecutor::new(&env, dir.to_owned(), &Knobs::default(), containers);
+    let process = ProcessExecutor::new(&env, dir.to_owned(), &Knobs::default());
+    let executor = ContainerExecutor::new(&env, process, containers);
     let mut spec = Spec::new("web", &[]);
     spec.image = Some(image.to_owned());
     let assignment = Assignment {

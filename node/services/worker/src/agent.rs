@@ -19,18 +19,20 @@
 //! must not stand for two different reports.
 
 use crate::core::Worker;
-use crate::core::types::{Effect, Input, RunningAttempt};
+use crate::core::types::{Effect, Input, RunningAttempt, Shutdown};
 use crate::disk::{self, Disk};
 use crate::executor::Executor;
 use crate::http_server::status::{ConnectionStatus, Status, TaskStatus};
 use crate::manager_client::ManagerEvent;
-use crate::manager_client::outbox::{Heartbeat, Outbox};
+use crate::manager_client::outbox::Outbox;
+use crate::process::temporary_error;
 use crate::task::types as task_types;
-use crate::task::types::{ExecutorError, NO_LEASE_NEEDED};
+use crate::task::types::{NO_LEASE_NEEDED, millis};
 use crate::traffic::Local;
 use crate::traffic::ports::TaskPorts;
 use crate::traffic::proxy_handle::ProxyHandle;
 use base::types::TaskId;
+use futures::future::OptionFuture;
 use rt::clock::{Deadline, Sleep};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant, TaskGroup};
@@ -69,9 +71,8 @@ impl WorkerTime {
 
     /// Current time, milliseconds.
     fn now_ms(&self) -> u64 {
-        let passed = self.clock.now().since(self.since).as_millis();
-        self.from_ms
-            .saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
+        let passed = self.clock.now().since(self.since);
+        self.from_ms.saturating_add(millis(passed))
     }
 
     /// Converts the worker's time to the clock. A time before the start of this process becomes
@@ -93,13 +94,7 @@ pub(crate) enum Request {
     Status(oneshot::Sender<Status>),
     /// Stop the tasks that cannot run without the worker. The answer is the number of tasks that
     /// have not ended, and how long the last of them may still take.
-    Shutdown {
-        /// Whether to stop all tasks.
-        all_tasks: bool,
-        /// Upper bound of the grace period.
-        grace_max: Duration,
-        reply: oneshot::Sender<(usize, Duration)>,
-    },
+    Shutdown(Shutdown, oneshot::Sender<(usize, Duration)>),
 }
 
 /// Input queues of the loop.
@@ -204,7 +199,7 @@ pub(crate) async fn run(
         let exit = around.executor.recorded_exit(task, attempt).await;
         exits.extend(exit.map(|exit| (task, exit)));
     }
-    let (worker, effects) = Worker::resume(saved, (found.clone(), exits), timing);
+    let (worker, effects) = Worker::resume(saved, found.clone(), &exits, timing);
     around.ports.resume(&worker).await;
     let mut shell = Agent {
         time: WorkerTime::new(&around.clock, worker.time_ms()),
@@ -291,15 +286,15 @@ impl Agent {
             .worker
             .wake_ms()
             .map(|at_ms| self.time.sleep_until(at_ms));
-        let (saving, retry) = (&mut self.saving, &mut self.retry);
+        let saving = self.saving.as_mut().map(|saving| &mut saving.done);
         tokio::select! {
             // Stop first; then saves, which hold effects back, and timers, on which leases depend;
             // then inputs.
             biased;
             () = self.context.stop.cancelled() => Event::Stop,
-            result = done(saving) => Event::Saved(result),
-            () = passed(wake) => Event::Tick,
-            () = retry.passed() => Event::Tick,
+            Some(result) = OptionFuture::from(saving) => Event::Saved(result),
+            Some(()) = OptionFuture::from(wake) => Event::Tick,
+            () = self.retry.passed() => Event::Tick,
             Some(input) = inputs.results.recv() => Event::Result(input),
             Some(manager_event) = inputs.events.recv() => Event::Manager(manager_event),
             Some(request) = inputs.requests.recv() => Event::Request(request),
@@ -464,17 +459,7 @@ impl Agent {
             }
             Effect::Register(registration) => around.outbox.register(registration),
             Effect::Report(report) => around.outbox.report(report),
-            Effect::Heartbeat {
-                number,
-                epoch,
-                assignments_version,
-                reports,
-            } => around.outbox.heartbeat(Heartbeat {
-                number,
-                epoch,
-                assignments_version,
-                reports,
-            }),
+            Effect::Heartbeat(heartbeat) => around.outbox.heartbeat(heartbeat),
             Effect::Remove(task) => {
                 around.ports.release(task);
                 around.tasks.spawn(around.executor.remove_data(task));
@@ -508,7 +493,7 @@ impl Agent {
         let assignment = Arc::new(task.assignment().clone());
         match effect {
             task_types::Effect::Prepare => {
-                let worker = self.worker.saved().identity().worker;
+                let worker = self.worker.saved().identity.worker;
                 let prepared = crate::files::secret_files::prepare(
                     &*around.executor,
                     &around.pair,
@@ -563,7 +548,7 @@ impl Agent {
     ) {
         let (executor, results) = (self.context.executor.clone(), self.context.results.clone());
         let (time, id) = (self.time.clone(), assignment.task);
-        let worker = self.worker.saved().identity().worker;
+        let worker = self.worker.saved().identity.worker;
         let secrets = crate::files::secret_files::open(&self.context.pair, worker, &assignment);
         self.context.tasks.spawn(async move {
             let may_start = may_start.and_then(|until_ms| {
@@ -577,10 +562,7 @@ impl Agent {
                     Ok(secrets) => executor.start(assignment, attempt, secrets).await,
                     Err(refusal) => Err(refusal),
                 },
-                Err(why) => Err(ExecutorError {
-                    is_permanent: false,
-                    message: why.to_owned(),
-                }),
+                Err(why) => Err(temporary_error(why)),
             };
             let handle = result.as_ref().ok().cloned();
             let started = task_types::Input::Started { attempt, result };
@@ -629,18 +611,12 @@ impl Agent {
 
     /// Begins a shutdown, once. Returns the number of tasks that have not ended, and how long the
     /// last of them may still take.
-    fn shut_down(&mut self, is_all: bool, grace_max: Duration) -> (usize, Duration) {
+    fn shut_down(&mut self, shutdown: Shutdown) -> (usize, Duration) {
         // A stop of all tasks may follow one of those with a lease.
-        if self
-            .stops_all_tasks
-            .is_none_or(|was_all| is_all && !was_all)
-        {
-            self.stops_all_tasks = Some(is_all);
-            let grace_max_ms = u64::try_from(grace_max.as_millis()).unwrap_or(u64::MAX);
-            self.step(Input::Shutdown {
-                all_tasks: is_all,
-                grace_max_ms,
-            });
+        let is_wider = |was_all: bool| shutdown.all_tasks && !was_all;
+        if self.stops_all_tasks.is_none_or(is_wider) {
+            self.stops_all_tasks = Some(shutdown.all_tasks);
+            self.step(Input::Shutdown(shutdown));
         }
         let (left, last_ms) = self.worker.shutdown_progress();
         let span_ms = last_ms.saturating_sub(self.time.now_ms());
@@ -662,22 +638,18 @@ impl Agent {
     fn handle_request(&mut self, request: Request) {
         let reply = match request {
             Request::Status(reply) => reply,
-            Request::Shutdown {
-                all_tasks: is_all,
-                grace_max,
-                reply,
-            } => {
+            Request::Shutdown(shutdown, reply) => {
                 // The caller may have stopped waiting.
-                reply.send(self.shut_down(is_all, grace_max)).ok();
+                reply.send(self.shut_down(shutdown)).ok();
                 return;
             }
         };
         let now_ms = self.time.now_ms();
         let status = Status {
             name: self.context.name.clone(),
-            identity: self.worker.saved().identity(),
-            epoch: self.worker.saved().epoch(),
-            assignments_version: self.worker.saved().assignments_version(),
+            identity: self.worker.saved().identity,
+            epoch: self.worker.saved().epoch,
+            assignments_version: self.worker.saved().assignments_version,
             connection: self.connection.clone(),
             lease_left_ms: self.worker.lease_until_ms().saturating_sub(now_ms),
             reports_waiting: self.worker.reports().count(),
@@ -709,29 +681,11 @@ fn never_waits(effect: &Effect) -> bool {
         Effect::Task(_, task_types::Effect::Signal { .. } | task_types::Effect::Check { .. }) => {
             true
         }
-        Effect::EndOrphan { .. } | Effect::Heartbeat { .. } | Effect::RegistrationRejected(_) => {
-            true
-        }
+        Effect::EndOrphan { .. } | Effect::Heartbeat(_) | Effect::RegistrationRejected(_) => true,
         Effect::Task(..)
         | Effect::Persist
         | Effect::Register(_)
         | Effect::Report(_)
         | Effect::Remove(_) => false,
-    }
-}
-
-/// The result of the running save; pending forever if there is none.
-async fn done(saving: &mut Option<Saving>) -> Result<(), disk::Error> {
-    match saving {
-        Some(saving) => saving.done.as_mut().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Completes with `sleep`; pending forever if there is none.
-async fn passed(sleep: Option<Sleep>) {
-    match sleep {
-        Some(sleep) => sleep.await,
-        None => std::future::pending().await,
     }
 }

@@ -23,6 +23,7 @@ use crate::core::types::PersistentState;
 use crate::traffic::Catalog;
 use base::format_version::refusal;
 use base::types::Incarnation;
+use bytes::Buf;
 use identity::{Credentials, credentials_file};
 use rt::IoThread;
 use rt::io_thread::Closed;
@@ -38,22 +39,14 @@ const VERSION: u32 = 1;
 /// Length of the header before the payload.
 const HEADER_BYTES: usize = 24;
 const NAME: &str = "worker.state";
-/// Name while the file is written.
-const TEMPORARY: &str = "worker.state.tmp";
 /// Name of a damaged file. Only the newest one is kept.
 const DAMAGED: &str = "worker.state.damaged";
 /// The list of managers: a JSON array of addresses.
 const MANAGERS: &str = "managers.json";
-/// Name while that list is written.
-const MANAGERS_TEMPORARY: &str = "managers.json.tmp";
 /// The tasks behind published ports, as JSON.
 const ENDPOINTS: &str = "endpoints.json";
-/// Name while it is written.
-const ENDPOINTS_TEMPORARY: &str = "endpoints.json.tmp";
 /// Hashes of join tokens whose authority was replaced: a JSON array, the oldest first.
 const OLD_TOKENS: &str = "old-tokens.json";
-/// Name while that list is written.
-const OLD_TOKENS_TEMPORARY: &str = "old-tokens.json.tmp";
 /// Maximum length of that list.
 const OLD_TOKENS_MAX: usize = 32;
 /// A running worker holds a lock on this file.
@@ -149,20 +142,12 @@ pub fn decode(bytes: &[u8]) -> Decoded {
     if !header.starts_with(MAGIC) {
         return damaged("it is not a worker's file");
     }
-    let number = |at: usize| {
-        header[at..at + 4]
-            .iter()
-            .rev()
-            .fold(0, |all, byte| all << 8 | u32::from(*byte))
-    };
-    let (version, length) = (
-        number(8),
-        u64::from(number(12)) | u64::from(number(16)) << 32,
-    );
+    let mut fields = &header[MAGIC.len()..];
+    let (version, length) = (fields.get_u32_le(), fields.get_u64_le());
     if length != payload.len() as u64 {
         return damaged("its length differs from its header");
     }
-    if checksum(&header[..20], payload) != number(20) {
+    if checksum(&header[..20], payload) != fields.get_u32_le() {
         return damaged("its checksum does not match");
     }
     if version != VERSION {
@@ -208,9 +193,7 @@ impl Disk {
 
     /// Writes a state, as it is at the call. Dropping the future does not cancel the write.
     pub fn save(&self, saved: &PersistentState) -> BoxFuture<'static, Result<(), Error>> {
-        let (dir, bytes) = (self.dir.clone(), encode(saved));
-        let written = self.io_thread.run(move || write(&dir, &bytes));
-        Box::pin(async move { written.await? })
+        self.replace(NAME, encode(saved))
     }
 
     /// Like [`Disk::save`]. If the disk is full and `make_room` has freed space, writes again.
@@ -219,16 +202,11 @@ impl Disk {
         saved: &PersistentState,
         make_room: BoxFuture<'static, bool>,
     ) -> BoxFuture<'static, Result<(), Error>> {
-        let (io_thread, dir) = (self.io_thread.clone(), self.dir.clone());
-        let bytes: Arc<[u8]> = encode(saved).into();
-        let work = {
-            let bytes = Arc::clone(&bytes);
-            move |dir: PathBuf| move || write(&dir, &bytes)
-        };
-        let written = io_thread.run(work.clone()(dir.clone()));
+        let (disk, bytes) = (self.clone(), Arc::<[u8]>::from(encode(saved)));
+        let written = self.replace(NAME, Arc::clone(&bytes));
         Box::pin(async move {
-            match written.await? {
-                Err(Error::NoSpace(_)) if make_room.await => io_thread.run(work(dir)).await?,
+            match written.await {
+                Err(Error::NoSpace(_)) if make_room.await => disk.replace(NAME, bytes).await,
                 result => result,
             }
         })
@@ -236,29 +214,17 @@ impl Disk {
 
     /// The saved list of managers; empty if it cannot be read.
     pub async fn managers(&self) -> Vec<String> {
-        let path = self.dir.join(MANAGERS);
-        let read = self
-            .io_thread
-            .run(move || fs::read(path).unwrap_or_default());
-        let bytes = read.await.unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        serde_json::from_slice(&self.read(MANAGERS).await).unwrap_or_default()
     }
 
     /// The last known tasks behind published ports; none if they cannot be read.
     pub(crate) async fn catalog(&self) -> Catalog {
-        let path = self.dir.join(ENDPOINTS);
-        let read = self
-            .io_thread
-            .run(move || fs::read(path).unwrap_or_default());
-        let bytes = read.await.unwrap_or_default();
-        base::tolerant::from_json(&bytes).unwrap_or_default()
+        base::tolerant::from_json(&self.read(ENDPOINTS).await).unwrap_or_default()
     }
 
     pub(crate) async fn save_catalog(&self, catalog: &Catalog) -> Result<(), Error> {
         let json = serde_json::to_vec(catalog).expect("it is plain data with text keys");
-        let dir = self.dir.clone();
-        let work = move || replace(&dir, ENDPOINTS, ENDPOINTS_TEMPORARY, &json);
-        self.io_thread.run(work).await?
+        self.replace(ENDPOINTS, json).await
     }
 
     /// Hashes of join tokens whose authority was replaced. A damaged list is an error, because the
@@ -276,7 +242,7 @@ impl Disk {
             hashes.push(hash);
             let newest = hashes.len().saturating_sub(OLD_TOKENS_MAX);
             let json = serde_json::json!(hashes[newest..]).to_string();
-            replace(&dir, OLD_TOKENS, OLD_TOKENS_TEMPORARY, json.as_bytes())
+            replace(&dir, OLD_TOKENS, json.as_bytes())
         };
         self.io_thread.run(work).await?
     }
@@ -299,9 +265,27 @@ impl Disk {
 
     /// Saves the list of managers.
     pub async fn save_managers(&self, managers: &[String]) -> Result<(), Error> {
-        let (dir, json) = (self.dir.clone(), serde_json::json!(managers).to_string());
-        let work = move || replace(&dir, MANAGERS, MANAGERS_TEMPORARY, json.as_bytes());
-        self.io_thread.run(work).await?
+        let json = serde_json::json!(managers).to_string();
+        self.replace(MANAGERS, json).await
+    }
+
+    /// The contents of a file; empty if it cannot be read.
+    async fn read(&self, name: &str) -> Vec<u8> {
+        let path = self.dir.join(name);
+        let read = self.io_thread.run(move || fs::read(path).ok());
+        read.await.ok().flatten().unwrap_or_default()
+    }
+
+    /// Begins to replace a file at once.
+    fn replace(
+        &self,
+        name: &'static str,
+        bytes: impl AsRef<[u8]> + Send + 'static,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        let dir = self.dir.clone();
+        let work = move || replace(&dir, name, bytes.as_ref());
+        let written = self.io_thread.run(work);
+        Box::pin(async move { written.await? })
     }
 }
 
@@ -336,20 +320,13 @@ fn lock_dir(dir: &Path) -> Result<DirLock, Error> {
 
 /// Restricts the permissions of the directory and of the worker's files in it.
 fn restrict_permissions(dir: &Path) {
-    let files = [
-        NAME,
-        TEMPORARY,
-        DAMAGED,
-        MANAGERS,
-        MANAGERS_TEMPORARY,
-        ENDPOINTS,
-        ENDPOINTS_TEMPORARY,
-        OLD_TOKENS,
-        OLD_TOKENS_TEMPORARY,
-        LOCK,
-    ];
-    let files = files.map(|name| (dir.join(name), FILE_MODE));
-    for (path, mode) in files.into_iter().chain([(dir.to_owned(), DIR_MODE)]) {
+    let replaced = [NAME, MANAGERS, ENDPOINTS, OLD_TOKENS];
+    let files = replaced
+        .map(|name| [dir.join(name), temporary(dir, name)])
+        .concat();
+    let files = files.into_iter().chain([dir.join(DAMAGED), dir.join(LOCK)]);
+    let files = files.map(|path| (path, FILE_MODE));
+    for (path, mode) in files.chain([(dir.to_owned(), DIR_MODE)]) {
         if let Err(error) = base::permissions::restrict_mode(&path, mode) {
             tracing::warn!(path = %path.display(), %error, "cannot restrict the permissions: other users of this machine may be able to read this");
         }
@@ -387,20 +364,20 @@ fn open(dir: &Path, incarnation: Incarnation) -> Result<Opened, Error> {
         Err(error) => return Err(Error::io("read", &path)(error)),
     };
     let saved = PersistentState::empty(incarnation);
-    write(dir, &encode(&saved))?;
+    replace(dir, NAME, &encode(&saved))?;
     Ok(Opened { saved, damage })
 }
 
-/// Replaces the worker's file atomically.
-fn write(dir: &Path, bytes: &[u8]) -> Result<(), Error> {
-    replace(dir, NAME, TEMPORARY, bytes)
+/// Replaces a file atomically.
+pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Error> {
+    let path = dir.join(name);
+    let written = base::files::replace(&path, &temporary(dir, name), bytes);
+    written.map_err(Error::io("write", &path))
 }
 
-/// Replaces a file atomically.
-pub(crate) fn replace(dir: &Path, name: &str, temporary: &str, bytes: &[u8]) -> Result<(), Error> {
-    let path = dir.join(name);
-    let written = base::files::replace(&path, &dir.join(temporary), bytes);
-    written.map_err(Error::io("write", &path))
+/// The path of a file while it is written.
+fn temporary(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}.tmp"))
 }
 
 /// Makes the entries of a directory durable.

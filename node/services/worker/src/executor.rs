@@ -9,6 +9,7 @@ use crate::core::types::RunningAttempt;
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
 use crate::network::Networking;
+use crate::process::permanent_error;
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest};
 use base::error::{Code, Error};
@@ -173,11 +174,6 @@ pub trait Executor: Send + Sync {
     ) -> BoxFuture<'static, Result<LogPage, ExecutorError>> {
         let stream = query.stream.file_name();
         let message = format!("this executor keeps no {stream} of task {task}");
-        Box::pin(async move {
-            Err(ExecutorError {
-                is_permanent: true,
-                message,
-            })
-        })
+        Box::pin(async move { Err(permanent_error(message)) })
     }
 }

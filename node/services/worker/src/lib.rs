@@ -119,7 +119,7 @@ mod traffic;
 
 pub use config::WorkerConfig;
 pub use core::Worker;
-pub use running::{RunningWorker, StartError, start, start_with_proxy};
+pub use running::{RunningWorker, StartError, start};
 pub use traffic::proxy_handle::ProxyHandle;
 #[cfg(test)]
 mod tests;

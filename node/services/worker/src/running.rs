@@ -5,17 +5,18 @@
 
 use crate::agent::{self, Context, Inputs, Request};
 use crate::config::WorkerConfig;
+use crate::core::types::Shutdown;
 use crate::disk::{self, DirLock, Disk};
 use crate::executor::Executor;
 use crate::http_server;
 use crate::http_server::restart_request::RestartRequest;
 use crate::http_server::status::Status;
+use crate::manager_client::ManagerClient;
 use crate::manager_client::managers::Managers;
 use crate::manager_client::outbox::Outbox;
 use crate::manager_client::security::Security;
-use crate::manager_client::{ManagerClient, ManagerClientConfig};
 use crate::network::Networking;
-use crate::task::types::Timing;
+use crate::task::types::{Timing, millis};
 use crate::traffic::certificates::Certificates;
 use crate::traffic::peers::{Asker, HEARTBEATS_MISSED, Responder};
 use crate::traffic::ports::TaskPorts;
@@ -99,29 +100,19 @@ impl WorkerHandle {
     /// See [`Request::Shutdown`]. `None` if the loop has ended or has not begun.
     async fn shut_down(&self, is_all: bool, grace_max: Duration) -> Option<(usize, Duration)> {
         let (reply, answer) = oneshot::channel();
-        let request = Request::Shutdown {
+        let shutdown = Shutdown {
             all_tasks: is_all,
-            grace_max,
-            reply,
+            grace_max_ms: millis(grace_max),
         };
-        self.0.send(request).await.ok()?;
+        self.0.send(Request::Shutdown(shutdown, reply)).await.ok()?;
         answer.await.ok()
     }
 }
 
 /// Starts a worker: opens its file and its HTTP server, then returns. In the background, the worker
-/// lists the running processes, adopts them, and connects to the managers. It contains its proxy.
+/// lists the running processes, adopts them, and connects to the managers. It contains its
+/// proxy, unless `proxy` is one that runs elsewhere.
 pub async fn start(
-    env: Env,
-    config: WorkerConfig,
-    knobs: Knobs,
-    executor: Arc<dyn Executor>,
-) -> Result<RunningWorker, StartError> {
-    start_with_proxy(env, config, knobs, executor, None).await
-}
-
-/// As [`start`], with a proxy that runs elsewhere if one is given.
-pub async fn start_with_proxy(
     env: Env,
     config: WorkerConfig,
     knobs: Knobs,
@@ -142,28 +133,18 @@ pub async fn start_with_proxy(
             "the worker starts with an empty state"
         );
     }
-    let pair = key_pair(&env, &config).await?;
-    let token = config.token.as_deref();
-    let security = Security::load(&env, disk.clone(), token).await;
-    let managers = Managers::new(config.join.clone(), disk.managers().await);
-    let catalog = disk.catalog().await;
-    Ok(begin(
-        &env,
-        config,
-        &knobs,
-        executor,
-        StartArgs {
-            listener,
-            disk,
-            claim,
-            saved: opened.saved,
-            pair: Arc::new(pair),
-            managers,
-            security,
-            catalog,
-            proxy,
-        },
-    ))
+    let opening = StartArgs {
+        listener,
+        claim,
+        saved: opened.saved,
+        pair: Arc::new(key_pair(&env, &config).await?),
+        security: Security::load(&env, disk.clone(), config.token.as_deref()).await,
+        managers: Managers::new(config.join.clone(), disk.managers().await),
+        catalog: disk.catalog().await,
+        disk,
+        proxy,
+    };
+    Ok(begin(&env, config, &knobs, executor, opening))
 }
 
 /// Reads the worker's key pair; creates it if its directory has none.
@@ -278,6 +259,12 @@ fn begin(
         wanted,
         results_of_pulls,
     ));
+    let ports = TaskPorts::new(
+        env.net.clone(),
+        Arc::clone(&executor),
+        host,
+        config.task_ports,
+    );
     let around = Context {
         clock: env.clock.clone(),
         tasks: tasks.clone(),
@@ -286,13 +273,7 @@ fn begin(
         outbox: Arc::clone(&outbox),
         results,
         pair: opening.pair,
-        ports: TaskPorts::new(
-            env.net.clone(),
-            Arc::clone(&executor),
-            host,
-            config.task_ports,
-        )
-        .without(config.reserved_ports),
+        ports: ports.without(config.reserved_ports),
         serving,
         proxy: Arc::clone(&proxy),
         stop: stop.clone(),
@@ -304,13 +285,19 @@ fn begin(
         events: event_queue,
         requests: ask_queue,
     };
-    let plan = ManagerClientConfig {
+    let client = ManagerClient {
+        net: env.net.clone(),
+        clock: env.clock.clone(),
+        tasks: tasks.clone(),
+        knobs: knobs.clone(),
+        rng: Mutex::new(env.rngs.stream("worker.managers")),
+        heartbeat_interval: Mutex::default(),
         disk: opening.disk,
         outbox,
         events,
         machine,
         token: config.token,
-        managers: opening.managers,
+        managers: Mutex::new(opening.managers),
         pulls,
         security: opening.security.clone(),
         catalog,
@@ -322,7 +309,7 @@ fn begin(
         round.await;
         drop((ends, claim));
     });
-    tasks.spawn(ManagerClient::new(env, &tasks, knobs, plan).run());
+    tasks.spawn(client.run());
     let restart = Arc::<RestartRequest>::default();
     let server = http_server::Server {
         worker: view.clone(),

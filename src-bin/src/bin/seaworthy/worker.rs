@@ -6,6 +6,7 @@
 //! request a restart: the worker stops gracefully without its tasks, and then runs the installed
 //! program. A signal cancels a restart that still waits for tasks with a lease.
 
+use crate::os::{self, StopSignals};
 use crate::{logs, restart};
 use base::config::LogFormat;
 use base::knobs::Knobs;
@@ -18,7 +19,7 @@ use service::spec::Amounts;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use worker::container::{ContainerConfig, ContainerExecutor};
 use worker::executor::Executor;
 use worker::network::NetworkConfig;
@@ -28,15 +29,7 @@ use worker::{ProxyHandle, RunningWorker, WorkerConfig};
 /// Runs a worker until a signal stops it.
 pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     logs::init(&run.log, LogFormat::Text, None)?;
-    let listen = |kind| {
-        signal(kind)
-            .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))
-    };
-    let (mut terminate, mut interrupt, mut quit) = (
-        listen(SignalKind::terminate())?,
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::quit())?,
-    );
+    let (mut stop, mut quit) = (StopSignals::new()?, os::catch(SignalKind::quit())?);
     let means = ExecutorOptions {
         network: run.network,
         runtime: run.runtime,
@@ -50,7 +43,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     // awaits only the tasks that it takes over.
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
     let files_at_start = getrlimit(Resource::Nofile);
-    let worker = start(run.config, Knobs::default(), &means).await?;
+    let worker = start(run.config, &means).await?;
     // After the start, which has recorded the original limit for the tasks. A task uses up to three
     // file descriptors of its worker.
     let open_files = real::raise_open_files();
@@ -63,8 +56,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     let (stop_tasks, restarts) = tokio::select! {
         biased; // A worker that has ended needs no signal.
         () = worker.ended() => return Err(Error::local("the worker has stopped", "see its log")),
-        _ = terminate.recv() => (run.stop_tasks, false),
-        _ = interrupt.recv() => (run.stop_tasks, false),
+        _ = stop.next() => (run.stop_tasks, false),
         _ = quit.recv() => (true, false),
         () = ready_to_restart => (false, true),
     };
@@ -79,8 +71,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     tokio::select! {
         biased; // A graceful stop counts.
         () = stopping => {}
-        _ = terminate.recv() => return Err(forced_stop()),
-        _ = interrupt.recv() => return Err(forced_stop()),
+        _ = stop.next() => return Err(forced_stop()),
     }
     if !restarts {
         return Ok(Exit::Ok);
@@ -141,9 +132,9 @@ impl Default for ExecutorOptions {
 /// runtime, as containers.
 pub(crate) async fn start(
     mut config: WorkerConfig,
-    knobs: Knobs,
     means: &ExecutorOptions,
 ) -> Result<RunningWorker, Error> {
+    let knobs = Knobs::default();
     let called = config.machine.name.clone();
     let wrong = |error: &dyn std::fmt::Display| {
         Error::local(format!("worker {called} cannot start: {error}"), "")
@@ -164,16 +155,14 @@ pub(crate) async fn start(
     let proxy = proxy_supervisor(&env, &config, means).map_err(|error| wrong(&error))?;
     let networking = bridge::networking(&env, &config, &means.network, &proxy).await;
     let networking = networking.map_err(|error| wrong(&error))?;
+    let mut process = ProcessExecutor::new(&env, dir, &knobs)
+        .with_networking(networking)
+        .with_secrets_dir(&means.secrets_dir);
+    if means.ends_with_program {
+        process = process.killed_with_program();
+    }
     let executor: Arc<dyn Executor> = match runtime {
-        None => {
-            let executor = ProcessExecutor::new(&env, dir, &knobs).with_networking(networking);
-            let executor = executor.with_secrets_dir(&means.secrets_dir);
-            if means.ends_with_program {
-                Arc::new(executor.killed_with_program())
-            } else {
-                Arc::new(executor)
-            }
-        }
+        None => Arc::new(process),
         Some(runtime) => {
             tracing::info!(program = %runtime.program.display(), "using container runtime");
             let containers = ContainerConfig {
@@ -181,20 +170,13 @@ pub(crate) async fn start(
                 images: registry::images(means.registry_credentials.as_deref())
                     .map_err(|error| wrong(&error))?,
                 platform: host.platform,
+                image_bytes_max: means.image_bytes_max,
             };
-            let executor = ContainerExecutor::new(&env, dir, &knobs, containers)
-                .with_networking(networking)
-                .with_image_bytes_max(means.image_bytes_max);
-            let executor = executor.with_secrets_dir(&means.secrets_dir);
-            if means.ends_with_program {
-                Arc::new(executor.killed_with_program())
-            } else {
-                Arc::new(executor)
-            }
+            Arc::new(ContainerExecutor::new(&env, process, containers))
         }
     };
     let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);
-    let started = worker::start_with_proxy(env, config, knobs, executor, Some(proxy)).await;
+    let started = worker::start(env, config, knobs, executor, Some(proxy)).await;
     started.map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
 }
 

@@ -8,7 +8,7 @@
 use super::image::ImageConfig;
 use super::permanent_error;
 use crate::files::secret_files::{IN_CONTAINER, VARIABLE};
-use crate::process::{PATH, volume_variable};
+use crate::process::{PATH, task_variables, volume_variable};
 use crate::task::types::ExecutorError;
 use rt::process::ContainerRuntime;
 use serde::{Deserialize, Serialize};
@@ -231,17 +231,7 @@ impl Bundle<'_> {
         let own = self.image_config.env.iter().flatten();
         let pairs = own.filter_map(|pair| pair.split_once('='));
         env.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        env.extend([
-            ("SEAWORTHY_SERVICE".to_owned(), self.spec().name.clone()),
-            (
-                "SEAWORTHY_SLOT".to_owned(),
-                self.assignment.slot.to_string(),
-            ),
-            (
-                "SEAWORTHY_TASK".to_owned(),
-                self.assignment.task.to_string(),
-            ),
-        ]);
+        env.extend(task_variables(self.assignment));
         for mount in &self.spec().volumes {
             env.insert(volume_variable(mount.declared_name()), mount.target.clone());
         }

@@ -5,16 +5,16 @@
     reason = "files below the worker's directory; runs on an I/O thread"
 )]
 
+use super::files::container_pid;
 use super::key::parse_handle;
 use super::{ContainerExecutor, Key, Signal, overlay};
 use crate::files::space::free_and_reserve;
 use crate::process::remove_dir;
 use base::sync::lock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::MutexGuard;
 
 impl ContainerExecutor {
     /// If the reserve is not free, kills the container with the largest upper layer. One that is
@@ -46,32 +46,24 @@ impl ContainerExecutor {
             return;
         };
         tracing::warn!(%key, bytes, "the disk is nearly full: killing the container that has written most outside its volumes");
-        self.evicted().insert(key);
+        lock(&self.evicted).insert(key);
         self.signal_container(key, process, Signal::Kill).await;
     }
 
     /// Whether an attempt that has ended was evicted. Then this deletes its files.
     pub(super) async fn end_eviction(&self, key: Key) -> bool {
-        let (was_evicted, bundle) = (self.evicted().remove(&key), self.bundle(key.task));
+        let (was_evicted, bundle) = (lock(&self.evicted).remove(&key), self.bundle(key.task));
         if was_evicted {
             let removing = self.store.io_thread.run(move || remove_dir(&bundle));
             removing.await.unwrap_or(());
         }
         was_evicted
     }
-
-    fn evicted(&self) -> MutexGuard<'_, BTreeSet<Key>> {
-        lock(&self.evicted)
-    }
 }
 
 /// Bytes of the files of a container's own file system that are deleted, but still open.
 fn deleted_size(bundle: &Path) -> Option<u64> {
-    let pid: u32 = fs::read_to_string(bundle.join("pid"))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()?;
+    let pid = container_pid(bundle)?;
     let root = PathBuf::from(format!("/proc/{pid}/root"));
     let device = fs::metadata(&root).ok()?.dev();
     let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();

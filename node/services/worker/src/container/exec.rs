@@ -15,16 +15,11 @@ impl ContainerExecutor {
         attempt: u32,
         request: ExecRequest,
     ) -> Result<u64, Error> {
-        let key = Key {
-            task: assignment.task,
-            attempt,
-        };
+        let key = Key::new(assignment.task, attempt);
         let (this, exec) = (self.clone(), (key.task, self.process.next_exec()));
         let launch = on_io_thread(&self.io_thread, move || {
-            let (id, mark) = (
-                this.id(key),
-                format!("{}exec.{key}.{}", this.mark_prefix(), exec.1),
-            );
+            let id = this.id(key);
+            let mark = format!("{}exec.{key}.{}", this.mark_prefix(), exec.1);
             let process = this.with_bundle(&assignment, &id, &mark, |bundle| {
                 bundle.process(&request.command, &mark)
             })?;
@@ -33,8 +28,10 @@ impl ContainerExecutor {
             let mut command = this.plain(this.runtime_command(&["exec", "--process", &path, &id]));
             command.kill_with = this.process.check_kill_with(&assignment);
             Ok(Launch {
+                command,
+                mark,
                 file: Some((file, process.to_string())),
-                ..Launch::new(command, mark, request.stdin)
+                has_input: request.stdin,
             })
         });
         let launch = launch

@@ -89,6 +89,12 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), ExecutorError> {
     fs::create_dir_all(dir).map_err(|error| disk_error("create", dir, &error))
 }
 
+/// The first process of the container of a bundle, as the runtime has noted it.
+pub(super) fn container_pid(bundle: &Path) -> Option<u32> {
+    let text = fs::read_to_string(bundle.join("pid")).ok()?;
+    text.trim().parse().ok()
+}
+
 /// A path given by the operator cannot be read.
 pub(super) fn absent(what: &str, path: &Path, error: &io::Error) -> ExecutorError {
     permanent_error(format!(

@@ -34,24 +34,10 @@ impl ContainerExecutor {
             })?;
             write(&described, &process)
         });
-        let is_healthy = written.await.is_ok() && self.run_check(command, &mark, span).await;
+        let is_healthy =
+            written.await.is_ok() && self.process.run_check(command, Some(&mark), span).await;
         // If this fails, the file is removed with the task.
         drop(self.io_thread.run(move || fs::remove_file(file)).await);
         is_healthy
-    }
-
-    /// Runs the command of a health check. After the timeout, kills it and all processes with its
-    /// marker.
-    async fn run_check(&self, command: Command, mark: &str, span: Duration) -> bool {
-        let Ok(process) = self.processes.start(command).await else {
-            return false;
-        };
-        if let Ok(ended) = self.clock.timeout(span, self.processes.wait(process)).await {
-            return ended.code == Some(0);
-        }
-        self.process.kill_marked(mark).await;
-        self.process.kill(process);
-        self.processes.wait(process).await;
-        false
     }
 }

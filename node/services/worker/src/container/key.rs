@@ -9,19 +9,20 @@ const KIND: char = 'c';
 
 /// An attempt of a task, from which a container's names are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
-    pub(super) task: TaskId,
-    pub(super) attempt: u32,
+pub(crate) struct Key {
+    pub(crate) task: TaskId,
+    pub(crate) attempt: u32,
 }
 
 impl Key {
+    pub(super) fn new(task: TaskId, attempt: u32) -> Self {
+        Key { task, attempt }
+    }
+
     /// Parses `TASK.ATTEMPT`.
-    pub(super) fn parse(text: &str) -> Option<Key> {
+    pub(crate) fn parse(text: &str) -> Option<Key> {
         let (task, attempt) = text.split_once('.')?;
-        Some(Key {
-            task: TaskId(task.parse().ok()?),
-            attempt: attempt.parse().ok()?,
-        })
+        Some(Key::new(TaskId(task.parse().ok()?), attempt.parse().ok()?))
     }
 }
 

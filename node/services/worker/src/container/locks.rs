@@ -1,10 +1,11 @@
 //! Limits and locks for pulling, unpacking, copying and deleting images.
 
+use base::sync::lock;
 use base::types::TaskId;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -81,13 +82,11 @@ impl ImageLocks {
             making.insert(path.to_owned(), Arc::downgrade(&turn));
             turn
         };
-        turn.acquire_owned()
-            .await
-            .expect("the semaphore is never closed")
+        wait_for_turn(&turn).await
     }
 }
 
-/// Locks a mutex. The data stays valid if another holder panics.
-pub(super) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) async fn wait_for_turn(turns: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    let permit = Arc::clone(turns).acquire_owned().await;
+    permit.expect("the semaphore is never closed")
 }

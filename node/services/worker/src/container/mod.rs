@@ -48,7 +48,7 @@ mod exec;
 mod files;
 mod health;
 mod image;
-mod key;
+pub(crate) mod key;
 mod layers;
 mod locks;
 mod mounts;
@@ -76,7 +76,6 @@ use crate::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, tempo
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
 use base::error::Error;
-use base::knobs::Knobs;
 use base::sync::lock;
 use base::types::TaskId;
 use bundle::{Bundle, STOP_SIGNAL};
@@ -91,7 +90,7 @@ use service::spec::HealthCheck;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{RECORD_FILE, Store, TaskImage};
 use worker_protocol::assignment::Assignment;
@@ -111,6 +110,8 @@ pub struct ContainerConfig {
     pub images: Images,
     /// Platform of this machine, such as `linux/amd64`.
     pub platform: String,
+    /// Maximum unpacked size of an image, bytes.
+    pub image_bytes_max: u64,
 }
 
 /// Runs tasks with an image as containers, and others as processes.
@@ -124,7 +125,6 @@ pub struct ContainerExecutor {
     /// For the files of bundles.
     io_thread: IoThread,
     runtime: ContainerRuntime,
-    networking: Networking,
     /// The image cache.
     store: Store,
     /// Whether overlay mounts work here. Tried with the first container.
@@ -142,59 +142,35 @@ pub struct ContainerExecutor {
 }
 
 impl ContainerExecutor {
-    /// An executor for the worker in `dir`. The path must be absolute and must not change, because
-    /// running containers are found by it.
-    pub fn new(env: &Env, dir: PathBuf, knobs: &Knobs, containers: ContainerConfig) -> Self {
-        let ContainerConfig {
-            runtime,
-            images,
-            platform,
-        } = containers;
+    /// Containers get their directories, secrets and network from `process`, and end as its tasks
+    /// do.
+    pub fn new(env: &Env, process: ProcessExecutor, config: ContainerConfig) -> Self {
         let store = Store {
             io_thread: env.io_threads.open("images"),
             io_threads: env.io_threads.clone(),
             clock: env.clock.clone(),
-            images,
-            dir: dir.join("images"),
-            platform,
-            is_root: runtime.is_root(),
-            bytes_max: IMAGE_BYTES_MAX,
+            images: config.images,
+            dir: process.dir.join("images"),
+            platform: config.platform,
+            is_root: config.runtime.is_root(),
+            bytes_max: config.image_bytes_max,
             locks: ImageLocks::default(),
             secret: None,
         };
         ContainerExecutor {
-            process: ProcessExecutor::new(env, dir.clone(), knobs),
+            dir: process.dir.clone(),
+            process,
             processes: env.processes.clone(),
             clock: env.clock.clone(),
             io_thread: env.io_threads.open("containers"),
-            runtime,
-            networking: Networking::default(),
+            runtime: config.runtime,
             store,
             has_overlays: Arc::default(),
             preparing: Preparing::default(),
             tasks: env.tasks(),
             early: Arc::default(),
             evicted: Arc::default(),
-            dir,
         }
-    }
-
-    /// Sets the directory for secrets, which must be in memory.
-    pub fn with_secrets_dir(self, base: &Path) -> Self {
-        let process = self.process.with_secrets_dir(base);
-        ContainerExecutor { process, ..self }
-    }
-
-    /// Sets the maximum unpacked size of an image.
-    pub fn with_image_bytes_max(mut self, bytes: u64) -> Self {
-        self.store.bytes_max = bytes;
-        self
-    }
-
-    /// Makes all tasks end with this program ([`ProcessExecutor::killed_with_program`]).
-    pub fn killed_with_program(self) -> Self {
-        let process = self.process.killed_with_program();
-        ContainerExecutor { process, ..self }
     }
 
     /// State directory of the runtime.
@@ -351,8 +327,8 @@ impl ContainerExecutor {
             network::configure(&dir, &assignment, attachment, &mut config)?;
             write(&dir.join("config.json"), &config)?;
             let owner = Some(user).filter(|user| this.runtime.is_root() && *user != (0, 0));
-            if let Some(owner) = owner {
-                volumes::set_owner(&this.dir, &assignment, owner)?;
+            if let Some((uid, gid)) = owner {
+                volumes::set_owner(&this.dir, &assignment, uid, gid)?;
             }
             Ok(owner)
         })
@@ -382,10 +358,6 @@ impl ContainerExecutor {
             id,
             mark,
         })
-    }
-
-    fn early(&self) -> MutexGuard<'_, BTreeMap<ProcessId, ExitInfo>> {
-        lock(&self.early)
     }
 
     /// Kills what is left of an attempt and deletes it in the runtime.
@@ -432,21 +404,9 @@ impl ContainerExecutor {
     /// All running containers of this worker.
     async fn running_containers(&self) -> Result<Vec<RunningAttempt>, String> {
         let prefix = self.mark_prefix();
-        let marked = self.processes.marked(&prefix).await;
-        let marked = marked.map_err(|error| format!("cannot list running containers: {error}"))?;
-        let mut first = BTreeMap::new();
-        for found in marked {
-            // The oldest process with a marker is the runtime; the others are in the container.
-            if let Some(key) = found.mark.strip_prefix(&prefix).and_then(Key::parse) {
-                first.entry(key).or_insert(found.process);
-            }
-        }
-        let found = first.into_iter().map(|(key, process)| RunningAttempt {
-            task: key.task,
-            attempt: key.attempt,
-            handle: handle(key, process),
-        });
-        Ok(found.collect())
+        // The oldest process with a marker is the runtime; the others are in the container.
+        let found = self.process.marked_attempts(&prefix, handle).await;
+        found.map_err(|error| format!("cannot list running containers: {error}"))
     }
 
     /// Deletes all attempts of a task in the runtime. After a power loss its state directory still
@@ -498,7 +458,7 @@ impl Executor for ContainerExecutor {
     }
 
     fn networking(&self) -> Networking {
-        self.networking.clone()
+        self.process.networking()
     }
 
     fn exposed_ports(&self, task: TaskId) -> BoxFuture<'static, Result<Vec<u16>, ExecutorError>> {
@@ -531,19 +491,9 @@ impl Executor for ContainerExecutor {
     ) -> BoxFuture<'static, Result<(), ExecutorError>> {
         let mut this = self.clone();
         Box::pin(async move {
-            let name = assignment
-                .spec
-                .container
-                .registry_secret
-                .clone()
-                .unwrap_or_default();
-            let images = this
-                .store
-                .images
-                .with_credentials(&String::from_utf8_lossy(&credentials));
-            this.store.images =
-                images.map_err(|why| permanent_error(format!("secret {name}: {why}")))?;
-            this.store.secret = Some(name);
+            let name = assignment.spec.container.registry_secret.clone();
+            this.store
+                .use_credentials(name.unwrap_or_default(), &credentials)?;
             this.prepare(assignment).await
         })
     }
@@ -567,7 +517,7 @@ impl Executor for ContainerExecutor {
             return self.process.wait(task, attempt, handle);
         };
         Box::pin(async move {
-            let early = this.early().remove(&process);
+            let early = lock(&this.early).remove(&process);
             let ended = match early {
                 Some(ended) => ended,
                 None => {
@@ -603,11 +553,7 @@ impl Executor for ContainerExecutor {
 
     fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> BoxFuture<'static, bool> {
         let (this, spec) = (self.clone(), &assignment.spec);
-        let inside = spec
-            .image
-            .is_some()
-            .then_some(spec.health.as_ref())
-            .flatten();
+        let inside = spec.health.as_ref().filter(|_| spec.image.is_some());
         let Some((HealthCheck::Exec { command }, timeout_ms)) =
             inside.map(|health| (&health.check, health.timeout_ms))
         else {
@@ -615,10 +561,7 @@ impl Executor for ContainerExecutor {
             return self.process.check(assignment, attempt);
         };
         let (argv, span) = (command.clone(), Duration::from_millis(timeout_ms));
-        let key = Key {
-            task: assignment.task,
-            attempt,
-        };
+        let key = Key::new(assignment.task, attempt);
         Box::pin(async move { this.exec(assignment, key, &argv, span).await })
     }
 

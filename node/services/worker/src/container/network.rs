@@ -20,19 +20,13 @@ const RESOLVERS: &str = "/etc/resolv.conf";
 const LOCALHOST: &str = "127.0.0.1 localhost\n::1 ip6-localhost ip6-loopback";
 
 impl ContainerExecutor {
-    /// Sets how containers are connected. By default they share the network of the machine.
-    pub fn with_networking(mut self, networking: Networking) -> Self {
-        self.process.networking = networking.clone();
-        ContainerExecutor { networking, ..self }
-    }
-
     /// None for a container in the network of the machine.
     pub(super) async fn attach(
         &self,
         assignment: &Arc<Assignment>,
         key: Key,
     ) -> Result<Option<Attachment>, ExecutorError> {
-        match (&assignment.container, &self.networking) {
+        match (&assignment.container, &self.process.networking) {
             (_, Networking::Refused(why)) => Err(temporary_error(why.clone())),
             (None, _) => Ok(None),
             (Some(_), Networking::Own(network)) => {
@@ -49,7 +43,7 @@ impl ContainerExecutor {
     }
 
     pub(super) async fn detach(&self, key: Key) {
-        if let Some(network) = self.networking.own() {
+        if let Some(network) = self.process.networking.own() {
             network.detach(key.task, key.attempt).await;
         }
     }

@@ -19,6 +19,7 @@
 )]
 
 use super::ContainerExecutor;
+use super::files::container_pid;
 use super::store::ROOTFS;
 use crate::process::remove_dir;
 use base::types::TaskId;
@@ -109,11 +110,7 @@ fn open_root(bundle: &Path) -> Option<OwnedFd> {
     if !is_overlay(bundle) {
         return None;
     }
-    let pid: u32 = fs::read_to_string(bundle.join("pid"))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()?;
+    let pid = container_pid(bundle)?;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     rustix::fs::open(format!("/proc/{pid}/root"), flags, Mode::empty()).ok()
 }

@@ -3,8 +3,8 @@
 use super::files::{disk_error, make_private};
 use super::image::Source;
 use super::mounts::check_no_link;
+use super::on_io_thread;
 use super::store::Store;
-use super::{on_io_thread, permanent_error};
 use crate::task::types::ExecutorError;
 use secrets::Plaintext;
 
@@ -15,11 +15,7 @@ pub(super) async fn pull(
     credentials: Option<(String, Plaintext)>,
 ) -> Result<(), ExecutorError> {
     if let Some((name, value)) = credentials {
-        let images = store
-            .images
-            .with_credentials(&String::from_utf8_lossy(&value));
-        store.images = images.map_err(|why| permanent_error(format!("secret {name}: {why}")))?;
-        store.secret = Some(name);
+        store.use_credentials(name, &value)?;
     }
     let source = Source::parse(&image)?;
     if let Source::RootFs(path) | Source::Layout(path, _) = &source {

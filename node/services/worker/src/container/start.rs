@@ -5,6 +5,7 @@ use super::{ContainerExecutor, on_io_thread, overlay, temporary_error};
 use crate::files::secret_files::SecretFile;
 use crate::network::Attachment;
 use crate::task::types::{ExecutorError, ProcessHandle};
+use base::sync::lock;
 use rt::processes;
 use rt::processes::{Command, ExitInfo, ProcessId};
 use std::fs;
@@ -20,11 +21,8 @@ const OUTPUT_BYTES_MAX: usize = 500;
 impl ContainerExecutor {
     /// The command that runs the container of an attempt in the foreground.
     fn run(&self, assignment: &Assignment, key: Key) -> Command {
-        let (dir, bundle, id) = (
-            self.process.task_dir(key.task),
-            self.bundle(key.task),
-            self.id(key),
-        );
+        let (dir, bundle) = (self.process.task_dir(key.task), self.bundle(key.task));
+        let id = self.id(key);
         let path = |name: &str| bundle.join(name).display().to_string();
         let (log, pid, at) = (path("runtime.log"), path("pid"), path(""));
         let limits = &assignment.spec.resources.limits;
@@ -65,14 +63,11 @@ impl ContainerExecutor {
         secrets: Vec<SecretFile>,
         image: &str,
     ) -> Result<ProcessHandle, ExecutorError> {
-        let key = Key {
-            task: assignment.task,
-            attempt,
-        };
+        let key = Key::new(assignment.task, attempt);
         self.prepare_container(&assignment, image).await?;
         let attachment = self.attach(&assignment, key).await?;
         let started = self.launch(assignment, key, secrets, attachment).await;
-        match (&started, self.networking.own()) {
+        match (&started, self.process.networking.own()) {
             (Ok(_), Some(network)) => network.started(key.task).await,
             _ => self.detach(key).await,
         }
@@ -127,7 +122,7 @@ impl ContainerExecutor {
             let is_there = self.io_thread.run(move || pid.exists()).await != Ok(false);
             match ended {
                 Some(ended) if is_there => {
-                    self.early().insert(process, ended);
+                    lock(&self.early).insert(process, ended);
                     return Ok(());
                 }
                 Some(ended) => return Err(ended),

@@ -31,9 +31,9 @@ use super::download::Download;
 use super::files::{
     absent, check, disk_error, make_dir, make_private, read, sync_tree, write_atomic,
 };
-use super::image::{self, Config, Descriptor, Digest, Document, ImageConfig, Manifest, Source};
+use super::image::{self, Config, Descriptor, Digest, Document, ImageConfig, Source};
 use super::layers::{self, Budget};
-use super::locks::{ImageLocks, lock};
+use super::locks::{ImageLocks, wait_for_turn};
 use super::mounts::check_no_link;
 use super::overlay;
 use super::tree::Tree;
@@ -41,6 +41,7 @@ use super::usage::{read_cached, read_manifest, tidy, touch};
 use super::{on_io_thread, permanent_error, temporary_error};
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
+use base::sync::lock;
 use bytes::Bytes;
 use futures::StreamExt;
 use rt::images::Images;
@@ -141,6 +142,20 @@ pub(super) struct TaskImage {
 }
 
 impl Store {
+    /// Pulls with `credentials`, the value of the secret `name`, instead of those of the worker.
+    pub(super) fn use_credentials(
+        &mut self,
+        name: String,
+        credentials: &[u8],
+    ) -> Result<(), ExecutorError> {
+        let images = self
+            .images
+            .with_credentials(&String::from_utf8_lossy(credentials));
+        self.images = images.map_err(|why| permanent_error(format!("secret {name}: {why}")))?;
+        self.secret = Some(name);
+        Ok(())
+    }
+
     /// Creates `bundle` with the image's root file system and its settings. Cancelled with `gone`,
     /// because other pulls wait.
     pub(super) async fn create_bundle(
@@ -170,14 +185,14 @@ impl Store {
         options.is_overlay &= !matches!(source, Source::RootFs(_));
         let (is_root, image) = (self.is_root, image.to_owned());
         let budget = Budget::new(self.bytes_max);
-        let copies = &self.locks.copies;
-        let _turn = copies
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
+        let _turn = wait_for_turn(&self.locks.copies).await;
         let io_thread = self.io_threads.open("image-copy");
         on_io_thread(&io_thread, move || {
-            assemble_bundle(&image, &from, &kept, &options, &bundle, is_root, budget)
+            let tmp = bundle.with_extension("tmp");
+            build_in(&tmp, || {
+                fill_bundle(&image, &from, &kept, &options, &tmp, is_root, budget)?;
+                fs::rename(&tmp, &bundle).map_err(|error| disk_error("create", &bundle, &error))
+            })
         })
         .await
     }
@@ -211,30 +226,28 @@ impl Store {
         if let Some(kept) = self.cached(&dir).await? {
             return Ok((dir.join(ROOTFS), kept));
         }
-        let pulls = &self.locks.pulls;
-        let _turn = pulls
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
+        let _turn = wait_for_turn(&self.locks.pulls).await;
         let io_thread = self.io_threads.open("image-pull");
-        let manifest = match Document::parse(&bytes, image, &self.platform, None)? {
-            Document::Manifest(manifest) => manifest,
-            Document::Choice(_) => {
-                return Err(permanent_error(format!(
-                    "{image} is a nested index, which is not supported"
-                )));
-            }
+        let Document::Manifest(manifest) = Document::parse(&bytes, image, &self.platform, None)?
+        else {
+            let why = format!("{image} is a nested index, which is not supported");
+            return Err(permanent_error(why));
         };
         let kept = CachedImage {
             digest: Some(digest),
             config: self.image_config(image, source, &manifest.config).await?,
         };
-        let layers = self.layers(image, source, &manifest, &io_thread).await?;
+        let mut layers = Vec::new();
+        for layer in &manifest.layers {
+            layers.push(self.blob(image, source, layer, &io_thread).await?);
+        }
         let (made, record, tmp) = (dir.clone(), kept.clone(), self.tmp(&dir));
         let (is_root, image) = (self.is_root, image.to_owned());
         let budget = Budget::new(self.bytes_max);
         on_io_thread(&io_thread, move || {
-            assemble(&image, &layers, &record, &tmp, &made, is_root, budget)
+            build_in(&tmp, || {
+                assemble(&image, &layers, &record, &tmp, &made, is_root, budget)
+            })
         })
         .await?;
         Ok((dir.join(ROOTFS), kept))
@@ -385,21 +398,6 @@ impl Store {
         ))
     }
 
-    /// The files of all layers, complete and verified.
-    async fn layers(
-        &self,
-        image: &str,
-        source: &Source,
-        manifest: &Manifest,
-        io_thread: &IoThread,
-    ) -> Result<Vec<PathBuf>, ExecutorError> {
-        let mut files = Vec::new();
-        for layer in &manifest.layers {
-            files.push(self.blob(image, source, layer, io_thread).await?);
-        }
-        Ok(files)
-    }
-
     /// The file of a blob, complete and verified; downloads it if necessary.
     async fn blob(
         &self,
@@ -486,29 +484,17 @@ impl Store {
     }
 }
 
-/// Creates a task's bundle: its root file system, and the image's settings. After an error
-/// nothing is left behind.
-fn assemble_bundle(
-    image: &str,
-    from: &Path,
-    kept: &CachedImage,
-    options: &BundleOptions,
-    bundle: &Path,
-    is_root: bool,
-    budget: Budget,
+/// Runs `build`, which creates the directory `tmp` and renames it. After an error nothing is left
+/// behind.
+fn build_in(
+    tmp: &Path,
+    build: impl FnOnce() -> Result<(), ExecutorError>,
 ) -> Result<(), ExecutorError> {
-    let tmp = bundle.with_extension("tmp");
-    remove_dir(&tmp);
-    let made = fill_bundle(image, from, kept, options, &tmp, is_root, budget).and_then(|()| {
-        fs::rename(&tmp, bundle).map_err(|error| disk_error("create", bundle, &error))
-    });
-    if made.is_err() {
-        remove_dir(&tmp);
-    }
-    made
+    remove_dir(tmp);
+    build().inspect_err(|_| remove_dir(tmp))
 }
 
-/// Writes the files of a bundle to `tmp` and syncs them.
+/// Writes a task's bundle to `tmp` and syncs it: its root file system, and the image's settings.
 fn fill_bundle(
     image: &str,
     from: &Path,
@@ -556,33 +542,26 @@ fn assemble(
     is_root: bool,
     mut budget: Budget,
 ) -> Result<(), ExecutorError> {
-    remove_dir(tmp);
     let root = tmp.join(ROOTFS);
     make_dir(&root)?;
-    let unpacked = files.iter().try_for_each(|file| {
+    for file in files {
         layers::unpack(file, &root, is_root, &mut budget)
-            .map_err(|error| unpacking(image, tmp, &error))
-    });
-    let made = unpacked.and_then(|()| {
-        write_record(tmp, kept)?;
-        sync_tree(tmp)?;
-        if made.exists() && is_damaged(&made.join(RECORD_FILE)) {
-            tracing::warn!(image, dir = %made.display(), "an unpacked image is damaged: unpacking it again");
-            remove_dir(made);
-        }
-        match fs::rename(tmp, made) {
-            // A cancelled earlier attempt has finished meanwhile.
-            Err(_) if made.exists() => {
-                remove_dir(tmp);
-                Ok(())
-            }
-            renamed => renamed.map_err(|error| disk_error("create", made, &error)),
-        }
-    });
-    if made.is_err() {
-        remove_dir(tmp);
+            .map_err(|error| unpacking(image, tmp, &error))?;
     }
-    made
+    write_record(tmp, kept)?;
+    sync_tree(tmp)?;
+    if made.exists() && is_damaged(&made.join(RECORD_FILE)) {
+        tracing::warn!(image, dir = %made.display(), "an unpacked image is damaged: unpacking it again");
+        remove_dir(made);
+    }
+    match fs::rename(tmp, made) {
+        // A cancelled earlier attempt has finished meanwhile.
+        Err(_) if made.exists() => {
+            remove_dir(tmp);
+            Ok(())
+        }
+        renamed => renamed.map_err(|error| disk_error("create", made, &error)),
+    }
 }
 
 /// Whether the record of an unpacked image is missing or invalid. Other errors, such as too many

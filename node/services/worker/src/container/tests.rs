@@ -12,6 +12,7 @@ mod registry;
 
 use super::*;
 use crate::tests::assignment;
+use base::knobs::Knobs;
 use bytes::Bytes;
 use image::Digest;
 use registry::{TestRegistry, archive};
@@ -189,11 +190,13 @@ fn executor(
     let runtime = real::container_runtime(Some(&program), "");
     let containers = ContainerConfig {
         runtime: runtime.unwrap().unwrap(),
-        images: Images::new(registry.clone()),
+        images: Arc::new(registry.clone()),
         platform: real::host().platform,
+        image_bytes_max: IMAGE_BYTES_MAX,
     };
     let dir = root.path().to_owned();
-    let executor = ContainerExecutor::new(&env, dir, &Knobs::default(), containers);
+    let process = ProcessExecutor::new(&env, dir, &Knobs::default());
+    let executor = ContainerExecutor::new(&env, process, containers);
     // Tests look into the copies of tasks. Those in `overlays` undo this.
     executor.has_overlays.set(false).unwrap();
     executor

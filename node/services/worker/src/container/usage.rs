@@ -6,9 +6,9 @@
     reason = "files below the worker's directory; runs on an I/O thread"
 )]
 
-use super::locks::lock;
 use super::store::{CachedImage, RECORD_FILE, TMP, read_record};
 use crate::process::remove_dir;
+use base::sync::lock;
 use bytes::Bytes;
 use std::fs::{self, File};
 use std::io;

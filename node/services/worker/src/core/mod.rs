@@ -21,7 +21,7 @@ mod report;
 pub mod types;
 
 use crate::core::lease::Lease;
-use crate::core::types::{Effect, Input, PersistentState, RunningAttempt};
+use crate::core::types::{Effect, Heartbeat, Input, PersistentState, RunningAttempt, Shutdown};
 use crate::task::types::{NO_LEASE_NEEDED, ProcessHandle, Timing};
 use crate::task::{Task, types as task_types};
 use base::types::{ClusterId, Epoch, TaskId, WorkerId};
@@ -65,22 +65,14 @@ pub struct Worker {
     shutdown: Option<Shutdown>,
 }
 
-/// Parameters of a shutdown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Shutdown {
-    /// Whether all tasks stop with the worker.
-    all_tasks: bool,
-    /// Upper bound of the grace period, milliseconds.
-    grace_max_ms: u64,
-}
-
 impl Worker {
     /// Creates a worker from the state on disk and the running processes. Processes of the newest
     /// attempt of each task are adopted; all others are orphans and are killed. `exits` has how the
     /// newest attempts of the other tasks have ended, where that is known.
     pub fn resume(
         saved: PersistentState,
-        (found, exits): (Vec<RunningAttempt>, BTreeMap<TaskId, Exit>),
+        found: Vec<RunningAttempt>,
+        exits: &BTreeMap<TaskId, Exit>,
         timing: Timing,
     ) -> (Self, Vec<Effect>) {
         let mut worker = Worker {
@@ -267,14 +259,8 @@ impl Worker {
                 input => self.step_task(id, input, now_ms, &mut effects),
             },
             Input::OrphanEnded { task, attempt } => self.orphan_gone(task, attempt, &mut effects),
-            Input::Shutdown {
-                all_tasks: is_all,
-                grace_max_ms,
-            } => {
-                self.shutdown = Some(Shutdown {
-                    all_tasks: is_all,
-                    grace_max_ms,
-                });
+            Input::Shutdown(shutdown) => {
+                self.shutdown = Some(shutdown);
                 for id in self.ids() {
                     self.stop_for_shutdown(id, now_ms, &mut effects);
                 }
@@ -379,11 +365,9 @@ impl Worker {
     /// Sets the heartbeat interval that the leader asks for.
     fn set_heartbeat_interval(&mut self, heartbeat_interval_ms: Option<u64>, now_ms: u64) {
         let usual_ms = self.timing.heartbeat_ms;
-        let heartbeat_interval_ms =
-            heartbeat_interval_ms.map_or(usual_ms, |heartbeat_interval_ms| {
-                heartbeat_interval_ms.max(task_types::HEARTBEAT_INTERVAL_MS_MIN)
-            });
-        self.heartbeat_interval_ms = heartbeat_interval_ms.min(usual_ms);
+        let asked_ms =
+            heartbeat_interval_ms.map(|ms| ms.max(task_types::HEARTBEAT_INTERVAL_MS_MIN));
+        self.heartbeat_interval_ms = asked_ms.map_or(usual_ms, |ms| ms.min(usual_ms));
         let next_ms = now_ms.saturating_add(self.heartbeat_interval_ms);
         self.heartbeat_at_ms = self.heartbeat_at_ms.min(next_ms);
     }
@@ -399,20 +383,14 @@ impl Worker {
 
     /// Applies new assignments.
     fn assigned(&mut self, assignments: Assignments, now_ms: u64, effects: &mut Vec<Effect>) {
-        let Assignments {
-            epoch,
-            assignments_version,
-            tasks,
-        } = assignments;
-        if (epoch, assignments_version) <= (self.saved.epoch, self.saved.assignments_version)
-            || epoch != self.saved.epoch
-        {
+        let (version, tasks) = (assignments.assignments_version, assignments.tasks);
+        if assignments.epoch != self.saved.epoch || version <= self.saved.assignments_version {
             return; // Outdated, or of another registration.
         }
         if self.connection != ConnectionState::Registered {
             return; // Assignments for this worker come after its registration.
         }
-        self.saved.assignments_version = assignments_version;
+        self.saved.assignments_version = version;
         effects.push(Effect::Persist);
         let wanted: BTreeSet<TaskId> = tasks.iter().map(|given| given.task).collect();
         for id in self.ids() {
@@ -485,12 +463,12 @@ impl Worker {
         }
         if self.connection == ConnectionState::Registered && self.heartbeat_at_ms <= now_ms {
             self.heartbeat_at_ms = now_ms.saturating_add(self.heartbeat_interval_ms);
-            effects.push(Effect::Heartbeat {
+            effects.push(Effect::Heartbeat(Heartbeat {
                 number: self.lease.sending(now_ms),
                 epoch: self.saved.epoch,
                 assignments_version: self.saved.assignments_version,
                 reports: self.saved.reports.newest(),
-            });
+            }));
         }
     }
 

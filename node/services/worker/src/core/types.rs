@@ -43,20 +43,6 @@ impl PersistentState {
         }
     }
 
-    pub fn identity(&self) -> Identity {
-        self.identity
-    }
-
-    /// Highest epoch received.
-    pub fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
-    /// Version of the assignments, within the epoch.
-    pub fn assignments_version(&self) -> u64 {
-        self.assignments_version
-    }
-
     /// Whether a state that was read from disk is consistent.
     pub(crate) fn is_consistent(&self) -> bool {
         let named = self
@@ -128,17 +114,32 @@ pub enum Input {
     Task(TaskId, task_types::Input),
     /// The worker is shutting down. Tasks that need a lease cannot run without it: they
     /// are stopped now and start again after the worker's restart.
-    Shutdown {
-        /// Whether to stop all other tasks too.
-        all_tasks: bool,
-        /// Upper bound of the grace period of each task, milliseconds.
-        grace_max_ms: u64,
-    },
+    Shutdown(Shutdown),
     /// An orphan has ended, with all processes that it started.
     OrphanEnded {
         task: TaskId,
         attempt: u32,
     },
+}
+
+/// Parameters of a shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shutdown {
+    /// Whether to stop the tasks without a lease too.
+    pub all_tasks: bool,
+    /// Upper bound of the grace period of each task, milliseconds.
+    pub grace_max_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Heartbeat {
+    pub number: u64,
+    /// Epoch of the registration.
+    pub epoch: Epoch,
+    /// Version of the worker's assignments.
+    pub assignments_version: u64,
+    /// Number of the newest report.
+    pub reports: u64,
 }
 
 /// An effect of the worker, listed in the order of execution. Effects before [`Effect::Persist`]
@@ -158,15 +159,7 @@ pub enum Effect {
     /// Send a report. Lost reports are sent again after the next registration.
     Report(Report),
     /// Send a heartbeat. The lease's start time is already recorded.
-    Heartbeat {
-        number: u64,
-        /// Epoch of the registration.
-        epoch: Epoch,
-        /// Version of the worker's assignments.
-        assignments_version: u64,
-        /// Number of the newest report.
-        reports: u64,
-    },
+    Heartbeat(Heartbeat),
     /// Remove all data of a task.
     Remove(TaskId),
     /// Something was refused; the reason for people.

@@ -116,8 +116,7 @@ pub(crate) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
             let records_dir = dir.join(RECORDS);
             fs::create_dir_all(&records_dir)
                 .map_err(|error| io_error("create", &records_dir, &error))?;
-            let temporary = format!("{file_name}.tmp");
-            disk::replace(&records_dir, &file_name, &temporary, marker.as_bytes())
+            disk::replace(&records_dir, &file_name, marker.as_bytes())
                 .map_err(|error| temporary_error(error.to_string()))?;
         }
         let mode = match assignment.spec.image {
@@ -144,7 +143,8 @@ fn has_files(dir: &Path) -> io::Result<bool> {
 pub(crate) fn set_owner(
     dir: &Path,
     assignment: &Assignment,
-    (uid, gid): (u32, u32),
+    uid: u32,
+    gid: u32,
 ) -> Result<(), ExecutorError> {
     for (_, path) in paths(dir, assignment)? {
         let path = path.join(FILES);

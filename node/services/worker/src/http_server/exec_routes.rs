@@ -33,7 +33,8 @@ pub(crate) fn route(request: &Request<Incoming>) -> Option<(TaskId, Option<u64>)
 pub(crate) async fn serve(
     server: &Server,
     peer: Option<&Peer>,
-    (task, exec): (TaskId, Option<u64>),
+    task: TaskId,
+    exec: Option<u64>,
     request: Request<Incoming>,
 ) -> Result<Value, Error> {
     check_manager(server, peer, request.headers(), "seaworthy service exec").await?;

@@ -12,11 +12,12 @@ pub mod status;
 mod usage;
 
 use crate::executor::Executor;
-use crate::files::logs::{LogPage, LogQuery, LogStream, Since};
+use crate::files::logs::{LogQuery, LogStream, Since};
 use crate::http_server::restart_request::RestartRequest;
 use crate::http_server::status::Status;
 use crate::manager_client::security::Security;
 use crate::running::WorkerHandle;
+use crate::task::types::millis;
 use crate::traffic::peers::{Responder, SERVING_PATH};
 use crate::traffic::proxy_handle::ProxyHandle;
 use api_types::exec::INCARNATION_HEADER;
@@ -148,8 +149,8 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
     if let Err(error) = server.guard.check(request.uri(), request.headers()) {
         return refused(&error);
     }
-    if let Some(route) = exec_routes::route(&request) {
-        let served = exec_routes::serve(server, peer, route, request).await;
+    if let Some((task, exec)) = exec_routes::route(&request) {
+        let served = exec_routes::serve(server, peer, task, exec, request).await;
         return served.map_or_else(|error| refused(&error), |json| json_answer(&json));
     }
     let path = request.uri().path();
@@ -265,8 +266,7 @@ async fn full_disk(server: &Server) -> Option<String> {
 async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
     let uptime = server.clock.now().since(server.started_at);
-    let uptime_ms = u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX);
-    let answer = json!({ "tasks": status.tasks, "uptime_ms": uptime_ms });
+    let answer = json!({ "tasks": status.tasks, "uptime_ms": millis(uptime) });
     Ok(json_answer(&answer))
 }
 
@@ -306,21 +306,17 @@ async fn logs(server: &Server, id: &str, query: &str) -> Result<HttpResponse, Er
     };
     let query = log_query(query)?;
     let read = server.executor.logs(task, query).await;
-    let LogPage {
-        bytes,
-        from_offset,
-        next_offset,
-    } = read.map_err(|refusal| {
+    let page = read.map_err(|refusal| {
         if refusal.is_permanent {
             Error::new(Code::NotFound, refusal.message)
         } else {
             Error::new(Code::Overloaded, refusal.message)
         }
     })?;
-    let mut answer = response(StatusCode::OK, "text/plain; charset=utf-8", bytes);
+    let mut answer = response(StatusCode::OK, "text/plain; charset=utf-8", page.bytes);
     let headers = answer.headers_mut();
-    headers.insert("seaworthy-log-from", HeaderValue::from(from_offset));
-    headers.insert("seaworthy-log-next", HeaderValue::from(next_offset));
+    headers.insert("seaworthy-log-from", HeaderValue::from(page.from_offset));
+    headers.insert("seaworthy-log-next", HeaderValue::from(page.next_offset));
     Ok(answer)
 }
 

@@ -59,13 +59,13 @@ impl ManagerClient {
         registered: &Registered,
         after: u64,
     ) -> Result<EndpointsAnswer, Failure> {
-        let wait = self.poll_wait.min(WAIT_MAX);
+        let wait = self.knobs.worker_poll_wait.min(WAIT_MAX);
         let call = Call::<PollEndpoints>::new()
             .with(&WORKER, registered.worker)
             .with(&CLUSTER, registered.cluster)
             .with(&ENDPOINTS_INDEX, after)
             .with(&WAIT_MS, millis(wait));
-        self.send_request(polls, call, wait + self.call_timeout)
+        self.send_request(polls, call, wait + self.knobs.worker_call_timeout)
             .await
     }
 }

@@ -27,11 +27,6 @@ impl Managers {
         has_changed
     }
 
-    /// The cluster's latest list.
-    pub(crate) fn cluster_list(&self) -> &[String] {
-        &self.cluster_list
-    }
-
     /// All managers without duplicates: the cluster's list, then the configuration.
     fn all(&self) -> Vec<&String> {
         let mut all: Vec<&String> = Vec::new();

@@ -27,11 +27,12 @@ pub(crate) mod security;
 
 mod endpoints;
 
-use crate::core::types::Input;
+use crate::core::types::{Heartbeat, Input};
 use crate::disk::Disk;
 use crate::manager_client::managers::Managers;
-use crate::manager_client::outbox::{Heartbeat, Message, Outbox};
+use crate::manager_client::outbox::{Message, Outbox};
 use crate::manager_client::security::Security;
+use crate::task::types::millis;
 use crate::traffic::Catalog;
 use api_types::operation::Response as ResponseType;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
@@ -47,7 +48,7 @@ use client::{Attempts, Pool, Retry, request};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use rt::connection::{Connection, RawResponse};
-use rt::{Clock, Env, Instant, Net, TaskGroup};
+use rt::{Clock, Instant, Net, TaskGroup};
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex};
@@ -117,41 +118,32 @@ impl Registered {
 
 /// Registers the worker and exchanges messages with managers.
 pub(crate) struct ManagerClient {
-    net: Net,
+    pub(crate) net: Net,
     /// For timeouts and delays.
-    clock: Clock,
+    pub(crate) clock: Clock,
     /// Runs the connections.
-    tasks: TaskGroup,
+    pub(crate) tasks: TaskGroup,
     /// Stores the list of managers.
-    disk: Disk,
+    pub(crate) disk: Disk,
     /// Messages to send.
-    outbox: Arc<Outbox>,
+    pub(crate) outbox: Arc<Outbox>,
     /// Events for the main loop.
-    events: mpsc::Sender<ManagerEvent>,
+    pub(crate) events: mpsc::Sender<ManagerEvent>,
     /// What the worker reports about its machine.
-    machine: MachineInfo,
+    pub(crate) machine: MachineInfo,
     /// The join token.
-    token: Option<String>,
-    managers: Mutex<Managers>,
-    security: Security,
-    retry: Retry,
+    pub(crate) token: Option<String>,
+    pub(crate) managers: Mutex<Managers>,
+    pub(crate) security: Security,
     /// The tasks behind published ports.
-    catalog: watch::Sender<Catalog>,
-    last_heartbeat: watch::Sender<Instant>,
-    rng: Mutex<ChaCha8Rng>,
-    pulls: watch::Sender<crate::manager_client::pulls::Wanted>,
-    /// Timeout of connecting and of a request.
-    call_timeout: Duration,
+    pub(crate) catalog: watch::Sender<Catalog>,
+    /// When managers last responded to a heartbeat.
+    pub(crate) last_heartbeat: watch::Sender<Instant>,
+    pub(crate) rng: Mutex<ChaCha8Rng>,
+    pub(crate) pulls: watch::Sender<crate::manager_client::pulls::Wanted>,
+    pub(crate) knobs: Knobs,
     /// Heartbeat interval that the leader asks for, if it needs a shorter one than usual.
-    heartbeat_interval: Mutex<Option<Duration>>,
-    /// How long a manager may hold a poll for assignments.
-    poll_wait: Duration,
-    /// An empty poll response that arrives faster than this did not wait for news.
-    poll_time_min: Duration,
-    /// A registration without any response for this long is given up.
-    silence_max: Duration,
-    /// Reports per request.
-    report_len_max: usize,
+    pub(crate) heartbeat_interval: Mutex<Option<Duration>>,
 }
 
 /// One of the connections of a registration, with its position in the list of managers.
@@ -168,71 +160,21 @@ struct Channel {
     is_registered: bool,
 }
 
-/// Arguments of [`ManagerClient::new`].
-pub(crate) struct ManagerClientConfig {
-    /// Stores the list of managers.
-    pub(crate) disk: Disk,
-    /// Messages to send.
-    pub(crate) outbox: Arc<Outbox>,
-    /// Events for the main loop.
-    pub(crate) events: mpsc::Sender<ManagerEvent>,
-    /// What the worker reports about its machine.
-    pub(crate) machine: MachineInfo,
-    /// The join token.
-    pub(crate) token: Option<String>,
-    /// From the configuration and from earlier runs.
-    pub(crate) managers: Managers,
-    pub(crate) pulls: watch::Sender<crate::manager_client::pulls::Wanted>,
-    pub(crate) security: Security,
-    /// The tasks behind published ports, as known from earlier runs.
-    pub(crate) catalog: watch::Sender<Catalog>,
-    /// When managers last responded to a heartbeat.
-    pub(crate) last_heartbeat: watch::Sender<Instant>,
-}
-
 impl ManagerClient {
-    pub(crate) fn new(
-        env: &Env,
-        tasks: &TaskGroup,
-        knobs: &Knobs,
-        plan: ManagerClientConfig,
-    ) -> Self {
-        ManagerClient {
-            net: env.net.clone(),
-            clock: env.clock.clone(),
-            tasks: tasks.clone(),
-            disk: plan.disk,
-            outbox: plan.outbox,
-            events: plan.events,
-            machine: plan.machine,
-            token: plan.token,
-            managers: Mutex::new(plan.managers),
-            pulls: plan.pulls,
-            security: plan.security,
-            retry: Retry::unlimited(knobs.worker_retry_min, knobs.worker_retry_max),
-            catalog: plan.catalog,
-            last_heartbeat: plan.last_heartbeat,
-            rng: Mutex::new(env.rngs.stream("worker.managers")),
-            call_timeout: knobs.worker_call_timeout,
-            heartbeat_interval: Mutex::new(None),
-            poll_wait: knobs.worker_poll_wait,
-            poll_time_min: knobs.worker_retry_min,
-            silence_max: knobs.worker_silence_max,
-            report_len_max: knobs.worker_report_len_max,
-        }
-    }
-
     /// Registers again whenever a registration ends, with delays, until the worker's main loop
     /// ends.
     pub(crate) async fn run(self) {
         // Random, so that not all workers begin with the same manager.
         let turn = lock(&self.rng).next_u64();
         let mut calls = self.channel(turn);
-        let mut polls = [self.channel(turn), self.channel(turn)];
+        let (mut polls, mut endpoints) = (self.channel(turn), self.channel(turn));
         let mut logged = BTreeSet::new();
         loop {
-            let failure = self.run_registration(&mut calls, &mut polls).await;
-            polls.iter_mut().for_each(|poll| poll.disconnect(false));
+            let failure = self
+                .run_registration(&mut calls, &mut polls, &mut endpoints)
+                .await;
+            polls.disconnect(false);
+            endpoints.disconnect(false);
             let is_busy = matches!(failure, Failure::Busy(_));
             let (reason, moves_on, pauses) = match failure {
                 Failure::TryNext(reason) => (reason, true, 1),
@@ -255,11 +197,8 @@ impl ManagerClient {
                     tracing::warn!(worker, manager, reason, "not registered with the cluster");
                 }
             }
-            if self
-                .send_event(ManagerEvent::Disconnected { reason })
-                .await
-                .is_err()
-            {
+            let event = ManagerEvent::Disconnected { reason };
+            if self.send_event(event).await.is_err() {
                 return;
             }
             calls.disconnect(moves_on);
@@ -273,7 +212,8 @@ impl ManagerClient {
     async fn run_registration(
         &self,
         calls: &mut Channel,
-        [polls, endpoints]: &mut [Channel; 2],
+        polls: &mut Channel,
+        endpoints: &mut Channel,
     ) -> Failure {
         let registered = match self.register(calls).await {
             Ok(registered) => registered,
@@ -301,17 +241,13 @@ impl ManagerClient {
         self.send_event(ManagerEvent::Connected { manager }).await?;
         // The core answers immediately, unless the state that the registration describes cannot be
         // written.
-        let registration = self
-            .clock
-            .timeout(self.call_timeout, self.outbox.next_registration());
+        let timeout = self.knobs.worker_call_timeout;
+        let registration = self.clock.timeout(timeout, self.outbox.next_registration());
         let registration: Box<Registration> = registration
             .await
             .map_err(|_| Failure::TryNext("this worker's state cannot be written".to_owned()))?;
-        let (incarnation, epoch, assignments_version) = (
-            registration.identity.incarnation,
-            registration.epoch,
-            registration.assignments_version,
-        );
+        let incarnation = registration.identity.incarnation;
+        let (old_epoch, old_version) = (registration.epoch, registration.assignments_version);
         let pending = self.security.request_certificate();
         let call = Call::<RegisterWorker>::new().body(&RegisterCall {
             token: self.token.clone(),
@@ -320,13 +256,13 @@ impl ManagerClient {
             worker_state: *registration,
         });
         // Registrations may have to queue.
-        let reply = self.call(calls, call, self.call_timeout).await;
+        let reply = self.call(calls, call, timeout).await;
         let reply = reply.map_err(|failure| match failure {
             // This manager may belong to another cluster, restored from a backup of the worker's.
             Failure::Over(reason) => Failure::TryNext(reason),
             other => other,
         })?;
-        let (cluster, worker, new_epoch, managers, certificate, adopted_from) = match reply {
+        let (cluster, worker, epoch, managers, certificate, adopted_from) = match reply {
             Reply::Registered {
                 cluster,
                 worker,
@@ -337,8 +273,7 @@ impl ManagerClient {
             } => (cluster, worker, epoch, managers, certificate, adopted_from),
             Reply::Removed { worker, reason } => {
                 *lock(&self.heartbeat_interval) = None; // No leader waits for its heartbeats.
-                self.send_event(ManagerEvent::Input(Input::Removed { worker }))
-                    .await?;
+                self.send_input(Input::Removed { worker }).await?;
                 return Err(Failure::Removed(reason));
             }
             other => return Err(unexpected(&other)),
@@ -351,21 +286,16 @@ impl ManagerClient {
             // The next connection shows the certificate.
             calls.disconnect(false);
         }
-        let assignments_version = if new_epoch == epoch {
-            assignments_version
-        } else {
-            0
-        };
-        let epoch = new_epoch;
+        let assignments_version = if epoch == old_epoch { old_version } else { 0 };
         for from in adopted_from {
-            self.send_event(ManagerEvent::Input(Input::Adopted { from, by: cluster }))
+            self.send_input(Input::Adopted { from, by: cluster })
                 .await?;
         }
-        self.send_event(ManagerEvent::Input(Input::Registered {
+        self.send_input(Input::Registered {
             cluster,
             worker,
             epoch,
-        }))
+        })
         .await?;
         Ok(Registered {
             cluster,
@@ -379,9 +309,9 @@ impl ManagerClient {
 
     /// Sends heartbeats and reports as they arrive in the outbox.
     async fn send_messages(&self, calls: &mut Channel, registered: &Registered) -> Failure {
-        let mut last_response = self.clock.now();
+        let (mut last_response, len_max) = (self.clock.now(), self.knobs.worker_report_len_max);
         loop {
-            let failure = match self.outbox.next_message(self.report_len_max).await {
+            let failure = match self.outbox.next_message(len_max).await {
                 Message::RegistrationRejected(why) => return Failure::Over(why),
                 Message::Heartbeat(heartbeat) => {
                     self.send_heartbeat(calls, registered, heartbeat).await
@@ -394,7 +324,7 @@ impl ManagerClient {
                     calls.attempts.reset();
                 }
                 Err(Failure::TryNext(reason) | Failure::Busy(reason)) => {
-                    if self.clock.now().since(last_response) >= self.silence_max {
+                    if self.clock.now().since(last_response) >= self.knobs.worker_silence_max {
                         return Failure::TryNext(reason);
                     }
                     tracing::debug!(
@@ -444,7 +374,7 @@ impl ManagerClient {
                     lease_ms,
                     heartbeat_interval_ms,
                 };
-                self.send_event(ManagerEvent::Input(answered)).await
+                self.send_input(answered).await
             }
             other => Err(unexpected(&other)),
         }
@@ -474,7 +404,7 @@ impl ManagerClient {
                     incarnation,
                     number,
                 };
-                self.send_event(ManagerEvent::Input(acknowledged)).await
+                self.send_input(acknowledged).await
             }
             Reply::Acknowledged { number, .. } => Err(Failure::TryNext(format!(
                 "sent reports from number {oldest} on, but the acknowledged number is {number}"
@@ -522,8 +452,7 @@ impl ManagerClient {
             });
             if let Some(given) = changed {
                 assignments_version = given.assignments_version;
-                let assigned = ManagerEvent::Input(Input::Assigned(given));
-                if let Err(failure) = self.send_event(assigned).await {
+                if let Err(failure) = self.send_input(Input::Assigned(given)).await {
                     return failure;
                 }
                 polls.attempts.reset();
@@ -556,7 +485,7 @@ impl ManagerClient {
 
     /// Whether a response to a request sent at `asked` arrived too early to have waited for news.
     fn is_too_soon(&self, asked: Instant) -> bool {
-        self.clock.now().since(asked) < self.poll_time_min
+        self.clock.now().since(asked) < self.knobs.worker_retry_min
     }
 
     /// Polls once for assignments newer than `assignments_version`.
@@ -572,8 +501,8 @@ impl ManagerClient {
             .with(&EPOCH, registered.epoch)
             .with(&INCARNATION, registered.incarnation)
             .with(&ASSIGNMENTS_VERSION, assignments_version)
-            .with(&WAIT_MS, millis(self.poll_wait));
-        let limit = self.poll_wait + self.call_timeout;
+            .with(&WAIT_MS, millis(self.knobs.worker_poll_wait));
+        let limit = self.knobs.worker_poll_wait + self.knobs.worker_call_timeout;
         self.send_request(polls, call, limit).await
     }
 
@@ -631,11 +560,12 @@ impl ManagerClient {
     }
 
     fn channel(&self, turn: u64) -> Channel {
+        let retry = Retry::unlimited(self.knobs.worker_retry_min, self.knobs.worker_retry_max);
         Channel {
             turn,
             manager: String::new(),
             pool: Pool::new(self.clock.clone()),
-            attempts: Attempts::idempotent(&self.retry),
+            attempts: Attempts::idempotent(&retry),
             is_registered: false,
         }
     }
@@ -647,15 +577,8 @@ impl ManagerClient {
 
     /// Updates the list of managers, and saves it for the next start of the worker.
     async fn learn(&self, managers: &[String]) {
-        let changed = {
-            let mut known = lock(&self.managers);
-            known
-                .update(managers)
-                .then(|| known.cluster_list().to_vec())
-        };
-        if let Some(changed) = changed
-            && let Err(error) = self.disk.save_managers(&changed).await
-        {
+        let has_changed = lock(&self.managers).update(managers);
+        if has_changed && let Err(error) = self.disk.save_managers(managers).await {
             tracing::warn!(%error, "cannot save the list of managers");
         }
     }
@@ -672,12 +595,17 @@ impl ManagerClient {
     /// worker must reach another one before it is marked down (`Knobs::worker_heartbeat_interval`).
     fn request_timeout(&self) -> Duration {
         let pace = *lock(&self.heartbeat_interval);
-        pace.map_or(self.call_timeout, |pace| self.call_timeout.min(2 * pace))
+        let usual = self.knobs.worker_call_timeout;
+        pace.map_or(usual, |pace| usual.min(2 * pace))
     }
 
     /// Sends an event to the worker's main loop.
     async fn send_event(&self, event: ManagerEvent) -> Result<(), Failure> {
         self.events.send(event).await.map_err(|_| Failure::Gone)
+    }
+
+    async fn send_input(&self, input: Input) -> Result<(), Failure> {
+        self.send_event(ManagerEvent::Input(input)).await
     }
 }
 
@@ -708,8 +636,4 @@ fn refused(path: &str, raw: &RawResponse) -> Failure {
 /// A response of the wrong type.
 fn unexpected(reply: &Reply) -> Failure {
     Failure::TryNext(format!("unexpected response: {reply:?}"))
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

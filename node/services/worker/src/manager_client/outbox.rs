@@ -4,23 +4,12 @@
 //! the older one of the same task. So the size is bounded by the number of the worker's tasks,
 //! however long managers are unavailable, and the worker's loop never waits for the network.
 
+use crate::core::types::Heartbeat;
 use base::sync::lock;
-use base::types::Epoch;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use tokio::sync::Notify;
 use worker_protocol::report::{Registration, Report};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Heartbeat {
-    pub(crate) number: u64,
-    /// Epoch of the registration.
-    pub(crate) epoch: Epoch,
-    /// Version of the worker's assignments.
-    pub(crate) assignments_version: u64,
-    /// Number of the newest report.
-    pub(crate) reports: u64,
-}
 
 /// The next message of a registration.
 #[derive(Debug, PartialEq)]
@@ -56,7 +45,7 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Starts a new registration: drops the messages of the previous one.
     pub(crate) fn begin(&self) {
-        *self.lock() = Unsent::default();
+        *lock(&self.unsent) = Unsent::default();
     }
 
     /// Also drops reports that have arrived since [`Outbox::begin`], because they had waited for
@@ -87,7 +76,9 @@ impl Outbox {
 
     /// Managers have received all reports up to `number`.
     pub(crate) fn acknowledged(&self, number: u64) {
-        self.lock().reports.retain(|waiting, _| *waiting > number);
+        lock(&self.unsent)
+            .reports
+            .retain(|waiting, _| *waiting > number);
     }
 
     pub(crate) async fn next_registration(&self) -> Box<Registration> {
@@ -116,7 +107,7 @@ impl Outbox {
         loop {
             // `Notify` keeps one permit, so a message that is added between the check and the wait
             // is not missed.
-            if let Some(found) = take(&mut self.lock()) {
+            if let Some(found) = take(&mut lock(&self.unsent)) {
                 return found;
             }
             self.changed.notified().await;
@@ -125,12 +116,8 @@ impl Outbox {
 
     /// Changes the messages and notifies the manager client.
     fn put(&self, change: impl FnOnce(&mut Unsent)) {
-        change(&mut self.lock());
+        change(&mut lock(&self.unsent));
         self.changed.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Unsent> {
-        lock(&self.unsent)
     }
 }
 
@@ -138,7 +125,7 @@ impl Outbox {
 #[expect(clippy::disallowed_methods, reason = "#[tokio::test] builds a runtime")]
 mod tests {
     use super::*;
-    use base::types::TaskId;
+    use base::types::{Epoch, TaskId};
     use futures::FutureExt as _;
     use service::State;
     use worker_protocol::report::{Identity, Observation};

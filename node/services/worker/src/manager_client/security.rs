@@ -22,7 +22,7 @@ use identity::{
 use rand_chacha::ChaCha8Rng;
 use rt::connection::Connection;
 use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tls::{AcceptPolicy, Callers, Expected, Tls};
 use worker_protocol::AssignmentsAnswer;
@@ -121,7 +121,7 @@ impl Security {
             return tracing::warn!(%error, "this worker needs a new certificate");
         }
         let now_ms = self.0.clock.wall_ms();
-        let mut state = self.lock();
+        let mut state = lock(&self.0.state);
         let renewal_ms = credentials.renewal_ms(now_ms, &mut state.rng);
         state.renewal_ms = Some(renewal_ms);
         state.valid_from_ms = credentials.certificate().valid_from_ms();
@@ -138,7 +138,7 @@ impl Security {
         manager: &str,
     ) -> Result<Connection, String> {
         let has_certificate = self.0.tls.has_certificate();
-        let is_token_old = self.lock().is_token_old;
+        let is_token_old = lock(&self.0.state).is_token_old;
         if is_token_old && !has_certificate {
             return Err(
                 "the authority in the join token was replaced: start the worker with a new token"
@@ -192,7 +192,7 @@ impl Security {
 
     /// Remembers what a manager says about access to the cluster.
     pub(crate) fn hear(&self, answer: &AssignmentsAnswer) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0.state);
         state.mode = Some(answer.auth);
         if answer.authority.is_some() && answer.authority != state.authority {
             state.authority.clone_from(&answer.authority);
@@ -203,7 +203,7 @@ impl Security {
     /// Why to register again for a certificate; none if there is no need.
     pub(crate) fn renewal_reason(&self) -> Option<&'static str> {
         let (now, now_ms) = (self.0.clock.now(), self.0.clock.wall_ms());
-        let state = self.lock();
+        let state = lock(&self.0.state);
         let is_due = state
             .renewal_ms
             .is_none_or(|renewal_ms| now_ms >= renewal_ms);
@@ -221,7 +221,7 @@ impl Security {
     /// Makes a private key and the request for its certificate, if the cluster has an authority.
     /// The registration may give the worker another id, so it always needs a new certificate.
     pub(crate) fn request_certificate(&self) -> Option<PendingCertificate> {
-        let mut state = self.lock();
+        let mut state = lock(&self.0.state);
         if self.0.token.is_none() && state.authority.is_none() {
             return None;
         }
@@ -239,14 +239,14 @@ impl Security {
         cluster: ClusterId,
         worker: WorkerId,
     ) {
-        self.lock().next_renewal = self.0.clock.now().plus(RENEWAL_PAUSE);
+        lock(&self.0.state).next_renewal = self.0.clock.now().plus(RENEWAL_PAUSE);
         let Some(answer) = answer else {
             return;
         };
+        let subject = Subject::Worker(worker);
+        let own = Identity { cluster, subject };
         let credentials = match Credentials::from_answer(pending.key, answer) {
-            Ok(credentials) if *credentials.identity() == own_identity(cluster, worker) => {
-                credentials
-            }
+            Ok(credentials) if *credentials.identity() == own => credentials,
             Ok(other) => {
                 let holder = &other.identity().subject;
                 return tracing::warn!(%holder, "a manager sent the certificate of another node");
@@ -273,10 +273,10 @@ impl Security {
             let mut roots = trust.roots();
             roots.any(|root| root.fingerprint() == token.authority)
         };
-        let was_trusted = self.lock().trust.as_ref().is_some_and(has);
+        let was_trusted = lock(&self.0.state).trust.as_ref().is_some_and(has);
         if was_trusted && !has(trust) {
             self.0.disk.add_old_token(token.hash.clone()).await?;
-            self.lock().is_token_old = true;
+            lock(&self.0.state).is_token_old = true;
         }
         Ok(())
     }
@@ -301,7 +301,7 @@ impl Security {
     /// may, which check the rights of people. A worker that has not heard from a manager yet acts
     /// as if it were, if it has a certificate.
     pub(crate) fn check_reader(&self, peer: Option<&Peer>) -> Result<(), Error> {
-        let mode = self.lock().mode;
+        let mode = lock(&self.0.state).mode;
         let is_open = match mode {
             Some(mode) => mode != AuthMode::Required,
             None => !self.0.tls.has_certificate(),
@@ -341,16 +341,5 @@ impl Security {
         let message =
             "only nodes of its cluster, with a valid certificate, may read this from a worker";
         Err(Error::new(Code::Forbidden, message).hint("ask a manager"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.0.state)
-    }
-}
-
-fn own_identity(cluster: ClusterId, worker: WorkerId) -> Identity {
-    Identity {
-        cluster,
-        subject: Subject::Worker(worker),
     }
 }

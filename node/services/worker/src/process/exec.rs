@@ -23,7 +23,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -74,27 +74,12 @@ pub(crate) struct Launch {
     pub(crate) has_input: bool,
 }
 
-impl Launch {
-    pub(crate) fn new(command: Command, mark: String, has_input: bool) -> Self {
-        Launch {
-            command,
-            mark,
-            file: None,
-            has_input,
-        }
-    }
-}
-
 impl Execs {
     pub(crate) fn new(tasks: TaskGroup) -> Self {
         Execs {
             all: Arc::default(),
             tasks,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Exec>> {
-        lock(&self.all)
     }
 
     fn add(
@@ -104,7 +89,7 @@ impl Execs {
         input: Option<Input>,
         asked: Instant,
     ) -> Result<(), Error> {
-        let mut all = self.lock();
+        let mut all = lock(&self.all);
         let running = all.values().filter(|exec| exec.end.is_none()).count();
         if running >= RUNNING_MAX || all.len() >= KEPT_MAX {
             let error = Error::new(
@@ -127,7 +112,7 @@ impl Execs {
     }
 
     fn write(&self, key: Key, part: &ExecInput, data: &[u8]) -> Result<ExecInputWritten, Error> {
-        let mut all = self.lock();
+        let mut all = lock(&self.all);
         let exec = all.get_mut(&key).ok_or_else(|| not_found(key.0, key.1))?;
         let Some(input) = &mut exec.input else {
             let has_ended = ExecInputWritten {
@@ -147,7 +132,8 @@ impl ProcessExecutor {
         self.clock.wall_ms() * 1_000 + self.next_check() % 1_000
     }
 
-    pub(crate) fn exec_dir(&self, (task, id): Key) -> PathBuf {
+    pub(crate) fn exec_dir(&self, key: Key) -> PathBuf {
+        let (task, id) = key;
         self.task_dir(task).join(format!("exec-{id}"))
     }
 
@@ -176,7 +162,7 @@ impl ProcessExecutor {
                 }
                 Err(error) => drop(sender.send(Err(error))),
             }
-            this.execs.lock().remove(&key);
+            lock(&this.execs.all).remove(&key);
             this.io_thread
                 .run(move || remove_dir(&dir))
                 .await
@@ -231,7 +217,7 @@ impl ProcessExecutor {
         };
         self.kill_marked(mark).await;
         let is_killed = end.is_err();
-        self.execs.lock().entry(key).and_modify(|exec| {
+        lock(&self.execs.all).entry(key).and_modify(|exec| {
             exec.output_bytes = if is_killed { 0 } else { exec.output_bytes };
             exec.input = None;
             exec.end = Some(end);
@@ -249,7 +235,7 @@ impl ProcessExecutor {
     }
 
     fn is_exec_idle(&self, key: Key) -> bool {
-        let asked = self.execs.lock().get(&key).map(|exec| exec.asked);
+        let asked = lock(&self.execs.all).get(&key).map(|exec| exec.asked);
         asked.is_none_or(|asked| self.clock.now() >= asked.plus(IDLE_MAX))
     }
 
@@ -267,7 +253,7 @@ impl ProcessExecutor {
                 .sum()
         };
         let bytes: u64 = self.io_thread.run(measure).await.unwrap_or(0);
-        let mut all = self.execs.lock();
+        let mut all = lock(&self.execs.all);
         all.entry(key).and_modify(|exec| exec.output_bytes = bytes);
         let total: u64 = all.values().map(|exec| exec.output_bytes).sum();
         // A program with little output is not killed because of another one.
@@ -306,7 +292,7 @@ impl ProcessExecutor {
 
     pub(crate) async fn read_exec(&self, key: Key, offsets: [u64; 2]) -> Result<ExecOutput, Error> {
         // Before the files are read: after the end they are complete.
-        let end = self.execs.lock().get_mut(&key).map(|exec| {
+        let end = lock(&self.execs.all).get_mut(&key).map(|exec| {
             exec.asked = self.clock.now();
             exec.end.clone()
         });
@@ -332,7 +318,7 @@ impl ProcessExecutor {
     /// Kills the programs in a task whose attempt has ended: the next task may get its volumes.
     pub(crate) async fn end_execs(&self, task: TaskId) {
         let running = || {
-            let all = self.execs.lock();
+            let all = lock(&self.execs.all);
             let mut own = all
                 .range((task, 0)..=(task, u64::MAX))
                 .map(|(_, exec)| exec);

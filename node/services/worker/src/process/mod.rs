@@ -19,6 +19,7 @@ mod exec_input;
 
 mod exit;
 
+use crate::container::key::Key;
 use crate::core::types::RunningAttempt;
 use crate::executor::{Executor, InputFuture};
 use crate::files::logs::{LogPage, LogQuery};
@@ -65,7 +66,7 @@ pub struct ProcessExecutor {
     /// For removing directories, which may take long and must not delay starts.
     removals: IoThread,
     /// The worker's directory.
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Where secrets are written.
     secret_files: SecretDir,
     /// What terminates a task that needs no lease.
@@ -103,22 +104,16 @@ impl ProcessExecutor {
     }
 
     /// Sets the directory for secrets, which must be in memory.
-    pub fn with_secrets_dir(self, base: &Path) -> Self {
-        let secret_dir = SecretDir::new(base, &self.dir);
-        ProcessExecutor {
-            secret_files: secret_dir,
-            ..self
-        }
+    pub fn with_secrets_dir(mut self, base: &Path) -> Self {
+        self.secret_files = SecretDir::new(base, &self.dir);
+        self
     }
 
     /// Makes all tasks end with this program, however it ends: for workers that are never started
     /// again.
-    pub fn killed_with_program(self) -> Self {
-        let tie = KillWith::Program;
-        ProcessExecutor {
-            kill_with: tie,
-            ..self
-        }
+    pub fn killed_with_program(mut self) -> Self {
+        self.kill_with = KillWith::Program;
+        self
     }
 
     /// What terminates a task's process.
@@ -154,11 +149,8 @@ impl ProcessExecutor {
             return Ok(());
         }
         let secret_dir = self.secret_files.clone();
-        let put = self
-            .io_thread
-            .run(move || secret_dir.write(task, &files, owner))
-            .await;
-        put.unwrap_or_else(|closed| Err(temporary_error(closed.to_string())))
+        let write = move || secret_dir.write(task, &files, owner);
+        on_io_thread(&self.io_thread, write).await
     }
 
     /// Removes a task's secrets. If the I/O thread has closed, the worker is stopping, and its next
@@ -182,22 +174,29 @@ impl ProcessExecutor {
 
     /// All running attempts of tasks without an image.
     pub(crate) async fn running_processes(&self) -> Result<Vec<RunningAttempt>, String> {
-        let marked = self.processes.marked(&self.mark_prefix()).await;
-        let marked = marked.map_err(|error| format!("cannot list running tasks: {error}"))?;
+        let handle = |_, process: ProcessId| ProcessHandle(process.to_string());
+        let found = self.marked_attempts(&self.mark_prefix(), handle).await;
+        found.map_err(|error| format!("cannot list running tasks: {error}"))
+    }
+
+    /// The running attempts whose markers are `prefix` and `TASK.ATTEMPT`, each with the `handle`
+    /// of its oldest process: the others with that marker are its children.
+    pub(crate) async fn marked_attempts(
+        &self,
+        prefix: &str,
+        handle: fn(Key, ProcessId) -> ProcessHandle,
+    ) -> io::Result<Vec<RunningAttempt>> {
         let mut first = BTreeMap::new();
-        for found in marked {
-            // The oldest process with a marker is the task; the others are its children.
-            if let Some(key) = self.parse_mark(&found.mark) {
+        for found in self.processes.marked(prefix).await? {
+            if let Some(key) = found.mark.strip_prefix(prefix).and_then(Key::parse) {
                 first.entry(key).or_insert(found.process);
             }
         }
-        let found = first
-            .into_iter()
-            .map(|((task, attempt), process)| RunningAttempt {
-                task,
-                attempt,
-                handle: ProcessHandle(process.to_string()),
-            });
+        let found = first.into_iter().map(|(key, process)| RunningAttempt {
+            task: key.task,
+            attempt: key.attempt,
+            handle: handle(key, process),
+        });
         Ok(found.collect())
     }
 
@@ -213,12 +212,6 @@ impl ProcessExecutor {
     /// The marker of an attempt.
     fn mark(&self, task: TaskId, attempt: u32) -> String {
         format!("{}{task}.{attempt}", self.mark_prefix())
-    }
-
-    /// Extracts task and attempt from a marker.
-    fn parse_mark(&self, mark: &str) -> Option<(TaskId, u32)> {
-        let (task, attempt) = mark.strip_prefix(&self.mark_prefix())?.split_once('.')?;
-        Some((TaskId(task.parse().ok()?), attempt.parse().ok()?))
     }
 
     /// Directories of a task's volumes, by environment variable.
@@ -246,12 +239,8 @@ impl ProcessExecutor {
     /// The command that starts an attempt.
     fn command(&self, assignment: &Assignment, attempt: u32) -> Result<Command, ExecutorError> {
         let (spec, dir) = (&assignment.spec, self.task_dir(assignment.task));
-        let mut env = BTreeMap::from([
-            ("PATH".to_owned(), PATH.to_owned()),
-            ("SEAWORTHY_SERVICE".to_owned(), spec.name.clone()),
-            ("SEAWORTHY_SLOT".to_owned(), assignment.slot.to_string()),
-            ("SEAWORTHY_TASK".to_owned(), assignment.task.to_string()),
-        ]);
+        let mut env = BTreeMap::from([("PATH".to_owned(), PATH.to_owned())]);
+        env.extend(task_variables(assignment));
         let targets = spec.port_targets();
         for (at, (target, port)) in targets.iter().zip(&assignment.ports).enumerate() {
             if at == 0 {
@@ -266,11 +255,8 @@ impl ProcessExecutor {
             env.insert(name, path.display().to_string());
         }
         if !spec.secrets.is_empty() {
-            let path = self.secrets_dir(assignment.task);
-            env.insert(
-                secret_files::VARIABLE.to_owned(),
-                path.display().to_string(),
-            );
+            let path = self.secrets_dir(assignment.task).display().to_string();
+            env.insert(secret_files::VARIABLE.to_owned(), path);
         }
         env.extend(spec.env.clone());
         Ok(Command {
@@ -339,47 +325,41 @@ impl ProcessExecutor {
         self.checks.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Runs a program as a health check. After the timeout it is killed and awaited, so that checks
-    /// do not accumulate.
-    async fn run_check(
-        &self,
-        assignment: &Assignment,
-        command: &[String],
-        span: Duration,
-    ) -> io::Result<bool> {
-        let mut run = self
-            .command(assignment, 0)
-            .map_err(|no| io::Error::other(no.message))?;
-        run.argv = self.argv(assignment, command);
+    /// Runs a program of a task as its health check.
+    async fn check_with(&self, assignment: &Assignment, argv: &[String], span: Duration) -> bool {
+        let Ok(mut run) = self.command(assignment, 0) else {
+            return false;
+        };
+        run.argv = self.argv(assignment, argv);
         (run.stdout, run.stderr) = (None, None);
         // A separate marker, not that of an attempt: checks share their limits neither with each
         // other nor with their task.
         let number = self.next_check();
         run.mark = format!("{}check.{}.{number}", self.mark_prefix(), assignment.task);
         run.kill_with = self.check_kill_with(assignment);
-        let process = self.processes.start(run).await?;
+        self.run_check(run, None, span).await
+    }
+
+    /// Runs the command of a health check. After the timeout it is killed and awaited, so that
+    /// checks do not accumulate. `inside` marks the processes that it starts in a container.
+    pub(crate) async fn run_check(
+        &self,
+        run: Command,
+        inside: Option<&str>,
+        span: Duration,
+    ) -> bool {
+        let Ok(process) = self.processes.start(run).await else {
+            return false;
+        };
         if let Ok(ended) = self.clock.timeout(span, self.processes.wait(process)).await {
-            return Ok(ended.code == Some(0));
+            return ended.code == Some(0);
+        }
+        if let Some(mark) = inside {
+            self.kill_marked(mark).await;
         }
         self.kill(process);
         self.processes.wait(process).await;
-        Ok(false)
-    }
-
-    /// The result of `check`, or an error after the timeout.
-    async fn within(
-        &self,
-        span: Duration,
-        check: impl Future<Output = io::Result<bool>>,
-    ) -> io::Result<bool> {
-        let tried = self.clock.timeout(span, check).await;
-        tried.unwrap_or_else(|elapsed| Err(io::Error::other(elapsed)))
-    }
-
-    /// Whether a port accepts connections.
-    async fn connect(&self, address: &str) -> io::Result<bool> {
-        self.net.connect(address).await?;
-        Ok(true)
+        false
     }
 
     /// Whether `GET` returns a status below 400.
@@ -397,6 +377,16 @@ impl ProcessExecutor {
         stream.read_exact(&mut answer).await?;
         Ok(status(&answer).is_some_and(|status| (100..400).contains(&status)))
     }
+}
+
+/// The environment variables that tell a task what it is.
+pub(crate) fn task_variables(assignment: &Assignment) -> [(String, String); 3] {
+    let variables = [
+        ("SEAWORTHY_SERVICE", assignment.spec.name.clone()),
+        ("SEAWORTHY_SLOT", assignment.slot.to_string()),
+        ("SEAWORTHY_TASK", assignment.task.to_string()),
+    ];
+    variables.map(|(name, value)| (name.to_owned(), value))
 }
 
 /// The environment variable with the path of a volume.
@@ -576,18 +566,19 @@ impl Executor for ProcessExecutor {
                 return true;
             };
             let span = Duration::from_millis(health.timeout_ms);
-            let tried = match &health.check {
-                HealthCheck::Exec { command } => this.run_check(&assignment, command, span).await,
+            match &health.check {
+                HealthCheck::Exec { command } => this.check_with(&assignment, command, span).await,
                 HealthCheck::Tcp { port } => {
                     let address = assignment.local_address(*port);
-                    this.within(span, this.connect(&address)).await
+                    let tried = this.clock.timeout(span, this.net.connect(&address)).await;
+                    matches!(tried, Ok(Ok(_)))
                 }
                 HealthCheck::Http { port, path } => {
                     let address = assignment.local_address(*port);
-                    this.within(span, this.get(&address, path)).await
+                    let tried = this.clock.timeout(span, this.get(&address, path)).await;
+                    matches!(tried, Ok(Ok(true)))
                 }
-            };
-            tried.unwrap_or(false)
+            }
         })
     }
 
@@ -684,7 +675,12 @@ impl Executor for ProcessExecutor {
             command.argv = this.argv(&assignment, &request.command);
             command.mark = mark.clone();
             command.kill_with = this.check_kill_with(&assignment);
-            let launch = Launch::new(command, mark, request.stdin);
+            let launch = Launch {
+                command,
+                mark,
+                file: None,
+                has_input: request.stdin,
+            };
             this.launch_exec((task, id), launch).await
         })
     }

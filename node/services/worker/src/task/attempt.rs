@@ -224,11 +224,7 @@ impl Task {
 
     /// Signals the process, if its handle is known.
     fn signal(&self, signal: Signal, effects: &mut Vec<Effect>) {
-        if let Phase::Stopping {
-            handle: Some(handle),
-            ..
-        } = &self.phase
-        {
+        if let (Phase::Stopping { .. }, Some(handle)) = (&self.phase, self.handle()) {
             effects.push(Effect::Signal {
                 attempt: self.attempts,
                 handle: handle.clone(),

@@ -95,14 +95,18 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// The part that must be durable immediately.
-    fn durable_part(&self) -> (Discriminant<Phase>, Option<&ProcessHandle>) {
-        let handle = match self {
+    /// The handle of the process, if known.
+    fn handle(&self) -> Option<&ProcessHandle> {
+        match self {
             Phase::Running { handle, .. } => Some(handle),
             Phase::Stopping { handle, .. } => handle.as_ref(),
             _ => None,
-        };
-        (discriminant(self), handle)
+        }
+    }
+
+    /// The part that must be durable immediately.
+    fn durable_part(&self) -> (Discriminant<Phase>, Option<&ProcessHandle>) {
+        (discriminant(self), self.handle())
     }
 }
 
@@ -206,11 +210,7 @@ impl Task {
 
     /// The handle of the process, if known.
     pub fn handle(&self) -> Option<&ProcessHandle> {
-        match &self.phase {
-            Phase::Running { handle, .. } => Some(handle),
-            Phase::Stopping { handle, .. } => handle.as_ref(),
-            _ => None,
-        }
+        self.phase.handle()
     }
 
     /// Attempts started; also the number of the newest one.
@@ -263,13 +263,8 @@ impl Task {
 
     /// Whether `found` may be the process of the newest attempt.
     pub fn owns(&self, attempt: u32, found: &ProcessHandle) -> bool {
-        let fits = match &self.phase {
-            Phase::Running { handle, .. } => handle == found,
-            Phase::Stopping { handle, .. } => handle.as_ref().is_none_or(|handle| handle == found),
-            Phase::Launching => true,
-            _ => false,
-        };
-        fits && attempt == self.attempts
+        let fits = self.handle().is_none_or(|handle| handle == found);
+        self.may_have_process() && fits && attempt == self.attempts
     }
 
     /// Applies `input` at `now_ms` and returns the effects.
@@ -447,7 +442,7 @@ impl Task {
     fn act(&mut self, now_ms: u64, timing: &Timing, effects: &mut Vec<Effect>) {
         match &self.phase {
             Phase::Unprepared { .. } | Phase::Preparing | Phase::Waiting { .. }
-                if self.assignment.desired > Desired::Run =>
+                if self.must_stop() =>
             {
                 self.end(State::Stopped, "no longer wanted");
             }
@@ -458,7 +453,7 @@ impl Task {
                 effects.push(Effect::Prepare);
             }
             Phase::Waiting { at_ms } if *at_ms <= now_ms => self.launch(now_ms, timing, effects),
-            Phase::Launching | Phase::Running { .. } if self.assignment.desired > Desired::Run => {
+            Phase::Launching | Phase::Running { .. } if self.must_stop() => {
                 self.stop(StopCause::Requested, now_ms, timing, effects);
             }
             Phase::Launching | Phase::Running { .. } if self.lease_stop_ms(timing) <= now_ms => {
@@ -496,8 +491,6 @@ impl Task {
 
     /// Sets the message, cut to its maximum length.
     pub(crate) fn set_message(&mut self, why: &str) {
-        let end = (0..=MESSAGE_LEN_MAX.min(why.len())).rev();
-        let end = end.into_iter().find(|end| why.is_char_boundary(*end));
-        self.message = why[..end.unwrap_or(0)].to_owned();
+        self.message = why[..why.floor_char_boundary(MESSAGE_LEN_MAX)].to_owned();
     }
 }

@@ -5,6 +5,7 @@ use base::knobs::Knobs;
 use serde::{Deserialize, Serialize};
 use service::Desired;
 use service::spec::StopSignal;
+use std::time::Duration;
 use worker_protocol::assignment::ContainerAddress;
 use worker_protocol::report::{Exit, Observation};
 
@@ -27,16 +28,20 @@ pub struct Timing {
 
 impl Timing {
     pub fn of(knobs: &Knobs) -> Self {
-        let ms = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Timing {
-            heartbeat_ms: ms(knobs.worker_heartbeat),
-            lease_margin_ms: ms(knobs.worker_lease_margin),
-            lease_grace_max_ms: ms(knobs.worker_lease_grace_max),
-            probe_ms: ms(knobs.worker_probe),
-            drain_ms: ms(knobs.worker_drain),
-            kill_retry_ms: ms(knobs.worker_kill_retry),
+            heartbeat_ms: millis(knobs.worker_heartbeat),
+            lease_margin_ms: millis(knobs.worker_lease_margin),
+            lease_grace_max_ms: millis(knobs.worker_lease_grace_max),
+            probe_ms: millis(knobs.worker_probe),
+            drain_ms: millis(knobs.worker_drain),
+            kill_retry_ms: millis(knobs.worker_kill_retry),
         }
     }
+}
+
+/// `span` in milliseconds, the unit of the state machines and of messages.
+pub(crate) fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The executor's id of a running attempt. It stays valid across restarts of the worker.

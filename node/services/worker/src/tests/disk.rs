@@ -21,7 +21,8 @@ use worker_protocol::assignment::Assignments;
 fn full() -> PersistentState {
     let (mut worker, _) = Worker::resume(
         PersistentState::empty(Incarnation(7)),
-        (Vec::new(), Default::default()),
+        Vec::new(),
+        &Default::default(),
         timing(),
     );
     worker.step(Input::Connected, 1);
@@ -145,7 +146,7 @@ async fn a_damaged_file_is_kept_and_a_new_incarnation_begins() {
     assert!(path("worker.state.damaged").exists());
     let again = disk.open(Incarnation(4)).await.unwrap();
     assert_eq!(
-        again.saved.identity().incarnation,
+        again.saved.identity.incarnation,
         Incarnation(3),
         "the new incarnation is durable"
     );

@@ -398,7 +398,7 @@ impl TestCluster {
             reserved_ports: Vec::new(),
         };
         let executor = Arc::new(self.table.clone());
-        start(self.env.clone(), config, self.knobs.clone(), executor).await
+        start(self.env.clone(), config, self.knobs.clone(), executor, None).await
     }
 
     /// Waits until `holds` returns true.

@@ -90,7 +90,7 @@ impl Model {
     pub(super) fn new(manners: ModelConfig) -> Self {
         let saved = PersistentState::empty(Incarnation(7));
         let disk = disk::encode(&saved);
-        let (worker, effects) = Worker::resume(saved, (Vec::new(), Default::default()), timing());
+        let (worker, effects) = Worker::resume(saved, Vec::new(), &Default::default(), timing());
         let mut world = Model {
             config: manners,
             worker,
@@ -206,7 +206,7 @@ impl Model {
                     assert!(persisted, "a report is on the disk before it is sent");
                     self.hear(report);
                 }
-                Effect::Heartbeat { number, .. } => self.heartbeats.push((number, self.now_ms)),
+                Effect::Heartbeat(sent) => self.heartbeats.push((sent.number, self.now_ms)),
                 Effect::Remove(task) => {
                     assert!(
                         !self.processes.keys().any(|key| key.0 == task),
@@ -464,7 +464,7 @@ impl Model {
                         handle: handle.clone(),
                     });
             let (worker, effects) =
-                Worker::resume(*saved, (found.collect(), Default::default()), timing());
+                Worker::resume(*saved, found.collect(), &Default::default(), timing());
             self.coverage.found += self.processes.len() as u32;
             let asked: Vec<_> = self.pending.drain(..).collect();
             self.worker = worker;

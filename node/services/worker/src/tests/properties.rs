@@ -3,7 +3,7 @@
 use super::model::{Model, ModelConfig, Op};
 use super::{assignment, kind, timing};
 use crate::core::Worker;
-use crate::core::types::{Input, PersistentState};
+use crate::core::types::{Input, PersistentState, Shutdown};
 use crate::task::Task;
 use crate::task::types as task_types;
 use crate::task::types::{Effect, ExecutorError, NO_LEASE_NEEDED, ProcessHandle};
@@ -133,7 +133,7 @@ proptest! {
         steps in proptest::collection::vec((0_u8..10, task_input(), 0_u64..4, any::<u16>()), 0..200),
     ) {
         let saved = PersistentState::empty(Incarnation(1));
-        let (mut worker, _) = Worker::resume(saved, Default::default(), timing());
+        let (mut worker, _) = Worker::resume(saved, Vec::new(), &Default::default(), timing());
         for (what, input, small, number) in steps {
             let (task, attempt) = (TaskId(small), u32::from(number % 4));
             let input = match what {
@@ -159,7 +159,7 @@ proptest! {
                 },
                 6 => Input::Acknowledged { incarnation: Incarnation(small), number: u64::from(number) },
                 7 => Input::OrphanEnded { task, attempt },
-                8 if number % 16 == 0 => Input::Shutdown { all_tasks: small > 1, grace_max_ms: u64::from(number) },
+                8 if number % 16 == 0 => Input::Shutdown(Shutdown { all_tasks: small > 1, grace_max_ms: u64::from(number) }),
                 _ => Input::Task(task, input),
             };
             worker.step(input, u64::from(number) << (small * 16));

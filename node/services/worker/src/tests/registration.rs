@@ -16,7 +16,8 @@ const INCARNATION: Incarnation = Incarnation(5);
 fn worker(tasks: Vec<Assignment>) -> Worker {
     let (mut worker, _) = Worker::resume(
         PersistentState::empty(INCARNATION),
-        (Vec::new(), Default::default()),
+        Vec::new(),
+        &Default::default(),
         timing(),
     );
     meet(&mut worker, 1);
@@ -96,10 +97,7 @@ fn the_leader_can_shorten_the_heartbeat_interval() {
         number += 1;
         let at_ms = worker.wake_ms().unwrap();
         let effects = worker.step(worker_types::Input::Tick, at_ms);
-        assert!(matches!(
-            effects[..],
-            [worker_types::Effect::Heartbeat { .. }]
-        ));
+        assert!(matches!(effects[..], [worker_types::Effect::Heartbeat(_)]));
         at_ms - now_ms
     };
     assert_eq!(next(&mut worker, 1, Some(200)), 200);
@@ -170,14 +168,14 @@ fn a_restarted_worker_adopts_running_processes() {
     };
     let all = vec![found(1, "1.1"), found(2, "2.1")];
     let (after, effects) =
-        Worker::resume(before.saved().clone(), (all, Default::default()), timing());
+        Worker::resume(before.saved().clone(), all, &Default::default(), timing());
     assert_eq!(effects, [], "nothing to do");
     assert_eq!(after.saved(), before.saved());
     // Task 1 has another process with its marker, task 2 has none, and a process of an unknown task
     // runs.
     let odd = vec![found(1, "77"), found(3, "3.1")];
     let (mut after, effects) =
-        Worker::resume(before.saved().clone(), (odd, Default::default()), timing());
+        Worker::resume(before.saved().clone(), odd, &Default::default(), timing());
     for task in [1, 3] {
         let end = worker_types::Effect::EndOrphan {
             task: TaskId(task),
@@ -257,16 +255,16 @@ fn tasks_are_restarted_without_managers() {
 fn an_attempt_that_begins_with_the_worker_has_not_ended() {
     let mut before = worker(vec![plain(1)]);
     start(&mut before, 1);
-    let shutdown = worker_types::Input::Shutdown {
+    let shutdown = worker_types::Input::Shutdown(worker_types::Shutdown {
         all_tasks: true,
         grace_max_ms: 1_000,
-    };
+    });
     before.step(shutdown, 0);
     let exit = Exit::UNKNOWN;
     tell(&mut before, 1, Input::Exited { attempt: 1, exit });
     // Only what is on the disk: a clone would still be shutting down.
     let saved = serde_json::from_slice(&serde_json::to_vec(before.saved()).unwrap()).unwrap();
-    let (after, _) = Worker::resume(saved, (Vec::new(), Default::default()), timing());
+    let (after, _) = Worker::resume(saved, Vec::new(), &Default::default(), timing());
     let task = after.task(TaskId(1)).unwrap();
     assert_eq!((task.attempts(), task.may_have_process()), (2, true));
 }
@@ -304,7 +302,7 @@ fn a_lease_that_overtook_its_assignments_is_requested_again_at_once() {
             tasks: tasks.clone(),
         });
         let mut effects = worker.step(assigned, 1).into_iter();
-        effects.any(|effect| matches!(effect, worker_types::Effect::Heartbeat { .. }))
+        effects.any(|effect| matches!(effect, worker_types::Effect::Heartbeat(_)))
     });
     assert_eq!(heartbeats, [true, false]);
     grant(&mut worker, 3, 2);
@@ -320,11 +318,8 @@ fn a_database_needs_no_lease_and_is_taken_over_after_a_restart() {
         attempt: 1,
         handle: ProcessHandle("1.1".to_owned()),
     }];
-    let (mut after, effects) = Worker::resume(
-        before.saved().clone(),
-        (found, Default::default()),
-        timing(),
-    );
+    let (mut after, effects) =
+        Worker::resume(before.saved().clone(), found, &Default::default(), timing());
     assert_eq!(effects, []);
     assert_eq!(after.step(worker_types::Input::Tick, 86_400_000), []);
     let seen = after.task(TaskId(1)).unwrap().observation();
@@ -338,7 +333,8 @@ fn a_restarted_worker_has_no_lease_and_its_leased_tasks_wait() {
     start(&mut before, 1);
     let (mut after, _) = Worker::resume(
         before.saved().clone(),
-        (Vec::new(), Default::default()),
+        Vec::new(),
+        &Default::default(),
         timing(),
     );
     assert_eq!(after.lease_until_ms(), 0);
@@ -355,11 +351,7 @@ fn a_restarted_worker_has_no_lease_and_its_leased_tasks_wait() {
         attempt: 1,
         handle: ProcessHandle("1.1".to_owned()),
     }];
-    let (_, effects) = Worker::resume(
-        before.saved().clone(),
-        (found, Default::default()),
-        timing(),
-    );
+    let (_, effects) = Worker::resume(before.saved().clone(), found, &Default::default(), timing());
     let kills = effects.iter().filter(|effect| {
         matches!(
             effect,
@@ -402,7 +394,7 @@ fn another_cluster_is_refused_and_a_new_worker_id_ends_the_old_tasks() {
         worker: WorkerId(2),
         incarnation: INCARNATION,
     };
-    assert_eq!(worker.saved().identity(), identity);
+    assert_eq!(worker.saved().identity, identity);
 }
 
 #[test]
@@ -414,7 +406,7 @@ fn adopted_worker_keeps_its_tasks_in_the_restored_cluster() {
         by: ClusterId(2),
     };
     worker.step(adopted(7), 1);
-    let own = worker.saved().identity().cluster;
+    let own = worker.saved().identity.cluster;
     assert_eq!(own, ClusterId(1), "another cluster was restored");
     worker.step(adopted(1), 1);
     let registered = worker_types::Input::Registered {
@@ -424,7 +416,7 @@ fn adopted_worker_keeps_its_tasks_in_the_restored_cluster() {
     };
     let effects = worker.step(registered, 1);
     assert!(effects.contains(&worker_types::Effect::Persist));
-    assert_eq!(worker.saved().identity().cluster, ClusterId(2));
+    assert_eq!(worker.saved().identity.cluster, ClusterId(2));
     let state = worker.task(TaskId(1)).unwrap().observation().state;
     assert_eq!(state, State::Running);
 }
@@ -433,7 +425,7 @@ fn adopted_worker_keeps_its_tasks_in_the_restored_cluster() {
 fn a_removed_worker_stops_its_tasks_and_ignores_the_removal_of_others() {
     let mut worker = worker(vec![plain(1)]);
     start(&mut worker, 1);
-    let own = worker.saved().identity();
+    let own = worker.saved().identity;
     let removed = |worker| worker_types::Input::Removed { worker };
     worker.step(worker_types::Input::Disconnected, 1);
     worker.step(worker_types::Input::Connected, 1);
@@ -444,7 +436,7 @@ fn a_removed_worker_stops_its_tasks_and_ignores_the_removal_of_others() {
     assert_eq!(state(&worker), Some(State::Stopping));
     assert_eq!(worker.lease_until_ms(), 0);
     assert_eq!(
-        worker.saved().identity(),
+        worker.saved().identity,
         own,
         "managers must recognise the worker"
     );

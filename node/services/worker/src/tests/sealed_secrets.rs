@@ -9,7 +9,6 @@ use crate::files::secret_files::open;
 use base::error::Code;
 use base::records::EntryContext;
 use base::types::{Epoch, NodeId, TaskId, WorkerId};
-use fleet::secret::Version;
 use fleet::{Command, WorkerDetails};
 use handle::vault::Vault;
 use rt::real;
@@ -105,12 +104,8 @@ impl World {
         let pair = by.0.pair().await.unwrap();
         let key = by.0.data_key(&pair, &self.cluster, NodeId(by.1)).unwrap();
         let value = Zeroizing::new(VALUE.to_vec());
-        let sealed = by.0.seal(&key, name, version, &value);
-        let data = Version {
-            key: self.cluster.access.keyring.id,
-            bytes: VALUE.len() as u64,
-            sealed,
-        };
+        let key_id = self.cluster.access.keyring.id;
+        let data = by.0.seal(key_id, &key, name, version, &value);
         let name = name.to_owned();
         let put = Command::SecretPut {
             name,

@@ -9,7 +9,6 @@ mod peer_health;
 pub(crate) mod peers;
 pub(crate) mod ports;
 pub(crate) mod proxy_handle;
-mod report;
 
 use crate::disk::Disk;
 use crate::task::Task;

@@ -2,6 +2,7 @@
 //! and answers the questions; [`crate::traffic::peer_health`] decides whom to ask and what follows.
 
 use crate::manager_client::security::Security;
+use crate::task::types::millis;
 use crate::traffic::peer_health::{Owners, Pacer, PeerHealth, Question, ROUND};
 use crate::traffic::{Catalog, Local};
 use base::error::{Code, Error};
@@ -65,7 +66,7 @@ impl Responder {
             cluster,
             worker,
             tasks,
-            ask_again_ms: u64::try_from(again.as_millis()).unwrap_or(u64::MAX),
+            ask_again_ms: millis(again),
         })
     }
 }

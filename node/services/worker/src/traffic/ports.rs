@@ -14,7 +14,7 @@ use rt::Net;
 use service::check::LIST_LEN_MAX;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use worker_protocol::assignment::{Assignment, ContainerAddress};
 
 /// Ports that are tried for a task, one after the other.
@@ -59,18 +59,13 @@ impl TaskPorts {
         TaskPorts { reserved, ..self }
     }
 
-    fn taken(&self) -> MutexGuard<'_, BTreeMap<u16, TaskId>> {
-        lock(&self.taken)
-    }
-
     /// Records the ports and addresses of tasks from an earlier run of the worker.
     pub(crate) async fn resume(&self, worker: &Worker) {
         let mut containers = Vec::new();
         for task in worker.tasks().filter(|task| !task.state.is_end()) {
             let assignment = task.assignment();
             let ports = assignment.ports.iter();
-            self.taken()
-                .extend(ports.map(|port| (*port, assignment.task)));
+            lock(&self.taken).extend(ports.map(|port| (*port, assignment.task)));
             if assignment.container.is_some() || assignment.spec.cluster_dns {
                 let attempt = task.handle().map(|_| task.attempts());
                 containers.push((Arc::new(assignment.clone()), attempt));
@@ -92,7 +87,7 @@ impl TaskPorts {
 
     /// The task does not run again.
     pub(crate) fn release(&self, task: TaskId) {
-        self.taken().retain(|_, by| *by != task);
+        lock(&self.taken).retain(|_, by| *by != task);
         if let Some(network) = self.networking.own() {
             network.release(task);
         }
@@ -154,7 +149,7 @@ impl TaskPorts {
     ) -> Result<Listening, ExecutorError> {
         let (task, ports) = (assignment.task, assignment.spec.port_targets());
         for &port in &ports {
-            let owner = *self.taken().entry(port).or_insert(task);
+            let owner = *lock(&self.taken).entry(port).or_insert(task);
             let obstacle = if owner != task {
                 format!("task {owner} has it")
             } else if (assignment.spec.published_ports())
@@ -196,14 +191,14 @@ impl TaskPorts {
         let (first, last) = (*self.range.start(), *self.range.end());
         let count = usize::from(last.saturating_sub(first)) + 1;
         // Further ports of a task begin elsewhere: the next ones are those of the next tasks.
-        let own = self.taken().values().filter(|by| **by == task).count();
+        let own = lock(&self.taken).values().filter(|by| **by == task).count();
         let start = (task.0 as usize + own * PORT_STRIDE) % count;
         let order = (0..count.min(TRIES_MAX)).map(|step| (start + step) % count);
         for port in order.map(|offset| first + offset as u16) {
-            if self.taken().contains_key(&port) || self.reserved.contains(&port) {
+            if lock(&self.taken).contains_key(&port) || self.reserved.contains(&port) {
                 continue;
             }
-            self.taken().insert(port, task);
+            lock(&self.taken).insert(port, task);
             let is_free = match network {
                 Some(network) => network.reserve_port(task, port),
                 None => !self.executor.is_udp_port_taken(port) && self.try_port(port).await.is_ok(),
@@ -211,7 +206,7 @@ impl TaskPorts {
             if is_free {
                 return Ok(port);
             }
-            self.taken().remove(&port);
+            lock(&self.taken).remove(&port);
         }
         Err(temporary_error(format!(
             "no port from {first} to {last} is free for this task: give its worker more with --task-ports"

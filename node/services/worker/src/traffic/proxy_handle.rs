@@ -3,7 +3,6 @@
 //! On a real machine the proxy is a process of its own (crate `bridge`). In the simulator and in
 //! unit tests it is a part of the worker.
 
-use crate::traffic::report as traffic_report;
 use api_types::traffic::WorkerTraffic;
 use proxy::{Proxy, Table};
 use rt::net::BoxFuture;
@@ -41,7 +40,10 @@ impl ProxyHandle for Proxy {
     }
 
     fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
-        Box::pin(async { Ok(traffic_report::report(self)) })
+        Box::pin(async {
+            let services = self.counts();
+            Ok(WorkerTraffic { services })
+        })
     }
 
     fn detach(&self) -> BoxFuture<'_, ()> {

@@ -170,7 +170,8 @@ async fn the_digests_of_a_private_image_do_not_get_it_from_the_cache() {
 async fn a_worker_without_a_network_for_containers_starts_none() {
     let worker = TestWorker::new();
     let refusing = Networking::Refused("install nftables".to_owned());
-    let executor = worker.again().with_networking(refusing);
+    let mut executor = worker.again();
+    executor.process.networking = refusing;
     let started = executor.start(worker.script(1, "exit 0"), 1, Vec::new());
     assert_eq!(started.await.unwrap_err().message, "install nftables");
 }
