@@ -3,6 +3,7 @@
 use super::plan::{Due, LoadMode, Plan, Request};
 use super::report::Tally;
 use super::wire::{Connection, RequestTemplates};
+use base::sync::lock;
 use rand_chacha::ChaCha8Rng;
 use rt::{Clock, Env, Instant, Net};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +28,7 @@ impl Shared {
     /// Returns the tally after all clients have ended. Adds the requests that were due but never
     /// sent.
     pub(crate) fn finish(&self, now: Instant) -> Tally {
-        let mut tally = std::mem::take(&mut *self.lock());
+        let mut tally = std::mem::take(&mut *lock(&self.tally));
         let window = self.plan.window;
         let mut number = self.next_request.load(Ordering::Relaxed);
         while let Due::At(due) = self.plan.due(number) {
@@ -40,10 +41,6 @@ impl Shared {
             number += 1;
         }
         tally
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Tally> {
-        self.tally.lock().expect("no client panics while counting")
     }
 }
 
@@ -109,7 +106,7 @@ impl Client {
         let plan = &self.shared.plan;
         self.clock.now() >= plan.window.end
             || plan.due(number) == Due::Never
-            || (plan.pace == LoadMode::Fill && self.shared.lock().errors > 0)
+            || (plan.pace == LoadMode::Fill && lock(&self.shared.tally).errors > 0)
     }
 
     /// Waits until request `number` is due. Returns the time from which its latency is measured;
@@ -174,7 +171,7 @@ impl Client {
             return;
         }
         let now = self.clock.now();
-        let mut tally = self.shared.lock();
+        let mut tally = lock(&self.shared.tally);
         match result {
             Ok(()) => tally.done(now.since(begin), now <= window.end),
             Err(kind) => tally.failed(kind),

@@ -7,17 +7,10 @@ use futures::future::join_all;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Resources used by one process since it started.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct ProcessCost {
-    cpu_seconds: Option<f64>,
-    write_bytes: Option<f64>,
-}
-
 /// Resources used by every process, by process: several nodes may share one (`seaworthy dev`).
-pub(crate) struct Costs(BTreeMap<String, ProcessCost>);
+pub(crate) struct Costs(BTreeMap<String, Cost>);
 
-/// Resources used by all nodes during a measurement.
+/// Resources used by one process since it started, or by all nodes during a measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Cost {
     /// None if a node does not report it.
@@ -38,7 +31,7 @@ impl Costs {
 
     /// The difference to `before`, for processes that responded both times.
     pub(crate) fn since(&self, before: &Costs) -> Cost {
-        let sum = |part: fn(&ProcessCost) -> Option<f64>| {
+        let sum = |part: fn(&Cost) -> Option<f64>| {
             let each = self.0.iter().map(|(process, now)| {
                 let then = before.0.get(process)?;
                 Some(part(now)? - part(then)?)
@@ -54,7 +47,7 @@ impl Costs {
 }
 
 /// Name of a node's process, and the resources that it has used.
-fn process_cost(node: &str, stats: &Value) -> Option<(String, ProcessCost)> {
+fn process_cost(node: &str, stats: &Value) -> Option<(String, Cost)> {
     let process = stats.get("process")?;
     let host = node.rsplit_once(':').map_or(node, |parts| parts.0);
     let name = match process.get("pid").and_then(Value::as_u64) {
@@ -62,7 +55,7 @@ fn process_cost(node: &str, stats: &Value) -> Option<(String, ProcessCost)> {
         None => node.to_owned(),
     };
     let number = |key| process.get(key).and_then(Value::as_f64);
-    let spent = ProcessCost {
+    let spent = Cost {
         cpu_seconds: number("cpu_seconds"),
         write_bytes: number("write_bytes"),
     };

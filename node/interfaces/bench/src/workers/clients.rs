@@ -4,14 +4,15 @@ use super::connection::{Dialer, ManagerConnection, kind_of};
 use crate::report::Tally;
 use api_types::CallParts;
 use base::error::{self, Code};
+use base::sync::lock;
 use client::remote::Error;
 use client::{Attempts, Retry};
 use futures::future::join_all;
 use http::Method;
 use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 pub(super) struct Clients {
@@ -87,8 +88,4 @@ fn was_applied(method: &Method, error: &error::Error) -> bool {
         Method::DELETE => error.code == Code::NotFound,
         _ => false,
     }
-}
-
-fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
-    tally.lock().expect("no client panics while counting")
 }

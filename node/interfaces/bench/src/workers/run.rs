@@ -163,12 +163,11 @@ impl FleetBench<'_> {
     async fn join(&mut self, tasks: &TaskGroup) -> Result<(), Error> {
         let (began, before) = (self.now(), self.costs().await);
         for number in 0..self.options.workers as usize {
-            let (pool, dialer) = (Arc::clone(&self.pool), self.dialer.clone());
             let dialer = Dialer {
                 tasks: tasks.clone(),
-                ..dialer
+                ..self.dialer.clone()
             };
-            let worker = Worker::new(number, pool, dialer, self.env);
+            let worker = Worker::new(number, Arc::clone(&self.pool), dialer, self.env);
             tasks.spawn(worker.run());
         }
         let all = u64::from(self.options.workers);
@@ -241,12 +240,7 @@ impl FleetBench<'_> {
 
     /// Measures many services with few or no tasks: several clients create, update and remove them.
     async fn measure_requests(&mut self, count: u32) -> Result<(), Error> {
-        let clients = Clients {
-            dialer: self.dialer.clone(),
-            managers: self.remote.endpoints.clone(),
-            rngs: self.env.rngs.clone(),
-            count: self.options.clients,
-        };
+        let clients = self.clients(self.options.clients);
         let (all, replicas) = (u64::from(count), self.options.replicas);
         let tasks = all * u64::from(replicas);
         let name = |number: u64| format!("{}-s-{number}", self.pool.tag);
@@ -301,6 +295,15 @@ impl FleetBench<'_> {
         Ok(())
     }
 
+    fn clients(&self, count: u32) -> Clients {
+        Clients {
+            dialer: self.dialer.clone(),
+            managers: self.remote.endpoints.clone(),
+            rngs: self.env.rngs.clone(),
+            count,
+        }
+    }
+
     /// A service of `replicas` tasks for the benchmark's own workers. A different `version`
     /// replaces its tasks.
     fn spec(&self, name: &str, replicas: u32, version: u32) -> Spec {
@@ -319,12 +322,7 @@ impl FleetBench<'_> {
         let ours = |name: &String| name.starts_with(&self.pool.tag);
         let ours: Vec<String> = names.into_iter().filter(ours).collect();
         let is_whole = ours.is_empty();
-        let clients = Clients {
-            dialer: self.dialer.clone(),
-            managers: self.remote.endpoints.clone(),
-            rngs: self.env.rngs.clone(),
-            count: self.options.clients.max(16),
-        };
+        let clients = self.clients(self.options.clients.max(16));
         let service = |number: u64| {
             let name = &ours[usize::try_from(number).unwrap_or(0)];
             remove_service(name).into_parts()

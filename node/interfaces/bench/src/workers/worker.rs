@@ -10,9 +10,8 @@ use api_types::Call;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_MS, WORKER};
 use base::error::{Code, Error};
-use base::feature_level::Release;
 use base::sync::lock;
-use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
+use base::types::{ClusterId, Epoch, Incarnation, TaskId};
 use client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
@@ -20,7 +19,7 @@ use rt::{Env, Instant};
 use service::spec::Amounts;
 use service::{Desired, State};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use worker_protocol::assignment::Assignments;
@@ -71,11 +70,6 @@ pub(super) struct Worker {
     reports_pending: Notify,
 }
 
-struct Registered {
-    worker: WorkerId,
-    epoch: Epoch,
-}
-
 impl Worker {
     pub(super) fn new(number: usize, pool: Arc<WorkerPool>, dialer: Dialer, env: &Env) -> Self {
         let mut rng = env.rngs.stream(&format!("bench worker {number}"));
@@ -105,7 +99,7 @@ impl Worker {
         loop {
             let calls = self.connect();
             let failure = match self.register(&calls).await {
-                Ok(registered) => {
+                Ok(()) => {
                     if !std::mem::replace(&mut is_known, true) {
                         self.pool
                             .count_registration(self.dialer.clock.now().since(began));
@@ -114,8 +108,8 @@ impl Worker {
                     let polls = self.connect();
                     tokio::select! {
                         biased; // The first failure is reported.
-                        failure = self.send_all(&calls, &registered, beat_from) => failure,
-                        failure = self.poll_assignments(&polls, &registered) => failure,
+                        failure = self.send_all(&calls, beat_from) => failure,
+                        failure = self.poll_assignments(&polls) => failure,
                     }
                 }
                 Err(failure) => failure,
@@ -140,7 +134,7 @@ impl Worker {
         Duration::from_millis(self.rng.next_u64() % millis.max(1))
     }
 
-    async fn register(&mut self, calls: &ManagerConnection) -> Result<Registered, Error> {
+    async fn register(&mut self, calls: &ManagerConnection) -> Result<(), Error> {
         let call = Call::<RegisterWorker>::new().body(&RegisterCall {
             token: Some(self.pool.token.clone()),
             signing_request: None,
@@ -158,11 +152,11 @@ impl Worker {
             other => return Err(unexpected(&other)),
         };
         if epoch != self.epoch {
-            self.lock().assignments_version = 0;
+            lock(&self.state).assignments_version = 0;
         }
         self.epoch = epoch;
         (self.identity.cluster, self.identity.worker) = (cluster, worker);
-        Ok(Registered { worker, epoch })
+        Ok(())
     }
 
     fn machine(&self) -> MachineInfo {
@@ -170,16 +164,14 @@ impl Worker {
             name: self.name.clone(),
             address: format!("{}.invalid:1", self.name),
             platform: "linux/amd64".to_owned(),
-            containers: false,
-            public_key: None,
-            release: Release::default(),
             capacity: CAPACITY,
             labels: BTreeMap::from([(LABEL.to_owned(), self.pool.tag.clone())]),
+            ..MachineInfo::default()
         }
     }
 
     fn registration(&self) -> Registration {
-        let held = self.lock();
+        let held = lock(&self.state);
         let tasks = held.tasks.iter();
         Registration {
             identity: self.identity,
@@ -194,12 +186,7 @@ impl Worker {
     }
 
     /// Sends heartbeats and reports.
-    async fn send_all(
-        &self,
-        calls: &ManagerConnection,
-        registered: &Registered,
-        beat_from: Duration,
-    ) -> Error {
+    async fn send_all(&self, calls: &ManagerConnection, beat_from: Duration) -> Error {
         let clock = &self.dialer.clock;
         let mut due = clock.now().plus(beat_from);
         let mut number = 0;
@@ -211,12 +198,12 @@ impl Worker {
             };
             let sent = if is_beat {
                 number += 1;
-                let sent = self.heartbeat(calls, registered, number).await;
+                let sent = self.heartbeat(calls, number).await;
                 let pace = sent.as_ref().map_or(HEARTBEAT_INTERVAL, |pace| *pace);
                 due = next_heartbeat(due, pace, clock.now());
                 sent.map(drop)
             } else {
-                self.report(calls, registered).await
+                self.report(calls).await
             };
             if let Err(failure) = sent {
                 return failure;
@@ -225,23 +212,18 @@ impl Worker {
     }
 
     /// Sends a heartbeat. Returns the time until the next one.
-    async fn heartbeat(
-        &self,
-        calls: &ManagerConnection,
-        registered: &Registered,
-        number: u64,
-    ) -> Result<Duration, Error> {
+    async fn heartbeat(&self, calls: &ManagerConnection, number: u64) -> Result<Duration, Error> {
         let clock = &self.dialer.clock;
         let began = clock.now();
         let (assignments_version, reports) = {
-            let held = self.lock();
+            let held = lock(&self.state);
             (held.assignments_version, held.newest)
         };
         let call = Call::<SendHeartbeat>::new().with(&CLUSTER, self.identity.cluster);
         let call = call.body(&HeartbeatCall {
-            worker: registered.worker,
+            worker: self.identity.worker,
             number,
-            epoch: registered.epoch,
+            epoch: self.epoch,
             incarnation: self.identity.incarnation,
             assignments_version,
             reports,
@@ -261,27 +243,23 @@ impl Worker {
 
     /// Waits until there are reports.
     async fn wait_for_reports(&self) {
-        while self.lock().unacknowledged.is_empty() {
+        while lock(&self.state).unacknowledged.is_empty() {
             self.reports_pending.notified().await;
         }
     }
 
-    async fn report(
-        &self,
-        calls: &ManagerConnection,
-        registered: &Registered,
-    ) -> Result<(), Error> {
-        let reports = self.lock().next_reports();
+    async fn report(&self, calls: &ManagerConnection) -> Result<(), Error> {
+        let reports = lock(&self.state).next_reports();
         let call = Call::<SendReports>::new().with(&CLUSTER, self.identity.cluster);
         let call = call.body(&WorkerReports {
-            worker: registered.worker,
-            epoch: registered.epoch,
+            worker: self.identity.worker,
+            epoch: self.epoch,
             incarnation: self.identity.incarnation,
             reports,
         });
         match accepted(calls.call(call, Duration::ZERO).await?)? {
             Reply::Acknowledged { number, .. } => {
-                let (running, stopped) = self.lock().acknowledged(number);
+                let (running, stopped) = lock(&self.state).acknowledged(number);
                 let now = self.dialer.clock.now();
                 self.pool.count_acknowledged(running, stopped, now);
                 Ok(())
@@ -291,14 +269,14 @@ impl Worker {
     }
 
     /// Polls for assignments.
-    async fn poll_assignments(&self, polls: &ManagerConnection, registered: &Registered) -> Error {
+    async fn poll_assignments(&self, polls: &ManagerConnection) -> Error {
         loop {
             let call = Call::<PollAssignments>::new()
-                .with(&WORKER, registered.worker)
+                .with(&WORKER, self.identity.worker)
                 .with(&CLUSTER, self.identity.cluster)
-                .with(&EPOCH, registered.epoch)
+                .with(&EPOCH, self.epoch)
                 .with(&INCARNATION, self.identity.incarnation)
-                .with(&ASSIGNMENTS_VERSION, self.lock().assignments_version)
+                .with(&ASSIGNMENTS_VERSION, lock(&self.state).assignments_version)
                 .with(&WAIT_MS, LONG_POLL_MS);
             let more = Duration::from_millis(LONG_POLL_MS);
             let answer = match polls.call(call, more).await {
@@ -306,14 +284,10 @@ impl Worker {
                 Err(failure) => return failure,
             };
             if let Some(given) = answer.assignments {
-                self.lock().apply(given);
+                lock(&self.state).apply(given);
                 self.reports_pending.notify_one();
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WorkerState> {
-        lock(&self.state)
     }
 }
 

@@ -3,9 +3,10 @@
 use super::connection::kind_of;
 use crate::report::Tally;
 use base::error::Error;
+use base::sync::lock;
 use rt::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -60,7 +61,7 @@ impl WorkerPool {
 
     /// Resets the task counts and their start time.
     pub(super) fn reset_tasks(&self, now: Instant) {
-        let mut counts = self.lock();
+        let mut counts = lock(&self.counts);
         counts.began = now;
         counts.running = Tally::new();
         counts.stopped = Tally::new();
@@ -68,23 +69,23 @@ impl WorkerPool {
 
     /// Counts a worker that was registered for the first time.
     pub(super) fn count_registration(&self, waited: Duration) {
-        self.lock().joined.done(waited, true);
+        lock(&self.counts).joined.done(waited, true);
         self.changed.notify_one();
     }
 
     pub(super) fn count_heartbeat(&self, waited: Duration) {
-        self.lock().heartbeats.done(waited, true);
+        lock(&self.counts).heartbeats.done(waited, true);
     }
 
     /// Counts an error of a worker.
     pub(super) fn count_error(&self, error: &Error) {
-        let mut counts = self.lock();
+        let mut counts = lock(&self.counts);
         *counts.errors.entry(kind_of(error)).or_default() += 1;
     }
 
     /// Counts tasks that a manager acknowledged as running and as stopped.
     pub(super) fn count_acknowledged(&self, running: usize, stopped: usize, now: Instant) {
-        let mut counts = self.lock();
+        let mut counts = lock(&self.counts);
         let since = now.since(counts.began);
         (0..running).for_each(|_| counts.running.done(since, true));
         (0..stopped).for_each(|_| counts.stopped.done(since, true));
@@ -93,7 +94,7 @@ impl WorkerPool {
     }
 
     pub(super) fn progress(&self) -> Progress {
-        let counts = self.lock();
+        let counts = lock(&self.counts);
         Progress {
             joined: counts.joined.finished,
             running: counts.running.finished,
@@ -109,26 +110,22 @@ impl WorkerPool {
     }
 
     pub(super) fn take_joined(&self) -> Tally {
-        std::mem::take(&mut self.lock().joined)
+        std::mem::take(&mut lock(&self.counts).joined)
     }
 
     pub(super) fn take_heartbeats(&self) -> Tally {
-        std::mem::take(&mut self.lock().heartbeats)
+        std::mem::take(&mut lock(&self.counts).heartbeats)
     }
 
     pub(super) fn running(&self) -> Tally {
-        self.lock().running.clone()
+        lock(&self.counts).running.clone()
     }
 
     pub(super) fn stopped(&self) -> Tally {
-        self.lock().stopped.clone()
+        lock(&self.counts).stopped.clone()
     }
 
     pub(super) fn take_errors(&self) -> BTreeMap<String, u64> {
-        std::mem::take(&mut self.lock().errors)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().expect("no worker panics while counting")
+        std::mem::take(&mut lock(&self.counts).errors)
     }
 }
