@@ -4,8 +4,8 @@ use super::{Run, bugs};
 use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
 use crate::trace::{Level, micros};
-use cli::backups::restore::{self, Printer};
-use cli::{Error, Exit, HostCommand};
+use cli::backups::restore::{failed, recovered, recovery_options, restored};
+use cli::{CommandOutput, Error, Exit, HostCommand};
 use rt::{Env, TaskGroup};
 use scenarios::{Failure, failure};
 use serde_json::Value;
@@ -50,12 +50,12 @@ impl Terminal {
     fn json(&self) -> std::sync::MutexGuard<'_, Value> {
         self.json.lock().expect("no panic under this lock")
     }
-}
 
-impl Printer for &Terminal {
-    fn print(self, json: &Value, text: &str) -> io::Result<()> {
-        *self.json() = json.clone();
-        self.text.clone().write_all(text.as_bytes())
+    fn print(&self, answer: CommandOutput) -> Result<Exit, Error> {
+        *self.json() = answer.json;
+        let written = self.text.clone().write_all(answer.text.as_bytes());
+        written.map_err(|_| Error::OutputClosed)?;
+        Ok(answer.exit)
     }
 }
 
@@ -176,10 +176,17 @@ async fn host(command: HostCommand, env: Env, terminal: Terminal) -> Result<Exit
             backup,
             adopt_workers,
             ..
-        } => restore::run(env, *config, backup, adopt_workers, &terminal).await,
+        } => {
+            let made = restore::from_backup(&env, &config, &backup, adopt_workers).await;
+            let now_ms = env.clock.wall_ms();
+            terminal.print(restored(&config, &backup, made.map_err(failed)?, now_ms))
+        }
         HostCommand::Recover {
             config, options, ..
-        } => restore::recover(env, *config, options, &terminal).await,
+        } => {
+            let made = restore::from_directories(&env, &config, recovery_options(&options)).await;
+            terminal.print(recovered(&config, &options, made.map_err(failed)?))
+        }
         HostCommand::Write { files, .. } => {
             for (name, bytes) in files {
                 terminal.json()[name] = String::from_utf8_lossy(&bytes).into();

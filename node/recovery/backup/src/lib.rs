@@ -8,7 +8,8 @@
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
-//! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from.
+//! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
+//! [`restored`], what it has made.
 //!
 //! This crate talks to no cluster: `operator::backups` gets the snapshot from a manager, and
 //! the crate `restore` creates a cluster from it.
@@ -19,6 +20,7 @@ pub mod file;
 pub mod log;
 pub mod manifest;
 pub mod private_dir;
+pub mod restored;
 pub mod seed;
 #[cfg(test)]
 mod tests;

@@ -18,20 +18,18 @@ mod replay;
 mod source;
 mod unfinished;
 
-pub use broker::restore::{Contents, PartitionLoss, RestoredPartition};
-pub use host::datadir::RECOVERY_FILE;
-pub use procedures::{Error, Recovered, from_backup, on_disk, recover_partitions};
-pub use recover::{Candidate, PossibleLoss, RecoverySource, compare};
+pub use backup::restored::{Created, Replayed};
+pub use procedures::{from_backup, from_directories};
+pub use recover::{RecoverySource, compare};
 use replay::Replay;
-pub use replay::{Replayed, RestoreEnd};
 pub use unfinished::Unfinished;
 
 use access::{AuthMode, Holder};
+use backup::fetched::Until;
 use base::config::Config;
 use base::knobs::Knobs;
 use base::member::Member;
-use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, Index, NodeId, Term};
-use cluster_types::backup::RestoredFrom;
+use base::types::{CONTROL_GROUP, ClusterId, ClusterOrigin, Incarnation, NodeId};
 use control::startup::bootstrap::ClusterIdentity;
 use host::datadir::{DirLock, Dirs, entry_names, find_member_traces, lock_dir, read_identity_file};
 use raft::eraftpb::Entry;
@@ -57,30 +55,11 @@ pub struct NewCluster<'a, R: RngCore> {
     pub rng: R,
 }
 
-/// A cluster that was created from the state of another one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Created {
-    pub cluster: ClusterId,
-    /// The first entry of the new log follows this one.
-    pub position: (Index, Term),
-    pub members: Vec<Member>,
-    /// Number of keys in the key-value store.
-    pub keys: u64,
-    /// Number of secrets, and whether their values can be read.
-    pub secrets: (usize, bool),
-    /// Whether requests need rights, as in the restored state.
-    pub auth: AuthMode,
-    /// API keys that are valid in the restored state, also if they were revoked later: ids and
-    /// users.
-    pub api_keys: Vec<(String, String)>,
-    pub from: RestoredFrom,
-}
-
 /// The archived log after a backup.
 pub struct ArchivedLog<'a> {
     /// Its parts, in order: consecutive entries.
     pub parts: &'a mut dyn Iterator<Item = Result<Vec<Entry>, String>>,
-    pub end: RestoreEnd,
+    pub end: Until,
 }
 
 /// Begins a cluster from a verified snapshot file, and the log after it.

@@ -2,34 +2,20 @@
 //! partitions, and last the write that makes the data directory usable.
 
 use crate::{
-    ArchivedLog, Created, NewCluster, RecoverySource, Replayed, RestoreEnd, Unfinished,
-    begin_from_snapshot,
+    ArchivedLog, Created, NewCluster, RecoverySource, Replayed, Unfinished, begin_from_snapshot,
+    compare,
 };
 use backup::fetched::FetchedBackup;
 use backup::log::decode_entries;
+use backup::restored::{Comparison, Error, Recovered, RecoveryOptions};
 use backup::topics::StoredTopics;
 use base::config::Config;
 use base::knobs::Knobs;
-use broker::restore::{PartitionLoss, RestoredPartition, Restorer};
+use broker::restore::Restorer;
+use host::datadir::RECOVERY_FILE;
 use rt::{Env, IoThread};
 use std::path::PathBuf;
-
-/// Why no cluster was created.
-#[derive(Debug)]
-pub struct Error {
-    pub message: String,
-    /// What to do. May be empty.
-    pub hint: &'static str,
-}
-
-/// What became of the partitions in a recovery.
-pub struct Recovered {
-    /// None: the operator has not accepted the losses.
-    pub cluster: Option<(Created, Vec<RestoredPartition>)>,
-    pub losses: Vec<PartitionLoss>,
-    /// Why replicas could not be used.
-    pub unusable: Vec<String>,
-}
+use stream::backup::RestoredPartition;
 
 /// Creates a cluster from `backup`, in the data directory of `config`.
 pub async fn from_backup(
@@ -60,10 +46,7 @@ pub async fn from_backup(
         };
         let log = ArchivedLog {
             parts: &mut files.into_iter().map(read).chain(gap.map(Err)),
-            end: RestoreEnd {
-                entry: until.entry,
-                time_ms: until.time_ms,
-            },
+            end: until,
         };
         begin_from_snapshot(&snapshot, log, new)
     };
@@ -75,28 +58,59 @@ pub async fn from_backup(
     Ok((created, partitions, replayed))
 }
 
-/// Copies the partitions of `source`, records what may be lost, and finishes the cluster. `report`
-/// gives that record for the losses and the unusable replicas. Blocks on the disk.
-pub fn recover_partitions(
+/// Compares data directories, and creates a cluster from the best one if `options` allow it. If
+/// they do not, the partitions are not examined.
+pub async fn from_directories(
+    env: &Env,
+    config: &Config,
+    options: RecoveryOptions,
+) -> Result<(Comparison, Option<Recovered>), Error> {
+    let (dirs, journal) = (options.dirs.clone(), env.journal.clone());
+    let thread = env.io_threads.open("restore");
+    let source = on_disk(&thread, move || compare(&dirs, &Knobs::default(), &journal)).await?;
+    let comparison = source.comparison();
+    if !options.creates_cluster || !(source.is_majority() || options.accepts_loss) {
+        return Ok((comparison, None));
+    }
+    let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
+    let config = config.clone();
+    let work = move || {
+        let unfinished = source.begin(NewCluster {
+            config: &config,
+            knobs: &Knobs::default(),
+            now_ms,
+            data_key: None,
+            adopts_workers: false,
+            rng,
+        })?;
+        recover_partitions(&source, unfinished, &config, &options)
+    };
+    Ok((comparison, Some(on_disk(&thread, work).await?)))
+}
+
+/// Copies the partitions of `source`, records what may be lost, and finishes the cluster. Blocks on
+/// the disk.
+fn recover_partitions(
     source: &RecoverySource,
     unfinished: Unfinished,
-    accepts_loss: bool,
-    report: impl FnOnce(&Created, &[PartitionLoss], &[String]) -> String,
+    config: &Config,
+    options: &RecoveryOptions,
 ) -> Result<Recovered, String> {
     let knobs = &Knobs::default();
     let (mut restorer, mut unusable) = (unfinished.restorer(knobs), Vec::new());
     let (losses, unread) = source.with_replicas(knobs, &mut unusable, |all| {
         // A refusal that is certain must not cost a copy of all records.
         let expected = restorer.expected_losses(all);
-        if !accepts_loss && !expected.is_empty() {
+        if !options.accepts_loss && !expected.is_empty() {
             return Ok((expected, Vec::new()));
         }
         let unread = restorer.recover(all)?;
         Ok::<_, String>((restorer.losses(), unread))
     })??;
     unusable.extend(unread);
-    let cluster = if accepts_loss || losses.is_empty() {
-        unfinished.record_recovery(&report(&unfinished.created, &losses, &unusable))?;
+    let cluster = if options.accepts_loss || losses.is_empty() {
+        let (comparison, created) = (source.comparison(), &unfinished.created);
+        unfinished.record_recovery(&(options.record)(&comparison, created, &losses, &unusable))?;
         Some(finish(restorer, unfinished)?)
     } else {
         drop(restorer);
@@ -107,6 +121,7 @@ pub fn recover_partitions(
         cluster,
         losses,
         unusable,
+        record_file: config.data_dir.join(RECOVERY_FILE),
     })
 }
 
@@ -140,7 +155,7 @@ async fn download(
 }
 
 /// Runs blocking work on an I/O thread.
-pub async fn on_disk<T: Send + 'static>(
+async fn on_disk<T: Send + 'static>(
     thread: &IoThread,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, Error> {

@@ -10,8 +10,9 @@
 
 use super::source::{Source, salvage};
 use super::{NewCluster, Unfinished, begin, check_level, claim, give_to_owner};
+use backup::restored::{Candidate, Comparison, PossibleLoss};
 use base::knobs::Knobs;
-use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
+use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId};
 use control::startup::{MemberData, recover};
 use host::datadir::RECOVERY_FILE;
 use host::datadir::{DirLock, Dirs, MemberRef, former_data, lock_dir, read_identity_file};
@@ -25,34 +26,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use store::Store;
 use wal::Wal;
-
-/// A data directory that could continue the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
-    pub dir: PathBuf,
-    pub cluster: ClusterId,
-    /// Zero if it is unknown because of `damage`.
-    pub member: NodeId,
-    /// Term and index of the last entry.
-    pub last: (Term, Index),
-    /// Last entry that this member knows to be committed.
-    pub committed: Index,
-    /// Why its log is not intact. Such a directory is a candidate only if it is the best one.
-    pub damage: Option<String>,
-}
-
-/// What a recovery without a majority may lose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PossibleLoss {
-    /// Acknowledged writes after this entry may be missing.
-    pub after: Index,
-    /// Time of the last command up to that entry, milliseconds since the Unix epoch; zero if
-    /// unknown.
-    pub after_ms: u64,
-    /// Number of later entries in the best log. They are applied, but may never have been
-    /// committed.
-    pub uncertain_entries: u64,
-}
 
 /// The data directories of a cluster, compared.
 pub struct RecoverySource {
@@ -87,6 +60,15 @@ impl RecoverySource {
             after_ms: self.best.committed_ms,
             uncertain_entries: best.last.1.0.saturating_sub(best.committed.0),
         })
+    }
+
+    pub(crate) fn comparison(&self) -> Comparison {
+        Comparison {
+            candidates: self.candidates.clone(),
+            unusable: self.unusable.clone(),
+            voters: self.voters.clone(),
+            possible_loss: self.possible_loss(),
+        }
     }
 
     /// Begins a cluster from the best directory, which stays as it is. Uses the data key of any
@@ -535,7 +517,7 @@ fn open(dir: &Path, knobs: &Knobs) -> Result<OpenedLog, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::types::Incarnation;
+    use base::types::{Incarnation, Term};
     use wal::{Genesis, Record, SnapshotMark};
 
     #[test]

@@ -161,6 +161,39 @@ fn portable(partition: &Partition) -> Partition {
     }
 }
 
+/// A partition of the new cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoredPartition {
+    /// Name of its topic, which may be that of the committed offsets.
+    pub topic: String,
+    pub number: u32,
+    pub start: i64,
+    pub end: i64,
+    pub contents: Contents,
+    /// Whether it needs the objects that the old cluster has in remote storage.
+    pub has_remote_segments: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// Everything in the backup, or everything that was acknowledged.
+    Complete,
+    /// From a replica that may lack the last acknowledged records.
+    Incomplete,
+    /// There was no copy. It begins empty.
+    Missing,
+}
+
+/// A partition that has lost records, or may have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionLoss {
+    /// Name of its topic, which may be that of the committed offsets.
+    pub topic: String,
+    pub number: u32,
+    /// Never [`Contents::Complete`].
+    pub contents: Contents,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,15 +2,14 @@
 //! it works, and reports recovery time and loss.
 
 use crate::drill_copy::{self, CopyDir};
-use crate::restore_env::{Stdout, env};
+use crate::restore_env::{env, print};
 use crate::start::start;
 use backup::fetched::FetchedBackup;
-use base::knobs::Knobs;
 use base::types::Consistency;
 use cli::args::Output;
 use cli::backups::loss::Loss;
-use cli::backups::restore::{failed, print, topics};
-use cli::{Error, Exit, table};
+use cli::backups::restore::{failed, topics};
+use cli::{CommandOutput, Error, Exit, table};
 use handle::Handle;
 use kv::command::{Get, Put};
 use restore::{Created, from_backup};
@@ -34,7 +33,7 @@ pub(crate) async fn run(
     let (created, partitions, replayed) = from_backup(&env, &config, &backup, false)
         .await
         .map_err(failed)?;
-    let node = start(drill_copy::isolated(&env), config, Knobs::default());
+    let node = start(drill_copy::isolated(&env), config);
     let node = node.await.map_err(|error| local(error.to_string()))?;
     let mut check = check(&node.handle, &backup, &created).await;
     if check.is_ok() {
@@ -74,8 +73,7 @@ pub(crate) async fn run(
         "reason": check.err(),
     });
     loss.add_to(&mut json);
-    print(Stdout(output), &json, &text)?;
-    Ok(if passed { Exit::Ok } else { Exit::CheckFailed })
+    print(output, &CommandOutput::of_check(json, text, passed))
 }
 
 /// Writes a key, counts the others, and opens the data key.

@@ -1,46 +1,34 @@
-//! `backup restore` and `cluster recover`: creates a cluster from a backup or from the data
-//! directories of an old one.
+//! What `backup restore` and `cluster recover` print about the cluster that they have created.
 //!
-//! The work is done by the crate `restore`. These commands get their environment and their
-//! [`Printer`] from the program, or from the simulator.
+//! The host does the work, with the crate `restore`, and passes the result to these functions.
 
 pub mod topics;
 
 use crate::backups::loss::Loss;
 use crate::cluster::args::Recover;
-use crate::{Error, Exit, table};
+use crate::{CommandOutput, Error, table};
 use access::AuthMode;
 use backup::fetched::FetchedBackup;
+use backup::restored::{self, Comparison, Created, Recovered, RecoveryOptions, Replayed};
 use base::config::Config;
-use base::knobs::Knobs;
 use base::types::{Index, Term};
-use restore::{
-    Created, NewCluster, PartitionLoss, RECOVERY_FILE, RecoverySource, RestoredPartition, compare,
-    from_backup, on_disk, recover_partitions,
-};
-use rt::Env;
 use serde_json::{Value, json};
-use std::io;
-use std::path::PathBuf;
+use stream::backup::{PartitionLoss, RestoredPartition};
 
 /// API keys, and topics, that are listed after a restore.
 const NAMES_SHOWN_MAX: usize = 20;
 
 const LOSS_NOT_ACCEPTED: &str = "no cluster was created; to accept this loss, add --accept-loss\n";
 
-/// Creates a cluster from a backup, in the data directory of `config`.
-pub async fn run(
-    env: Env,
-    config: Config,
-    backup: FetchedBackup,
-    adopts_workers: bool,
-    output: impl Printer,
-) -> Result<Exit, Error> {
-    let (created, partitions, replayed) = from_backup(&env, &config, &backup, adopts_workers)
-        .await
-        .map_err(failed)?;
-    let now_ms = env.clock.wall_ms();
-    let loss = Loss::new(&backup, replayed.entries, replayed.last_ms, now_ms);
+/// The result of a restore of `backup` to the data directory of `config`.
+pub fn restored(
+    config: &Config,
+    backup: &FetchedBackup,
+    made: (Created, Vec<RestoredPartition>, Replayed),
+    now_ms: u64,
+) -> CommandOutput {
+    let (created, partitions, replayed) = made;
+    let loss = Loss::new(backup, replayed.entries, replayed.last_ms, now_ms);
     let mut log = match replayed.entries {
         0 => "The state is that of the backup.\n".to_owned(),
         count => format!(
@@ -65,69 +53,49 @@ pub async fn run(
     loss.add_to(&mut json);
     json["archived_entries"] = json!(replayed.entries);
     json["last_write_ms"] = json!(replayed.last_ms);
-    let text = summary(&created, &partitions) + &log + &next_steps(&config, &created, &partitions);
-    print(output, &json, &text)?;
-    Ok(Exit::Ok)
+    let text = summary(&created, &partitions) + &log + &next_steps(config, &created, &partitions);
+    CommandOutput::new(json, text)
 }
 
-/// Compares data directories, and creates a cluster from the best one if the operator wants it.
-pub async fn recover(
-    env: Env,
-    config: Config,
-    options: Recover,
-    output: impl Printer,
-) -> Result<Exit, Error> {
-    let dirs: Vec<PathBuf> = options.dirs.iter().map(PathBuf::from).collect();
-    if dirs.contains(&config.data_dir) {
-        let message = format!(
-            "the new data directory {} is one of the old ones",
-            config.data_dir.display()
-        );
-        return Err(Error::usage(
-            message,
-            "set another data_dir in the configuration",
-        ));
+pub fn recovery_options(flags: &Recover) -> RecoveryOptions {
+    RecoveryOptions {
+        dirs: flags.paths(),
+        creates_cluster: flags.yes,
+        accepts_loss: flags.accept_loss,
+        record,
     }
-    let journal = env.journal.clone();
-    let thread = env.io_threads.open("restore");
-    let compared = on_disk(&thread, move || compare(&dirs, &Knobs::default(), &journal));
-    let source = compared.await.map_err(failed)?;
+}
+
+/// What the new data directory keeps about the recovery.
+fn record(
+    source: &Comparison,
+    created: &Created,
+    losses: &[PartitionLoss],
+    unusable: &[String],
+) -> String {
+    let mut record = comparison_json(source);
+    record["cluster_id"] = json!(created.cluster);
+    record["restored_from"] = json!(created.from);
+    record["partition_losses"] = topics::losses_json(losses);
+    record["unusable_replicas"] = json!(unusable);
+    format!("{record:#}\n")
+}
+
+/// The result of a recovery to the data directory of `config`.
+pub fn recovered(
+    config: &Config,
+    flags: &Recover,
+    made: (Comparison, Option<Recovered>),
+) -> CommandOutput {
+    let (source, recovered) = made;
     let (mut json, mut text) = (comparison_json(&source), comparison(&source));
-    let refusal = match (options.yes, source.is_majority() || options.accept_loss) {
-        (false, _) => Some("no cluster was created; to create it, add --yes\n"),
-        (true, false) => Some(LOSS_NOT_ACCEPTED),
-        (true, true) => None,
-    };
-    if let Some(refusal) = refusal {
-        print(output, &json, &(text + refusal))?;
-        return Ok(if options.yes {
-            Exit::CheckFailed
-        } else {
-            Exit::Ok
-        });
+    if !flags.yes {
+        text += "no cluster was created; to create it, add --yes\n";
+        return CommandOutput::new(json, text);
     }
-    let (rng, now_ms) = (env.rngs.stream("restore"), env.clock.wall_ms());
-    let target = config.clone();
-    let recovered = on_disk(&thread, move || {
-        let unfinished = source.begin(NewCluster {
-            config: &target,
-            knobs: &Knobs::default(),
-            now_ms,
-            data_key: None,
-            adopts_workers: false,
-            rng,
-        })?;
-        let report = |created: &Created, losses: &[PartitionLoss], unusable: &[String]| {
-            let mut report = comparison_json(&source);
-            report["cluster_id"] = json!(created.cluster);
-            report["restored_from"] = json!(created.from);
-            report["partition_losses"] = topics::losses_json(losses);
-            report["unusable_replicas"] = json!(unusable);
-            format!("{report:#}\n")
-        };
-        recover_partitions(&source, unfinished, options.accept_loss, report)
-    });
-    let recovered = recovered.await.map_err(failed)?;
+    let Some(recovered) = recovered else {
+        return CommandOutput::of_check(json, text + LOSS_NOT_ACCEPTED, false);
+    };
     json["partition_losses"] = topics::losses_json(&recovered.losses);
     json["unusable_replicas"] = json!(recovered.unusable);
     let unusable = recovered.unusable.iter();
@@ -135,22 +103,20 @@ pub async fn recover(
     let missing = "no usable replica is in these directories; also give any damaged-* in them";
     losses += &topics::describe_losses(&recovered.losses, missing);
     let Some((created, partitions)) = recovered.cluster else {
-        print(output, &json, &(text + &losses + LOSS_NOT_ACCEPTED))?;
-        return Ok(Exit::CheckFailed);
+        return CommandOutput::of_check(json, text + &losses + LOSS_NOT_ACCEPTED, false);
     };
     json["created"] = to_json(&created, &partitions);
     text += &summary(&created, &partitions);
     text += &topics::remote_storage(&partitions, &created);
     text += &losses;
-    let file = config.data_dir.join(RECOVERY_FILE);
+    let file = recovered.record_file;
     text += &format!("What may be lost is recorded in {}.\n", file.display());
-    text += &next_steps(&config, &created, &partitions);
-    print(output, &json, &text)?;
-    Ok(Exit::Ok)
+    text += &next_steps(config, &created, &partitions);
+    CommandOutput::new(json, text)
 }
 
 /// The logs in the directories, and what may be lost.
-fn comparison(source: &RecoverySource) -> String {
+fn comparison(source: &Comparison) -> String {
     let rows = source
         .candidates
         .iter()
@@ -193,9 +159,9 @@ fn comparison(source: &RecoverySource) -> String {
 
 const TOPICS: &str = "Partitions of topics have majorities of their own. With --yes, this command lists those that may have lost records, and asks for --accept-loss.";
 
-fn loss(source: &RecoverySource) -> String {
+fn loss(source: &Comparison) -> String {
     let (given, voters) = (source.candidates.len(), source.voters.len());
-    let Some(loss) = source.possible_loss() else {
+    let Some(loss) = source.possible_loss else {
         return format!(
             "These are logs of a majority of the {voters} voters: no acknowledged write to keys or services is lost, if they are the current disks, not older copies. {TOPICS}"
         );
@@ -223,7 +189,7 @@ fn loss(source: &RecoverySource) -> String {
     text + &format!(". {TOPICS}")
 }
 
-fn comparison_json(source: &RecoverySource) -> Value {
+fn comparison_json(source: &Comparison) -> Value {
     let candidates = source.candidates.iter().map(|candidate| {
         json!({
             "dir": candidate.dir, "cluster": candidate.cluster, "member": candidate.member,
@@ -233,7 +199,7 @@ fn comparison_json(source: &RecoverySource) -> Value {
     });
     let unusable = source.unusable.iter();
     let unusable = unusable.map(|(dir, why)| json!({ "dir": dir, "reason": why }));
-    let loss = source.possible_loss().map(|loss| {
+    let loss = source.possible_loss.map(|loss| {
         json!({
             "after_index": loss.after, "after_ms": loss.after_ms,
             "uncertain_entries": loss.uncertain_entries,
@@ -243,7 +209,7 @@ fn comparison_json(source: &RecoverySource) -> Value {
         "directories": candidates.collect::<Vec<Value>>(),
         "unusable": unusable.collect::<Vec<Value>>(),
         "voters": source.voters,
-        "majority": source.is_majority(),
+        "majority": source.possible_loss.is_none(),
         "possible_loss": loss,
     })
 }
@@ -337,16 +303,6 @@ fn to_json(created: &Created, partitions: &[RestoredPartition]) -> Value {
     })
 }
 
-pub fn failed(error: restore::Error) -> Error {
+pub fn failed(error: restored::Error) -> Error {
     Error::local(error.message, error.hint)
-}
-
-/// Where a command prints its result.
-pub trait Printer: Copy {
-    fn print(self, json: &Value, text: &str) -> io::Result<()>;
-}
-
-/// Prints a result. A closed output is not a failure.
-pub fn print(output: impl Printer, json: &Value, text: &str) -> Result<(), Error> {
-    output.print(json, text).map_err(|_| Error::OutputClosed)
 }

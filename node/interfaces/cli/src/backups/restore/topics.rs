@@ -1,8 +1,9 @@
 //! The topics of `backup restore` and `cluster recover`: what they lack.
 
-use restore::{Contents, Created, PartitionLoss, RestoredPartition};
+use backup::restored::Created;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use stream::backup::{Contents, PartitionLoss, RestoredPartition};
 use topics::OFFSETS;
 
 pub fn names(partitions: &[RestoredPartition]) -> Vec<String> {
