@@ -8,7 +8,9 @@ use crate::{
     Error, access, backups, bench, cluster, daemons, keys, secret, services, sites, stacks, topics,
     traffic, workers,
 };
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -228,6 +230,29 @@ pub fn output_format(
         let message = format!("invalid SEAWORTHY_OUTPUT \"{word}\"");
         Error::usage(message, "use table or json")
     })
+}
+
+/// Parses one of `words` to the value that has this name in JSON.
+pub(crate) fn one_of<T>(words: &'static [&'static str]) -> impl TypedValueParser<Value = T>
+where
+    T: DeserializeOwned + Clone + Send + Sync + 'static,
+{
+    PossibleValuesParser::new(words).try_map(|word| serde_json::from_value(word.into()))
+}
+
+/// Parses `on` or `off`.
+pub(crate) fn on_off() -> impl TypedValueParser<Value = bool> {
+    PossibleValuesParser::new(["on", "off"]).map(|word| word == "on")
+}
+
+/// Milliseconds, rounded down.
+pub(crate) fn to_millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Parses a duration to milliseconds.
+pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
+    duration(text).map(to_millis)
 }
 
 /// Parses a timeout, which must be above 0.

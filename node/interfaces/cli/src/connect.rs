@@ -2,9 +2,9 @@
 
 use crate::access::contexts;
 use crate::args::{self, Global};
-use crate::context::Context;
+use crate::{Context, Error};
 use client::Options;
-use client::remote::{Error, Remote, address};
+use client::remote::{Remote, address};
 use identity::{Credentials, Fingerprint};
 use zeroize::Zeroizing;
 

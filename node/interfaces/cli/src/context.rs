@@ -5,6 +5,7 @@ use crate::args::Output;
 use crate::exit::Exit;
 use backup::fetched::FetchedBackup;
 use base::config::{Config, TokenText};
+use base::sync::lock;
 pub use compose::project::Entry;
 use compose::project::{Files, Project};
 use rt::net::BoxFuture;
@@ -12,7 +13,7 @@ use rt::storage::Storage;
 use rt::{Env, Images, TaskGroup};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// An output stream.
@@ -107,6 +108,21 @@ pub struct CommandOutput {
     pub json: serde_json::Value,
     /// Ends with a newline.
     pub text: String,
+    pub exit: Exit,
+}
+
+impl CommandOutput {
+    /// The result of a command that has succeeded.
+    pub fn new(json: serde_json::Value, text: String) -> Self {
+        let exit = Exit::Ok;
+        CommandOutput { json, text, exit }
+    }
+
+    /// The result of a check. One that has not passed has its own exit code.
+    pub fn of_check(json: serde_json::Value, text: String, passed: bool) -> Self {
+        let exit = if passed { Exit::Ok } else { Exit::CheckFailed };
+        CommandOutput { json, text, exit }
+    }
 }
 
 impl Context {
@@ -193,29 +209,21 @@ impl Context {
         (self.host)(command).await
     }
 
+    /// Replaces a file that only the user can read.
+    pub(crate) async fn save_private(&self, path: String, text: String) -> Result<(), Error> {
+        let text = TokenText(text);
+        self.host(HostCommand::SavePrivate { path, text }).await?;
+        Ok(())
+    }
+
     /// The next part of standard input; nothing at its end. Blocks until there is some.
     pub(crate) fn read_input(&self) -> Result<Vec<u8>, Error> {
-        let mut part = vec![0; INPUT_BYTES];
-        let mut input = self.input.lock().expect("no reader panics");
-        loop {
-            match input.read(&mut part) {
-                Ok(length) => {
-                    part.truncate(length);
-                    return Ok(part);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => {
-                    let message = format!("cannot read standard input: {error}");
-                    return Err(Error::local(message, ""));
-                }
-            }
-        }
+        read_part(&mut lock(&self.input), INPUT_BYTES).map_err(unreadable_input)
     }
 
     /// Standard input, for a command that must go on while it waits for it.
     pub(crate) fn take_input(&self) -> InputStream {
-        let mut input = self.input.lock().expect("no reader panics");
-        std::mem::replace(&mut *input, Box::new(io::empty()))
+        std::mem::replace(&mut *lock(&self.input), Box::new(io::empty()))
     }
 
     /// Reads a file named on the command line.
@@ -260,12 +268,13 @@ impl Context {
         self.err(&format!("{line}\n"));
     }
 
-    /// Prints `answer` in the format `output`.
-    pub fn print(&self, output: Output, answer: &CommandOutput) -> Result<(), Error> {
+    /// Prints `answer` in the format `output`, and returns its exit code.
+    pub fn print(&self, output: Output, answer: &CommandOutput) -> Result<Exit, Error> {
         match output {
-            Output::Json => self.out(&format!("{:#}\n", answer.json)),
-            Output::Table => self.out(&answer.text),
+            Output::Json => self.out(&format!("{:#}\n", answer.json))?,
+            Output::Table => self.out(&answer.text)?,
         }
+        Ok(answer.exit)
     }
 }
 
@@ -285,8 +294,21 @@ impl Files for Context {
     }
 }
 
-fn lock(sink: &Mutex<OutputStream>) -> MutexGuard<'_, OutputStream> {
-    sink.lock().expect("no writer panics while holding a sink")
+/// Waits for the next part of `input`, which is empty at its end.
+pub(crate) fn read_part(input: &mut InputStream, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut part = vec![0; bytes_max];
+    let length = loop {
+        match input.read(&mut part) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            read => break read?,
+        }
+    };
+    part.truncate(length);
+    Ok(part)
+}
+
+pub(crate) fn unreadable_input(error: io::Error) -> Error {
+    Error::local(format!("cannot read standard input: {error}"), "")
 }
 
 pub(crate) fn no_host() -> Error {

@@ -77,7 +77,7 @@ mod tests {
         assert_eq!(exit(Code::ReadOnly), Exit::Unavailable);
         assert_eq!(exit(Code::InvalidArgument), Exit::Usage);
         assert_eq!(exit(Code::Internal), Exit::Failed);
-        for code in Code::ALL {
+        for &code in <Code as strum::VariantArray>::VARIANTS {
             assert_ne!(exit(code), Exit::Ok);
             let unknown = Error::from(error::Error::new(code, "x").with_unknown_outcome());
             assert_eq!(Exit::of(&unknown), Exit::Unknown);

@@ -1,9 +1,9 @@
 //! The command line as a library: the program and the simulator run the same commands.
 //!
 //! Reading order: [`run`], the entry point; [`args`], the nouns and the global flags; [`context`],
-//! the context of a command; [`exit`], exit codes; `connect`, the choice of a cluster. Then one
-//! folder for each noun (`keys`, `services`, `topics`, `cluster`, ...), with its arguments in
-//! `args.rs` and its commands beside them.
+//! the context of a command; [`exit`], exit codes; `connect`, the choice of a cluster; `follow`,
+//! event streams. Then one folder for each noun (`keys`, `services`, `topics`, `cluster`, ...),
+//! with its arguments in `args.rs` and its commands beside them.
 //!
 //! Nothing here prints, exits, reads the environment or opens a file directly: [`Context`] does, so
 //! that a scenario can run commands inside the simulation. Commands that need the operating system
@@ -20,6 +20,7 @@ mod connect;
 pub mod context;
 pub mod daemons;
 pub mod exit;
+mod follow;
 pub mod keys;
 mod man;
 pub mod secret;
@@ -44,13 +45,13 @@ pub(crate) mod test_terminal;
 #[cfg(test)]
 mod tests;
 
+pub use args::Output;
 pub use client::remote::Error;
-pub use context::{Context, Host, HostCommand};
+pub use context::{CommandOutput, Context, Host, HostCommand};
 pub use exit::Exit;
 
-use args::{Cli, Command, Debug, Output};
+use args::{Cli, Command, Debug};
 use clap::{CommandFactory, Parser};
-use context::CommandOutput;
 use rt::net::BoxFuture;
 
 /// Runs the command line `args` (the program's name first) in `context` and returns the exit code.
@@ -120,50 +121,51 @@ fn printable(text: &str) -> String {
 
 async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, Error> {
     let remote = || connect::connect(&cli.global, context);
-    match cli.command {
-        Command::Kv(command) => keys::run(command, &remote()?, output, context).await,
-        Command::Lease(command) => keys::lease::run(command, &remote()?, output, context).await,
-        Command::Cluster(command) => cluster::run(command, &remote()?, output, context).await,
-        Command::Service(command) => services::run(command, &remote()?, output, context).await,
+    let answer = match cli.command {
+        // These print their result at the end.
+        Command::Lease(verb) => keys::lease::run(verb, &remote()?).await?,
+        Command::Stack(verb) => stacks::run(verb, &remote()?, context).await?,
+        Command::Top(options) => services::top::run(&options, &remote()?, context).await?,
+        Command::Feature(verb) => traffic::switches::feature(verb, &remote()?).await?,
+        Command::Node(verb) => workers::run(verb, &remote()?, context).await?,
+        Command::Volume(verb) => workers::volume::run(verb, &remote()?).await?,
+        Command::Secret(verb) => secret::run(verb, &remote()?, context).await?,
+        Command::Group(verb) => topics::group::run(verb, &remote()?, context).await?,
+        Command::Broker(verb) => topics::broker::run(verb, &remote()?, context).await?,
+        Command::Quota(verb) => topics::quota::run(verb, &remote()?).await?,
+        Command::Key(verb) => access::run(verb, remote, context).await?,
+        Command::Context(verb) => access::contexts::run(verb, &cli.global, context).await?,
+        Command::Bench(options) => bench::run(options, &remote()?, context).await?,
+        Command::Config(verb) => daemons::config::run(verb, context)?,
+        Command::Version => version(),
+        // These may print while they run, or leave it to the host.
+        Command::Kv(verb) => return keys::run(verb, &remote()?, output, context).await,
+        Command::Cluster(verb) => return cluster::run(verb, &remote()?, output, context).await,
+        Command::Service(verb) => return services::run(verb, &remote()?, output, context).await,
         Command::Apply(options) => {
-            Box::pin(stacks::apply::run(&options, &remote()?, output, context)).await
+            return Box::pin(stacks::apply::run(&options, &remote()?, output, context)).await;
         }
-        Command::Stack(command) => stacks::run(command, &remote()?, output, context).await,
-        Command::Top(options) => services::top::run(&options, &remote()?, output, context).await,
-        Command::Feature(command) => {
-            traffic::switches::feature(command, &remote()?, output, context).await
+        Command::Topic(verb) => return topics::run(verb, &remote()?, output, context).await,
+        Command::Backup(verb) => return backups::run(verb, remote, output, context).await,
+        Command::Site(verb) => {
+            return Box::pin(sites::run(verb, &cli.global, output, context)).await;
         }
-        Command::Node(command) => workers::run(command, &remote()?, output, context).await,
-        Command::Volume(command) => {
-            workers::volume::run(command, &remote()?, output, context).await
-        }
-        Command::Secret(command) => secret::run(command, &remote()?, output, context).await,
-        Command::Topic(command) => topics::run(command, &remote()?, output, context).await,
-        Command::Group(command) => topics::group::run(command, &remote()?, output, context).await,
-        Command::Broker(command) => topics::broker::run(command, &remote()?, output, context).await,
-        Command::Quota(command) => topics::quota::run(command, &remote()?, output, context).await,
-        Command::Key(command) => access::run(command, remote, output, context).await,
-        Command::Context(command) => {
-            access::contexts::run(command, &cli.global, output, context).await
-        }
-        Command::Backup(command) => backups::run(command, remote, output, context).await,
-        Command::Site(command) => Box::pin(sites::run(command, &cli.global, output, context)).await,
         Command::Events(options) => {
-            services::events::run(&options, &remote()?, output, context).await
+            return services::events::run(&options, &remote()?, output, context).await;
         }
-        Command::Bench(options) => bench::run(options, &remote()?, output, context).await,
-        Command::Config(command) => daemons::config::run(command, output, context).await,
-        Command::Worker(command) => daemons::worker::run(command, context).await,
-        Command::Server(settings) => daemons::config::serve(&settings, context).await,
-        Command::Dev(options) => context.host(HostCommand::Dev(options)).await,
-        Command::Debug(Debug::Wal { dir }) => context.host(HostCommand::Wal { dir, output }).await,
-        Command::Completion { shell } => completion(shell, context),
+        Command::Worker(verb) => return daemons::worker::run(verb, context).await,
+        Command::Server(settings) => return daemons::config::serve(&settings, context).await,
+        Command::Dev(options) => return context.host(HostCommand::Dev(options)).await,
+        Command::Debug(Debug::Wal { dir }) => {
+            return context.host(HostCommand::Wal { dir, output }).await;
+        }
+        Command::Completion { shell } => return completion(shell, context),
         Command::Man { dir } => {
             let files = man::pages().map_err(|error| Error::local(error.to_string(), ""))?;
-            context.host(HostCommand::Write { dir, files }).await
+            return context.host(HostCommand::Write { dir, files }).await;
         }
-        Command::Version => version(output, context),
-    }
+    };
+    context.print(output, &answer)
 }
 
 fn completion(shell: clap_complete::Shell, context: &Context) -> Result<Exit, Error> {
@@ -173,12 +175,8 @@ fn completion(shell: clap_complete::Shell, context: &Context) -> Result<Exit, Er
     Ok(Exit::Ok)
 }
 
-fn version(output: Output, context: &Context) -> Result<Exit, Error> {
+fn version() -> CommandOutput {
     let version = env!("CARGO_PKG_VERSION");
-    let answer = CommandOutput {
-        json: serde_json::json!({ "version": version }),
-        text: format!("seaworthy {version}\n"),
-    };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    let json = serde_json::json!({ "version": version });
+    CommandOutput::new(json, format!("seaworthy {version}\n"))
 }

@@ -3,7 +3,6 @@
 use base::feature_level::Release;
 use base64::Engine;
 use comfy_table::{ContentArrangement, Table, presets};
-use serde::Deserialize;
 use serde_json::Value;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -37,6 +36,17 @@ pub fn pairs(rows: &[(&str, String)]) -> String {
     rows.iter().map(line).collect()
 }
 
+/// A value; `-` if it is unknown.
+pub fn or_dash<T: ToString>(value: Option<T>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Values separated by commas; `-` if there are none.
+pub fn list<T: ToString>(values: &[T]) -> String {
+    let values: Vec<String> = values.iter().map(T::to_string).collect();
+    or_dash((!values.is_empty()).then(|| values.join(", ")))
+}
+
 /// A field as text; `-` if it is absent.
 pub fn field(value: &Value, name: &str) -> String {
     match value.get(name) {
@@ -47,14 +57,10 @@ pub fn field(value: &Value, name: &str) -> String {
 }
 
 /// Version and highest feature level of a node's program, such as `1.2.3 (level 2)`.
-pub fn release(release: Option<&Value>) -> String {
-    let release = release.map(Release::deserialize).transpose();
-    let Some(release) = release.unwrap_or_default() else {
-        return "-".to_owned();
-    };
-    match release.version.as_str() {
-        "" => "-".to_owned(),
-        version => format!("{version} (level {})", release.level_max.max(1)),
+pub fn release(release: Option<&Release>) -> String {
+    match release.filter(|release| !release.version.is_empty()) {
+        Some(release) => format!("{} (level {})", release.version, release.level_max.max(1)),
+        None => "-".to_owned(),
     }
 }
 

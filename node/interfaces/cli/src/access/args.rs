@@ -1,6 +1,7 @@
 //! The command line of API keys, join tokens and contexts.
 
-use crate::args::duration;
+use crate::args::{duration, one_of};
+use access::TokenRole;
 use clap::Subcommand;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,9 +11,9 @@ pub enum Token {
     /// Create a token; it is shown only once
     Create {
         /// Role of the nodes that join with the token: worker or manager
-        #[arg(long, value_name = "ROLE", default_value = "worker", value_parser = ["worker", "manager"])]
+        #[arg(long, value_name = "ROLE", default_value = "worker", value_parser = one_of::<TokenRole>(&["worker", "manager"]))]
         #[arg(hide_possible_values = true)]
-        role: String,
+        role: TokenRole,
         /// Time to live
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "24h")]
         ttl: Duration,

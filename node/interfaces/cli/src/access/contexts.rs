@@ -3,12 +3,9 @@
 //!
 //! The contexts are in one file, which only the user can read because it has API keys.
 
-use crate::Error;
 use crate::access::args::Contexts as Verb;
-use crate::args::{ENDPOINTS, Global, Output};
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Exit;
-use crate::table;
+use crate::args::{ENDPOINTS, Global};
+use crate::{CommandOutput, Context, Error, table};
 use base::config::TokenText;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -91,9 +88,8 @@ pub(crate) fn select(global: &Global, context: &Context) -> Result<Cluster, Erro
 pub(crate) async fn run(
     verb: Verb,
     global: &Global,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
+) -> Result<CommandOutput, Error> {
     let mut contexts = load(context)?;
     let text = match verb {
         Verb::Set { name } => {
@@ -115,15 +111,11 @@ pub(crate) async fn run(
             contexts.current = contexts.current.filter(|current| *current != name);
             format!("context {name} removed\n")
         }
-        Verb::Ls => {
-            context.print(output, &contexts.list())?;
-            return Ok(Exit::Ok);
-        }
+        Verb::Ls => return Ok(contexts.list()),
     };
     save(&contexts, context).await?;
     let json = json!({ "current": contexts.current });
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
+    Ok(CommandOutput::new(json, text))
 }
 
 impl Contexts {
@@ -158,7 +150,7 @@ impl Contexts {
             })
         });
         let json = json!({ "contexts": clusters.collect::<Vec<_>>() });
-        CommandOutput { json, text }
+        CommandOutput::new(json, text)
     }
 }
 
@@ -201,9 +193,7 @@ async fn save(contexts: &Contexts, context: &Context) -> Result<(), Error> {
     let path = path.ok_or_else(|| Error::local("there is no home directory", "set HOME"))?;
     let text = toml::to_string(contexts)
         .map_err(|error| Error::local(format!("cannot write {path}: {error}"), ""))?;
-    let text = TokenText(text);
-    let saving = context.host(HostCommand::SavePrivate { path, text });
-    saving.await.map(drop)
+    context.save_private(path, text).await
 }
 
 #[cfg(test)]

@@ -6,13 +6,9 @@ pub mod args;
 pub(crate) mod contexts;
 pub(crate) mod token;
 
-use crate::Error;
 use crate::access::args::Key;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Exit;
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::args::to_millis;
+use crate::{CommandOutput, Context, Error, table};
 use access::AuthMode;
 use api_types::Call;
 use api_types::access::{
@@ -22,9 +18,9 @@ use api_types::access::{
 use api_types::operations::{
     CreateApiKey, IssueCertificate, IssueSignedToken, ListApiKeys, ListTokens, RevokeApiKey,
     RotateApiKey, RotateKeys, SetAuth, SetReadOnly, ShowAuth, ShowBackupSettings, ShowReadOnly,
+    ShowSite,
 };
 use api_types::params::API_KEY;
-use base::config::TokenText;
 use client::remote::Remote;
 use identity::{
     Credentials, Grants, PrivateKey, SigningRequest, Subject, admin_key, credentials_file, request,
@@ -37,9 +33,8 @@ use zeroize::Zeroizing;
 pub(crate) async fn run(
     verb: Key,
     remote: impl FnOnce() -> Result<Remote, Error>,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
+) -> Result<CommandOutput, Error> {
     let answer = match verb {
         Key::Create {
             user,
@@ -60,7 +55,7 @@ pub(crate) async fn run(
             let call = Call::<CreateApiKey>::new().body(&request);
             let (made, json) = remote()?.call(call).await?;
             let text = created(&made);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Key::Admin { data_dir, ttl } => admin(&data_dir, ttl, context)?,
         Key::Token { ttl } => {
@@ -68,7 +63,7 @@ pub(crate) async fn run(
             let call = Call::<IssueSignedToken>::new().body(&SignedTokenRequest { ttl_ms });
             let (issued, json) = remote()?.call(call).await?;
             let text = issued.token + "\n";
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Key::Certificate { file, ttl } => certificate(file, ttl, &remote()?, context).await?,
         Key::Ls => list(&remote()?, context).await?,
@@ -91,17 +86,16 @@ pub(crate) async fn run(
                     made.id
                 );
             }
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Key::Revoke { id } => {
             let text = format!("API key {id} revoked\n");
             let call = Call::<RevokeApiKey>::new().with(&API_KEY, id);
             let json = remote()?.send(call).await?;
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    Ok(answer)
 }
 
 fn created(made: &ApiKeyCreated) -> String {
@@ -147,12 +141,9 @@ async fn certificate(
         issued.user,
         table::time(issued.expires_ms)
     );
-    let save = HostCommand::SavePrivate {
-        path: absolute,
-        text: TokenText(credentials.to_pem().to_string()),
-    };
-    context.host(save).await?;
-    Ok(CommandOutput { json, text })
+    let pem = credentials.to_pem().to_string();
+    context.save_private(absolute, pem).await?;
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Makes an admin key with the credentials of a manager.
@@ -199,7 +190,7 @@ fn admin(data_dir: &Path, ttl: Duration, context: &Context) -> Result<CommandOut
         *key
     );
     let json = json!({ "key": *key, "expires_ms": end_ms, "authority": authority });
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
@@ -221,11 +212,11 @@ async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error
         ]
     });
     let text = table::table(&["id", "user", "state", "expires", "rights"], rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Runs `cluster auth`: shows the mode, or sets it.
-pub(crate) async fn auth(mode: Option<String>, remote: &Remote) -> Result<CommandOutput, Error> {
+pub(crate) async fn auth(mode: Option<AuthMode>, remote: &Remote) -> Result<CommandOutput, Error> {
     let Some(mode) = mode else {
         let (answer, json) = remote.call(Call::<ShowAuth>::new()).await?;
         let tls = answer.authority.map_or_else(String::new, |authority| {
@@ -239,12 +230,7 @@ pub(crate) async fn auth(mode: Option<String>, remote: &Remote) -> Result<Comman
             ),
         };
         let text = format!("{}\n{tls}{waits_for}", answer.mode);
-        return Ok(CommandOutput { json, text });
-    };
-    let mode = match mode.as_str() {
-        "off" => AuthMode::Off,
-        "warn" => AuthMode::Warn,
-        _ => AuthMode::Required,
+        return Ok(CommandOutput::new(json, text));
     };
     // Everybody could create keys and tokens until now.
     let existing = match mode {
@@ -254,7 +240,7 @@ pub(crate) async fn auth(mode: Option<String>, remote: &Remote) -> Result<Comman
     let call = Call::<SetAuth>::new().body(&AuthRequest { mode });
     let json = remote.send(call).await?;
     let text = format!("auth is now {mode}\n{existing}");
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Runs `cluster ca`.
@@ -266,29 +252,26 @@ pub(crate) async fn authority(remote: &Remote) -> Result<CommandOutput, Error> {
             "it gets one after `seaworthy cluster auth warn`",
         )
     })?;
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Runs `cluster read-only`.
 pub(crate) async fn read_only(
-    mode: Option<String>,
+    mode: Option<bool>,
     ttl: Option<Duration>,
     remote: &Remote,
 ) -> Result<CommandOutput, Error> {
-    let read_only = match mode.as_deref() {
-        Some(mode) => mode == "on",
-        None => {
-            let (answer, json) = remote.call(Call::<ShowReadOnly>::new()).await?;
-            let text = match (answer.since_ms, answer.until_ms) {
-                (None, _) => "off\n".to_owned(),
-                (Some(since), None) => format!("on since {}\n", table::time(since)),
-                (Some(since), Some(until)) => {
-                    let (since, until) = (table::time(since), table::time(until));
-                    format!("on since {since}, ends {until}\n")
-                }
-            };
-            return Ok(CommandOutput { json, text });
-        }
+    let Some(read_only) = mode else {
+        let (answer, json) = remote.call(Call::<ShowReadOnly>::new()).await?;
+        let text = match (answer.since_ms, answer.until_ms) {
+            (None, _) => "off\n".to_owned(),
+            (Some(since), None) => format!("on since {}\n", table::time(since)),
+            (Some(since), Some(until)) => {
+                let (since, until) = (table::time(since), table::time(until));
+                format!("on since {since}, ends {until}\n")
+            }
+        };
+        return Ok(CommandOutput::new(json, text));
     };
     if ttl.is_some() && !read_only {
         let hint = "write `cluster read-only on --for 10m`";
@@ -306,10 +289,7 @@ pub(crate) async fn read_only(
     } else {
         "the cluster accepts writes again\n"
     };
-    Ok(CommandOutput {
-        json,
-        text: text.to_owned(),
-    })
+    Ok(CommandOutput::new(json, text.to_owned()))
 }
 
 /// Runs `cluster rotate-keys`.
@@ -320,9 +300,7 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
         "certificates of the previous authority are refused\n".to_owned()
     } else {
         let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
-        let site = remote
-            .call(Call::<api_types::operations::ShowSite>::new())
-            .await;
+        let site = remote.call(Call::<ShowSite>::new()).await;
         let is_paired = site.is_ok_and(|(answer, _)| answer.site.is_some());
         match answer.authority {
             None => "key replaced\n".to_owned(),
@@ -338,7 +316,7 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
             ),
         }
     };
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Who has access as soon as requests need rights.

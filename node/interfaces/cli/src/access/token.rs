@@ -1,10 +1,8 @@
 //! `cluster token`: creates, lists and revokes join tokens for workers and managers.
 
-use crate::Error;
 use crate::access::args::Token;
-use crate::context::{CommandOutput, Context};
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::args::to_millis;
+use crate::{CommandOutput, Context, Error, table};
 use access::TokenRole;
 use api_types::Call;
 use api_types::operations::{CreateToken, ListTokens, RevokeToken};
@@ -24,20 +22,14 @@ pub(crate) async fn run(
 ) -> Result<CommandOutput, Error> {
     match verb {
         None => create(TokenRole::Worker, TTL_MS, remote).await,
-        Some(Token::Create { role, ttl }) => {
-            let role = match role.as_str() {
-                "manager" => TokenRole::Manager,
-                _ => TokenRole::Worker,
-            };
-            create(role, to_millis(ttl), remote).await
-        }
+        Some(Token::Create { role, ttl }) => create(role, to_millis(ttl), remote).await,
         Some(Token::Ls) => list(remote, context).await,
         Some(Token::Rm { id }) => {
             let json = remote
                 .send(Call::<RevokeToken>::new().with(&TOKEN, id))
                 .await?;
             let text = format!("token {id} revoked; nodes that joined with it stay\n");
-            Ok(CommandOutput { json, text })
+            Ok(CommandOutput::new(json, text))
         }
     }
 }
@@ -60,9 +52,9 @@ async fn create(role: TokenRole, ttl_ms: u64, remote: &Remote) -> Result<Command
         made.token,
         made.id,
         table::time(made.expires_ms),
-        role.word(),
+        role,
     );
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// The command that starts a manager with `token`. Unknown values are left as placeholders: the
@@ -98,7 +90,7 @@ async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error
         };
         vec![
             token.id.to_string(),
-            token.role.word().to_owned(),
+            token.role.to_string(),
             state.to_owned(),
             table::time(token.expires_ms),
             token.used.to_string(),
@@ -106,5 +98,5 @@ async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error
         ]
     });
     let text = table::table(&["id", "role", "state", "expires", "used", "created"], rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

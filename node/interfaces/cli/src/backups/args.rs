@@ -1,7 +1,6 @@
 //! The command line of backups.
 
-use crate::args::nonzero_duration;
-use crate::services::spec_flags::to_millis;
+use crate::args::{nonzero_duration, to_millis};
 use base::types::ClusterId;
 use clap::{Args, Subcommand};
 use operator::backups::topics::TopicChoice;

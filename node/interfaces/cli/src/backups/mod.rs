@@ -9,11 +9,8 @@ pub mod restore;
 #[cfg(test)]
 mod archive_tests;
 
-use crate::Error;
-use crate::args::Output;
 use crate::backups::args::{Backup, KeySource, StorageArgs};
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Exit;
+use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output};
 use backup::archive::list;
 use backup::fetched::{FetchedBackup, Until};
 use backup::log::list_log;
@@ -92,10 +89,7 @@ pub async fn run(
             output::listing(&list(&storage).await.map_err(local)?, &log)
         }
         Backup::Verify { name, place } => {
-            let verified = fetch::verify(&open(&place, false, context)?, name).await?;
-            let (exit, answer) = output::verified(&verified);
-            context.print(output, &answer)?;
-            return Ok(exit);
+            output::verified(&fetch::verify(&open(&place, false, context)?, name).await?)
         }
         Backup::Restore {
             name,
@@ -160,7 +154,7 @@ pub async fn run(
             let (shown, public_key) = (key.to_text(), key.pair().public().to_string());
             let text = format!("{}\n", *shown);
             let json = json!({ "recovery_key": *shown, "public_key": public_key });
-            context.print(output, &CommandOutput { json, text })?;
+            context.print(output, &CommandOutput::new(json, text))?;
             context.err(KEY_NOTE);
             return Ok(Exit::Ok);
         }
@@ -168,8 +162,7 @@ pub async fn run(
             output::adoption(&adopt::run(from, yes, &remote()?).await?, yes)
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    context.print(output, &answer)
 }
 
 /// Creates a backup in a temporary directory, and fetches it from there.

@@ -1,8 +1,6 @@
 //! What the commands of `backup` print.
 
-use crate::context::CommandOutput;
-use crate::exit::Exit;
-use crate::table;
+use crate::{CommandOutput, table};
 use backup::Manifest;
 use backup::archive::ListedBackup;
 use backup::log::{LogPart, after};
@@ -43,10 +41,10 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
     text += &transactions_warning(manifest);
     let mut json = to_json(manifest, object.bytes);
     json["removed"] = json!(removed);
-    CommandOutput { json, text }
+    CommandOutput::new(json, text)
 }
 
-pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
+pub(crate) fn verified(verified: &Verified) -> CommandOutput {
     let (manifest, bytes, damaged, log) = match verified {
         Verified::Readable {
             manifest,
@@ -57,7 +55,7 @@ pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
         Verified::Unreadable { name, error } => {
             let json = json!({ "name": name, "damaged": error.to_string() });
             let text = format!("{error}\n");
-            return (Exit::CheckFailed, CommandOutput { json, text });
+            return CommandOutput::of_check(json, text, false);
         }
     };
     let (name, index) = (manifest.object_name(), manifest.index);
@@ -94,12 +92,7 @@ pub(crate) fn verified(verified: &Verified) -> (Exit, CommandOutput) {
     json["log"] = json!({
         "last_entry": log.last, "last_ms": log.last_ms, "gaps": gaps, "damaged": damaged_parts,
     });
-    let exit = if damaged.is_empty() && log.is_intact() {
-        Exit::Ok
-    } else {
-        Exit::CheckFailed
-    };
-    (exit, CommandOutput { json, text })
+    CommandOutput::of_check(json, text, damaged.is_empty() && log.is_intact())
 }
 
 pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput {
@@ -114,7 +107,7 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
                 size,
                 topics_of(manifest),
                 keys_of(manifest),
-                manifest.tag.clone().unwrap_or_else(|| "-".to_owned()),
+                table::or_dash(manifest.tag.as_ref()),
             ],
             Err(error) => {
                 let dash = || "-".to_owned();
@@ -163,10 +156,10 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
             logs.push(json!({ "cluster": cluster, "last_entry": last.last }));
         }
     }
-    CommandOutput {
-        json: json!({ "backups": json.collect::<Vec<Value>>(), "logs": logs }),
+    CommandOutput::new(
+        json!({ "backups": json.collect::<Vec<Value>>(), "logs": logs }),
         text,
-    }
+    )
 }
 
 fn to_json(manifest: &Manifest, bytes: u64) -> Value {
@@ -277,7 +270,7 @@ pub(crate) fn adoption(adoption: &Adoption, yes: bool) -> CommandOutput {
         "unused_volumes": unused.collect::<Vec<Value>>(),
         "no_response": silent.collect::<Vec<_>>(),
     });
-    CommandOutput { json, text }
+    CommandOutput::new(json, text)
 }
 
 pub(crate) fn archived(archived: &Archived) -> CommandOutput {
@@ -286,8 +279,8 @@ pub(crate) fn archived(archived: &Archived) -> CommandOutput {
         last,
         stored,
     } = archived;
-    CommandOutput {
-        json: json!({ "cluster": cluster, "last_entry": last, "stored": stored }),
-        text: format!("{stored} entries stored; the log is archived up to entry {last}\n"),
-    }
+    CommandOutput::new(
+        json!({ "cluster": cluster, "last_entry": last, "stored": stored }),
+        format!("{stored} entries stored; the log is archived up to entry {last}\n"),
+    )
 }

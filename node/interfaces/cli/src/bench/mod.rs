@@ -7,9 +7,7 @@ mod fleet_tests;
 #[cfg(test)]
 mod tests;
 
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::{Error, Exit, table};
+use crate::{CommandOutput, Context, Error, table};
 use args::{Bench, BenchFleet, BenchVerb, Op};
 use bench::workers;
 use client::remote::Remote;
@@ -30,15 +28,12 @@ const COLUMNS: [(&str, &str); 9] = [
 pub(crate) async fn run(
     command: Bench,
     remote: &Remote,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
-    let answer = match command.verb {
-        Some(BenchVerb::Fleet(flags)) => fleet(flags, remote, context).await?,
-        None => keys(command, remote, context).await?,
-    };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+) -> Result<CommandOutput, Error> {
+    match command.verb {
+        Some(BenchVerb::Fleet(flags)) => fleet(flags, remote, context).await,
+        None => keys(command, remote, context).await,
+    }
 }
 
 async fn keys(flags: Bench, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
@@ -65,7 +60,7 @@ async fn keys(flags: Bench, remote: &Remote, context: &Context) -> Result<Comman
         .iter()
         .map(|(name, _)| (*name, table::field(&json, name)));
     let text = table::pairs(&Vec::from_iter(rows));
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn fleet(
@@ -98,5 +93,5 @@ async fn fleet(
             kinds.join(", ")
         );
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

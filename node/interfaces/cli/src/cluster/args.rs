@@ -1,7 +1,9 @@
 //! The command line of `cluster verify`, `cluster repair` and `site drill`.
 
-use crate::args::nonzero_duration;
+use crate::args::{nonzero_duration, on_off, one_of};
+use access::AuthMode;
 use clap::{Args, Subcommand, ValueEnum};
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const PARTITIONS_HELP: &str = "\
@@ -147,8 +149,8 @@ Examples:
   seaworthy cluster auth required   refuse them; first create a key with all rights")]
     Auth {
         /// New mode: off, warn or required
-        #[arg(value_parser = ["off", "warn", "required"], hide_possible_values = true)]
-        mode: Option<String>,
+        #[arg(value_parser = one_of::<AuthMode>(&["off", "warn", "required"]), hide_possible_values = true)]
+        mode: Option<AuthMode>,
     },
     /// Print the certificate of the cluster's authority, for clients that use TLS
     Ca,
@@ -163,8 +165,8 @@ While it is on, changes of keys, services, secrets, volumes and topics are refus
 records. Tasks, leases and reads go on, and tasks that fail are replaced.")]
     ReadOnly {
         /// on or off
-        #[arg(value_parser = ["on", "off"], hide_possible_values = true)]
-        mode: Option<String>,
+        #[arg(value_parser = on_off(), hide_possible_values = true)]
+        mode: Option<bool>,
         /// Accept writes again after this time, such as 10m
         #[arg(long = "for", value_name = "TIME", value_parser = nonzero_duration)]
         ttl: Option<Duration>,
@@ -213,6 +215,12 @@ pub struct Recover {
     /// Create it although acknowledged writes or records may be lost
     #[arg(long, requires = "yes")]
     pub accept_loss: bool,
+}
+
+impl Recover {
+    pub fn paths(&self) -> Vec<PathBuf> {
+        self.dirs.iter().map(PathBuf::from).collect()
+    }
 }
 
 #[derive(Clone, Debug, Subcommand)]

@@ -3,10 +3,8 @@
 //! The files contain no values of keys, secrets and environment variables, and no API keys. They do
 //! contain names, addresses and the commands of services.
 
-use crate::context::{Context, HostCommand};
-use crate::exit::Exit;
-use crate::services::spec_flags::to_millis;
-use crate::{Error, args, table};
+use crate::args::to_millis;
+use crate::{Context, Error, Exit, HostCommand, args, table};
 use api_types::Call;
 use api_types::diagnostics::{ManagerLogAnswer, PROFILE_MS_MAX};
 use api_types::header::ConsistencyName;

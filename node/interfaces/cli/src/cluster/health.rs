@@ -4,14 +4,10 @@
 //! Nothing here needs a leader: managers answer about themselves, and one of them lists workers,
 //! services and topics as far as it knows.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
-use crate::table;
 use crate::topics::broker;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
-use api_types::cluster::{DiskSpace, HealthAnswer, HealthStatus, ManagerHealth, REMOVED};
+use api_types::cluster::{DiskSpace, HealthAnswer, HealthStatus, ManagerHealth};
 use api_types::conditions::{self, ConditionKind, HealthCondition};
 use api_types::header::ConsistencyName;
 use api_types::nodes::NodeInfo;
@@ -75,19 +71,17 @@ struct Fleet {
 
 /// Checks every member, or every endpoint if the members cannot be listed. Warnings leave the
 /// exit code at 0: services miss tasks during every update.
-pub(crate) async fn run(remote: &Remote, output: Output, context: &Context) -> Result<Exit, Error> {
-    let mut found = check_all(remote).await;
+pub(crate) async fn run(remote: &Remote) -> Result<CommandOutput, Error> {
+    let found = check_all(remote).await;
     // It may have been removed after the members were listed.
     if found.has_removed_member {
-        found = check_all(remote).await;
+        return Ok(check_all(remote).await.page);
     }
-    context.print(output, &found.page)?;
-    Ok(found.exit)
+    Ok(found.page)
 }
 
 struct Findings {
     page: CommandOutput,
-    exit: Exit,
     /// Whether a listed member says that it was removed.
     has_removed_member: bool,
 }
@@ -142,14 +136,11 @@ async fn check_all(remote: &Remote) -> Findings {
     let is_led = leader.is_some() || refusal.is_some();
     let well = is_led && conditions::status_of(&problems) == HealthStatus::Healthy;
     let is_removed = |member: &MemberHealth| {
-        !member.member.is_null()
-            && member
-                .conditions()
-                .any(|condition| condition.message == REMOVED)
+        let health = member.found.health.as_ref();
+        !member.member.is_null() && health.is_some_and(|health| health.is_removed)
     };
     Findings {
         page: report(&checked, &fleet, &problems, leader, refusal, well),
-        exit: if well { Exit::Ok } else { Exit::CheckFailed },
         has_removed_member: checked.iter().any(is_removed),
     }
 }
@@ -319,13 +310,11 @@ fn report(
         })
         .collect();
     let status = if well { "healthy" } else { "unhealthy" };
-    CommandOutput {
-        json: json!({
-            "status": status, "leader": leader, "members": members,
-            "headline": headline, "conditions": problems,
-        }),
-        text,
-    }
+    let json = json!({
+        "status": status, "leader": leader, "members": members,
+        "headline": headline, "conditions": problems,
+    });
+    CommandOutput::of_check(json, text, well)
 }
 
 /// Whether a majority of the voters responds.

@@ -8,11 +8,8 @@ mod repair;
 mod restart;
 mod verify;
 
-use crate::args::Output;
 use crate::cluster::args::{Cluster, Members};
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Exit;
-use crate::{Error, table};
+use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output, daemons, table};
 use api_types::Call;
 use api_types::cluster::{MemberRequest, TransferRequest};
 use api_types::operations::{
@@ -20,10 +17,12 @@ use api_types::operations::{
 };
 use api_types::params::{LOSE_RECORDS, MEMBER};
 use base::error;
+use base::feature_level::Release;
 use base::types::NodeId;
 use client::remote::{Remote, leader_of, resolve_member};
 use client::{Attempts, Retry};
 use rand_chacha::ChaCha8Rng;
+use serde::Deserialize;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -42,13 +41,9 @@ pub async fn run(
 ) -> Result<Exit, Error> {
     let answer = match verb {
         Cluster::Info => info(remote).await?,
-        Cluster::Health => return health::run(remote, output, context).await,
-        Cluster::Partitions => {
-            return partitions::run(remote, output, context).await;
-        }
-        Cluster::Verify(options) => {
-            return Box::pin(verify::run(&options, remote, output, context)).await;
-        }
+        Cluster::Health => health::run(remote).await?,
+        Cluster::Partitions => partitions::run(remote).await?,
+        Cluster::Verify(options) => Box::pin(verify::run(&options, remote)).await?,
         Cluster::Repair { verb } => repair::run(verb, remote).await?,
         Cluster::Diagnose { dir, profile } => {
             return diagnose::run(dir, profile, remote, context).await;
@@ -58,11 +53,7 @@ pub async fn run(
         }
         Cluster::Transfer { to } => transfer(to.as_deref(), remote).await?,
         Cluster::Upgrade(command) => restart::upgrade(command, remote, context).await?,
-        Cluster::Restart(command) => {
-            let (answer, exit) = restart::restart(command, remote, context).await?;
-            context.print(output, &answer)?;
-            return Ok(exit);
-        }
+        Cluster::Restart(command) => restart::restart(command, remote, context).await?,
         Cluster::Snapshot => snapshot(remote).await?,
         Cluster::Token { verb } => crate::access::token::run(verb, remote, context).await?,
         Cluster::Auth { mode } => crate::access::auth(mode, remote).await?,
@@ -73,10 +64,13 @@ pub async fn run(
         }
         Cluster::RotateKeys { finish } => crate::access::rotate_keys(finish, remote).await?,
         Cluster::Recover(options) => {
-            let config = Box::new(crate::daemons::config::of_file(
-                options.config.clone(),
-                context,
-            )?);
+            let config = Box::new(daemons::config::of_file(options.config.clone(), context)?);
+            if options.paths().contains(&config.data_dir) {
+                let dir = config.data_dir.display();
+                let message = format!("the new data directory {dir} is one of the old ones");
+                let hint = "set another data_dir in the configuration";
+                return Err(Error::usage(message, hint));
+            }
             let command = HostCommand::Recover {
                 config,
                 options,
@@ -85,8 +79,7 @@ pub async fn run(
             return context.host(command).await;
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    context.print(output, &answer)
 }
 
 async fn info(remote: &Remote) -> Result<CommandOutput, Error> {
@@ -118,7 +111,7 @@ async fn info(remote: &Remote) -> Result<CommandOutput, Error> {
         }
     }
     let text = format!("{}\n{}", table::pairs(&rows), listing(&members));
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// When and by which members the cluster was created.
@@ -143,7 +136,7 @@ fn listing(members: &[Value]) -> String {
             table::field(member, "role"),
             table::field(member, "replication_lag"),
             active.to_owned(),
-            crate::table::release(member.get("release")),
+            table::release(Release::deserialize(&member["release"]).ok().as_ref()),
             table::field(member, "http"),
             table::field(member, "peer"),
         ]
@@ -165,7 +158,7 @@ async fn members(
         Members::List => {
             let (json, members) = remote.members().await?;
             let text = listing(&members);
-            Ok(CommandOutput { json, text })
+            Ok(CommandOutput::new(json, text))
         }
         Members::Add { name, peer, http } => {
             let member = MemberRequest { name, peer, http };
@@ -175,7 +168,7 @@ async fn members(
             let text = format!(
                 "member {name} added as a learner with id {id}\nStart it. When it has caught up, run: seaworthy cluster members promote {id}\n"
             );
-            Ok(CommandOutput { json, text })
+            Ok(CommandOutput::new(json, text))
         }
         Members::Remove {
             member,
@@ -185,7 +178,7 @@ async fn members(
             let rng = context.env.rngs.stream("member removal");
             let json = remove_member(id, lose_records, remote, rng).await?;
             let text = format!("member {id} removed; you can now stop its process\n");
-            Ok(CommandOutput { json, text })
+            Ok(CommandOutput::new(json, text))
         }
         Members::Promote { member } => {
             let id = resolve_member(&member, remote).await?;
@@ -193,7 +186,7 @@ async fn members(
                 .send(Call::<PromoteMember>::new().with(&MEMBER, id))
                 .await?;
             let text = format!("member {id} is now a voter\n");
-            Ok(CommandOutput { json, text })
+            Ok(CommandOutput::new(json, text))
         }
         Members::Demote { member } => {
             let id = resolve_member(&member, remote).await?;
@@ -202,7 +195,7 @@ async fn members(
             let text = format!(
                 "member {id} is now a learner; to undo this, run: seaworthy cluster members promote {id}\n"
             );
-            Ok(CommandOutput { json, text })
+            Ok(CommandOutput::new(json, text))
         }
     }
 }
@@ -256,7 +249,7 @@ async fn transfer(to: Option<&str>, remote: &Remote) -> Result<CommandOutput, Er
     let call = Call::<TransferLeadership>::new().body(&TransferRequest { to });
     let json = remote.send(call).await?;
     let text = format!("member {} is now the leader\n", table::field(&json, "id"));
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn snapshot(remote: &Remote) -> Result<CommandOutput, Error> {
@@ -270,5 +263,5 @@ async fn snapshot(remote: &Remote) -> Result<CommandOutput, Error> {
         ("file", table::field(&json, "snapshot")),
     ];
     let text = table::pairs(&rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

@@ -3,11 +3,7 @@
 //! A manager that this command cannot ask is not taken for cut off: its links are unknown, except
 //! for what the others report about it.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
-use crate::table;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
 use api_types::operations::{ShowCluster, ShowLinks};
 use api_types::repair::{LinksAnswer, MemberLink};
@@ -45,10 +41,8 @@ struct Side {
     workers: Vec<String>,
 }
 
-pub(crate) async fn run(remote: &Remote, output: Output, context: &Context) -> Result<Exit, Error> {
-    let (answer, exit) = Network::ask(remote).await?.report();
-    context.print(output, &answer)?;
-    Ok(exit)
+pub(crate) async fn run(remote: &Remote) -> Result<CommandOutput, Error> {
+    Ok(Network::ask(remote).await?.report())
 }
 
 impl Network {
@@ -240,7 +234,7 @@ impl Network {
         problems
     }
 
-    fn report(&self) -> (CommandOutput, Exit) {
+    fn report(&self) -> CommandOutput {
         let (groups, unknown) = self.groups();
         let mut sides: Vec<Side> = groups.iter().map(|group| self.side(group)).collect();
         sides.sort_by_key(|side| !side.has_majority);
@@ -273,11 +267,6 @@ impl Network {
         } else {
             problems.join("\n") + "\n"
         };
-        let exit = if problems.is_empty() {
-            Exit::Ok
-        } else {
-            Exit::CheckFailed
-        };
         let managers = self.members.iter().map(|member| {
             let own = self.answers.get(&member.id);
             json!({
@@ -289,7 +278,7 @@ impl Network {
             "managers": managers.collect::<Vec<_>>(), "sides": sides,
             "silent_workers": silent, "problems": problems,
         });
-        (CommandOutput { json, text }, exit)
+        CommandOutput::of_check(json, text, problems.is_empty())
     }
 }
 
@@ -331,12 +320,13 @@ fn listed(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Exit;
     use api_types::repair::WorkerLink;
     use base::types::{ClusterId, Index, Term};
 
     /// Each answer is an id, the term in which it leads or 0, and the ids that it reaches. Each
     /// manager has a worker, which has called the next manager earlier.
-    fn report(voters: u64, answers: &[(u64, u64, &[u64])]) -> (CommandOutput, Exit) {
+    fn report(voters: u64, answers: &[(u64, u64, &[u64])]) -> CommandOutput {
         let answer = |&(id, term, reached): &(u64, u64, &[u64])| {
             let link = |to: u64| MemberLink {
                 id: NodeId(to),
@@ -375,23 +365,26 @@ mod tests {
     #[test]
     fn a_split_shows_the_majority_its_workers_and_a_stale_leader() {
         let whole = report(3, &[(1, 4, &[2, 3]), (2, 0, &[1, 3]), (3, 0, &[1, 2])]);
-        assert_eq!(whole.1, Exit::Ok, "{}", whole.0.text);
-        let (split, exit) = report(3, &[(1, 4, &[]), (2, 5, &[3]), (3, 0, &[2])]);
+        assert_eq!(whole.exit, Exit::Ok, "{}", whole.text);
+        let split = report(3, &[(1, 4, &[]), (2, 5, &[3]), (3, 0, &[2])]);
         let sides = json!([
             {"managers": ["n2", "n3"], "voters": 2, "has_majority": true,
                 "leaders": [["n2", 5]], "workers": ["w2", "w3"]},
             {"managers": ["n1"], "voters": 1, "has_majority": false,
                 "leaders": [["n1", 4]], "workers": ["w1"]},
         ]);
-        assert_eq!((&split.json["sides"], exit), (&sides, Exit::CheckFailed));
+        assert_eq!(
+            (&split.json["sides"], split.exit),
+            (&sides, Exit::CheckFailed)
+        );
         assert!(split.text.contains("n1 still leads the old term 4"));
-        let (bug, _) = report(3, &[(1, 5, &[]), (2, 5, &[3]), (3, 0, &[2])]);
+        let bug = report(3, &[(1, 5, &[]), (2, 5, &[3]), (3, 0, &[2])]);
         assert!(bug.text.contains("both lead in term 5"));
     }
 
     #[test]
     fn managers_that_cannot_be_asked_are_unknown_and_not_cut_off() {
-        let (minority, _) = report(5, &[(1, 0, &[2])]);
+        let minority = report(5, &[(1, 0, &[2])]);
         assert_eq!(minority.json["sides"][0]["managers"], json!(["n1", "n2"]));
         assert_eq!(minority.json["managers"][2]["links"], json!(null));
         assert!(minority.text.contains("may accept writes"));
@@ -399,15 +392,15 @@ mod tests {
 
     #[test]
     fn partial_and_one_way_cuts_are_named() {
-        let (partial, exit) = report(3, &[(1, 4, &[2]), (2, 0, &[1, 3]), (3, 0, &[1, 2])]);
+        let partial = report(3, &[(1, 4, &[2]), (2, 0, &[1, 3]), (3, 0, &[1, 2])]);
         assert_eq!(
             partial.json["problems"],
             json!(["n1 does not reach n3: late"])
         );
-        assert_eq!(exit, Exit::CheckFailed);
+        assert_eq!(partial.exit, Exit::CheckFailed);
         // One side, but nobody reaches three of the others.
         let chain: [(_, _, &[u64]); 3] = [(1, 0, &[2]), (3, 0, &[2, 4]), (5, 0, &[4, 6])];
-        let side = &report(6, &chain).0.json["sides"][0];
+        let side = &report(6, &chain).json["sides"][0];
         assert_eq!(
             (&side["voters"], &side["has_majority"]),
             (&json!(6), &json!(false))

@@ -1,10 +1,8 @@
 //! `cluster repair`: shows and sets automatic repair.
 
-use crate::Error;
+use crate::args::to_millis;
 use crate::cluster::args::Repair;
-use crate::context::CommandOutput;
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
 use api_types::operations::{SetRepair, ShowRepair};
 use api_types::repair::{RepairRequest, RepairSettings};
@@ -51,7 +49,7 @@ pub(crate) async fn run(verb: Option<Repair>, remote: &Remote) -> Result<Command
     }
     rows.extend(state.blocked.map(|reason| ("problem", reason)));
     let text = table::pairs(&rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn settings(verb: Repair, remote: &Remote) -> Result<Option<RepairSettings>, Error> {

@@ -1,8 +1,7 @@
 //! `cluster restart` restarts nodes one at a time; `cluster upgrade` raises the feature level.
 
 use crate::cluster::args::{Restart, Upgrade, WorkerMode};
-use crate::context::{CommandOutput, Context};
-use crate::{Error, Exit};
+use crate::{CommandOutput, Context, Error};
 use api_types::Call;
 use api_types::operations::UpgradeCluster;
 use api_types::upgrade::UpgradeRequest;
@@ -39,22 +38,19 @@ pub(crate) async fn upgrade(
     } else {
         format!("feature level raised from {before} to {level}\n")
     };
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
-/// Restarts or checks nodes; returns the exit code with the output.
+/// Restarts or checks nodes.
 pub(crate) async fn restart(
     command: Restart,
     remote: &Remote,
     context: &Context,
-) -> Result<(CommandOutput, Exit), Error> {
+) -> Result<CommandOutput, Error> {
     if command.check {
         return check(&command.nodes, remote).await;
     }
-    Ok((
-        restart_nodes(&options(command), remote, context).await?,
-        Exit::Ok,
-    ))
+    restart_nodes(&options(command), remote, context).await
 }
 
 fn options(command: Restart) -> Options {
@@ -92,24 +88,18 @@ async fn restart_nodes(
         }
         json["skipped"] = json!(skipped);
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
-async fn check(managers: &[String], remote: &Remote) -> Result<(CommandOutput, Exit), Error> {
+async fn check(managers: &[String], remote: &Remote) -> Result<CommandOutput, Error> {
     let why = restart::managers::check(managers, remote).await?;
     let json = json!({ "spare": why.is_empty(), "reasons": why });
-    let (text, exit) = if why.is_empty() {
-        (
-            "the cluster keeps its majority without this manager\n".to_owned(),
-            Exit::Ok,
-        )
+    let text = if why.is_empty() {
+        "the cluster keeps its majority without this manager\n".to_owned()
     } else {
-        (
-            format!("do not stop this manager now: {}\n", why.join("; ")),
-            Exit::CheckFailed,
-        )
+        format!("do not stop this manager now: {}\n", why.join("; "))
     };
-    Ok((CommandOutput { json, text }, exit))
+    Ok(CommandOutput::of_check(json, text, why.is_empty()))
 }
 
 #[cfg(test)]

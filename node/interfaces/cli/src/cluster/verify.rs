@@ -1,27 +1,14 @@
 //! `cluster verify`: compares the copies of the state, and of each partition.
 
-use crate::args::Output;
 use crate::cluster::args::Verify;
-use crate::context::{CommandOutput, Context};
-use crate::{Error, Exit, table};
+use crate::{CommandOutput, Error, table};
 use client::remote::Remote;
 use operator::verify::{Comparison, compare};
 use serde_json::json;
 
-pub(crate) async fn run(
-    options: &Verify,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub(crate) async fn run(options: &Verify, remote: &Remote) -> Result<CommandOutput, Error> {
     let (state, partitions) = compare(remote, &options.topics, options.quick).await?;
-    let (answer, exit) = report(&state, &partitions);
-    context.print(output, &answer)?;
-    Ok(exit)
-}
-
-fn report(state: &Comparison, partitions: &[Comparison]) -> (CommandOutput, Exit) {
-    let all = || std::iter::once(state).chain(partitions);
+    let all = || std::iter::once(&state).chain(&partitions);
     let problems: Vec<String> = all().flat_map(Comparison::problems).collect();
     let count = |result| {
         partitions
@@ -44,12 +31,12 @@ fn report(state: &Comparison, partitions: &[Comparison]) -> (CommandOutput, Exit
         rows.push(("partitions", counts.join(", ")));
         rows.push(("offsets read", offsets.to_string()));
     }
-    let (end, exit) = if problems.is_empty() {
-        ("all copies are equal".to_owned(), Exit::Ok)
+    let end = if problems.is_empty() {
+        "all copies are equal".to_owned()
     } else {
-        (problems.join("\n"), Exit::CheckFailed)
+        problems.join("\n")
     };
     let json = json!({ "state": state, "partitions": partitions, "problems": problems });
     let text = format!("{}{end}\n", table::pairs(&rows));
-    (CommandOutput { json, text }, exit)
+    Ok(CommandOutput::of_check(json, text, problems.is_empty()))
 }

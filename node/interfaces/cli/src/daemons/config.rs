@@ -1,23 +1,20 @@
 //! `config`, and the settings of `server`: builds the configuration from flags, environment and
 //! file, and reports all errors at once.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context, HostCommand};
 use crate::daemons::args::{Config as Verb, Server, Settings};
-use crate::exit::Exit;
-use crate::table;
+use crate::daemons::worker::{TOKEN_VARIABLE, read_token};
+use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output, table};
 use base::config::keys::{Kind, variable};
 use base::config::{
     Cluster, Config as BaseConfig, Finding, KEYS, Level, Loaded, Sources, TokenText, load,
 };
 use serde_json::{Value, json};
 
-pub async fn run(verb: Verb, output: Output, context: &Context) -> Result<Exit, Error> {
+pub fn run(verb: Verb, context: &Context) -> Result<CommandOutput, Error> {
     match verb {
-        Verb::Check(settings) => check(&settings, output, context),
-        Verb::Show(settings) => show(&settings, output, context),
-        Verb::Keys => keys(output, context),
+        Verb::Check(settings) => check(&settings, context),
+        Verb::Show(settings) => Ok(settings_table(&loaded(&settings, context)?)),
+        Verb::Keys => Ok(keys()),
     }
 }
 
@@ -25,17 +22,12 @@ pub async fn run(verb: Verb, output: Output, context: &Context) -> Result<Exit, 
 pub async fn serve(server: &Server, context: &Context) -> Result<Exit, Error> {
     let settings = &server.settings;
     if server.validate {
-        return check(settings, Output::Table, context);
+        return context.print(Output::Table, &check(settings, context)?);
     }
-    let loaded = load(&sources(settings, context)?).map_err(|found| invalid_config(&found))?;
-    let found = loaded.config.validate();
-    if found.iter().any(|finding| finding.level == Level::Error) {
-        return Err(invalid_config(&found));
+    let mut config = loaded(settings, context)?.config;
+    for warning in warnings(&config)? {
+        context.note(&warning.to_string());
     }
-    for warning in &found {
-        context.err(&format!("{warning}\n"));
-    }
-    let mut config = loaded.config;
     config.cluster.token = token(&config.cluster, context)?;
     config.cluster.token_file = None; // It has been read into `token`.
     context.host(HostCommand::Server(Box::new(config))).await
@@ -47,27 +39,38 @@ pub(crate) fn of_file(file: Option<String>, context: &Context) -> Result<BaseCon
         config: file,
         ..Settings::default()
     };
-    let loaded = load(&sources(&settings, context)?).map_err(|found| invalid_config(&found))?;
-    let found = loaded.config.validate();
-    if found.iter().any(|finding| finding.level == Level::Error) {
+    let config = loaded(&settings, context)?.config;
+    warnings(&config)?;
+    Ok(config)
+}
+
+fn loaded(settings: &Settings, context: &Context) -> Result<Loaded, Error> {
+    load(&sources(settings, context)?).map_err(|found| invalid_config(&found))
+}
+
+/// The findings of a configuration with which a manager starts; an error for any other.
+fn warnings(config: &BaseConfig) -> Result<Vec<Finding>, Error> {
+    let found = config.validate();
+    if count(&found, Level::Error) > 0 {
         return Err(invalid_config(&found));
     }
-    Ok(loaded.config)
+    Ok(found)
+}
+
+fn count(found: &[Finding], level: Level) -> usize {
+    let of_level = found.iter().filter(|finding| finding.level == level);
+    of_level.count()
 }
 
 /// The join token: from the setting, the file or the environment. None if the node is a founding
 /// member or was added by name.
 fn token(cluster: &Cluster, context: &Context) -> Result<Option<TokenText>, Error> {
-    let configured = cluster.token.clone();
     if let Some(file) = &cluster.token_file {
-        return Ok(Some(TokenText(crate::daemons::worker::read_token(
-            file, context,
-        )?)));
+        return Ok(Some(TokenText(read_token(file, context)?)));
     }
-    let around = context
-        .variables
-        .get(crate::daemons::worker::TOKEN_VARIABLE);
-    Ok(configured.or_else(|| around.filter(|_| cluster.join).cloned().map(TokenText)))
+    let variable = context.variables.get(TOKEN_VARIABLE);
+    let variable = variable.filter(|_| cluster.join).cloned().map(TokenText);
+    Ok(cluster.token.clone().or(variable))
 }
 
 /// Collects the file, the environment variables and the flags of a configuration.
@@ -124,10 +127,7 @@ fn flags(settings: &Settings) -> Result<Vec<(String, String, String)>, Error> {
 
 /// One error for all findings of an invalid configuration.
 fn invalid_config(found: &[Finding]) -> Error {
-    let count = found
-        .iter()
-        .filter(|finding| finding.level == Level::Error)
-        .count();
+    let count = count(found, Level::Error);
     let indented = |finding: &Finding| format!("  {}", finding.to_string().replace('\n', "\n  "));
     let lines: Vec<String> = found.iter().map(indented).collect();
     let plural = if count == 1 { "error" } else { "errors" };
@@ -140,36 +140,19 @@ fn invalid_config(found: &[Finding]) -> Error {
     )
 }
 
-fn check(settings: &Settings, output: Output, context: &Context) -> Result<Exit, Error> {
+fn check(settings: &Settings, context: &Context) -> Result<CommandOutput, Error> {
     let found = match load(&sources(settings, context)?) {
         Ok(loaded) => loaded.config.validate(),
         Err(found) => found,
     };
-    let count = |level| {
-        found
-            .iter()
-            .filter(|finding| finding.level == level)
-            .count()
-    };
-    let (errors, warnings) = (count(Level::Error), count(Level::Warning));
+    let (errors, warnings) = (count(&found, Level::Error), count(&found, Level::Warning));
     let mut text: String = found.iter().map(|finding| format!("{finding}\n")).collect();
     text += &format!("{errors} errors, {warnings} warnings\n");
     if found.is_empty() {
         text = "the configuration is valid\n".to_owned();
     }
     let json = json!({ "errors": errors, "warnings": warnings, "findings": found });
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(if errors == 0 {
-        Exit::Ok
-    } else {
-        Exit::CheckFailed
-    })
-}
-
-fn show(settings: &Settings, output: Output, context: &Context) -> Result<Exit, Error> {
-    let loaded = load(&sources(settings, context)?).map_err(|found| invalid_config(&found))?;
-    context.print(output, &settings_table(&loaded))?;
-    Ok(Exit::Ok)
+    Ok(CommandOutput::of_check(json, text, errors == 0))
 }
 
 fn settings_table(loaded: &Loaded) -> CommandOutput {
@@ -184,13 +167,13 @@ fn settings_table(loaded: &Loaded) -> CommandOutput {
     let rows = rows
         .into_iter()
         .map(|(key, value, origin)| vec![key.to_owned(), value, origin.to_string()]);
-    CommandOutput {
-        json: Value::Object(json),
-        text: table::table(&["key", "value", "from"], rows),
-    }
+    CommandOutput::new(
+        Value::Object(json),
+        table::table(&["key", "value", "from"], rows),
+    )
 }
 
-fn keys(output: Output, context: &Context) -> Result<Exit, Error> {
+fn keys() -> CommandOutput {
     let rows = KEYS.iter().map(|key| {
         let kind = match key.kind {
             Kind::Text | Kind::Secret => "text".to_owned(),
@@ -212,6 +195,5 @@ fn keys(output: Output, context: &Context) -> Result<Exit, Error> {
         .map(|row| json!({ "key": row[0], "kind": row[1], "variable": row[2], "what": row[3] }))
         .collect();
     let text = table::table(&["key", "type", "variable", "description"], rows);
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
+    CommandOutput::new(json, text)
 }

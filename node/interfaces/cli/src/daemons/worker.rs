@@ -1,14 +1,10 @@
 //! `worker start`: builds a worker's configuration from flags. The program runs the worker.
 
-use crate::Error;
-use crate::context::{Context, HostCommand};
-use crate::exit::Exit;
+use crate::{Context, Error, Exit, HostCommand};
 use api_types::tokens::TOKEN_PREFIX;
-use base::feature_level::Release;
 use clap::{Args, Subcommand};
 use client::remote;
 use service::spec::Amounts;
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use worker::WorkerConfig;
@@ -156,8 +152,8 @@ fn token(start: &Start, context: &Context) -> Result<Option<String>, Error> {
 }
 
 /// Reads a token from a file.
-pub(crate) fn read_token(file: &str, world: &Context) -> Result<String, Error> {
-    let text = String::from_utf8(world.read(file)?).unwrap_or_default();
+pub(crate) fn read_token(file: &str, context: &Context) -> Result<String, Error> {
+    let text = String::from_utf8(context.read(file)?).unwrap_or_default();
     let token = find_token(&text).map(str::to_owned);
     token.ok_or_else(|| {
         let hint = "create one with: seaworthy cluster token create --role ROLE > FILE";
@@ -194,15 +190,12 @@ fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, 
     let machine = MachineInfo {
         name: start.name,
         address: advertised,
-        platform: String::new(),
-        containers: false,
-        public_key: None,
-        release: Release::default(),
         capacity: Amounts {
             cpu_milli: start.cpu.unwrap_or(0),
             memory_bytes: start.memory.unwrap_or(0),
         },
-        labels: start.label.into_iter().collect::<BTreeMap<_, _>>(),
+        labels: start.label.into_iter().collect(),
+        ..MachineInfo::default()
     };
     Ok(WorkerOptions {
         config: WorkerConfig {

@@ -1,9 +1,9 @@
 //! The command line of keys and leases.
 
-use crate::args::duration;
+use crate::args::{duration_ms, one_of};
 use crate::keys::lease::parse_id;
+use api_types::header::ConsistencyName;
 use clap::{Args, Subcommand};
-use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Kv {
@@ -86,12 +86,12 @@ pub struct Put {
 #[derive(Clone, Debug, Default, Args)]
 pub struct Freshness {
     /// Read consistency: linearizable (default), bounded or local
-    #[arg(long, value_name = "LEVEL", value_parser = ["linearizable", "bounded", "local"])]
+    #[arg(long, value_name = "LEVEL", value_parser = one_of::<ConsistencyName>(&["linearizable", "bounded", "local"]))]
     #[arg(hide_possible_values = true)]
-    pub consistency: Option<String>,
+    pub consistency: Option<ConsistencyName>,
     /// Maximum age of the data with --consistency bounded
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub max_age: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+    pub max_age: Option<u64>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -173,8 +173,8 @@ pub enum Lease {
     #[command(after_help = "Example:\n  seaworthy lease grant 30s")]
     Grant {
         /// Time to live, such as 30s
-        #[arg(value_parser = duration)]
-        ttl: Duration,
+        #[arg(value_parser = duration_ms)]
+        ttl: u64,
     },
     /// Renew a lease
     Keepalive {

@@ -1,49 +1,33 @@
 //! `lease`: grants, renews and revokes leases.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::keys::args::Lease;
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
 use api_types::kv::LeaseRequest;
 use api_types::operations::{GrantLease, KeepLease, RevokeLease};
 use api_types::params::LEASE_ID;
 use base::types::LeaseId;
-use client::ClientRequest;
 use client::remote::Remote;
 
-pub async fn run(
-    verb: Lease,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
-    let ask: ClientRequest = match verb {
+pub async fn run(verb: Lease, remote: &Remote) -> Result<CommandOutput, Error> {
+    let json = match verb {
         Lease::Grant { ttl } => {
-            let ttl_ms = to_millis(ttl);
-            Call::<GrantLease>::new()
-                .body(&LeaseRequest { ttl_ms })
-                .into()
+            let call = Call::<GrantLease>::new().body(&LeaseRequest { ttl_ms: ttl });
+            remote.send(call).await?
         }
-        Lease::Keepalive { id } => Call::<KeepLease>::new().with(&LEASE_ID, LeaseId(id)).into(),
-        Lease::Revoke { id } => Call::<RevokeLease>::new()
-            .with(&LEASE_ID, LeaseId(id))
-            .into(),
+        Lease::Keepalive { id } => {
+            let call = Call::<KeepLease>::new().with(&LEASE_ID, LeaseId(id));
+            remote.send(call).await?
+        }
+        Lease::Revoke { id } => {
+            let call = Call::<RevokeLease>::new().with(&LEASE_ID, LeaseId(id));
+            let text = format!("lease {id} revoked, its keys deleted\n");
+            return Ok(CommandOutput::new(remote.send(call).await?, text));
+        }
     };
-    let json = remote.send(ask).await?;
-    let text = match verb {
-        Lease::Revoke { id } => format!("lease {id} revoked, its keys deleted\n"),
-        Lease::Grant { .. } | Lease::Keepalive { .. } => format!(
-            "lease {}, TTL {} ms\n",
-            table::field(&json, "id"),
-            table::field(&json, "ttl_ms")
-        ),
-    };
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
+    let (id, ttl_ms) = (table::field(&json, "id"), table::field(&json, "ttl_ms"));
+    let text = format!("lease {id}, TTL {ttl_ms} ms\n");
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Parses a lease id. `etcdctl` prints ids as 16 hexadecimal digits: read as decimal, such an id

@@ -9,19 +9,13 @@ pub mod watch;
 #[cfg(test)]
 mod http_tests;
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::keys::args::{Conditions, Delete, Freshness, Get, Kv, Put, Range};
-use crate::services::spec_flags::to_millis;
-use crate::table;
-use api_types::header::ConsistencyName;
+use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::kv::CompactRequest;
 use api_types::operations::{Compact, DeleteKey, DeleteRange, GetKey, GetRange, PutKey};
 use api_types::params::{
     AFTER_KEY, CONSISTENCY, COUNT_ONLY, DELETE_LIMIT, END, IF_ABSENT, IF_MOD_REVISION, IF_VERSION,
-    KEY, KEYS_ONLY, LEASE, MAX_AGE_MS, PREFIX, PREV, ParamValue, RANGE_LIMIT, REVISION, START,
+    KEY, KEYS_ONLY, LEASE, MAX_AGE_MS, PREFIX, PREV, RANGE_LIMIT, REVISION, START,
 };
 use api_types::{Call, Operation};
 use base::error::Code;
@@ -45,11 +39,10 @@ pub async fn run(
         Kv::Delete(options) => delete(&options, remote).await?,
         Kv::Range(options) => range(&options, remote).await?,
         Kv::Watch(options) => return watch::run(&options, remote, output, context).await,
-        Kv::Txn { file } => return txn::run(&file, remote, output, context).await,
+        Kv::Txn { file } => txn::run(&file, remote, context).await?,
         Kv::Compact { revision } => compact(revision, remote).await?,
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    context.print(output, &answer)
 }
 
 async fn put(options: &Put, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
@@ -70,7 +63,7 @@ async fn put(options: &Put, remote: &Remote, context: &Context) -> Result<Comman
         table::field(&json, "version")
     );
     text += &previous_records(&json);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 fn conditions<O: Operation>(call: Call<O>, conditions: &Conditions) -> Call<O> {
@@ -80,11 +73,8 @@ fn conditions<O: Operation>(call: Call<O>, conditions: &Conditions) -> Call<O> {
 }
 
 fn freshness<O: Operation>(call: Call<O>, freshness: &Freshness) -> Call<O> {
-    let word = freshness.consistency.clone();
-    let consistency = word.and_then(|word| ConsistencyName::parse(&Bytes::from(word)));
-    let max_age_ms = freshness.max_age.map(to_millis);
-    call.with_some(&CONSISTENCY, consistency)
-        .with_some(&MAX_AGE_MS, max_age_ms)
+    call.with_some(&CONSISTENCY, freshness.consistency)
+        .with_some(&MAX_AGE_MS, freshness.max_age)
 }
 
 /// The previous records, if the response has them.
@@ -114,7 +104,7 @@ async fn get(
         context.out_bytes(&value)?;
     } else if options.long || output == Output::Json {
         let text = all_fields(&json);
-        context.print(output, &CommandOutput { json, text })?;
+        context.print(output, &CommandOutput::new(json, text))?;
     } else {
         // Raw bytes: scripts need them unchanged, and text reads as text.
         context.out_bytes(&[&value[..], b"\n"].concat())?;
@@ -160,7 +150,7 @@ async fn delete(options: &Delete, remote: &Remote) -> Result<CommandOutput, Erro
     let deleted = json.get("deleted").and_then(Value::as_u64).unwrap_or(1);
     let keys = if deleted == 1 { "key" } else { "keys" };
     let text = format!("{deleted} {keys} deleted\n{}", previous_records(&json));
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Deletes a range that is too large for one log entry, in several requests.
@@ -209,7 +199,7 @@ async fn range(options: &Range, remote: &Remote) -> Result<CommandOutput, Error>
         json["count"] = (counted + count).into();
     }
     let text = listing(&json, options);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// One page of a range, starting after the key `after`.
@@ -258,7 +248,7 @@ pub(crate) fn records(kvs: &[Value]) -> String {
             table::cell(table::bytes(kv, "value")),
             table::field(kv, "version"),
             table::field(kv, "mod_revision"),
-            lease(kv),
+            table::or_dash(kv["lease"].as_u64().filter(|id| *id != 0)),
         ]
     };
     table::table(
@@ -267,17 +257,10 @@ pub(crate) fn records(kvs: &[Value]) -> String {
     )
 }
 
-fn lease(kv: &Value) -> String {
-    match kv.get("lease").and_then(Value::as_u64) {
-        None | Some(0) => "-".to_owned(),
-        Some(id) => id.to_string(),
-    }
-}
-
 async fn compact(revision: u64, remote: &Remote) -> Result<CommandOutput, Error> {
     let call = Call::<Compact>::new().body(&CompactRequest { revision });
-    Ok(CommandOutput {
-        json: remote.send(call).await?,
-        text: format!("compacted revision {revision}\n"),
-    })
+    Ok(CommandOutput::new(
+        remote.send(call).await?,
+        format!("compacted revision {revision}\n"),
+    ))
 }

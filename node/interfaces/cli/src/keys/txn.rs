@@ -3,12 +3,8 @@
 //! The text has one line per comparison or operation. JSON is sent unchanged as the body of `POST
 //! /v1/txn`.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::keys as kv;
-use crate::table;
+use crate::{CommandOutput, Context, Error, Exit, table};
 use api_types::Call;
 use api_types::operations::Transact;
 use api_types::txn::TxnRequest;
@@ -31,13 +27,10 @@ Examples:
   seaworthy kv txn take-lock.txn
   echo 'then put a 1' | seaworthy kv txn";
 
+const SEE_HELP: &str = "see `seaworthy kv txn --help`";
+
 /// Sends the transaction in `file`.
-pub async fn run(
-    file: &str,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub async fn run(file: &str, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let bytes = context.read(file)?;
     let text = String::from_utf8(bytes).map_err(|_| {
         Error::usage(
@@ -45,24 +38,21 @@ pub async fn run(
             "for binary values use JSON with value_base64",
         )
     })?;
+    let invalid = |error| Error::usage(format!("{file}: {error}"), SEE_HELP);
     let body = if text.trim_start().starts_with('{') {
-        serde_json::from_str(&text).map_err(|error| {
-            Error::usage(format!("{file}: {error}"), "see `seaworthy kv txn --help`")
-        })?
+        serde_json::from_str(&text).map_err(invalid)?
     } else {
         parse(file, &text)?
     };
-    let body: TxnRequest = serde_json::from_value(body).map_err(|error| {
-        Error::usage(format!("{file}: {error}"), "see `seaworthy kv txn --help`")
-    })?;
+    let body: TxnRequest = serde_json::from_value(body).map_err(invalid)?;
     let json = remote.send(Call::<Transact>::new().body(&body)).await?;
     let held = json.get("succeeded").and_then(Value::as_bool);
     let text = result_text(&json, held == Some(true));
-    context.print(output, &CommandOutput { json, text })?;
-    match held {
-        Some(false) => Ok(Exit::Condition),
-        _ => Ok(Exit::Ok),
-    }
+    let exit = match held {
+        Some(false) => Exit::Condition,
+        _ => Exit::Ok,
+    };
+    Ok(CommandOutput { json, text, exit })
 }
 
 /// The result as text.
@@ -102,12 +92,7 @@ fn parse(file: &str, text: &str) -> Result<Value, Error> {
     let mut success = Vec::new();
     let mut failure = Vec::new();
     for (at, line) in text.lines().enumerate() {
-        let wrong = |message: &str| {
-            Error::usage(
-                format!("{file}:{}: {message}", at + 1),
-                "see `seaworthy kv txn --help`",
-            )
-        };
+        let wrong = |why: &str| Error::usage(format!("{file}:{}: {why}", at + 1), SEE_HELP);
         let words = words(line).ok_or_else(|| wrong("a quote is not closed"))?;
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         match words.as_slice() {

@@ -1,12 +1,9 @@
 //! `kv watch`: prints changes, and reconnects after a lost connection without a gap and without
 //! duplicates.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::Context;
-use crate::exit::Exit;
+use crate::follow::{RECONNECT_PAUSE, next_event};
 use crate::keys::args::Watch;
-use crate::table;
+use crate::{Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::operations::WatchKeys;
 use api_types::params::{FROM, PREFIX, WATCHED_KEY};
@@ -17,12 +14,6 @@ use client::remote::Remote;
 use client::watch::{Event, Stream};
 use rt::Clock;
 use serde_json::Value;
-use std::time::Duration;
-
-/// Pause before reconnecting after a lost connection.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
-/// A watch without data for this long is considered dead. Nodes send something far more often.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct WatchPrinter<'a> {
     options: &'a Watch,
@@ -91,15 +82,7 @@ impl WatchPrinter<'_> {
     /// Prints events. Returns true when enough were printed, false when the watch broke and may
     /// continue on another node.
     async fn print_stream(&mut self, mut stream: Stream, clock: &Clock) -> Result<bool, Error> {
-        while let Ok(next) = clock.timeout(STREAM_TIMEOUT, stream.event()).await {
-            let event = match next {
-                Ok(event) => event,
-                Err(error) if error.code == Code::TooLarge => {
-                    let message = "the server sent an oversized event";
-                    return Err(Error::local(message, ""));
-                }
-                Err(_) => return Ok(false),
-            };
+        while let Some(event) = next_event(&mut stream, clock).await? {
             if !self.handle_event(&event)? {
                 return Ok(false);
             }

@@ -3,12 +3,8 @@
 
 pub mod args;
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::secret::args::{Secret, Source};
-use crate::table;
+use crate::{CommandOutput, Context, Error, table};
 use api_types::Call;
 use api_types::operations::{CreateSecret, ListSecrets, RemoveSecret, ShowSecret, UpdateSecret};
 use api_types::params::SECRET;
@@ -19,19 +15,14 @@ use client::remote::Remote;
 use secrets::{Plaintext, VALUE_BYTES_MAX};
 use zeroize::Zeroizing;
 
-pub async fn run(
-    verb: Secret,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub async fn run(verb: Secret, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let answer = match verb {
         Secret::Create { name, source } => {
             let value = STANDARD.encode(&*value(&source, context)?);
             let text = format!("secret {name} created\n");
             let call = Call::<CreateSecret>::new().body(&SecretRequest { name, value });
             let json = remote.send(call).await?;
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Secret::Update { name, source } => {
             let value = STANDARD.encode(&*value(&source, context)?);
@@ -41,28 +32,27 @@ pub async fn run(
             let text = format!(
                 "secret {name} updated (version {version}); running tasks keep the old value, new tasks get this one\n"
             );
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Secret::Ls => {
             let (answer, json) = remote.list(Call::<ListSecrets>::new()).await?;
             let text = listing(&answer.secrets);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Secret::Inspect { name } => {
             let call = Call::<ShowSecret>::new().with(&SECRET, name);
             let (answer, json) = remote.call(call).await?;
             let text = details(&answer.secret);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Secret::Rm { name } => {
             let text = format!("secret {name} is removed\n");
             let call = Call::<RemoveSecret>::new().with(&SECRET, name);
             let json = remote.send(call).await?;
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    Ok(answer)
 }
 
 /// Reads the value from its source.
@@ -92,7 +82,7 @@ fn listing(secrets: &[SecretInfo]) -> String {
             secret.version.to_string(),
             secret.bytes.to_string(),
             table::time(secret.updated_ms),
-            or_dash(secret.services.join(", ")),
+            table::list(&secret.services),
             state(secret).to_owned(),
         ]
     });
@@ -111,8 +101,8 @@ fn details(secret: &SecretInfo) -> String {
         ("bytes", secret.bytes.to_string()),
         ("created", table::time(secret.created_ms)),
         ("updated", table::time(secret.updated_ms)),
-        ("services", or_dash(secret.services.join(", "))),
-        ("tasks", or_dash(tasks.join(", "))),
+        ("services", table::list(&secret.services)),
+        ("tasks", table::list(&tasks)),
         ("state", state(secret).to_owned()),
     ];
     table::pairs(&rows)
@@ -123,13 +113,5 @@ fn state(secret: &SecretInfo) -> &'static str {
         "ok"
     } else {
         "unreadable: set it again with `secret update`"
-    }
-}
-
-fn or_dash(text: String) -> String {
-    if text.is_empty() {
-        "-".to_owned()
-    } else {
-        text
     }
 }

@@ -1,31 +1,22 @@
 //! `events`: lists events or the audit log, or follows them and reconnects after a lost connection.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::Context;
-use crate::exit::Exit;
+use crate::follow::{RECONNECT_PAUSE, next_event};
 use crate::services::args::Events;
-use crate::table;
+use crate::{Context, Error, Exit, Output, table};
 use api_types::events::{EventInfo, EventsAnswer};
 use api_types::operations::{FollowAudit, FollowEvents, ListAudit, ListEvents};
 use api_types::params::{AFTER_EVENT, EVENTS_LIMIT, OF_SERVICE, OF_TASK, ON_NODE};
 use api_types::{Call, Operation};
 use base::error;
-use base::error::Code;
 use base::types::TaskId;
 use client::remote::Remote;
 use client::watch::Stream;
 use serde_json::Value;
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 /// Number of events that are listed by default.
 const LIMIT: u64 = 100;
 const GAP_WARNING: &str = "warning: some events are no longer available\n";
-/// Pause before reconnecting after a lost connection.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
-/// A stream without data for this long is considered dead. Nodes send something far more often.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lists events, or follows them until the output is closed.
 pub async fn run(
@@ -144,15 +135,7 @@ struct EventPrinter<'a> {
 impl EventPrinter<'_> {
     /// Prints events until the stream breaks.
     async fn print_stream(&mut self, mut stream: Stream, remote: &Remote) -> Result<(), Error> {
-        while let Ok(next) = remote.clock.timeout(STREAM_TIMEOUT, stream.event()).await {
-            let event = match next {
-                Ok(event) => event,
-                Err(error) if error.code == Code::TooLarge => {
-                    let message = "the server sent an oversized event";
-                    return Err(Error::local(message, ""));
-                }
-                Err(_) => return Ok(()),
-            };
+        while let Some(event) = next_event(&mut stream, &remote.clock).await? {
             match event.kind.as_str() {
                 "progress" | "" => {}
                 "gap" => self.context.err(GAP_WARNING),

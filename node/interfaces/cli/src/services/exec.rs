@@ -1,13 +1,10 @@
 //! `service exec`: runs a program in one task or in all, passes input to it, and prints its output
 //! while it runs.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{Context, InputStream};
-use crate::exit::Exit;
+use crate::context::{InputStream, read_part, unreadable_input};
 use crate::services::args::Exec;
 use crate::services::of;
-use crate::table;
+use crate::{Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::exec::{ExecInput, ExecRequest, INPUT_BYTES_MAX};
 use api_types::operations::{ListServiceTasks, ShowExec, StartExec, WriteExecInput};
@@ -115,7 +112,7 @@ impl Run<'_> {
                 .context
                 .take_input()
                 .take(SHARED_INPUT_BYTES_MAX as u64 + 1);
-            limited.read_to_end(&mut input).map_err(unreadable)?;
+            limited.read_to_end(&mut input).map_err(unreadable_input)?;
         }
         if input.len() > SHARED_INPUT_BYTES_MAX {
             let message = format!(
@@ -158,9 +155,10 @@ impl Run<'_> {
         let (mut offset, mut data, mut close) = (0, Vec::new(), false);
         loop {
             if data.is_empty() && !close {
-                let read = io_thread.run(move || read_part(input)).await;
+                let read = move || Ok((read_part(&mut input, INPUT_BYTES_MAX)?, input));
+                let read = io_thread.run(read).await;
                 let read = read.unwrap_or_else(|closed| Err(io::Error::other(closed)));
-                (data, input) = read.map_err(unreadable)?;
+                (data, input) = read.map_err(unreadable_input)?;
                 close = data.is_empty();
             }
             let part = ExecInput {
@@ -242,23 +240,6 @@ impl Lines {
         }
         text
     }
-}
-
-/// Waits for the next part of the input, which is empty at its end.
-fn read_part(mut input: InputStream) -> io::Result<(Vec<u8>, InputStream)> {
-    let mut part = vec![0; INPUT_BYTES_MAX];
-    let length = loop {
-        match input.read(&mut part) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            read => break read?,
-        }
-    };
-    part.truncate(length);
-    Ok((part, input))
-}
-
-fn unreadable(error: io::Error) -> Error {
-    Error::local(format!("cannot read standard input: {error}"), "")
 }
 
 /// The tasks of a service or slot that have a process: at least one.

@@ -1,12 +1,8 @@
 //! `service explain`, `plan` and `convert`.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::args::{Explain, Plan};
 use crate::services::read_specs;
-use crate::table;
+use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::events::EventInfo;
 use api_types::explain::PlanAnswer;
@@ -45,7 +41,7 @@ pub(crate) async fn explain(options: &Explain, remote: &Remote) -> Result<Comman
         text += "\nevents of the service\n";
         text += &event_lines(&answer.events, options.all);
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Maximum number of events per task and service without `--all`.
@@ -86,7 +82,7 @@ pub(crate) async fn plan(
         answers.push(json);
     }
     let json = crate::services::one_or_all(answers);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Changes of the specification, as diff lines.

@@ -1,12 +1,8 @@
 //! `service logs`: prints the output of the tasks of a service, of one slot, or of one task.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::Context;
-use crate::exit::Exit;
+use crate::args::to_millis;
 use crate::services::args::Logs;
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::{Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::logs::OutputStream;
 use api_types::operations::{ListServiceTasks, ShowTask, ShowTaskLogs};
@@ -32,13 +28,13 @@ pub(crate) async fn run(
     options: &Logs,
     remote: &Remote,
     output: Output,
-    world: &Context,
+    context: &Context,
 ) -> Result<Exit, Error> {
     let mut reading = LogReader {
         options,
         remote,
         output,
-        world,
+        context,
         next: BTreeMap::new(),
         errors: BTreeMap::new(),
     };
@@ -99,7 +95,7 @@ struct LogReader<'a> {
     options: &'a Logs,
     remote: &'a Remote,
     output: Output,
-    world: &'a Context,
+    context: &'a Context,
     /// Next offset of each stream, and its last line if that is still incomplete.
     next: BTreeMap<(TaskId, &'static str), (u64, Vec<u8>)>,
     /// Tasks whose output could not be read, and why; each error is printed once.
@@ -190,7 +186,7 @@ impl LogReader<'_> {
             Err(Error::Remote(error)) => {
                 let previous = self.errors.insert(task.id, error.message.clone());
                 if self.options.follow && previous.as_ref() != Some(&error.message) {
-                    self.world.err(&format!("{error}\n"));
+                    self.context.err(&format!("{error}\n"));
                 }
                 // A task without output or with an unreachable node must not stop the others.
                 let passes = error.retryable || error.code == Code::NotFound;
@@ -227,9 +223,9 @@ impl LogReader<'_> {
         for (task, mut error) in failed {
             error.message = format!("{}.{}: {}", task.service, task.slot, error.message);
             if any_read && error.code == Code::NotFound {
-                self.world.err(&format!("warning: {}\n", error.message));
+                self.context.err(&format!("warning: {}\n", error.message));
             } else if let Some(earlier) = last.replace(error) {
-                self.world.err(&format!("error: {}\n", earlier.message));
+                self.context.err(&format!("error: {}\n", earlier.message));
             }
         }
         last.map_or(Ok(Exit::Ok), |error| Err(error.into()))
@@ -247,7 +243,7 @@ impl LogReader<'_> {
                     "service": task.service, "slot": task.slot, "task": task.id,
                     "node": task.node, "stream": stream, "line": text,
                 });
-                self.world.out(&format!("{json}\n"))?;
+                self.context.out(&format!("{json}\n"))?;
                 continue;
             }
             let node = task.node.as_deref().unwrap_or("-");
@@ -256,7 +252,7 @@ impl LogReader<'_> {
             } else {
                 String::new()
             };
-            self.world
+            self.context
                 .out_bytes(&[head.as_bytes(), line, b"\n"].concat())?;
         }
         Ok(())

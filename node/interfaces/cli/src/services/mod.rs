@@ -16,13 +16,10 @@ mod pin_tests;
 #[cfg(test)]
 mod tests;
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::args::{Apply, Create, Files, Scale, Service, Update, Wait};
 use crate::table::{self, ago, field};
 use crate::traffic::switches;
+use crate::{CommandOutput, Context, Error, Exit, Output};
 use api_types::etag::{ETag, IfMatch};
 use api_types::operations::{
     ContinueService, CreateService, ListServiceTasks, ListServices, ListTasks, PauseService,
@@ -50,18 +47,26 @@ const POLLS_PER_REASON: u32 = 8;
 /// Most different reasons that one wait prints.
 const REASONS_MAX: usize = 5;
 
+/// A service that a command has changed. `--wait` waits until the change has taken effect.
+struct Written {
+    name: String,
+    /// The response, and what is printed for it.
+    json: Value,
+    line: String,
+}
+
 pub async fn run(
     verb: Service,
     remote: &Remote,
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {
-    let answer = match verb {
-        Service::Create(options) => return create(*options, remote, output, context).await,
-        Service::Apply(options) => return apply(&options, remote, output, context).await,
-        Service::Update(options) => return update(*options, remote, output, context).await,
-        Service::Scale(options) => return scale(&options, remote, output, context).await,
-        Service::Rm { names, wait } => return remove(&names, wait, remote, output, context).await,
+    let print = |answer: CommandOutput| context.print(output, &answer);
+    let (written, wait) = match verb {
+        Service::Create(options) => (create(&options, remote, context).await?, options.wait),
+        Service::Apply(options) => (apply(&options, remote, context).await?, options.wait),
+        Service::Update(options) => (vec![update(&options, remote, context).await?], options.wait),
+        Service::Scale(options) => (scale(&options, remote).await?, options.wait),
         Service::Rollback {
             name,
             to_version,
@@ -69,49 +74,54 @@ pub async fn run(
         } => {
             let call = of::<RollBackService>(&name).with_some(&TO_VERSION, to_version);
             let json = remote.send(call).await?;
-            let text = format!("{name} rolled back (version {})\n", field(&json, "version"));
-            let written = vec![(name, json)];
-            return print_and_wait(written, text, wait, remote, output, context).await;
+            let line = format!("{name} rolled back (version {})\n", field(&json, "version"));
+            (vec![Written { name, json, line }], wait)
         }
         Service::Rebalance { name, wait } => {
             let json = remote.send(of::<RebalanceService>(&name)).await?;
-            let text = format!("rebalancing {name}\n");
-            let written = vec![(name, json)];
-            return print_and_wait(written, text, wait, remote, output, context).await;
+            let line = format!("rebalancing {name}\n");
+            (vec![Written { name, json, line }], wait)
         }
         Service::Restart { name, wait } => {
             let json = remote.send(of::<RestartService>(&name)).await?;
-            let text = format!("restarting {name} (version {})\n", field(&json, "version"));
-            return print_and_wait(vec![(name, json)], text, wait, remote, output, context).await;
+            let line = format!("restarting {name} (version {})\n", field(&json, "version"));
+            (vec![Written { name, json, line }], wait)
         }
-        Service::Exec(options) => {
-            return crate::services::exec::run(options, remote, output, context).await;
-        }
+        Service::Rm { names, wait } => return print(remove(&names, wait, remote).await?),
+        Service::Exec(options) => return exec::run(options, remote, output, context).await,
         Service::Logs(options) => return logs::run(&options, remote, output, context).await,
-        Service::Traffic(options) => switches::traffic(options, remote).await?,
-        Service::Explain(options) => explain::explain(&options, remote).await?,
-        Service::Plan(options) => explain::plan(&options, remote, context).await?,
+        Service::Traffic(options) => return print(switches::traffic(options, remote).await?),
+        Service::Explain(options) => return print(explain::explain(&options, remote).await?),
+        Service::Plan(options) => return print(explain::plan(&options, remote, context).await?),
         Service::Convert {
             file,
             ignore_unsupported,
         } => return explain::convert(&file, ignore_unsupported, output, context),
-        Service::Ls => list(remote).await?,
-        Service::Inspect { name } => inspect(&name, remote).await?,
-        Service::Ps { name, all } => tasks(name.as_deref(), all, remote, context).await?,
+        Service::Ls => return print(list(remote).await?),
+        Service::Inspect { name } => return print(inspect(&name, remote).await?),
+        Service::Ps { name, all } => return print(tasks(name, all, remote, context).await?),
         Service::Pause { name } => {
             let json = remote.send(of::<PauseService>(&name)).await?;
             let text = format!(
                 "rollout of {name} paused; to resume it run: seaworthy service continue {name}\n"
             );
-            CommandOutput { json, text }
+            return print(CommandOutput::new(json, text));
         }
         Service::Continue { name } => {
             let json = remote.send(of::<ContinueService>(&name)).await?;
             let text = format!("rollout of {name} resumed\n");
-            CommandOutput { json, text }
+            return print(CommandOutput::new(json, text));
         }
     };
-    context.print(output, &answer)?;
+    let json = one_or_all(written.iter().map(|service| service.json.clone()).collect());
+    let text = written.iter().map(|service| &*service.line).collect();
+    print(CommandOutput::new(json, text))?;
+    let deadline = remote.clock.now().plus(wait.wait_timeout);
+    for Written { name, json, .. } in written.iter().filter(|_| wait.wait) {
+        let version = json["version"].as_u64().unwrap_or(0);
+        let waited = wait_until_converged(name, version, deadline, remote, context).await;
+        waited.map_err(|error| failed_wait(name, error))?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -152,11 +162,10 @@ fn file_of<'a>(what: Option<&'a str>, files: &'a Files) -> Option<&'a str> {
 }
 
 async fn create(
-    options: Create,
+    options: &Create,
     remote: &Remote,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
+) -> Result<Vec<Written>, Error> {
     let what = options.what.as_deref();
     let named = what.filter(|what| !compose::is_file_name(what));
     let mut specs = match file_of(what, &options.files) {
@@ -172,35 +181,23 @@ async fn create(
     }
     options.pin.pin(&mut specs, remote, context).await?;
     let mut written = Vec::new();
-    let mut text = String::new();
     for spec in specs {
-        let json = remote
-            .send(Call::<CreateService>::new().body(&spec))
-            .await?;
-        text += &format!(
-            "{} created (version {})\n",
-            spec.name,
-            field(&json, "version")
-        );
-        written.push((spec.name, json));
+        let call = Call::<CreateService>::new().body(&spec);
+        let (name, json) = (spec.name, remote.send(call).await?);
+        let line = format!("{name} created (version {})\n", field(&json, "version"));
+        written.push(Written { name, json, line });
     }
-    print_and_wait(written, text, options.wait, remote, output, context).await
+    Ok(written)
 }
 
 /// Creates the services of a file, or updates those that exist.
-async fn apply(
-    options: &Apply,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+async fn apply(options: &Apply, remote: &Remote, context: &Context) -> Result<Vec<Written>, Error> {
     let mut specs = read_specs(&options.file, options.ignore_unsupported, context)?;
     for spec in &specs {
         check(spec, Some(&options.file))?;
     }
     options.pin.pin(&mut specs, remote, context).await?;
     let mut written = Vec::new();
-    let mut text = String::new();
     for spec in specs {
         let call = of::<PutService>(&spec.name).body(&spec);
         let (service, json) = remote.call(call).await?;
@@ -209,10 +206,11 @@ async fn apply(
         } else {
             "applied"
         };
-        text += &format!("{} {verb} (version {})\n", spec.name, service.version);
-        written.push((spec.name, json));
+        let name = spec.name;
+        let line = format!("{name} {verb} (version {})\n", service.version);
+        written.push(Written { name, json, line });
     }
-    print_and_wait(written, text, options.wait, remote, output, context).await
+    Ok(written)
 }
 
 /// Reports all errors of a specification before any request is sent.
@@ -247,19 +245,14 @@ fn select_service(specs: &mut Vec<Spec>, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-async fn update(
-    options: Update,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
-    let name = &options.name;
-    let now = show(name, remote).await?;
+async fn update(options: &Update, remote: &Remote, context: &Context) -> Result<Written, Error> {
+    let name = options.name.clone();
+    let now = show(&name, remote).await?;
     let file = options.files.file.as_deref().or(options.what.as_deref());
     let mut spec = match file {
         Some(file) => {
             let mut specs = read_specs(file, options.files.ignore_unsupported, context)?;
-            select_service(&mut specs, name)?;
+            select_service(&mut specs, &name)?;
             specs.swap_remove(0).replacing(&now.spec)
         }
         None => now.spec.clone(),
@@ -270,44 +263,32 @@ async fn update(
         let specs = std::slice::from_mut(&mut spec);
         options.pin.pin(specs, remote, context).await?;
     }
-    let (json, text) = if spec == now.spec
-        && options
-            .expect_version
-            .is_none_or(|version| version == now.version)
-    {
-        let text = format!("{name} unchanged (version {})\n", now.version);
-        let json = json!({ "id": now.id, "name": name, "version": now.version });
-        (json, text)
-    } else {
-        // Neither a later version nor a successor of the same name is overwritten.
-        let seen = ETag {
-            id: now.id,
-            version: options.expect_version.unwrap_or(now.version),
-        };
-        let call = of::<PutService>(name).with(&IF_MATCH, IfMatch::Version(seen));
-        let json = remote.send(call.body(&spec)).await?;
-        let text = format!("{name} updated (version {})\n", field(&json, "version"));
-        (json, text)
-    };
-    let written = vec![(name.clone(), json)];
-    print_and_wait(written, text, options.wait, remote, output, context).await
+    let version = options.expect_version.unwrap_or(now.version);
+    if spec == now.spec && version == now.version {
+        let line = format!("{name} unchanged (version {version})\n");
+        let json = json!({ "id": now.id, "name": name, "version": version });
+        return Ok(Written { name, json, line });
+    }
+    // Neither a later version nor a successor of the same name is overwritten.
+    let seen = IfMatch::Version(ETag {
+        id: now.id,
+        version,
+    });
+    let call = of::<PutService>(&name).with(&IF_MATCH, seen);
+    let json = remote.send(call.body(&spec)).await?;
+    let line = format!("{name} updated (version {})\n", field(&json, "version"));
+    Ok(Written { name, json, line })
 }
 
-async fn scale(
-    options: &Scale,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+async fn scale(options: &Scale, remote: &Remote) -> Result<Vec<Written>, Error> {
     let mut written = Vec::new();
-    let mut text = String::new();
     for (name, replicas) in parse_scales(&options.what)? {
         let call = of::<ScaleService>(&name).body(&ScaleRequest { replicas });
         let json = remote.send(call).await?;
-        text += &format!("{name} scaled to {replicas}\n");
-        written.push((name, json));
+        let line = format!("{name} scaled to {replicas}\n");
+        written.push(Written { name, json, line });
     }
-    print_and_wait(written, text, options.wait, remote, output, context).await
+    Ok(written)
 }
 
 /// Parses names and replica counts of `NAME N` or `NAME=N ...`.
@@ -331,13 +312,7 @@ fn parse_scales(args: &[String]) -> Result<Vec<(String, u32)>, Error> {
     each.collect()
 }
 
-async fn remove(
-    names: &[String],
-    wait: Wait,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+async fn remove(names: &[String], wait: Wait, remote: &Remote) -> Result<CommandOutput, Error> {
     let mut answers = Vec::new();
     let mut text = String::new();
     for name in names {
@@ -350,8 +325,7 @@ async fn remove(
         waited.map_err(|error| failed_wait(name, error))?;
     }
     let json = one_or_all(answers);
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Waits until the last task of a removed service has ended.
@@ -397,30 +371,6 @@ pub(crate) fn one_or_all(mut answers: Vec<Value>) -> Value {
         1 => answers.swap_remove(0),
         _ => Value::Array(answers),
     }
-}
-
-/// Prints the result of a write and, with `--wait`, waits until it has taken effect.
-async fn print_and_wait(
-    written: Vec<(String, Value)>,
-    text: String,
-    wait: Wait,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
-    let (names, answers): (Vec<String>, Vec<Value>) = written.into_iter().unzip();
-    let versions: Vec<u64> = answers
-        .iter()
-        .map(|json| json.get("version").and_then(Value::as_u64).unwrap_or(0))
-        .collect();
-    let json = one_or_all(answers);
-    context.print(output, &CommandOutput { json, text })?;
-    let deadline = remote.clock.now().plus(wait.wait_timeout);
-    for (name, version) in names.iter().zip(versions).filter(|_| wait.wait) {
-        let waited = wait_until_converged(name, version, deadline, remote, context).await;
-        waited.map_err(|error| failed_wait(name, error))?;
-    }
-    Ok(Exit::Ok)
 }
 
 /// Waits until `name` has converged to `version`, and prints each change of its progress on
@@ -599,7 +549,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         "image/command",
     ];
     let text = table::table(&heading, rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 fn mode(mode: Mode) -> &'static str {
@@ -679,31 +629,30 @@ async fn inspect(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
     let spec =
         toml::to_string(&service.spec).map_err(|error| Error::local(error.to_string(), ""))?;
     let text = format!("{}\n{spec}", table::pairs(&rows));
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn tasks(
-    name: Option<&str>,
+    name: Option<String>,
     all: bool,
     remote: &Remote,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
     let (answer, json) = match name {
-        Some(name) => remote.list(of::<ListServiceTasks>(name)).await?,
+        Some(name) => remote.list(of::<ListServiceTasks>(&name)).await?,
         None => remote.list(Call::<ListTasks>::new()).await?,
     };
     let text = task_table(&visible_tasks(answer.tasks, all), context);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Tasks that have not ended; for slots where all have ended, the newest one.
-pub(crate) fn visible_tasks(tasks: Vec<TaskInfo>, all: bool) -> Vec<TaskInfo> {
+pub(crate) fn visible_tasks(mut tasks: Vec<TaskInfo>, all: bool) -> Vec<TaskInfo> {
     let slot = |task: &TaskInfo| (task.service_id, task.slot);
     let alive = tasks.iter().filter(|task| !task.state.is_end());
     let mut seen: BTreeSet<_> = alive.map(slot).collect();
-    let keep = |task: &TaskInfo| all || !task.state.is_end() || seen.insert(slot(task));
-    let mut keep = keep;
-    tasks.into_iter().filter(|task| keep(task)).collect()
+    tasks.retain(|task| all || !task.state.is_end() || seen.insert(slot(task)));
+    tasks
 }
 
 pub(crate) fn task_table(tasks: &[TaskInfo], context: &Context) -> String {
@@ -724,7 +673,7 @@ pub(crate) fn task_table(tasks: &[TaskInfo], context: &Context) -> String {
             task.service.clone(),
             task.slot.to_string(),
             task.version.to_string(),
-            task.node.clone().unwrap_or_else(|| "-".to_owned()),
+            table::or_dash(task.node.as_ref()),
             state,
             ago(now_ms, task.changed_ms),
             task.attempts.to_string(),

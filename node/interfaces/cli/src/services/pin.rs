@@ -4,10 +4,8 @@
 //! and a rollback returns to the old image. The command line asks the registry, not a manager:
 //! whoever may create a service must not make managers send requests to any address.
 
-use crate::Error;
-use crate::context::Context;
-use crate::exit::Exit;
 use crate::services::show;
+use crate::{Context, Error, Exit};
 use clap::{Args, ValueEnum};
 use client::remote::Remote;
 use compose::project::Upload;

@@ -37,7 +37,7 @@ impl ImagesDriver for Registry {
 
     fn with_credentials(&self, text: &str) -> Result<Images, String> {
         let credentials = text.to_owned();
-        Ok(Images::new(Registry {
+        Ok(Arc::new(Registry {
             credentials,
             ..self.clone()
         }))
@@ -69,7 +69,7 @@ impl World {
             (200, service.to_string())
         })
         .await;
-        terminal.registries = Some(Images::new(registry.clone()));
+        terminal.registries = Some(Arc::new(registry.clone()));
         let file = "name = 'web'\nimage = 'web:1'".to_owned();
         terminal.files.insert("web.toml".to_owned(), file);
         World {

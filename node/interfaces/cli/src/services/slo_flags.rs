@@ -1,6 +1,7 @@
 //! The flags for the class, the feature, the objective and the ramp of a service.
 
 use crate::Error;
+use crate::args::on_off;
 use clap::Args;
 use service::Spec;
 use service::class::Class;
@@ -25,9 +26,9 @@ pub struct SloFlags {
     #[arg(long, conflicts_with = "slo", help_heading = HEADING)]
     pub no_slo: bool,
     /// Move calls to a new version in checked steps (10, 25, 50, 75, 100 %): on or off (default)
-    #[arg(long, value_name = "on|off", value_parser = ["on", "off"], help_heading = HEADING)]
+    #[arg(long, value_name = "on|off", value_parser = on_off(), help_heading = HEADING)]
     #[arg(hide_possible_values = true)]
-    pub ramp: Option<String>,
+    pub ramp: Option<bool>,
     /// Priority for degradation levels: critical, normal (default) or low
     #[arg(long, value_name = "CLASS", value_parser = class, help_heading = HEADING)]
     pub class: Option<Class>,
@@ -49,10 +50,8 @@ impl SloFlags {
         spec.class = self.class.unwrap_or(spec.class);
         let feature = self.feature.clone().or(spec.feature.take());
         spec.feature = feature.filter(|_| !self.no_feature);
-        match self.ramp.as_deref() {
-            Some("on") => drop(spec.update.ramp.get_or_insert_default()),
-            Some(_) => spec.update.ramp = None,
-            None => {}
+        if let Some(is_on) = self.ramp {
+            spec.update.ramp = is_on.then(|| spec.update.ramp.take().unwrap_or_default());
         }
         spec.slo = spec.slo.or(self.slo.map(Slo::new)).filter(|_| !self.no_slo);
         if let Some(slo) = &mut spec.slo {

@@ -1,7 +1,7 @@
 //! The flags of `service create` and `service update`, and what they change in a specification.
 
 use crate::Error;
-use crate::args::duration;
+use crate::args::{duration_ms, one_of};
 use crate::traffic::flags::TrafficFlags;
 use clap::Args;
 use service::Spec;
@@ -10,7 +10,6 @@ use service::spec::{
     RestartCondition, Standby, StopSignal,
 };
 use service::units::{bytes, cpu};
-use std::time::Duration;
 
 const SERVICE_HEADING: &str = "Service";
 const PLACEMENT_HEADING: &str = "Placement and resources";
@@ -26,9 +25,9 @@ pub struct SpecFlags {
     #[arg(long, short = 'n', value_name = "N", help_heading = SERVICE_HEADING)]
     pub replicas: Option<u32>,
     /// replicated (default), or global: one task on each matching worker
-    #[arg(long, value_name = "MODE", value_parser = ["replicated", "global"], help_heading = SERVICE_HEADING)]
+    #[arg(long, value_name = "MODE", value_parser = one_of::<Mode>(&["replicated", "global"]), help_heading = SERVICE_HEADING)]
     #[arg(hide_possible_values = true)]
-    pub mode: Option<String>,
+    pub mode: Option<Mode>,
     /// Set an environment variable; repeat for several
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = pair, help_heading = SERVICE_HEADING)]
     pub env: Vec<(String, String)>,
@@ -81,9 +80,9 @@ pub struct SpecFlags {
     #[arg(long, value_name = "LABEL", help_heading = PLACEMENT_HEADING)]
     pub spread: Vec<String>,
     /// When to move running tasks for a better spread: manual (default) or on-join
-    #[arg(long, value_name = "WHEN", value_parser = ["manual", "on-join"], help_heading = PLACEMENT_HEADING)]
+    #[arg(long, value_name = "WHEN", value_parser = one_of::<Rebalance>(&["manual", "on-join"]), help_heading = PLACEMENT_HEADING)]
     #[arg(hide_possible_values = true)]
-    pub rebalance: Option<String>,
+    pub rebalance: Option<Rebalance>,
     /// Maximum number of tasks on one worker; 0 for no limit
     #[arg(long, value_name = "N", help_heading = PLACEMENT_HEADING)]
     pub max_per_node: Option<u32>,
@@ -112,30 +111,30 @@ pub struct SpecFlags {
     #[arg(long, group = "check", help_heading = HEALTH_HEADING)]
     pub no_health: bool,
     /// Time between two checks
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEALTH_HEADING)]
-    pub health_interval: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
+    pub health_interval: Option<u64>,
     /// Timeout of one check
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEALTH_HEADING)]
-    pub health_timeout: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
+    pub health_timeout: Option<u64>,
     /// Consecutive failures until a task counts as unhealthy
     #[arg(long, value_name = "N", help_heading = HEALTH_HEADING)]
     pub health_retries: Option<u32>,
     /// Time after the start during which failures do not count
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEALTH_HEADING)]
-    pub health_start_period: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
+    pub health_start_period: Option<u64>,
     /// Restart policy: never, on-failure or always (default)
-    #[arg(long, value_name = "WHEN", value_parser = ["never", "on-failure", "always"], help_heading = HEALTH_HEADING)]
+    #[arg(long, value_name = "WHEN", value_parser = one_of::<RestartCondition>(&["never", "on-failure", "always"]), help_heading = HEALTH_HEADING)]
     #[arg(hide_possible_values = true)]
-    pub restart: Option<String>,
+    pub restart: Option<RestartCondition>,
     /// Delay before the first restart; doubles with each further one
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEALTH_HEADING)]
-    pub restart_delay: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
+    pub restart_delay: Option<u64>,
     /// Restarts on one worker until the task counts as failed; 0 for no limit
     #[arg(long, value_name = "N", help_heading = HEALTH_HEADING)]
     pub restart_attempts: Option<u32>,
     /// Time between the stop signal and SIGKILL
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEALTH_HEADING)]
-    pub stop_grace: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = HEALTH_HEADING)]
+    pub stop_grace: Option<u64>,
     /// Signal that stops a task, such as SIGINT [default: that of the image, or SIGTERM]
     #[arg(long, value_name = "SIGNAL", value_parser = StopSignal::parse, help_heading = HEALTH_HEADING)]
     pub stop_signal: Option<StopSignal>,
@@ -143,9 +142,9 @@ pub struct SpecFlags {
     #[arg(long, value_name = "MODE", value_parser = Standby::parse, help_heading = PLACEMENT_HEADING)]
     pub standby: Option<Standby>,
     /// Order when a task is replaced: start-first (default) or stop-first
-    #[arg(long, value_name = "ORDER", value_parser = ["start-first", "stop-first"], help_heading = ROLLOUT_HEADING)]
+    #[arg(long, value_name = "ORDER", value_parser = one_of::<Order>(&["start-first", "stop-first"]), help_heading = ROLLOUT_HEADING)]
     #[arg(hide_possible_values = true)]
-    pub update_order: Option<String>,
+    pub update_order: Option<Order>,
     /// Maximum number of extra tasks during a rollout
     #[arg(long, value_name = "N", help_heading = ROLLOUT_HEADING)]
     pub update_surge: Option<u32>,
@@ -153,18 +152,18 @@ pub struct SpecFlags {
     #[arg(long, value_name = "N", help_heading = ROLLOUT_HEADING)]
     pub update_unavailable: Option<u32>,
     /// Delay between two steps
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = ROLLOUT_HEADING)]
-    pub update_delay: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = ROLLOUT_HEADING)]
+    pub update_delay: Option<u64>,
     /// How long a new task must run to count as successful
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = ROLLOUT_HEADING)]
-    pub update_monitor: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration_ms, help_heading = ROLLOUT_HEADING)]
+    pub update_monitor: Option<u64>,
     /// Percentage of new tasks that may fail
     #[arg(long, value_name = "PERCENT", help_heading = ROLLOUT_HEADING)]
     pub update_max_failures: Option<u32>,
     /// Action when more tasks fail: pause, continue or rollback (default)
-    #[arg(long, value_name = "ACTION", value_parser = ["pause", "continue", "rollback"], help_heading = ROLLOUT_HEADING)]
+    #[arg(long, value_name = "ACTION", value_parser = one_of::<OnFailure>(&["pause", "continue", "rollback"]), help_heading = ROLLOUT_HEADING)]
     #[arg(hide_possible_values = true)]
-    pub update_on_failure: Option<String>,
+    pub update_on_failure: Option<OnFailure>,
     /// Percentages of updated tasks at which the rollout waits to detect failures, such as 5,25
     #[arg(long, value_name = "PERCENT,...", value_delimiter = ',', help_heading = ROLLOUT_HEADING)]
     pub update_canary: Vec<u32>,
@@ -196,7 +195,7 @@ fn apply_task(flags: &SpecFlags, spec: &mut Spec) {
         spec.image = Some(image.clone());
     }
     set(&mut spec.replicas, flags.replicas);
-    set(&mut spec.mode, flags.mode.as_deref().map(mode));
+    set(&mut spec.mode, flags.mode);
     if let Some(dir) = &flags.workdir {
         spec.working_dir = Some(dir.clone());
     }
@@ -221,9 +220,7 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
     replace(&mut spec.upstreams, &flags.upstream);
     spec.cluster_dns = flags.cluster_dns.unwrap_or(spec.cluster_dns);
     spec.lease = flags.lease.unwrap_or(spec.lease);
-    if !flags.publish.is_empty() {
-        spec.ports.clone_from(&flags.publish);
-    }
+    replace(&mut spec.ports, &flags.publish);
     replace(&mut spec.volumes, &flags.volume);
     replace(&mut spec.secrets, &flags.secret);
     replace(&mut spec.placement.constraints, &flags.constraint);
@@ -232,11 +229,7 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
         &mut spec.placement.replicas_per_node_max,
         flags.max_per_node,
     );
-    let rebalance = flags.rebalance.as_deref().map(|word| match word {
-        "on-join" => Rebalance::OnJoin,
-        _ => Rebalance::Manual,
-    });
-    set(&mut spec.placement.rebalance, rebalance);
+    set(&mut spec.placement.rebalance, flags.rebalance);
     let resources = &mut spec.resources;
     set(&mut resources.reservations.cpu_milli, flags.reserve_cpu);
     set(
@@ -265,15 +258,9 @@ fn apply_health(flags: &SpecFlags, spec: &mut Spec) -> Result<(), Error> {
     let named = times.iter().any(Option::is_some) || flags.health_retries.is_some();
     match &mut spec.health {
         Some(health) => {
-            set(
-                &mut health.interval_ms,
-                flags.health_interval.map(to_millis),
-            );
-            set(&mut health.timeout_ms, flags.health_timeout.map(to_millis));
-            set(
-                &mut health.start_period_ms,
-                flags.health_start_period.map(to_millis),
-            );
+            set(&mut health.interval_ms, flags.health_interval);
+            set(&mut health.timeout_ms, flags.health_timeout);
+            set(&mut health.start_period_ms, flags.health_start_period);
             set(&mut health.retries, flags.health_retries);
             Ok(())
         }
@@ -305,51 +292,27 @@ fn check(flags: &SpecFlags) -> Result<Option<HealthCheck>, Error> {
 }
 
 fn apply_restart_and_stop(flags: &SpecFlags, spec: &mut Spec) {
-    let condition = flags.restart.as_deref().map(|word| match word {
-        "never" => RestartCondition::Never,
-        "on-failure" => RestartCondition::OnFailure,
-        _ => RestartCondition::Always,
-    });
-    set(&mut spec.restart.condition, condition);
-    set(
-        &mut spec.restart.delay_ms,
-        flags.restart_delay.map(to_millis),
-    );
+    set(&mut spec.restart.condition, flags.restart);
+    set(&mut spec.restart.delay_ms, flags.restart_delay);
     set(&mut spec.restart.attempts_max, flags.restart_attempts);
     // The first delay must not exceed the longest one.
     let delay_ms = spec.restart.delay_ms;
     spec.restart.delay_max_ms = spec.restart.delay_max_ms.max(delay_ms);
-    set(&mut spec.stop_grace_ms, flags.stop_grace.map(to_millis));
+    set(&mut spec.stop_grace_ms, flags.stop_grace);
     spec.stop_signal = flags.stop_signal.or(spec.stop_signal);
     set(&mut spec.standby, flags.standby);
 }
 
 fn apply_rollout(flags: &SpecFlags, spec: &mut Spec) {
     let update = &mut spec.update;
-    let order = flags.update_order.as_deref().map(|word| match word {
-        "stop-first" => Order::StopFirst,
-        _ => Order::StartFirst,
-    });
-    let on_failure = flags.update_on_failure.as_deref().map(|word| match word {
-        "pause" => OnFailure::Pause,
-        "continue" => OnFailure::Continue,
-        _ => OnFailure::Rollback,
-    });
-    set(&mut update.order, order);
-    set(&mut update.on_failure, on_failure);
+    set(&mut update.order, flags.update_order);
+    set(&mut update.on_failure, flags.update_on_failure);
     set(&mut update.surge_max, flags.update_surge);
     set(&mut update.unavailable_max, flags.update_unavailable);
-    set(&mut update.delay_ms, flags.update_delay.map(to_millis));
-    set(&mut update.monitor_ms, flags.update_monitor.map(to_millis));
+    set(&mut update.delay_ms, flags.update_delay);
+    set(&mut update.monitor_ms, flags.update_monitor);
     set(&mut update.failures_max_percent, flags.update_max_failures);
     replace(&mut update.canary_percent, &flags.update_canary);
-}
-
-fn mode(word: &str) -> Mode {
-    match word {
-        "global" => Mode::Global,
-        _ => Mode::Replicated,
-    }
 }
 
 fn set<T>(field: &mut T, value: Option<T>) {
@@ -362,11 +325,6 @@ pub(crate) fn replace<T: Clone>(list: &mut Vec<T>, given: &[T]) {
     if !given.is_empty() {
         *list = given.to_vec();
     }
-}
-
-/// Milliseconds, rounded down.
-pub(crate) fn to_millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Parses `KEY=VALUE`.

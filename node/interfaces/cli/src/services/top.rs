@@ -1,10 +1,7 @@
 //! `top`: the processor time and memory that tasks use, from two measurements.
 
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::args::{Grouping, Top};
-use crate::{Error, printable, services as service, table};
+use crate::{CommandOutput, Context, Error, printable, services as service, table};
 use api_types::Call;
 use api_types::operations::{ShowNode, ShowUsage};
 use api_types::params::{NODE, OF_SERVICE, ON_NODE};
@@ -32,9 +29,8 @@ struct Row {
 pub(crate) async fn run(
     options: &Top,
     remote: &Remote,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
+) -> Result<CommandOutput, Error> {
     // A wrong name is an error, not an empty list.
     if let Some(name) = &options.service {
         service::show(name, remote).await?;
@@ -70,8 +66,7 @@ pub(crate) async fn run(
     let second = if is_task { "node" } else { "tasks" };
     let text = table::table(&["name", second, "cpu", "memory", "processes"], cells);
     let json = serde_json::json!({ "usage": rows, "errors": after.errors });
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
+    Ok(CommandOutput::new(json, text))
 }
 
 /// The busiest first.

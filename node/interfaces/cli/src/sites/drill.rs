@@ -3,14 +3,10 @@
 //! The copy is a backup that exists only during the drill. The [host](crate::context::Host) starts
 //! it and runs the checks.
 
-use crate::args::Output;
+use crate::args::to_millis;
 use crate::backups::temporary_copy;
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Exit;
-use crate::services::spec_flags::to_millis;
 use crate::sites::args::{Drill, DrillVerb};
-use crate::{Error, table};
-use base::config::TokenText;
+use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output, table};
 use client::remote::Remote;
 use operator::sites::drill::{Check, CopyDrill, Record};
 use serde_json::json;
@@ -23,22 +19,15 @@ pub(crate) async fn run(
     output: Output,
     context: &Context,
 ) -> Result<Exit, Error> {
-    let (answer, passed) = match &options.verb {
-        Some(DrillVerb::Report { month, file }) => {
-            let lines = context.read(&file.report)?;
-            report(&parse(&file.report, &lines)?, month.as_deref())
-        }
-        None => {
-            let record = drill(&options, &remote()?, context).await;
-            if let Err(error) = append(&options.file.report, &record, context).await {
-                context.print(output, &describe(&record))?;
-                return Err(error);
-            }
-            (describe(&record), record.passed)
-        }
-    };
-    context.print(output, &answer)?;
-    Ok(if passed { Exit::Ok } else { Exit::CheckFailed })
+    if let Some(DrillVerb::Report { month, file }) = &options.verb {
+        let records = parse(&file.report, &context.read(&file.report)?)?;
+        return context.print(output, &report(&records, month.as_deref()));
+    }
+    let record = drill(&options, &remote()?, context).await;
+    // The result is also printed if the report cannot be written.
+    let appended = append(&options.file.report, &record, context).await;
+    let exit = context.print(output, &describe(&record))?;
+    appended.map(|()| exit)
 }
 
 /// A drill that cannot run has failed, and belongs in the report.
@@ -89,9 +78,8 @@ async fn append(path: &str, record: &Record, context: &Context) -> Result<(), Er
     let before = String::from_utf8_lossy(&before);
     let lines = before.lines().map(str::to_owned);
     let lines: Vec<String> = lines.chain([json!(record).to_string()]).collect();
-    let (path, text) = (path.to_owned(), TokenText(lines.join("\n") + "\n"));
-    let save = HostCommand::SavePrivate { path, text };
-    context.host(save).await.map(drop)
+    let text = lines.join("\n") + "\n";
+    context.save_private(path.to_owned(), text).await
 }
 
 fn parse(path: &str, file: &[u8]) -> Result<Vec<Record>, Error> {
@@ -130,12 +118,11 @@ fn describe(record: &Record) -> CommandOutput {
         };
     }
     text += &format!("\nthe drill has {}\n", word(record.passed));
-    let json = json!(record);
-    CommandOutput { json, text }
+    CommandOutput::of_check(json!(record), text, record.passed)
 }
 
-/// The summary of each month, or the drills of one. Also whether that month has passed.
-fn report(records: &[Record], month: Option<&str>) -> (CommandOutput, bool) {
+/// The summary of each month, or the drills of one, which has passed if its last drill has.
+fn report(records: &[Record], month: Option<&str>) -> CommandOutput {
     let mut months: BTreeMap<String, Vec<&Record>> = BTreeMap::new();
     for record in records {
         let month = table::time(record.time_ms).chars().take(7).collect();
@@ -158,10 +145,10 @@ fn report(records: &[Record], month: Option<&str>) -> (CommandOutput, bool) {
     }
     let heading = ["month", "drills", "failed", "worst RTO", "worst RPO"];
     let (json, text) = (json!({ "months": json }), table::table(&heading, rows));
-    (CommandOutput { json, text }, true)
+    CommandOutput::new(json, text)
 }
 
-fn list(month: &str, records: &[&Record]) -> (CommandOutput, bool) {
+fn list(month: &str, records: &[&Record]) -> CommandOutput {
     let rows = records.iter().map(|record| {
         let failed = record.checks.iter().filter(|check| check.failure.is_some());
         let failed: Vec<&str> = failed.map(|check| check.name.as_str()).collect();
@@ -182,7 +169,7 @@ fn list(month: &str, records: &[&Record]) -> (CommandOutput, bool) {
     };
     let json = json!({ "month": month, "drills": records });
     let passed = records.last().is_some_and(|last| last.passed);
-    (CommandOutput { json, text }, passed)
+    CommandOutput::of_check(json, text, passed)
 }
 
 fn word(passed: bool) -> &'static str {
@@ -190,7 +177,7 @@ fn word(passed: bool) -> &'static str {
 }
 
 fn seconds(ms: Option<u64>) -> String {
-    ms.map_or("-".to_owned(), |ms| format!("{:.1} s", ms as f64 / 1e3))
+    table::or_dash(ms.map(super::seconds))
 }
 
 #[cfg(test)]
@@ -208,9 +195,10 @@ mod tests {
         let december = json!({
             "month": "2026-12", "drills": 2, "failed": 1, "rto_ms_max": 7000, "rpo_ms_max": 6000,
         });
-        assert_eq!(report(&records, None).0.json["months"][1], december);
-        let passed = ["2026-10", "2026-11", "2026-12"].map(|month| report(&records, Some(month)).1);
-        assert_eq!(passed, [false, true, false]);
+        assert_eq!(report(&records, None).json["months"][1], december);
+        let exits =
+            ["2026-10", "2026-11", "2026-12"].map(|month| report(&records, Some(month)).exit);
+        assert_eq!(exits, [Exit::CheckFailed, Exit::Ok, Exit::CheckFailed]);
         assert!(parse("other", br#"{"name": "web"}"#).is_err());
     }
 }

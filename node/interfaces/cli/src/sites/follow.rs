@@ -1,10 +1,9 @@
 //! `site follow`: makes a third cluster follow one site of a pair.
 
 use crate::args::Global;
-use crate::context::{CommandOutput, Context};
 use crate::sites::args::Follow;
 use crate::sites::{member, topics as site_topics};
-use crate::{Error, table};
+use crate::{CommandOutput, Context, Error, table};
 use api_types::site::SiteInfo;
 use cluster_types::site::FOLLOWER_USER_PREFIX;
 use serde_json::json;
@@ -25,12 +24,12 @@ pub(crate) async fn run(
         before.map(old_key).unwrap_or_default(),
         site_topics::not_copied(&[]),
     );
-    Ok(CommandOutput {
-        json: json!({ "source": source_name, "follower": name }),
-        text: format!(
+    Ok(CommandOutput::new(
+        json!({ "source": source_name, "follower": name }),
+        format!(
             "site {name} follows site {source_name}, and cannot take over\nnot copied: {not_copied}\n{old_key}see the progress with `seaworthy site status --context {name}`\n"
         ),
-    })
+    ))
 }
 
 /// What `site remove` prints for a follower.

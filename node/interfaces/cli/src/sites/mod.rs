@@ -7,18 +7,14 @@ mod services;
 mod topics;
 
 use crate::access::contexts;
-use crate::args::{Global, Output};
+use crate::args::{Global, to_millis};
 use crate::backups::args::StorageArgs;
 use crate::connect::connect;
-use crate::context::{CommandOutput, Context, HostCommand};
-use crate::exit::Exit;
-use crate::services::spec_flags::to_millis;
 use crate::sites::args::{Failover, Mode, Pair, Site};
-use crate::{Error, table};
+use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output, table};
 use api_types::Call;
 use api_types::operations::{RejoinSite, RemoveSite, ShowSite};
 use api_types::site::{self as types, Promotion, RejoinRequest, SiteInfo, SiteRole, SiteWitness};
-use base::config::TokenText;
 use client::remote::Remote;
 use operator::sites::export::{self, Exported};
 use operator::sites::seed::{self, Seeded};
@@ -33,7 +29,7 @@ pub(crate) async fn run(
 ) -> Result<Exit, Error> {
     let remote = || connect(global, context);
     let answer = match verb {
-        Site::Status => return status(&remote()?, output, context).await,
+        Site::Status => status(&remote()?).await?,
         Site::Drill(options) => {
             return Box::pin(drill::run(*options, remote, output, context)).await;
         }
@@ -59,8 +55,7 @@ pub(crate) async fn run(
         Site::Rejoin { export, .. } => rejoin(export, global, context).await?,
         Site::Remove { .. } => remove(&remote()?).await?,
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    context.print(output, &answer)
 }
 
 /// The options that select the context `name`.
@@ -119,14 +114,14 @@ async fn pair(options: &Pair, global: &Global, context: &Context) -> Result<Comm
     let Pair {
         primary, standby, ..
     } = options;
-    Ok(CommandOutput {
-        json: json!({ "primary": primary, "standby": standby, "lease_ms": lease_ms, "witness": witness, "topics": topics }),
-        text: format!(
+    Ok(CommandOutput::new(
+        json!({ "primary": primary, "standby": standby, "lease_ms": lease_ms, "witness": witness, "topics": topics }),
+        format!(
             "sites {primary} and {standby} are paired, mode {}\nnot copied: {}; clients need credentials for both sites\nsee the progress with `seaworthy site status --context {standby}`\n",
             mode(lease_ms, witness.as_ref()),
             topics::not_copied(&topics)
         ),
-    })
+    ))
 }
 
 async fn seed(
@@ -146,12 +141,12 @@ async fn seed(
         behind,
     } = seed::seed(&standby, &site, &primary, &repository, name).await?;
     let (name, peer) = (&site.name, &site.peer.name);
-    Ok(CommandOutput {
-        json: json!({ "backup": backup, "revision": revision, "keys": keys }),
-        text: format!(
+    Ok(CommandOutput::new(
+        json!({ "backup": backup, "revision": revision, "keys": keys }),
+        format!(
             "site {name} has got {keys} keys at revision {revision} from {backup}\nit reads at least {behind} later revisions from site {peer}: see `seaworthy site status --context {name}`\n"
         ),
-    })
+    ))
 }
 
 fn mode(lease_ms: Option<u64>, witness: Option<&SiteWitness>) -> String {
@@ -168,13 +163,11 @@ pub(crate) fn seconds(ms: u64) -> String {
     format!("{:.1} s", ms as f64 / 1e3)
 }
 
-async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Exit, Error> {
+async fn status(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, mut json) = remote.call(Call::<ShowSite>::new()).await?;
     let Some(site) = answer.site else {
         let text = "this cluster is not paired with another site\n".to_owned();
-        return context
-            .print(output, &CommandOutput { json, text })
-            .map(|()| Exit::CheckFailed);
+        return Ok(CommandOutput::of_check(json, text, false));
     };
     let (state, peer) = (site.state, &site.peer);
     let tls = if peer.authority.is_some() {
@@ -231,15 +224,9 @@ async fn status(remote: &Remote, output: Output, context: &Context) -> Result<Ex
         .chain(site.problem)
         .chain(site.witness_problem)
         .collect();
-    let exit = if problems.is_empty() {
-        Exit::Ok
-    } else {
-        Exit::CheckFailed
-    };
+    let is_well = problems.is_empty();
     rows.extend(problems.into_iter().map(|problem| ("problem", problem)));
-    let text = table::pairs(&rows);
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(exit)
+    Ok(CommandOutput::of_check(json, table::pairs(&rows), is_well))
 }
 
 fn role_problem(site: &SiteInfo) -> Option<String> {
@@ -312,10 +299,10 @@ async fn failover(options: &Failover, remote: &Remote) -> Result<CommandOutput, 
             format!("when {peer} is back: seaworthy site rejoin --context {peer} --export FILE"),
         ));
     }
-    Ok(CommandOutput {
-        json: json!({ "primary": site.name, "rto_ms": rto_ms, "failover": done, "topics": site.topics, "refusal": site.refusal }),
-        text: table::pairs(&rows),
-    })
+    Ok(CommandOutput::new(
+        json!({ "primary": site.name, "rto_ms": rto_ms, "failover": done, "topics": site.topics, "refusal": site.refusal }),
+        table::pairs(&rows),
+    ))
 }
 
 fn not_promoted(site: &SiteInfo, options: &Failover) -> Error {
@@ -360,10 +347,7 @@ async fn rejoin(
     let (name, state) = (&site.name, site.state);
     let mut answer = match export {
         Some(path) => write_export(path, &site, failover, remote, global, context).await?,
-        None => CommandOutput {
-            json: json!({}),
-            text: String::new(),
-        },
+        None => CommandOutput::new(json!({}), String::new()),
     };
     let request = RejoinRequest { epoch: state.epoch };
     remote
@@ -421,12 +405,8 @@ async fn write_export(
         );
     }
     let json = json!({ "export": path, "lost_revisions": revisions, "changes": changes, "records": records, "is_complete": compacted_until.is_none() && gaps == 0 });
-    let save = HostCommand::SavePrivate {
-        path,
-        text: TokenText(lines),
-    };
-    context.host(save).await?;
-    Ok(CommandOutput { json, text })
+    context.save_private(path, lines).await?;
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn remove(remote: &Remote) -> Result<CommandOutput, Error> {
@@ -434,11 +414,11 @@ async fn remove(remote: &Remote) -> Result<CommandOutput, Error> {
     let (_, json) = remote.call(Call::<RemoveSite>::new()).await?;
     if site.is_follower {
         let text = follow::removed(&site);
-        return Ok(CommandOutput { json, text });
+        return Ok(CommandOutput::new(json, text));
     }
     let (name, role, peer) = (site.name, site.state.role, site.peer.name);
     let text = format!(
         "site {name} was {role}, and now accepts writes alone; do not fail over to {peer}\n"
     );
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

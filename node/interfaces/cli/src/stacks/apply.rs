@@ -3,16 +3,13 @@
 //! It is not a transaction. It first checks what it can, writes each service only if nobody has
 //! changed it meanwhile, and removes services last. Repeating it finishes an interrupted run.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::Context;
-use crate::exit::Exit;
 use crate::services::{
     POLL_INTERVAL, check, check_job, explain, failed_task, of, read_file, show,
     wait_until_converged, wait_until_removed,
 };
 use crate::stacks::args::ApplyStack;
 use crate::stacks::{remove_service, secrets as stack_secrets, services_with_prefix, unchanged};
+use crate::{Context, Error, Exit, Output};
 use api_types::Call;
 use api_types::operations::{
     CreateSecret, CreateService, PlanService, PutService, RestartService, ShowSecret, ShowVolume,
@@ -106,13 +103,10 @@ fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), E
         }
     }
     let (stack, mut specs) = (file.stack.unwrap_or_default(), file.specs);
-    for spec in &mut specs {
-        spec.labels.extend(
-            stack
-                .origin
-                .clone()
-                .map(|path| (ORIGIN_LABEL.to_owned(), path)),
-        );
+    if let Some(path) = &stack.origin {
+        for spec in &mut specs {
+            spec.labels.insert(ORIGIN_LABEL.to_owned(), path.clone());
+        }
     }
     Ok((stack, specs))
 }
@@ -222,11 +216,8 @@ impl Run<'_> {
                 && !own.any(|old| old.spec.uses_volume(name, u32::MAX))
         });
         for name in names {
-            let users = match self
-                .remote
-                .call(Call::<ShowVolume>::new().with(&VOLUME, name.clone()))
-                .await
-            {
+            let call = Call::<ShowVolume>::new().with(&VOLUME, name.clone());
+            let users = match self.remote.call(call).await {
                 Err(error) if Exit::of(&error) == Exit::NotFound => continue,
                 answer => answer?.0.volume.services.join(", "),
             };
@@ -251,11 +242,8 @@ impl Run<'_> {
         let mut secrets: BTreeSet<&String> = specs.iter().flat_map(Spec::secret_names).collect();
         secrets.retain(|name| !self.stack.uploads.contains_key(*name));
         for name in secrets {
-            match self
-                .remote
-                .send(Call::<ShowSecret>::new().with(&SECRET, name.clone()))
-                .await
-            {
+            let call = Call::<ShowSecret>::new().with(&SECRET, name.clone());
+            match self.remote.send(call).await {
                 // Using a secret needs no right to list it.
                 Err(error) if error.code != Code::Forbidden => return Err(error.into()),
                 _ => {}
@@ -280,40 +268,32 @@ impl Run<'_> {
     async fn put(&mut self, spec: &Spec) -> Result<(), Error> {
         let name = &spec.name;
         let old = self.existing.iter().find(|old| old.name == *name);
-        let (action, version, diff) = match old {
-            Some(old) if old.spec == *spec && self.is_failed_dependency(old).await? => {
-                let mut version = old.version;
-                if !self.options.dry_run {
-                    self.wait_for_dependencies(name).await?;
-                    version = self
-                        .remote
-                        .call(of::<RestartService>(name))
-                        .await?
-                        .0
-                        .version;
-                }
-                ("restarted", version, String::new())
+        let mut diff = String::new();
+        let (action, version) = match old {
+            Some(old) if old.spec == *spec && !self.is_failed_dependency(old).await? => {
+                ("unchanged", old.version)
             }
-            Some(old) if old.spec == *spec => ("unchanged", old.version, String::new()),
-            Some(old) if self.options.dry_run => ("updated", 0, explain::diff(&old.spec, spec)),
-            None if self.options.dry_run => ("created", 0, String::new()),
+            Some(old) if old.spec == *spec && self.options.dry_run => ("restarted", old.version),
+            Some(old) if old.spec == *spec => {
+                self.wait_for_dependencies(name).await?;
+                let call = of::<RestartService>(name);
+                ("restarted", self.remote.call(call).await?.0.version)
+            }
+            Some(old) if self.options.dry_run => {
+                diff = explain::diff(&old.spec, spec);
+                ("updated", 0)
+            }
+            None if self.options.dry_run => ("created", 0),
             Some(old) => {
                 self.wait_for_dependencies(name).await?;
                 let call = of::<PutService>(name).with(&IF_MATCH, unchanged(old));
-                (
-                    "updated",
-                    self.remote.call(call.body(spec)).await?.0.version,
-                    String::new(),
-                )
+                let (written, _) = self.remote.call(call.body(spec)).await?;
+                ("updated", written.version)
             }
             None => {
                 self.wait_for_dependencies(name).await?;
-                let call = Call::<CreateService>::new();
-                (
-                    "created",
-                    self.remote.call(call.body(spec)).await?.0.version,
-                    String::new(),
-                )
+                let call = Call::<CreateService>::new().body(spec);
+                ("created", self.remote.call(call).await?.0.version)
             }
         };
         self.versions.insert(name.clone(), version);

@@ -4,14 +4,10 @@ pub(crate) mod apply;
 pub mod args;
 mod secrets;
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::{of, task_table, visible_tasks, wait_until_removed};
 use crate::stacks::args::Stack;
 use crate::stacks::secrets as stack_secrets;
-use crate::table;
+use crate::{CommandOutput, Context, Error, Exit, table};
 use api_types::Call;
 use api_types::etag::{ETag, IfMatch};
 use api_types::operations::{ListServiceTasks, ListServices, RemoveService};
@@ -37,16 +33,13 @@ struct Summary {
 pub(crate) async fn run(
     verb: Stack,
     remote: &Remote,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
-    let answer = match verb {
-        Stack::Ls => list(remote).await?,
-        Stack::Ps { name, all } => tasks(&name, all, remote, context).await?,
-        Stack::Rm { name, wait_timeout } => remove(&name, wait_timeout, remote).await?,
-    };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+) -> Result<CommandOutput, Error> {
+    match verb {
+        Stack::Ls => list(remote).await,
+        Stack::Ps { name, all } => tasks(&name, all, remote, context).await,
+        Stack::Rm { name, wait_timeout } => remove(&name, wait_timeout, remote).await,
+    }
 }
 
 pub(crate) async fn services_with_prefix(
@@ -113,7 +106,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     });
     let text = table::table(&["name", "services", "converged", "running"], rows);
     let json = json!({ "stacks": Vec::from_iter(stacks.values()) });
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn tasks(
@@ -133,10 +126,10 @@ async fn tasks(
             answer => tasks.extend(visible_tasks(answer?.0.tasks, all)),
         }
     }
-    Ok(CommandOutput {
-        text: task_table(&tasks, context),
-        json: json!({ "tasks": tasks }),
-    })
+    Ok(CommandOutput::new(
+        json!({ "tasks": tasks }),
+        task_table(&tasks, context),
+    ))
 }
 
 async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<CommandOutput, Error> {
@@ -164,5 +157,5 @@ async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<Comma
     text.extend(volumes.iter().map(|name| format!("volume {name} kept\n")));
     let names = Vec::from_iter(services.iter().map(|service| &service.name));
     let json = json!({ "services": names, "secrets": secrets, "kept_volumes": volumes });
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

@@ -54,12 +54,8 @@ pub(crate) async fn resolve(
                 && secret.bytes == upload.value.len() as u64
             {
                 let call = Call::<CompareSecret>::new().with(&SECRET, secret.name.clone());
-                same = remote
-                    .call(call.body(&value))
-                    .await?
-                    .0
-                    .equal
-                    .then(|| secret.name.clone());
+                let (compared, _) = remote.call(call.body(&value)).await?;
+                same = compared.equal.then(|| secret.name.clone());
             }
         }
         let name = same.unwrap_or_else(|| {

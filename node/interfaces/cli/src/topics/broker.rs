@@ -1,12 +1,8 @@
 //! `broker`: lists and drains brokers, and rebalances their partitions.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::args::Wait;
-use crate::table;
 use crate::topics::args::{Broker, Rebalance};
+use crate::{CommandOutput, Context, Error, table};
 use api_types::Call;
 use api_types::brokers::{BrokerState, BrokersAnswer, RebalanceAnswer, RebalanceRequest};
 use api_types::operations::{
@@ -22,9 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn run(
     verb: Broker,
     remote: &Remote,
-    output: Output,
     context: &Context,
-) -> Result<Exit, Error> {
+) -> Result<CommandOutput, Error> {
     let answer = match verb {
         Broker::Ls => list(remote).await?,
         Broker::Drain { name, wait } => drain(&name, wait, remote, context).await?,
@@ -35,17 +30,16 @@ pub(crate) async fn run(
             let text = format!(
                 "broker {name} is active; to give it its share of the replicas, run: seaworthy broker rebalance\n"
             );
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Broker::Rebalance(options) if options.cancel => {
             let json = remote.send(Call::<CancelRebalance>::new()).await?;
             let text = "no rebalance is in progress any more\n".to_owned();
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Broker::Rebalance(options) => rebalance(options, remote, context).await?,
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    Ok(answer)
 }
 
 /// The balance of the brokers in a few words.
@@ -69,7 +63,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         vec![
             broker.id.to_string(),
             broker.name.clone(),
-            broker.zone.clone().unwrap_or_else(|| "-".to_owned()),
+            table::or_dash(broker.zone.as_ref()),
             state.to_owned(),
             broker.replicas.to_string(),
             broker.leaders.to_string(),
@@ -84,7 +78,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     } else {
         format!("{}\n{}\n", table::table(&heads, rows), balance(&answer))
     };
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn drain(
@@ -98,7 +92,7 @@ async fn drain(
     let json = remote.send(call).await?;
     if !wait.wait {
         let text = format!("broker {name} is draining; to follow it, run: seaworthy broker ls\n");
-        return Ok(CommandOutput { json, text });
+        return Ok(CommandOutput::new(json, text));
     }
     let mut progress = Progress::new(wait, "seaworthy broker ls", remote, context);
     loop {
@@ -114,7 +108,7 @@ async fn drain(
         }
     }
     let text = format!("broker {name} is drained: it has no replicas\n");
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn rebalance(
@@ -145,7 +139,7 @@ async fn rebalance(
             text = format!("the rebalance has ended: {}\n", balance(&brokers));
         }
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 fn describe(answer: &RebalanceAnswer, is_status: bool) -> String {

@@ -1,12 +1,8 @@
 //! `topic consume`: prints records of a topic, in the order of their times, and then follows it.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::args::to_millis;
 use crate::topics::args::Consume;
+use crate::{Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::operations::{ReadRecords, ShowTopic};
 use api_types::params::{AT_TIME, PARTITION, RECORD_OFFSET, RECORDS_WAIT_MS, RecordOffset, TOPIC};
@@ -34,7 +30,7 @@ pub(crate) async fn run(
     let format = match (&options.format, options.long) {
         (Some(format), _) => Format::parse(format)?,
         (None, true) => Format::Long,
-        (None, false) => Format::Parts(vec![Part::Value, Part::Text("\n".to_owned())]),
+        (None, false) => Format::Parts(vec![Part::Value, Part::Letter('\n')]),
     };
     let first = first(options, context)?;
     let call = Call::<ShowTopic>::new().with(&TOPIC, options.topic.clone());
@@ -279,7 +275,7 @@ enum Format {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
-    Text(String),
+    Letter(char),
     Value,
     Key,
     Headers,
@@ -293,7 +289,6 @@ impl Format {
     /// Parses a format with the letters of `kcat -f`.
     fn parse(text: &str) -> Result<Format, Error> {
         let mut parts = Vec::new();
-        let mut plain = String::new();
         let mut letters = text.chars();
         while let Some(letter) = letters.next() {
             let part = match (letter, letters.clone().next()) {
@@ -304,10 +299,10 @@ impl Format {
                 ('%', Some('t')) => Part::Topic,
                 ('%', Some('p')) => Part::Partition,
                 ('%', Some('o')) => Part::Offset,
-                ('%', Some('%')) => Part::Text("%".to_owned()),
-                ('\\', Some('n')) => Part::Text("\n".to_owned()),
-                ('\\', Some('t')) => Part::Text("\t".to_owned()),
-                ('\\', Some('\\')) => Part::Text("\\".to_owned()),
+                ('%', Some('%')) => Part::Letter('%'),
+                ('\\', Some('n')) => Part::Letter('\n'),
+                ('\\', Some('t')) => Part::Letter('\t'),
+                ('\\', Some('\\')) => Part::Letter('\\'),
                 ('%' | '\\', other) => {
                     let other = other.map(String::from).unwrap_or_default();
                     let message = format!("unknown \"{letter}{other}\" in the format");
@@ -315,18 +310,12 @@ impl Format {
                     return Err(Error::usage(message, hint));
                 }
                 _ => {
-                    plain.push(letter);
+                    parts.push(Part::Letter(letter));
                     continue;
                 }
             };
             letters.next();
-            if !plain.is_empty() {
-                parts.push(Part::Text(std::mem::take(&mut plain)));
-            }
             parts.push(part);
-        }
-        if !plain.is_empty() {
-            parts.push(Part::Text(plain));
         }
         Ok(Format::Parts(parts))
     }
@@ -350,7 +339,7 @@ impl Format {
         let mut line = Vec::new();
         for part in parts {
             match part {
-                Part::Text(text) => line.extend(text.as_bytes()),
+                Part::Letter(letter) => line.extend(letter.encode_utf8(&mut [0; 4]).as_bytes()),
                 Part::Value => line.extend(value.as_deref().unwrap_or_default()),
                 Part::Key => line.extend(key.as_deref().unwrap_or_default()),
                 Part::Headers => line.extend(headers(record)?.as_bytes()),

@@ -1,13 +1,9 @@
 //! `group`: shows consumer groups, sets their offsets and deletes them.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
-use crate::services::spec_flags::to_millis;
-use crate::table;
+use crate::args::to_millis;
+use crate::table::or_dash;
 use crate::topics::args::{Group, ResetOffsets};
-use crate::topics::or_dash;
+use crate::{CommandOutput, Context, Error, table};
 use api_types::Call;
 use api_types::operations::{DeleteGroup, ListGroups, ResetGroup, ShowGroup};
 use api_types::params::GROUP;
@@ -15,23 +11,18 @@ use api_types::streams::{GroupAnswer, GroupInfo, ResetRequest, ResetTo};
 use client::remote::Remote;
 use serde_json::Value;
 
-pub async fn run(
-    verb: Group,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub async fn run(verb: Group, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let answer = match verb {
         Group::Ls => {
             let (answer, json) = remote.list(Call::<ListGroups>::new()).await?;
             let text = listing(&answer.groups);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Group::Inspect { name } => {
             let call = Call::<ShowGroup>::new().with(&GROUP, name);
             let (answer, json) = remote.call(call).await?;
             let text = details(&answer);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Group::ResetOffsets(options) => reset(&options, remote, context).await?,
         Group::Rm { names } => {
@@ -42,21 +33,15 @@ pub async fn run(
                 text += &format!("group {name} deleted\n");
             }
             let json = Value::Array(json);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    Ok(answer)
 }
 
 fn listing(groups: &[GroupInfo]) -> String {
     let rows = groups.iter().map(|group| {
-        let topics = if group.topics.is_empty() {
-            "-".to_owned()
-        } else {
-            group.topics.join(", ")
-        };
-        let members = group.members.to_string();
+        let (members, topics) = (group.members.to_string(), table::list(&group.topics));
         vec![group.name.clone(), group.state.clone(), members, topics]
     });
     table::table(&["name", "state", "members", "topics"], rows)
@@ -123,7 +108,7 @@ async fn reset(
     if answer.dry_run {
         text += "dry run: nothing was changed\n";
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 fn target(options: &ResetOffsets, context: &Context) -> Result<ResetTo, Error> {

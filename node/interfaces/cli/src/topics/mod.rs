@@ -10,12 +10,9 @@ pub(crate) mod quota;
 #[cfg(test)]
 mod tests;
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
-use crate::table;
+use crate::table::or_dash;
 use crate::topics::args::Topic;
+use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::operations::{
     AddPartitions, CreateTopic, DeleteTopic, ListTopics, SetTopic, ShowTopic,
@@ -52,13 +49,13 @@ pub async fn run(
         Topic::Ls => {
             let (answer, json) = remote.list(Call::<ListTopics>::new()).await?;
             let text = listing(&answer.topics);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Topic::Inspect { name } => {
             let call = Call::<ShowTopic>::new().with(&TOPIC, name);
             let (answer, json) = remote.call(call).await?;
             let text = details(&answer);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Topic::Set {
             name,
@@ -73,13 +70,12 @@ pub async fn run(
                 text += &format!("topic {name} deleted\n");
             }
             let json = Value::Array(json);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Topic::Produce(options) => return produce::run(&options, remote, output, context).await,
         Topic::Consume(options) => return consume::run(&options, remote, output, context).await,
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    context.print(output, &answer)
 }
 
 async fn create(request: &TopicRequest, remote: &Remote) -> Result<CommandOutput, Error> {
@@ -92,7 +88,7 @@ async fn create(request: &TopicRequest, remote: &Remote) -> Result<CommandOutput
         count(made.partitions, "partition"),
         count(made.replicas, "replica")
     );
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// `1 replica`, `3 replicas`.
@@ -147,7 +143,7 @@ async fn set(
             .await?;
         text += &format!("topic {name} has {} now\n", count(partitions, "partition"));
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 fn listing(topics: &[TopicInfo]) -> String {
@@ -199,7 +195,7 @@ fn details(topic: &TopicAnswer) -> String {
         ("partitions", partitions.len().to_string()),
         ("replicas", topic.replicas.to_string()),
         ("records", or_dash(records)),
-        ("size", bytes.map_or_else(|| "-".to_owned(), table::size)),
+        ("size", or_dash(bytes.map(table::size))),
         ("health", health(partitions.len() as u32, behind, lost)),
     ];
     pairs.extend(remote_storage(partitions).map(|text| ("remote storage", text)));
@@ -225,7 +221,7 @@ fn details(topic: &TopicAnswer) -> String {
             partition.in_sync.join(", "),
             or_dash(partition.start_offset),
             or_dash(partition.end_offset),
-            partition.bytes.map_or_else(|| "-".to_owned(), table::size),
+            or_dash(partition.bytes.map(table::size)),
         ]
     });
     let heading = [
@@ -263,9 +259,4 @@ fn remote_storage(partitions: &[PartitionInfo]) -> Option<String> {
         (Some(first), 0) => format!("{size}; {first}"),
         (Some(first), more) => format!("{size}; {first}; and {more} more"),
     })
-}
-
-/// A value; `-` if it is unknown.
-pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

@@ -1,11 +1,8 @@
 //! `topic produce`: writes a value, or the lines of standard input as they arrive.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::topics::args::Produce;
 use crate::topics::count;
+use crate::{CommandOutput, Context, Error, Exit, Output};
 use api_types::Call;
 use api_types::operations::{ProduceRecords, ShowTopic};
 use api_types::params::TOPIC;
@@ -49,16 +46,14 @@ pub(crate) async fn run(
             "written to partition {} at offset {}\n",
             answer.partition, answer.offset
         );
-        context.print(output, &CommandOutput { json, text })?;
-        return Ok(Exit::Ok);
+        return context.print(output, &CommandOutput::new(json, text));
     }
     let written = producer.send_lines(context).await;
     let text = format!("{} written\n", count(producer.written, "record"));
     match written {
         Ok(()) => {
             let json = serde_json::json!({ "topic": options.topic, "count": producer.written });
-            context.print(output, &CommandOutput { json, text })?;
-            Ok(Exit::Ok)
+            context.print(output, &CommandOutput::new(json, text))
         }
         Err(error) => {
             context.err(&text);

@@ -1,30 +1,21 @@
 //! `quota`: shows and sets the quotas of Kafka clients.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
-use crate::table;
+use crate::table::or_dash;
 use crate::topics::args::{Quota, QuotaSubject};
-use crate::topics::or_dash;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
 use api_types::operations::{SetQuota, ShowQuotas};
 use api_types::quotas::{self, QuotaRequest};
 use client::remote::Remote;
 
-pub(crate) async fn run(
-    verb: Quota,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub(crate) async fn run(verb: Quota, remote: &Remote) -> Result<CommandOutput, Error> {
     let without_rates = |QuotaSubject { user, client }| QuotaRequest {
         user,
         client,
         ..QuotaRequest::default()
     };
-    let answer = match verb {
-        Quota::Ls => list(remote).await?,
+    match verb {
+        Quota::Ls => list(remote).await,
         Quota::Set {
             subject,
             produce,
@@ -37,19 +28,17 @@ pub(crate) async fn run(
                 requests_per_s: requests,
                 ..without_rates(subject)
             };
-            set(remote, request, "set").await?
+            set(remote, request, "set").await
         }
-        Quota::Rm(subject) => set(remote, without_rates(subject), "removed").await?,
-    };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+        Quota::Rm(subject) => set(remote, without_rates(subject), "removed").await,
+    }
 }
 
 async fn set(remote: &Remote, request: QuotaRequest, done: &str) -> Result<CommandOutput, Error> {
     let json = remote.send(Call::<SetQuota>::new().body(&request)).await?;
     let subject = quotas::Quota::from(request).subject();
     let text = format!("quota of {subject} {done}\n");
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
@@ -71,5 +60,5 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         "requests/s",
     ];
     let text = table::table(&heads, rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

@@ -1,8 +1,8 @@
 //! The flags that limit the connections to published ports.
 
-use crate::args::duration;
+use crate::args::{duration, on_off};
 use clap::Args;
-use service::spec::{Breaker, Outliers, Retry, Shed, Traffic};
+use service::spec::{Retry, Shed, Traffic};
 
 const HEADING: &str = "Connections to published ports, for each worker";
 
@@ -24,13 +24,13 @@ pub struct TrafficFlags {
     #[arg(long, value_name = "N", help_heading = HEADING)]
     pub connection_burst: Option<u32>,
     /// Circuit breaker: reject connections while all tasks fail; on or off (default)
-    #[arg(long, value_name = "on|off", value_parser = ["on", "off"], help_heading = HEADING)]
+    #[arg(long, value_name = "on|off", value_parser = on_off(), help_heading = HEADING)]
     #[arg(hide_possible_values = true)]
-    pub breaker: Option<String>,
+    pub breaker: Option<bool>,
     /// Eject tasks that fail or are slower than the others; on or off (default)
-    #[arg(long, value_name = "on|off", value_parser = ["on", "off"], help_heading = HEADING)]
+    #[arg(long, value_name = "on|off", value_parser = on_off(), help_heading = HEADING)]
     #[arg(hide_possible_values = true)]
-    pub outliers: Option<String>,
+    pub outliers: Option<bool>,
     /// Refuse calls of the class low from this percentage of the limits; 0 for no shedding
     #[arg(long, value_name = "PERCENT", help_heading = HEADING)]
     pub shed_threshold: Option<u32>,
@@ -64,18 +64,11 @@ impl TrafficFlags {
         set(&mut traffic.rate_max, self.connection_rate);
         set(&mut traffic.burst_max, self.connection_burst);
         traffic.current_percent = self.current_share.or(traffic.current_percent);
-        match self.breaker.as_deref() {
-            Some("on") => drop(traffic.breaker.get_or_insert_with(Breaker::default)),
-            Some(_) => traffic.breaker = None,
-            None => {}
+        if let Some(is_on) = self.breaker {
+            traffic.breaker = is_on.then(|| traffic.breaker.take().unwrap_or_default());
         }
-        self.apply_tables(traffic);
-    }
-
-    fn apply_tables(&self, traffic: &mut Traffic) {
-        if let Some(word) = &self.outliers {
-            let outliers: Outliers = traffic.outliers.unwrap_or_default();
-            traffic.outliers = (word == "on").then_some(outliers);
+        if let Some(is_on) = self.outliers {
+            traffic.outliers = is_on.then(|| traffic.outliers.unwrap_or_default());
         }
         if let Some(threshold_percent) = self.shed_threshold {
             traffic.shed = (threshold_percent > 0).then_some(Shed { threshold_percent });
@@ -106,6 +99,7 @@ fn timeout_ms(text: &str) -> Result<u64, String> {
 mod tests {
     use super::*;
     use clap::{Command, FromArgMatches};
+    use service::spec::Outliers;
 
     fn apply(line: &str, traffic: &mut Traffic) {
         let command = TrafficFlags::augment_args(Command::new("test").no_binary_name(true));

@@ -6,9 +6,7 @@ mod reset;
 mod slo_output;
 pub(crate) mod switches;
 
-use crate::Error;
-use crate::context::CommandOutput;
-use crate::table;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
 use api_types::operations::{ListServiceTasks, ShowServiceTraffic, ShowTraffic};
 use api_types::params::SERVICE;
@@ -63,7 +61,7 @@ pub(crate) async fn traffic(name: &str, remote: &Remote) -> Result<CommandOutput
         (task.id, (format!("{}.{}", task.service, task.slot), node))
     });
     let text = text(&answer, &places.collect());
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// The calls between all services.
@@ -84,7 +82,7 @@ pub(crate) async fn calls(remote: &Remote) -> Result<CommandOutput, Error> {
     for problem in &answer.problems {
         text += &format!("{problem}\n");
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 fn calls_table(calls: &[ServiceCalls]) -> String {

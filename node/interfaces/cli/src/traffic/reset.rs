@@ -1,7 +1,6 @@
 //! `service traffic reset`.
 
-use crate::Error;
-use crate::context::CommandOutput;
+use crate::{CommandOutput, Error};
 use api_types::Call;
 use api_types::operations::{ResetBreakers, ResetServiceBreakers};
 use api_types::params::SERVICE;
@@ -30,5 +29,5 @@ pub(crate) async fn run(options: Reset, remote: &Remote) -> Result<CommandOutput
     let text = format!(
         "breakers of {whose} reset: open ones let a few calls through, and close if these succeed\n"
     );
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }

@@ -1,11 +1,8 @@
 //! `service traffic` with its verbs, `cluster degradation` and `feature`.
 
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::of;
 use crate::traffic::args::{Degradation, DegradationVerb, Feature, Switch, Traffic, TrafficVerb};
-use crate::{Error, table, traffic};
+use crate::{CommandOutput, Error, table, traffic};
 use api_types::Call;
 use api_types::operations::{AdmitCalls, ResumeCalls, SetDegradation, SetFeature, ShowSwitches};
 use api_types::switches::{
@@ -31,7 +28,7 @@ pub(crate) async fn traffic(options: Traffic, remote: &Remote) -> Result<Command
             let text = format!(
                 "{name} resumes gradually; to see its steps: seaworthy events --service {name} --follow\n"
             );
-            return Ok(CommandOutput { json, text });
+            return Ok(CommandOutput::new(json, text));
         }
         (None, Some(TrafficVerb::Resume { name, .. })) => (name, 100),
     };
@@ -43,7 +40,7 @@ pub(crate) async fn traffic(options: Traffic, remote: &Remote) -> Result<Command
             "{name} gets {percent} % of its calls; to end that: seaworthy service traffic resume {name} --gradual\n"
         ),
     };
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 pub(crate) async fn degradation(
@@ -67,15 +64,10 @@ pub(crate) async fn degradation(
         text += "warning: calls from critical services to these are refused too; to keep one that \
             they need: seaworthy service update NAME --class critical\n";
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
-pub(crate) async fn feature(
-    verb: Feature,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub(crate) async fn feature(verb: Feature, remote: &Remote) -> Result<CommandOutput, Error> {
     let request = |switch: Switch, enabled| FeatureRequest {
         is_category: switch.category.is_some(),
         name: switch
@@ -94,8 +86,7 @@ pub(crate) async fn feature(
     }
     let (answer, json) = remote.call(Call::<ShowSwitches>::new()).await?;
     let text = features_text(&answer.switches, request.as_ref());
-    context.print(output, &CommandOutput { json, text })?;
-    Ok(Exit::Ok)
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Accepts `CATEGORY/NAME`, as `--feature` does. A switch is known by the name alone.

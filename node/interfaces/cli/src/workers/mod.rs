@@ -4,13 +4,11 @@ pub mod args;
 
 pub mod volume;
 
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
 use crate::services::args::Wait;
 use crate::services::task_table;
+use crate::table::or_dash;
 use crate::workers::args::Node;
-use crate::{Error, table};
+use crate::{CommandOutput, Context, Error, table};
 use api_types::Call;
 use api_types::nodes::{LabelsRequest, NodeInfo, WorkerInfo};
 use api_types::operations::{
@@ -24,12 +22,7 @@ use service::spec::Amounts;
 use service::status::Availability;
 use std::collections::BTreeMap;
 
-pub async fn run(
-    verb: Node,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let answer = match verb {
         Node::Ls => list(remote).await?,
         Node::Inspect { name } => inspect(&name, remote, context).await?,
@@ -48,35 +41,33 @@ pub async fn run(
             if force {
                 text += "warning: its tasks may still run until it reaches a manager\n";
             }
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Node::Label { name, labels } => {
             let labels = label_changes(&labels)?;
             let call = Call::<LabelNode>::new().with(&NODE, name.clone());
             let json = remote.send(call.body(&LabelsRequest { labels })).await?;
             let text = format!("labels of node {name} updated\n");
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    Ok(answer)
 }
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.list(Call::<ListNodes>::new()).await?;
     let rows = answer.nodes.iter().map(|node| {
         let worker = node.worker.as_ref();
-        let of = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         vec![
             node.name.clone(),
             role(node).to_owned(),
             node.status.clone(),
-            of(worker.and_then(last_seen)),
-            of(worker.map(|worker| availability(worker.availability).to_owned())),
-            of(worker.map(|worker| worker.tasks.to_string())),
-            of(worker.map(|worker| cpus(worker.reserved, worker.capacity))),
-            of(worker.map(|worker| memory(worker.reserved, worker.capacity))),
-            version(node),
+            or_dash(worker.and_then(last_seen)),
+            or_dash(worker.map(|worker| availability(worker.availability))),
+            or_dash(worker.map(|worker| worker.tasks)),
+            or_dash(worker.map(|worker| cpus(worker.reserved, worker.capacity))),
+            or_dash(worker.map(|worker| memory(worker.reserved, worker.capacity))),
+            table::release(node.release.as_ref()),
             node.address.clone(),
         ]
     });
@@ -93,7 +84,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         "address",
     ];
     let text = table::table(&heading, rows);
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Time since the leader's last contact with a worker, and whether the worker is suspect.
@@ -101,11 +92,6 @@ fn last_seen(worker: &WorkerInfo) -> Option<String> {
     let ms = worker.last_seen_ms_ago?;
     let mark = if worker.suspected { ", suspect" } else { "" };
     Some(format!("{}.{}s ago{mark}", ms / 1_000, ms % 1_000 / 100))
-}
-
-fn version(node: &NodeInfo) -> String {
-    let release = serde_json::to_value(&node.release).unwrap_or_default();
-    table::release(Some(&release))
 }
 
 fn role(node: &NodeInfo) -> &'static str {
@@ -146,7 +132,7 @@ async fn inspect(name: &str, remote: &Remote, context: &Context) -> Result<Comma
         ("role", role(node).to_owned()),
         ("id", node.id.to_string()),
         ("status", node.status.clone()),
-        ("version", version(node)),
+        ("version", table::release(node.release.as_ref())),
         ("address", node.address.clone()),
     ];
     if let Some(worker) = &node.worker {
@@ -164,10 +150,7 @@ async fn inspect(name: &str, remote: &Remote, context: &Context) -> Result<Comma
             ("cpu reserved", cpus(worker.reserved, worker.capacity)),
             ("memory reserved", memory(worker.reserved, worker.capacity)),
             ("labels", labels.join(" ")),
-            (
-                "last seen",
-                last_seen(worker).unwrap_or_else(|| "-".to_owned()),
-            ),
+            ("last seen", or_dash(last_seen(worker))),
             ("epoch", worker.epoch.to_string()),
             ("joined", table::time(worker.joined_ms)),
             ("status since", table::time(worker.changed_ms)),
@@ -177,7 +160,7 @@ async fn inspect(name: &str, remote: &Remote, context: &Context) -> Result<Comma
     if node.worker.is_some() {
         text += &format!("\n{}", task_table(&answer.tasks, context));
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn drain(
@@ -205,7 +188,7 @@ async fn drain(
     if wait.wait {
         wait_until_empty(name, wait.wait_timeout, remote, &|line| context.note(line)).await?;
     }
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 async fn activate(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
@@ -213,7 +196,7 @@ async fn activate(name: &str, remote: &Remote) -> Result<CommandOutput, Error> {
         .send(Call::<ActivateNode>::new().with(&NODE, name))
         .await?;
     let text = format!("node {name} set to active: it accepts new tasks\n");
-    Ok(CommandOutput { json, text })
+    Ok(CommandOutput::new(json, text))
 }
 
 /// Parses labels: a value to set a label, none to remove it.

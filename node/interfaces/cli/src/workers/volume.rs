@@ -1,40 +1,31 @@
 //! `volume`: creates, lists and removes volumes.
 
-use crate::Error;
-use crate::args::Output;
-use crate::context::{CommandOutput, Context};
-use crate::exit::Exit;
-use crate::table;
 use crate::workers::args::Volume;
+use crate::{CommandOutput, Error, table};
 use api_types::Call;
 use api_types::operations::{CreateVolume, ListVolumes, RemoveVolume, ShowVolume};
 use api_types::params::VOLUME;
 use api_types::volumes::{VolumeInfo, VolumeRequest};
 use client::remote::Remote;
 
-pub async fn run(
-    verb: Volume,
-    remote: &Remote,
-    output: Output,
-    context: &Context,
-) -> Result<Exit, Error> {
+pub async fn run(verb: Volume, remote: &Remote) -> Result<CommandOutput, Error> {
     let answer = match verb {
         Volume::Ls => {
             let (answer, json) = remote.list(Call::<ListVolumes>::new()).await?;
             let text = listing(&answer.volumes);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Volume::Inspect { name } => {
             let call = Call::<ShowVolume>::new().with(&VOLUME, name);
             let (answer, json) = remote.call(call).await?;
             let text = listing(&[answer.volume]);
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Volume::Create { name, node } => {
             let text = format!("volume {name} created\n");
             let call = Call::<CreateVolume>::new().body(&VolumeRequest { name, node });
             let json = remote.send(call).await?;
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
         Volume::Rm { name } => {
             let text = format!(
@@ -43,32 +34,23 @@ pub async fn run(
             );
             let call = Call::<RemoveVolume>::new().with(&VOLUME, name);
             let json = remote.send(call).await?;
-            CommandOutput { json, text }
+            CommandOutput::new(json, text)
         }
     };
-    context.print(output, &answer)?;
-    Ok(Exit::Ok)
+    Ok(answer)
 }
 
 fn listing(volumes: &[VolumeInfo]) -> String {
     let rows = volumes.iter().map(|volume| {
-        let tasks: Vec<String> = volume.tasks.iter().map(ToString::to_string).collect();
-        let or_dash = |text: String| {
-            if text.is_empty() {
-                "-".to_owned()
-            } else {
-                text
-            }
-        };
-        let mut node = volume.node.clone().unwrap_or_default();
+        let mut node = volume.node.clone();
         if volume.node_removed {
-            node += " (removed)";
+            *node.get_or_insert_default() += " (removed)";
         }
         vec![
             volume.name.clone(),
-            or_dash(node),
-            or_dash(volume.services.join(", ")),
-            or_dash(tasks.join(", ")),
+            table::or_dash(node),
+            table::list(&volume.services),
+            table::list(&volume.tasks),
         ]
     });
     table::table(&["name", "node", "services", "tasks"], rows)
