@@ -20,7 +20,7 @@ use host::{BOOTSTRAP_POSITION, Groups};
 use madsim::time;
 use raft::eraftpb::ConfState;
 use rand::Rng;
-use replica::text_map::TextMap;
+use replica::testing::TextMap;
 use scenarios::{Crash, Failure, failure};
 use simdisk::CrashMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,7 +159,11 @@ impl GroupOwner {
         let Some(groups) = self.lock().nodes.get(name).cloned() else {
             return false;
         };
-        let opened = groups.open(group, Arc::clone(&machine), founders.to_vec());
+        let membership = host::groups::Membership {
+            founders: founders.to_vec(),
+            ..Default::default()
+        };
+        let opened = groups.open(group, Arc::clone(&machine), membership);
         if opened.await.is_err() {
             return false;
         }

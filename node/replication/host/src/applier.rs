@@ -327,7 +327,7 @@ mod tests {
     use base::types::{ClusterId, Index, Term};
     use raft::eraftpb::{ConfState, Entry};
     use replica::state_machine::SnapshotTarget;
-    use replica::text_map::TextMap;
+    use replica::testing::TextMap;
     use rt::real;
 
     fn entry(index: u64) -> ApplyTask<TextMap> {

@@ -3,14 +3,15 @@
 //! [`Group::carry_out`] does what the replica wants, in the order of its effects.
 
 use crate::Host;
-use crate::applier::{Applier, ApplyTask, Batch};
+use crate::applier::{Applier, ApplyTask};
 use crate::limits::backlog::Backlog;
 use crate::snapshots::fetch::Offer;
 use crate::snapshots::files::{FetchResult, SnapshotFiles, TakenSnapshot};
 use base::types::{CONTROL_GROUP, GroupId, Index};
 use raft::eraftpb::Entry;
-use replica::state_machine::StateMachine;
+use replica::state_machine::{Applied, StateMachine};
 use replica::{Effect, Input, NotTaken, Notice, Replica};
+use std::time::Duration;
 use store::snapshot;
 
 /// Result of a task that a group has started.
@@ -39,6 +40,13 @@ pub struct Group<M: StateMachine> {
     /// Why this node's member of the group cannot go on, until the owner of the group handles it.
     /// Never set for the control group.
     pub failure: Option<String>,
+}
+
+/// The number of entries to apply among the effects of [`Input::Advance`]; none if Raft had no
+/// work.
+pub fn entries_to_apply<M: StateMachine>(effects: &[Effect<M>]) -> Option<usize> {
+    let applies = |effect: &&Effect<M>| matches!(effect, Effect::Apply(_));
+    (!effects.is_empty()).then(|| effects.iter().filter(applies).count())
 }
 
 impl<M: StateMachine> Group<M> {
@@ -82,7 +90,7 @@ impl<M: StateMachine> Group<M> {
                     log.write(self.id, write);
                 }
             }
-            Effect::ReadEntries { first, last } => host.read_entries(self.id, (first, last)),
+            Effect::ReadEntries { first, last } => host.read_entries(self.id, first, last),
             Effect::Apply(entry) => self.applier.push(ApplyTask::Entry(entry)),
             Effect::Install(index) => match self.files.start_install(index) {
                 Some(file) => self.applier.push(ApplyTask::Install(file)),
@@ -96,7 +104,7 @@ impl<M: StateMachine> Group<M> {
             Effect::WriteSnapshot { view, held } => {
                 self.files.write::<M>(host, self.id, view, held);
             }
-            Effect::VerifySnapshot(index, term) => self.files.verify(host, self.id, (index, term)),
+            Effect::VerifySnapshot(index, term) => self.files.verify(host, self.id, index, term),
             Effect::FetchSnapshot {
                 from,
                 file,
@@ -165,7 +173,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Handles a completed batch of the applier; returns the input that reports it.
-    pub fn on_applied(&mut self, (applied, took): Batch<M>, host: &Host) -> Input<M> {
+    pub fn on_applied(&mut self, applied: Applied<M>, took: Duration, host: &Host) -> Input<M> {
         if !applied.entries.is_empty() {
             host.shared.metrics.observe_storage("apply", "ok", took);
         }

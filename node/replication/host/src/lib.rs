@@ -31,9 +31,9 @@
 //!   those after the last flush, so the log on disk keeps their entries.
 //!
 //! Reading order: [`Host`], here; [`log_writer`], where entries and votes become durable;
-//! [`group`], a replica with its [`applier`] and [`snapshots`]; [`groups`], all groups besides the
-//! control group; [`limits`], what happens when memory or disk run short; [`datadir`], the data
-//! directory and its owner; [`recovered_log`], a log at the start.
+//! [`group`], a replica with its [`applier`], [`snapshots`] and [`Requesters`]; [`groups`], all
+//! groups besides the control group; [`limits`], what happens when memory or disk run short;
+//! [`datadir`], the data directory and its owner; [`recovered_log`], a log at the start.
 
 pub mod applier;
 pub mod datadir;
@@ -43,11 +43,13 @@ pub mod groups;
 pub mod limits;
 pub mod log_writer;
 pub mod recovered_log;
+mod requesters;
 mod shared;
 pub mod snapshots;
 
 pub use failure::failure_error;
 pub use groups::Groups;
+pub use requesters::Requesters;
 pub use shared::{Setup, Shared};
 
 use base::disk_error::is_shortage;
@@ -184,6 +186,18 @@ impl Host {
         self.shared.env.journal.record(event);
     }
 
+    /// Runs `work` in a task, and passes its result to the event loop. It has none if an I/O thread
+    /// is closed: then the node is stopping.
+    pub(crate) fn spawn(&self, work: impl Future<Output = Option<TaskResult>> + Send + 'static) {
+        let results = self.results.clone();
+        self.shared.tasks.spawn(async move {
+            if let Some(result) = work.await {
+                // The event loop may have ended.
+                drop(results.send(result).await);
+            }
+        });
+    }
+
     /// Ends the node after a failure.
     pub fn fail(&mut self, reason: &str) {
         if self.end.is_none() {
@@ -224,15 +238,7 @@ impl Host {
             return;
         };
         let trimmed = log.release(group, index, self.space_for_trim(group));
-        let results = self.results.clone();
-        self.shared.tasks.spawn(async move {
-            // The event loop may have ended.
-            drop(
-                results
-                    .send(TaskResult::LogTrimmed(group, trimmed.await))
-                    .await,
-            );
-        });
+        self.spawn(async move { Some(TaskResult::LogTrimmed(group, trimmed.await)) });
     }
 
     /// Refuses a command of `bytes` that no frame could take to a follower. Its entry would never
@@ -250,20 +256,18 @@ impl Host {
     }
 
     /// Reads entries of a group from the log on disk, for followers.
-    pub fn read_entries(&self, group: GroupId, range: (Index, Index)) {
+    pub fn read_entries(&self, group: GroupId, first: Index, last: Index) {
         let bytes_max = self.shared.knobs.append_bytes_max * READ_MESSAGES;
         let files_thread = self.files_thread_of(group).clone();
         let Some(log) = self.log_of(group) else {
             return;
         };
-        let read = log.read_entries(group, range, bytes_max, files_thread);
-        let results = self.results.clone();
-        self.shared.tasks.spawn(async move {
+        let read = log.read_entries(group, first, last, bytes_max, files_thread);
+        self.spawn(async move {
             let read = read.await.inspect_err(|reason| {
                 tracing::warn!(%group, %reason, "entries for a follower cannot be read");
             });
-            let result = read_result(range.0, read);
-            drop(results.send(TaskResult::Group(group, result)).await);
+            Some(TaskResult::Group(group, read_result(first, read)))
         });
     }
 

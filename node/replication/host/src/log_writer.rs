@@ -5,6 +5,7 @@
 //! as durable before its sync has ended. If the disk is full, or file descriptors or memory run
 //! out, the writer waits; any other error stops the node.
 
+use crate::BOOTSTRAP_POSITION;
 use base::sync::lock;
 use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use raft::eraftpb::{Entry, HardState};
@@ -157,49 +158,33 @@ impl LogWriter {
                 state: hard_state_to_wal(&state),
             });
         }
-        self.queue.push_back(PendingWrite {
-            group,
-            number: write.number,
-            records,
-        });
+        self.push(group, write.number, records);
     }
 
     /// Queues the mark of a snapshot file that covers the log of `group`.
     pub(crate) fn mark_snapshot(&mut self, group: GroupId, index: Index, term: Term) {
         let mark = SnapshotMark { index, term };
-        self.queue.push_back(PendingWrite {
-            group,
-            number: 0,
-            records: vec![Record::SnapshotMark { group, mark }],
-        });
+        self.push(group, 0, vec![Record::SnapshotMark { group, mark }]);
     }
 
-    /// Queues the beginning of a new group's log: the entry at `position`, which all founding
-    /// members have. Durable before anything that the group writes later.
-    pub(crate) fn found_group(&mut self, group: GroupId, (index, term): (Index, Term)) {
-        let mark = SnapshotMark { index, term };
-        let state = wal::HardState {
-            term,
-            vote: NodeId(0),
-            commit: index,
-        };
-        self.queue.push_back(PendingWrite {
-            group,
-            number: 0,
-            records: vec![
-                Record::SnapshotMark { group, mark },
-                Record::HardState { group, state },
-            ],
-        });
+    /// Queues the beginning of a new group's log. Durable before anything that the group writes
+    /// later.
+    pub(crate) fn found_group(&mut self, group: GroupId) {
+        let (index, term) = BOOTSTRAP_POSITION;
+        self.push(group, 0, founding_records(group, index, term).into());
     }
 
     /// Queues the end of `group`. Its replica must write nothing afterwards. When the removal is
     /// durable, [`REMOVAL`] is reported as the number of its last write.
     pub(crate) fn remove_group(&mut self, group: GroupId) {
+        self.push(group, REMOVAL, vec![Record::Removal { group }]);
+    }
+
+    fn push(&mut self, group: GroupId, number: u64, records: Vec<Record>) {
         self.queue.push_back(PendingWrite {
             group,
-            number: REMOVAL,
-            records: vec![Record::Removal { group }],
+            number,
+            records,
         });
     }
 
@@ -264,12 +249,12 @@ impl LogWriter {
         let job = self.io_thread.run(move || {
             let start = clock.now();
             let mut wal = lock(&wal);
-            let result = append_and_sync(&mut wal, &records);
+            let result = wal.append_and_sync(&records);
             // Everything in this batch is acknowledged next.
             assert!(result.is_err() || wal.stats().synced == wal.stats().batch);
             let needs_spare = wal.stats().prepared == 0;
             (
-                result.map(|()| Synced {
+                result.map(|_| Synced {
                     took: clock.now().since(start),
                     needs_spare,
                     after_mark: wal.bytes_after_mark(CONTROL_GROUP),
@@ -333,14 +318,15 @@ impl LogWriter {
     pub fn read_entries(
         &self,
         group: GroupId,
-        range: (Index, Index),
+        first: Index,
+        last: Index,
         bytes_max: u64,
         files_thread: IoThread,
     ) -> BoxFuture<'static, Result<Vec<Entry>, wal::Error>> {
         let wal = Arc::clone(&self.wal);
         let located = self
             .io_thread
-            .run(move || lock(&wal).read_job(group, range, bytes_max));
+            .run(move || lock(&wal).read_job(group, first, last, bytes_max));
         Box::pin(async move {
             let job = located.await;
             let Some(job) = job.map_err(|closed| wal::Error::poisoned(closed.to_string()))?? else {
@@ -463,9 +449,18 @@ async fn make_spare(wal: Arc<Mutex<Wal>>, io_thread: IoThread, spare_thread: IoT
     drop(io_thread.run(move || lock(&wal).adopt_spare(spare)).await);
 }
 
-fn append_and_sync(wal: &mut Wal, records: &[Record]) -> Result<(), wal::Error> {
-    wal.append(records)?;
-    wal.sync().map(|_| ())
+/// The beginning of a founding member's log: the entry `index` of `term`, which all of them have.
+pub fn founding_records(group: GroupId, index: Index, term: Term) -> [Record; 2] {
+    let mark = SnapshotMark { index, term };
+    let state = wal::HardState {
+        term,
+        vote: NodeId(0),
+        commit: index,
+    };
+    [
+        Record::SnapshotMark { group, mark },
+        Record::HardState { group, state },
+    ]
 }
 
 /// Panics if a member could not restart from a log that ends with `write`.
@@ -569,7 +564,7 @@ mod tests {
         let thread = env.io_threads.open("wal");
         let mut writer = LogWriter::new(open().0, thread.clone(), thread, env.clock);
         for group in [2, 3] {
-            writer.found_group(GroupId(group), (Index(1), Term(1)));
+            writer.found_group(GroupId(group));
         }
         assert_eq!(write_all(&mut writer).await, [].into());
         writer.remove_group(GroupId(2));

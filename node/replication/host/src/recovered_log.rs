@@ -1,5 +1,6 @@
 //! The log of a group as the WAL returns it at startup, and what Raft reads of it.
 
+use crate::BOOTSTRAP_POSITION;
 use crate::log_writer::{from_wal, hard_state_from_wal};
 use base::types::{CONTROL_GROUP, Index, Term};
 use raft::eraftpb::{ConfState, HardState};
@@ -22,12 +23,12 @@ impl ControlLog<'_> {
         if count == 0 {
             return Ok(());
         }
-        let range = (Index(end - count), Index(end - 1));
-        let job = self.wal.read_job(CONTROL_GROUP, range, u64::MAX);
+        let (first, last) = (Index(end - count), Index(end - 1));
+        let job = self.wal.read_job(CONTROL_GROUP, first, last, u64::MAX);
         let read = job.and_then(|job| job.map(wal::ReadJob::run).transpose());
         let mut entries = read.map_err(|error| error.to_string())?.unwrap_or_default();
         if entries.len() as u64 != count {
-            let missing = range.0.0 + entries.len() as u64;
+            let missing = first.0 + entries.len() as u64;
             return Err(format!("entry {missing} of the log cannot be read again"));
         }
         self.skipped.truncate(self.skipped.len() - entries.len());
@@ -66,6 +67,24 @@ pub fn term_at(group: &GroupLog, index: Index) -> Option<Term> {
 pub fn continues_snapshot(group: &GroupLog, index: Index, term: Term) -> bool {
     let first = group.entries.first();
     first.is_some_and(|first| first.index.0 == index.0 + 1 && first.term >= term)
+}
+
+/// Whether the log has all entries since its group was founded, so that it needs no snapshot.
+pub fn is_whole(group: &GroupLog) -> bool {
+    let mark = group.snapshot.unwrap_or_default();
+    let first = group.entries.first().map(|entry| entry.index);
+    (mark.index, mark.term) == BOOTSTRAP_POSITION
+        || first == Some(Index(BOOTSTRAP_POSITION.0.0 + 1))
+}
+
+/// Why there is no state for a log that is not whole.
+pub fn lacks_snapshot(group: &GroupLog) -> String {
+    let mark = group.snapshot.unwrap_or_default().index;
+    let first = group
+        .entries
+        .first()
+        .map_or(mark, |entry| entry.index.min(mark));
+    format!("no readable snapshot reaches entry {first}, where the log begins")
 }
 
 /// The log as Raft reads it. The state is at entry `applied`, with the configuration `conf`.

@@ -5,7 +5,7 @@
 //! is closed, so that strangers cannot keep members out.
 
 use super::dial::Connection;
-use super::security::Caller;
+use super::security::{Caller, is_refusal};
 use super::{Inbound, Shared, serve, snapshot};
 use crate::wire::frame::{Frame, Kind, Received};
 use crate::wire::{Hello, Probe, Purpose, Reason, Reject, Welcome, frame};
@@ -46,9 +46,7 @@ impl Error {
     /// True if an operator should know about it, unlike connections that simply fail.
     fn is_refusal(&self) -> bool {
         match self {
-            Error::Frame(error) => {
-                !matches!(error, frame::Error::Io(_) | frame::Error::Truncated { .. })
-            }
+            Error::Frame(error) => !error.is_connection_lost(),
             // Not worth reporting: the caller retries until this node is ready.
             Error::Rejected(reject) => reject.reason() != Reason::NotReady,
             Error::Invalid(_) => true,
@@ -129,10 +127,7 @@ async fn connection(shared: Arc<Shared>, stream: Stream, counted: Counted) {
     let accepted = match clock.timeout(limit, accepting).await {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
-            if error.lacks_expected_certificate() {
-                shared.policy.note_tls_call(&address);
-            }
-            if error.is_refusal() {
+            if is_refusal(&error) {
                 shared.log_refusal(&describe_caller(&address), &error.to_string());
             }
             return;
@@ -147,9 +142,7 @@ async fn connection(shared: Arc<Shared>, stream: Stream, counted: Counted) {
         Ok(Ok(Some(frame))) => {
             handle_first_frame(&shared, &mut connection, &caller, frame, &counted).await
         }
-        Ok(Err(error @ (frame::Error::Io(_) | frame::Error::Truncated { .. }))) => {
-            Err(error.into())
-        }
+        Ok(Err(error)) if error.is_connection_lost() => Err(error.into()),
         Ok(Err(error)) => {
             let reject = Reject::new(Reason::BadGreeting, error.to_string());
             send_reject(&shared, &mut connection, reject).await
@@ -370,8 +363,7 @@ async fn deliver(
         messages,
         read_only,
     };
-    let given = shared.inbound.send(batch).await;
-    given.map_err(|_| Error::Stopping)
+    serve::deliver(shared, batch).await
 }
 
 /// Decodes and validates a message. Returns its group, whether the sender is read-only, and the

@@ -53,9 +53,7 @@ impl Error {
             // Not worth reporting: a later attempt succeeds when the peer is ready.
             Error::Rejected(reject) => reject.reason() != Reason::NotReady,
             Error::WrongPeer(_) => true,
-            Error::Frame(error) => {
-                !matches!(error, frame::Error::Io(_) | frame::Error::Truncated { .. })
-            }
+            Error::Frame(error) => !error.is_connection_lost(),
             Error::Tls(error) => is_refusal(error),
             Error::Timeout(_) | Error::Closed | Error::NotReady => false,
         }

@@ -45,7 +45,7 @@ mod tests;
 pub mod wire;
 
 pub use address_book::Addresses;
-pub use peer_policy::{Identity, MembershipPolicy, PeerPolicy, TlsCalls};
+pub use peer_policy::{Identity, PeerPolicy};
 pub use security::{Issuer, Security};
 pub use snapshot::{FetchError, ReadPiece, SnapshotSource};
 
@@ -136,7 +136,7 @@ pub struct Setup {
     /// Listener for peer connections.
     pub listener: Box<dyn Listener>,
     /// Decides which peers may connect.
-    pub policy: Arc<dyn PeerPolicy>,
+    pub policy: Arc<PeerPolicy>,
     pub security: Security,
     /// The queue of the replica.
     pub inbound: mpsc::Sender<Inbound>,
@@ -156,7 +156,7 @@ struct Shared {
     knobs: Knobs,
     tasks: TaskGroup,
     /// Decides which peers may connect.
-    policy: Arc<dyn PeerPolicy>,
+    policy: Arc<PeerPolicy>,
     security: Security,
     /// The queue of the replica.
     inbound: mpsc::Sender<Inbound>,

@@ -175,25 +175,25 @@ impl Outgoing<'_> {
         }
         let part = usize::try_from(shared.knobs.append_bytes_max).unwrap_or(usize::MAX);
         let end = connection.writer.buffered_len().saturating_add(part);
-        for queued in batch.drain(..) {
-            let has_entries = !queued.1.entries.is_empty();
-            let is_append = queued.1.get_msg_type() == MessageType::MsgAppend;
+        for (group, message) in batch.drain(..) {
+            let has_entries = !message.entries.is_empty();
+            let is_append = message.get_msg_type() == MessageType::MsgAppend;
             if is_append && (has_entries || !appends.is_empty()) {
-                drop_superseded(appends, &queued);
-                appends.push_back(queued);
+                drop_superseded(appends, group, &message);
+                appends.push_back((group, message));
             } else if has_entries
-                && queued.1.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+                && message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
             {
                 // Entries of a member without state for a candidate are as large as an append.
-                appends.push_back(queued);
+                appends.push_back((group, message));
             } else {
-                push(shared, id, connection, &queued);
+                push(shared, id, connection, group, &message);
             }
         }
         while connection.writer.buffered_len() < end
-            && let Some(queued) = appends.pop_front()
+            && let Some((group, message)) = appends.pop_front()
         {
-            push(shared, id, connection, &queued);
+            push(shared, id, connection, group, &message);
         }
     }
 }
@@ -223,12 +223,10 @@ async fn write(
 /// A leader resends the next entries with each heartbeat response until they are acknowledged. If
 /// that takes longer than a heartbeat, the same entries would be queued a thousand times, ahead of
 /// everything new (`chaos`, seed 32).
-fn drop_superseded(
-    appends: &mut VecDeque<(GroupId, Message)>,
-    (group, newer): &(GroupId, Message),
-) {
-    appends
-        .retain(|(of, older)| of != group || older.term == newer.term && older.index < newer.index);
+fn drop_superseded(appends: &mut VecDeque<(GroupId, Message)>, group: GroupId, newer: &Message) {
+    appends.retain(|(of, older)| {
+        *of != group || older.term == newer.term && older.index < newer.index
+    });
 }
 
 /// Buffers one message. If it cannot be sent, the replica is notified, and the connection stays
@@ -237,10 +235,11 @@ fn push(
     shared: &Shared,
     id: NodeId,
     connection: &mut Connection,
-    (group, message): &(GroupId, Message),
+    group: GroupId,
+    message: &Message,
 ) {
     let read_only = shared.read_only.load(Ordering::Relaxed);
-    if let Err(why) = buffer_message(connection, *group, message, read_only) {
+    if let Err(why) = buffer_message(connection, group, message, read_only) {
         shared.log_refusal(&format!("not sent to node {id}"), &why);
         shared.reports.unreachable(id);
     }
@@ -270,7 +269,7 @@ mod tests {
         let mut push = |group: GroupId, term: u64, index: u64| {
             let mut message = Message::default();
             (message.term, message.index) = (term, index);
-            drop_superseded(&mut waiting, &(group, message.clone()));
+            drop_superseded(&mut waiting, group, &message);
             waiting.push_back((group, message));
             let left = waiting
                 .iter()

@@ -1,5 +1,4 @@
-//! Decides which peers may connect. [`PeerPolicy`] is the interface; [`MembershipPolicy`] decides
-//! by the members that the node knows.
+//! Decides which peers may connect, by the members that the node knows.
 //!
 //! These checks protect against accidents: two clusters connected by mistake; a disk that was lost,
 //! cloned or restored from a backup; an address given to another machine; a removed member that
@@ -21,23 +20,9 @@ pub struct Identity {
     pub name: String,
 }
 
-pub trait PeerPolicy: Send + Sync {
-    /// This node; `None` while it belongs to no cluster. Until then only probes and joins are
-    /// possible.
-    fn identity(&self) -> Option<Identity>;
-    /// Checks whether the caller may use the connection.
-    fn admit(&self, hello: &Hello) -> Result<(), Reject>;
-    /// Reports a caller that takes this node for a member of its cluster, but cannot verify it.
-    /// Nothing in `hello` is proven.
-    fn note_caller(&self, hello: &Hello);
-    /// Reports that a caller at `address` has begun a TLS handshake, and expected a certificate
-    /// that this node does not have.
-    fn note_tls_call(&self, address: &str);
-}
-
 /// Accepts the members of the cluster. The replica keeps the list of members up to date.
 #[derive(Default)]
-pub struct MembershipPolicy {
+pub struct PeerPolicy {
     known: Mutex<Known>,
 }
 
@@ -47,17 +32,7 @@ const CALLERS_MAX: usize = 16;
 /// Maximum length of the name and of the address of a stored caller, bytes.
 const CALLER_TEXT_BYTES_MAX: usize = 300;
 
-/// TLS handshakes that have failed because this node lacks the certificate that the caller
-/// expected. The callers are not known: they may be members of a cluster, or anybody else.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsCalls {
-    /// Their number since the start of this node.
-    pub count: u64,
-    /// The host from which the last one came.
-    pub last_host: String,
-}
-
-/// The state of a [`MembershipPolicy`].
+/// The state of a [`PeerPolicy`].
 #[derive(Default)]
 struct Known {
     me: Option<Identity>,
@@ -68,7 +43,6 @@ struct Known {
     /// Members of other clusters that tried to connect to this node, also before it belonged to a
     /// cluster: names by peer address.
     callers: BTreeMap<String, String>,
-    tls_calls: TlsCalls,
 }
 
 impl Known {
@@ -85,7 +59,7 @@ impl Known {
     }
 }
 
-impl MembershipPolicy {
+impl PeerPolicy {
     /// Names and peer addresses of callers that take this node for a member of another cluster.
     pub fn callers(&self) -> Vec<(String, String)> {
         let known = self.known();
@@ -93,10 +67,6 @@ impl MembershipPolicy {
         callers
             .map(|(peer, name)| (name.clone(), peer.clone()))
             .collect()
-    }
-
-    pub fn tls_calls(&self) -> TlsCalls {
-        self.known().tls_calls.clone()
     }
 
     /// Sets the identity of this node.
@@ -121,31 +91,23 @@ impl MembershipPolicy {
         *self.known() = Known::default();
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        lock(&self.known)
-    }
-}
-
-impl PeerPolicy for MembershipPolicy {
-    fn identity(&self) -> Option<Identity> {
+    /// This node; `None` while it belongs to no cluster. Until then only probes and joins are
+    /// possible.
+    pub(super) fn identity(&self) -> Option<Identity> {
         self.known().me.clone()
     }
 
-    fn note_caller(&self, hello: &Hello) {
+    /// Reports a caller that takes this node for a member of its cluster, but cannot verify it.
+    /// Nothing in `hello` is proven.
+    pub(super) fn note_caller(&self, hello: &Hello) {
         let mut known = self.known();
         if known.me.as_ref().map(|me| me.cluster_id) != Some(hello.cluster()) {
             known.note_caller(hello);
         }
     }
 
-    fn note_tls_call(&self, address: &str) {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let calls = &mut self.known().tls_calls;
-        calls.count += 1;
-        host.clone_into(&mut calls.last_host);
-    }
-
-    fn admit(&self, hello: &Hello) -> Result<(), Reject> {
+    /// Checks whether the caller may use the connection.
+    pub fn admit(&self, hello: &Hello) -> Result<(), Reject> {
         let mut known = self.known();
         let Some(me) = &known.me else {
             known.note_caller(hello);
@@ -172,6 +134,10 @@ impl PeerPolicy for MembershipPolicy {
                 ),
             )),
         }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        lock(&self.known)
     }
 }
 

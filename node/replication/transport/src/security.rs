@@ -16,8 +16,8 @@ use identity::{Peer, Subject};
 use rt::Stream;
 use rt::net::BoxFuture;
 use std::sync::Arc;
-use tls::first_bytes::FirstBytes;
-use tls::{AcceptPolicy, Callers, Error, Expected, Refused, Tls};
+
+use tls::{AcceptPolicy, Callers, Error, Expected, Tls};
 use tokio::sync::watch;
 
 /// Issues certificates for nodes that join.
@@ -67,14 +67,11 @@ impl Security {
         !matches!(to, Expected::Authority(_)) && !self.is_required()
     }
 
-    pub(super) async fn accept(&self, stream: Stream) -> Result<AcceptedPeer, AcceptError> {
+    pub(super) async fn accept(&self, stream: Stream) -> Result<AcceptedPeer, Error> {
         let policy = AcceptPolicy {
             callers: Callers::Anyone, // What a caller must prove depends on its first frame.
             allow_plaintext: true,
         };
-        // Read here, to tell a failed handshake from a connection that ends without data.
-        let stream = FirstBytes::read(stream).await;
-        let stream = Box::new(stream.map_err(AcceptError::NoData)?);
         let accepted = self.tls.accept(stream, policy).await?;
         Ok(AcceptedPeer {
             stream: accepted.stream,
@@ -120,33 +117,6 @@ impl Security {
         if !is_over {
             std::future::pending::<()>().await;
         }
-    }
-}
-
-/// A connection that was not accepted.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum AcceptError {
-    #[error(transparent)]
-    NoData(std::io::Error),
-    #[error(transparent)]
-    Handshake(#[from] Error),
-}
-
-impl AcceptError {
-    /// True if an operator should know about it.
-    pub(super) fn is_refusal(&self) -> bool {
-        matches!(self, AcceptError::Handshake(error) if is_refusal(error))
-    }
-
-    /// True if this node has no certificate, or the caller has ended the handshake, as it does if
-    /// it does not know the authority. The alert that says so does not always arrive.
-    pub(super) fn lacks_expected_certificate(&self) -> bool {
-        matches!(
-            self,
-            AcceptError::Handshake(
-                Error::NotReady | Error::Failed(_) | Error::Refused(Refused::UnknownAuthority)
-            )
-        )
     }
 }
 

@@ -61,7 +61,10 @@ pub(super) async fn join(
             joined: Some(joined),
             error: String::new(),
         },
-        Err(error) => refusal(&error),
+        Err(error) => JoinAnswer {
+            joined: None,
+            error: error_to_json(&error),
+        },
     };
     Ok(connection.send(shared, Kind::JoinAnswer, &answer).await?)
 }
@@ -79,14 +82,7 @@ async fn certify(shared: &Shared, join: Join, joined: Joined) -> Result<Joined, 
     })
 }
 
-fn refusal(error: &ClientError) -> JoinAnswer {
-    JoinAnswer {
-        joined: None::<Joined>,
-        error: error_to_json(error),
-    }
-}
-
-async fn deliver(shared: &Shared, what: Inbound) -> Result<(), Error> {
+pub(super) async fn deliver(shared: &Shared, what: Inbound) -> Result<(), Error> {
     let given = shared.inbound.send(what).await;
     given.map_err(|_| Error::Stopping)
 }

@@ -212,13 +212,8 @@ pub(super) async fn serve(
     connection: &mut Connection,
     from: NodeId,
 ) -> Result<(), Error> {
-    let limit = shared.knobs.connect_timeout;
-    let Ok(frame) = shared
-        .env
-        .clock
-        .timeout(limit, connection.reader.next())
-        .await
-    else {
+    let (clock, limit) = (&shared.env.clock, shared.knobs.connect_timeout);
+    let Ok(frame) = clock.timeout(limit, connection.reader.next()).await else {
         return Ok(());
     };
     let Some(frame) = frame? else { return Ok(()) };
@@ -236,12 +231,7 @@ pub(super) async fn serve(
     }
     // The receiver closes the connection after it has read everything. Closing it here first could
     // cut off data in transit.
-    shared
-        .env
-        .clock
-        .timeout(limit, connection.reader.next())
-        .await
-        .ok();
+    clock.timeout(limit, connection.reader.next()).await.ok();
     Ok(())
 }
 

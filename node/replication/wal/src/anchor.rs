@@ -9,7 +9,7 @@
 use super::disk::{Dir, FileHandle, PAGE_BYTES};
 use super::sector::{SECTOR, u64_at};
 use super::{Error, sector};
-use base::disk_error::{is_shortage, is_unreadable};
+use base::disk_error::is_unreadable;
 use std::io;
 
 const NAME: &str = "anchor";
@@ -17,10 +17,6 @@ const NAME: &str = "anchor";
 const TEMPORARY: &str = "anchor.tmp";
 /// First bytes of a slot; the format version follows.
 const MAGIC: &[u8; 7] = b"swanchr";
-/// Length of both slots, and of the file that earlier commits create.
-const SLOTS_BYTES: usize = 2 * SECTOR;
-/// Length of the file: two equal pages that begin with the slots.
-const FILE_BYTES: usize = 2 * PAGE_BYTES;
 
 /// Which segments and batches must exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +31,7 @@ pub(super) struct Claim {
     pub(super) newest_segment: u64,
     /// Every batch up to this one was synced when the claim was written.
     pub(super) synced: u64,
-    /// Length of the file of `newest_segment`, bytes. Zero if unknown: earlier commits wrote none.
+    /// Length of the file of `newest_segment`, bytes.
     pub(super) newest_bytes: u64,
 }
 
@@ -126,7 +122,7 @@ pub(super) fn read(dir: &Dir) -> Result<AnchorFile, Error> {
     Ok(newest)
 }
 
-/// The contents of a file with `newest` in its slot, and `other` in the other one.
+/// Two equal pages that begin with the slots: `newest` in its own, and `other` in the other one.
 fn contents(newest: &Claim, other: &Claim) -> Vec<u8> {
     let slots = match newest.sequence % 2 {
         0 => [newest.encode(), other.encode()],
@@ -137,23 +133,10 @@ fn contents(newest: &Claim, other: &Claim) -> Vec<u8> {
     page.repeat(2)
 }
 
-/// Extends the file of an earlier commit, so that later writes need no space. Returns how many
-/// bytes they may write: on a full disk, the log opens without the copy.
-fn make_room_for_copy(file: &FileHandle) -> io::Result<usize> {
-    let length = file.len()?;
-    let missing = FILE_BYTES.saturating_sub(usize::try_from(length).unwrap_or(FILE_BYTES));
-    match file.write_at(&vec![0; missing], length) {
-        Ok(()) => Ok(FILE_BYTES),
-        Err(error) if is_shortage(&error) => Ok(SLOTS_BYTES),
-        Err(error) => Err(error),
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Anchor {
     file: FileHandle,
-    /// How much of the file is written, bytes.
-    bytes: usize,
+
     /// The newest claim in the file.
     claim: Claim,
 }
@@ -167,15 +150,15 @@ impl Anchor {
         file.sync_all()?;
         dir.rename(TEMPORARY, NAME)?;
         dir.sync()?;
-        let bytes = FILE_BYTES;
-        Ok(Anchor { file, bytes, claim })
+
+        Ok(Anchor { file, claim })
     }
 
     /// Opens the existing anchor, whose newest claim is `claim`.
     pub(super) fn open(dir: &Dir, claim: Claim) -> io::Result<Self> {
         let file = dir.file(NAME, true)?.ok_or(io::ErrorKind::NotFound)?;
-        let bytes = make_room_for_copy(&file)?;
-        Ok(Anchor { file, bytes, claim })
+
+        Ok(Anchor { file, claim })
     }
 
     pub(super) fn claim(&self) -> Claim {
@@ -188,7 +171,7 @@ impl Anchor {
         let sequence = self.claim.sequence + 1;
         let claim = Claim { sequence, ..claim };
         let contents = contents(&claim, &self.claim);
-        self.file.write_at(&contents[..self.bytes], 0)?;
+        self.file.write_at(&contents, 0)?;
         self.file.sync()?;
         self.claim = claim;
         Ok(())
@@ -207,7 +190,6 @@ mod tests {
         assert!(matches!(Claim::decode(&slot), Ok(None)));
     }
 
-    /// Earlier commits read only these two slots, and overwrite the one of the next number.
     #[test]
     fn a_claim_is_in_the_slot_of_its_sequence_number() {
         let claim = |sequence| Claim {
@@ -217,7 +199,7 @@ mod tests {
         for (newest, slots) in [(2, [2, 1]), (3, [2, 3])] {
             let file = contents(&claim(newest), &claim(newest - 1));
             let expected = slots.map(|sequence| claim(sequence).encode()).concat();
-            assert_eq!(file[..SLOTS_BYTES], expected);
+            assert_eq!(file[..2 * SECTOR], expected);
         }
     }
 }

@@ -403,13 +403,7 @@ impl Wal {
             .retention
             .stage(records, segment)
             .map_err(Error::Invalid)?;
-        let payload = std::mem::take(&mut self.payload);
-        let first_batch = self.next_batch;
-        let written = self.write(&payload, sectors);
-        self.payload = payload;
-        self.poison_on_io_error("writing a batch", written)?;
-        // Trimming deletes a segment by what the retention says is in it.
-        assert_eq!(self.segment_of(first_batch), Some(segment));
+        self.write_payload("writing a batch", sectors, segment)?;
         self.retention.commit(staged);
         Ok(Batch(self.next_batch - 1))
     }
@@ -536,7 +530,7 @@ impl Wal {
             encode(record, &mut self.payload).map_err(|why| Error::Invalid(why.to_string()))?;
         }
         if cfg!(debug_assertions) && self.next_batch.is_multiple_of(ROUND_TRIP_INTERVAL) {
-            check_round_trip(records, &self.payload);
+            record::check_round_trip(records, &self.payload);
         }
         Ok(())
     }
@@ -566,6 +560,18 @@ impl Wal {
         room.is_some_and(|room| self.tail + sectors <= room)
     }
 
+    /// Writes the encoded records, for which [`Wal::prepare_segments`] has returned `segment`.
+    fn write_payload(&mut self, doing: &str, sectors: u64, segment: u64) -> Result<(), Error> {
+        let payload = std::mem::take(&mut self.payload);
+        let first_batch = self.next_batch;
+        let written = self.write(&payload, sectors);
+        self.payload = payload;
+        self.poison_on_io_error(doing, written)?;
+        // Trimming deletes a segment by what the retention says is in it.
+        assert_eq!(self.segment_of(first_batch), Some(segment));
+        Ok(())
+    }
+
     /// Writes the payload as one batch, or as a chain of batches that each fill a segment.
     fn write(&mut self, payload: &[u8], sectors: u64) -> io::Result<()> {
         assert!(self.poisoned.is_none(), "a write follows a failed one");
@@ -586,7 +592,8 @@ impl Wal {
     /// Continues in the next prepared segment.
     fn begin_segment(&mut self, chained: bool) {
         let ready = self.prepared.pop_front();
-        let Prepared { number, file } = ready.expect("make_room prepared enough segments");
+        let Prepared { number, file } =
+            ready.expect("prepare_segments has prepared enough segments");
         // Recovery takes a gap in the numbers for the end of the log.
         assert!(
             self.segments
@@ -725,17 +732,6 @@ impl Wal {
         }
         result
     }
-}
-
-/// Panics unless recovery would read `records` from `payload`.
-fn check_round_trip(records: &[Record], payload: &[u8]) {
-    let read = decode(payload.to_vec().into()).expect("an encoded batch can be decoded");
-    let is_given = |record: &&Record| !matches!(record, Record::Restart { .. });
-    assert!(
-        read.iter()
-            .filter(is_given)
-            .eq(records.iter().filter(is_given))
-    );
 }
 
 /// Renames the directory of an unusable log, so that a new log can be created at `path`. Returns

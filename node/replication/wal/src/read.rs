@@ -47,10 +47,11 @@ impl Wal {
     pub fn read_job(
         &self,
         group: GroupId,
-        (first, last): (Index, Index),
+        first: Index,
+        last: Index,
         bytes_max: u64,
     ) -> Result<Option<ReadJob>, Error> {
-        let collector = Collector::new(&self.retention, group, (first, last), bytes_max);
+        let collector = Collector::new(&self.retention, group, first, last, bytes_max);
         let oldest = collector.ranges.first();
         let Some(oldest) = oldest.filter(|range| range.first <= first.0) else {
             return Ok(None);
@@ -76,11 +77,6 @@ impl Wal {
             collector,
         }))
     }
-}
-
-/// Bytes that count for the limit.
-fn data_bytes(entry: &Entry) -> u64 {
-    (entry.data.len() + entry.context.len()) as u64
 }
 
 /// An entry that does not keep the memory of its batch, which has those of other groups, too.
@@ -113,7 +109,11 @@ impl ReadJob {
         debug_assert!(indexes.eq(collector.first.0..collector.next().0));
         debug_assert_eq!(
             collector.bytes,
-            collector.entries.iter().map(data_bytes).sum::<u64>()
+            collector
+                .entries
+                .iter()
+                .map(Entry::payload_bytes)
+                .sum::<u64>()
         );
         Ok(collector.entries)
     }
@@ -123,7 +123,8 @@ impl Collector {
     pub(super) fn new(
         retention: &Retention,
         group: GroupId,
-        (first, last): (Index, Index),
+        first: Index,
+        last: Index,
         bytes_max: u64,
     ) -> Self {
         Collector {
@@ -189,9 +190,12 @@ impl Collector {
                 // The newest batch counts, as after opening.
                 let place = usize::try_from(entry.index.0 - self.first.0);
                 let place = place.unwrap_or(usize::MAX).min(self.entries.len());
-                let replaced = self.entries.drain(place..).map(|entry| data_bytes(&entry));
+                let replaced = self
+                    .entries
+                    .drain(place..)
+                    .map(|entry| entry.payload_bytes());
                 self.bytes -= replaced.sum::<u64>();
-                self.bytes += data_bytes(&entry);
+                self.bytes += entry.payload_bytes();
                 self.entries.push(detached(entry));
             }
         }

@@ -21,6 +21,13 @@ pub struct Entry {
     pub data: Bytes,
 }
 
+impl Entry {
+    /// Bytes of its data and context.
+    pub(super) fn payload_bytes(&self) -> u64 {
+        (self.data.len() + self.context.len()) as u64
+    }
+}
+
 /// A member's Raft hard state in a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
@@ -234,6 +241,17 @@ pub fn decode(bytes: Bytes) -> Result<Vec<Record>, DecodeError> {
         records.push(decode_body(body)?);
     }
     Ok(records)
+}
+
+/// Panics unless recovery would read `records` from `payload`.
+pub(super) fn check_round_trip(records: &[Record], payload: &[u8]) {
+    let read = decode(payload.to_vec().into()).expect("an encoded batch can be decoded");
+    let is_given = |record: &&Record| !matches!(record, Record::Restart { .. });
+    assert!(
+        read.iter()
+            .filter(is_given)
+            .eq(records.iter().filter(is_given))
+    );
 }
 
 fn decode_body(body: Bytes) -> Result<Record, DecodeError> {

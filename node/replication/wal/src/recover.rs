@@ -79,10 +79,8 @@ impl Replay {
                 group.take(effect, Vec::new());
             }
             Record::Restart { group } => {
-                self.groups
-                    .entry(group)
-                    .or_default()
-                    .take(effect, Vec::new());
+                let group = self.groups.entry(group).or_default();
+                group.take(effect, Vec::new());
             }
             Record::Removal { group } => drop(self.groups.remove(&group)),
             Record::Note(_) => {}

@@ -59,7 +59,8 @@ impl Selection {
                 continue;
             }
             budget -= slow.bytes_min;
-            let collector = Collector::new(retention, slow.group, slow.entries, u64::MAX);
+            let (first, last) = slow.entries;
+            let collector = Collector::new(retention, slow.group, first, last, u64::MAX);
             selection.collectors.insert(place, collector);
             selection.places.insert(slow.group, place);
         }

@@ -69,7 +69,7 @@ impl Tail {
         self.first = in_memory - self.skipped.len() as u64;
         let skipped = entries.drain(..count).map(|entry| SkippedEntry {
             term: entry.term,
-            payload_bytes: payload_bytes(&entry),
+            payload_bytes: entry.payload_bytes(),
         });
         self.skipped.extend(skipped);
     }
@@ -79,10 +79,6 @@ impl Tail {
     }
 }
 
-fn payload_bytes(entry: &Entry) -> u64 {
-    (entry.data.len() + entry.context.len()) as u64
-}
-
 fn memory_bytes(entry: &Entry) -> u64 {
-    payload_bytes(entry) + size_of::<Entry>() as u64
+    entry.payload_bytes() + size_of::<Entry>() as u64
 }

@@ -95,7 +95,7 @@ pub struct SlowEntries {
 
 /// Bytes that an entry counts for.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
-    (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD
+    entry.payload_bytes() + ENTRY_OVERHEAD
 }
 
 impl Wal {
@@ -257,12 +257,7 @@ impl Wal {
         self.encode(records)?;
         let sectors = super::sector::sectors_for(self.payload.len()) as u64;
         let segment = self.prepare_segments(sectors)?;
-        let payload = std::mem::take(&mut self.payload);
-        let first_batch = self.next_batch;
-        let written = self.write(&payload, sectors);
-        self.payload = payload;
-        self.poison_on_io_error("rewriting records", written)?;
-        assert_eq!(self.segment_of(first_batch), Some(segment));
+        self.write_payload("rewriting records", sectors, segment)?;
         Ok(segment)
     }
 

@@ -23,7 +23,7 @@ struct Contact {
     is_silent: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct NodeHeartbeats {
     /// Number of the start of this process.
     start: u64,

@@ -7,20 +7,20 @@
 use crate::applier::{Applier, ApplyTask, Batch};
 use crate::datadir::Dirs;
 use crate::failure_error;
-use crate::group::{Group, GroupResult};
+use crate::group::{Group, GroupResult, entries_to_apply};
 use crate::groups::{GroupCall, GroupPeer, GroupRole, GroupRoles, GroupStatus};
 use crate::limits::backlog::{Backlog, accepts_while_installing};
 use crate::limits::stall::{ANNOUNCEMENT, Pace, STALLED};
 use crate::snapshots::files::SnapshotFiles;
 use crate::snapshots::send_queue::Turn;
-use crate::{Host, Shared, TaskResult};
+use crate::{Host, Requesters, Shared, TaskResult};
 use base::error::{Code, Error};
 use base::types::{GroupId, Index, NodeId, Role};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use replica::raft::core::Progress;
 use replica::state_machine::StateMachine;
-use replica::{Answer, Effect, Input, Notice, Replica, RequestId};
+use replica::{Answer, Effect, Input, Notice, Replica};
 use rt::{Instant, IoThread, Reply};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -140,8 +140,7 @@ impl Requester {
 /// A running group with the state machine `M`.
 pub(crate) struct TypedGroup<M: StateMachine> {
     group: Group<M>,
-    requesters: BTreeMap<RequestId, Requester>,
-    last_request: u64,
+    requesters: Requesters<Requester>,
     /// Result of the batch that is being applied.
     batch: Option<oneshot::Receiver<Result<Batch<M>, String>>>,
     /// Why this member has failed, usually its state machine. Then it gives up its leadership. As
@@ -182,8 +181,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 files: SnapshotFiles::new(snapshots),
                 failure: None,
             },
-            requesters: BTreeMap::new(),
-            last_request: 0,
+            requesters: Requesters::default(),
             batch: None,
             failure: None,
             losses: Default::default(),
@@ -230,25 +228,25 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             Notice::RoleChanged { .. } if self.failure.is_some() => {}
             Notice::RoleChanged { .. } => self.publish_role(),
             Notice::Refused(request, error) => {
-                let requester = request.and_then(|request| self.requesters.remove(&request));
+                let requester = request.and_then(|request| self.requesters.take(request));
                 if let Some(requester) = requester {
                     requester.fail(refusal(&error));
                 }
             }
             Notice::Answer(request, answer) => {
-                if let Some(requester) = self.requesters.remove(&request) {
+                if let Some(requester) = self.requesters.take(request) {
                     respond(requester, answer);
                 }
             }
             Notice::ReadsReady(reads) => {
                 for read in reads {
-                    if let Some(Requester::Read(reply)) = self.requesters.remove(&read) {
+                    if let Some(Requester::Read(reply)) = self.requesters.take(read) {
                         drop(reply.send(Ok(())));
                     }
                 }
             }
             Notice::ReadFailed(read, _) => {
-                if let Some(requester) = self.requesters.remove(&read) {
+                if let Some(requester) = self.requesters.take(read) {
                     let text = "no majority confirmed the read in time";
                     requester.fail(Error::new(Code::Timeout, text));
                 }
@@ -287,7 +285,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 reply,
             } => match host.check_command_size(command.len()) {
                 Ok(()) => Input::Propose {
-                    request: Some(self.add(Requester::Command(reply))),
+                    request: Some(self.requesters.add(Requester::Command(reply))),
                     command,
                     deadline,
                 },
@@ -298,7 +296,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 deadline,
                 reply,
             } => Input::ProposeChange {
-                request: Some(self.add(Requester::Change(reply))),
+                request: Some(self.requesters.add(Requester::Change(reply))),
                 change,
                 deadline,
             },
@@ -307,7 +305,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                 deadline,
                 reply,
             } => Input::Read {
-                request: self.add(Requester::Read(reply)),
+                request: self.requesters.add(Requester::Read(reply)),
                 consistency,
                 deadline,
             },
@@ -350,16 +348,9 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         }
     }
 
-    fn add(&mut self, requester: Requester) -> RequestId {
-        self.last_request += 1;
-        let request = RequestId(self.last_request);
-        self.requesters.insert(request, requester);
-        request
-    }
-
     fn status(&self, now: Instant) -> GroupStatus {
         let (replica, raft) = (&self.group.replica, self.group.replica.raft());
-        let last = raft.log().last().0;
+        let (last, voters) = (raft.log().last().0, raft.configuration().voters);
         let peer = |id: NodeId, progress: &Progress| GroupPeer {
             is_active: progress.active,
             has_caught_up: progress.has_caught_up(last),
@@ -374,15 +365,10 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             leader: raft.leader(),
             commit_index: raft.commit(),
             applied_index: replica.applied().0,
-            last_index: raft.log().last().0,
+            last_index: last,
             first_index: Index(raft.log().base().0.0 + 1),
             state_hash: replica.state_hash(),
-            voters: raft
-                .configuration()
-                .voters
-                .into_iter()
-                .map(NodeId)
-                .collect(),
+            voters: voters.into_iter().map(NodeId).collect(),
             is_confirmed: raft.is_change_confirmed() && !raft.has_pending_change(),
             peers: others.map(|(id, other)| (id, peer(id, &other))).collect(),
             is_quiet: replica.is_quiet(),
@@ -394,9 +380,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         for progress in self.group.transfer_progress() {
             self.step(host, progress);
         }
-        let requesters = self.requesters.iter();
-        let closed = requesters.filter(|(_, requester)| requester.is_closed());
-        let abandoned: Vec<RequestId> = closed.map(|(request, _)| *request).collect();
+        let abandoned = self.requesters.abandoned(Requester::is_closed);
         self.step(host, Input::Expire { abandoned });
         // A save can wait long behind those of other groups. Alone, it delays no client.
         let has_entries = self.group.replica.applied().0 < self.group.replica.raft().commit();
@@ -479,11 +463,11 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
         let (sender, receiver) = oneshot::channel();
         assert!(self.batch.is_none(), "the result of a batch would be lost");
         self.batch = Some(receiver);
-        let (group, results) = (self.group.id, host.results.clone());
-        host.shared.tasks.spawn(async move {
-            // The group may have been removed, or the event loop may have ended.
+        let group = self.group.id;
+        host.spawn(async move {
+            // The group may have been removed.
             drop(sender.send(running.await));
-            drop(results.send(TaskResult::BatchEnded(group)).await);
+            Some(TaskResult::BatchEnded(group))
         });
     }
 
@@ -503,12 +487,12 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
                     host.on_install_failed(self.group.id, &reason);
                 }
             }
-            Ok(batch) => {
-                if batch.0.installed.is_some() {
+            Ok((applied, took)) => {
+                if applied.installed.is_some() {
                     let now = host.now();
                     host.send_queue.on_fetched(self.group.id, None, now);
                 }
-                let input = self.group.on_applied(batch, host);
+                let input = self.group.on_applied(applied, took, host);
                 self.step(host, input);
             }
             Err(reason) => self.fail(host, reason),
@@ -566,7 +550,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
     /// Responds with `error` to all requests. A leader may still commit the proposals, so their
     /// outcome is unknown.
     fn fail_all(&mut self, error: &Error) {
-        for (_, requester) in std::mem::take(&mut self.requesters) {
+        for requester in self.requesters.take_all() {
             let error = error.clone();
             match requester {
                 Requester::Read(_) => requester.fail(error),
@@ -649,11 +633,9 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> HostedGroup 
 
     fn advance(&mut self, host: &mut Host) -> Option<usize> {
         let effects = self.group.replica.step(Input::Advance, host.now());
-        let applies = |effect: &&Effect<M>| matches!(effect, Effect::Apply(_));
-        let count = effects.iter().filter(applies).count();
-        let had_work = !effects.is_empty();
+        let count = entries_to_apply(&effects);
         self.carry_out(host, effects);
-        had_work.then_some(count)
+        count
     }
 
     fn end_turn(&mut self, host: &mut Host) {

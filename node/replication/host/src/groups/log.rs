@@ -203,8 +203,8 @@ impl Host {
         let (io_thread, spare_thread) = threads.clone();
         let place = self.groups_log.place.clone();
         let lost = self.groups_log.lost.clone();
-        let (results, clock) = (self.results.clone(), self.shared.env.clock.clone());
-        self.shared.tasks.spawn(async move {
+        let clock = self.shared.env.clock.clone();
+        self.spawn(async move {
             if let Some(wal) = retired {
                 // No job may use the directory after this.
                 io_thread.run(move || lock(&wal).retire()).await.ok();
@@ -215,11 +215,7 @@ impl Host {
                 Some(reason) => Err(give_up(&place, reason)),
                 None => open(&place),
             });
-            // A closed I/O thread, or an ended event loop: the node is stopping.
-            if let Ok(opened) = job.await {
-                let opened = TaskResult::GroupsLogOpened(Box::new(opened));
-                drop(results.send(opened).await);
-            }
+            Some(TaskResult::GroupsLogOpened(Box::new(job.await.ok()?)))
         });
     }
 

@@ -104,6 +104,19 @@ impl GroupCall {
     }
 }
 
+/// How this node belongs to a group that it opens.
+#[derive(Default)]
+pub struct Membership {
+    /// The voters with which the group began; empty on a node that was added later. The same at
+    /// each start.
+    pub founders: Vec<NodeId>,
+    /// Set, at each start, if this node has removed an earlier replica of the group. The group must
+    /// have added this node again only after that.
+    pub removed: Option<RemovedBefore>,
+    /// True if nobody could send this node the state: then it fails if it cannot load that.
+    pub is_only_member: bool,
+}
+
 /// What is needed to restore a group.
 pub struct Opening {
     pub shared: Shared,
@@ -214,64 +227,24 @@ impl Groups {
     /// Runs `group` on this node; creates it if the node does not have it yet.
     ///
     /// `machine` must be in the state after [`BOOTSTRAP_POSITION`](crate::BOOTSTRAP_POSITION),
-    /// unless it loads a state that it has saved.
-    /// `founders` are the voters with which the group began; empty on a node that was added later.
-    /// Both must be the same at each start. An id is used for one group only, also after its
-    /// removal.
+    /// unless it loads a state that it has saved. It must be the same at each start. An id is used
+    /// for one group only, also after its removal.
     pub async fn open<M>(
         &self,
         group: GroupId,
         machine: Arc<Mutex<M>>,
-        founders: Vec<NodeId>,
+        membership: Membership,
     ) -> Result<(), Error>
     where
         M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
     {
-        self.start(group, machine, founders, None, false).await
-    }
-
-    /// Like [`Groups::open`], at each start, for a node that has removed an earlier replica of
-    /// `group`. The group must have added this node again only after that.
-    pub async fn rejoin<M>(
-        &self,
-        group: GroupId,
-        machine: Arc<Mutex<M>>,
-        removed: RemovedBefore,
-    ) -> Result<(), Error>
-    where
-        M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
-    {
-        self.start(group, machine, Vec::new(), Some(removed), false)
-            .await
-    }
-
-    /// Like [`Groups::open`], or with `removed` like [`Groups::rejoin`], for the only member of
-    /// `group`. Nobody could send it the state, so it fails if it cannot load that.
-    pub async fn open_only_member<M>(
-        &self,
-        group: GroupId,
-        machine: Arc<Mutex<M>>,
-        founders: Vec<NodeId>,
-        removed: Option<RemovedBefore>,
-    ) -> Result<(), Error>
-    where
-        M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
-    {
+        let Membership {
+            founders,
+            removed,
+            is_only_member,
+        } = membership;
+        // A node that returns has no part in the beginning of the group.
         let founders = removed.map_or(founders, |_| Vec::new());
-        self.start(group, machine, founders, removed, true).await
-    }
-
-    async fn start<M>(
-        &self,
-        group: GroupId,
-        machine: Arc<Mutex<M>>,
-        founders: Vec<NodeId>,
-        removed: Option<RemovedBefore>,
-        is_only_member: bool,
-    ) -> Result<(), Error>
-    where
-        M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>,
-    {
         let ask = |reply| GroupRequest::Open(group, removed, reply);
         let Opening {
             shared,
@@ -383,8 +356,8 @@ impl Groups {
         self.ask(|reply| GroupRequest::SetFull(groups, reply)).await
     }
 
-    /// Removes `group` from this node, with its log and its files. It comes back only by
-    /// [`Groups::rejoin`]. Can be repeated until it succeeds.
+    /// Removes `group` from this node, with its log and its files. It comes back only with
+    /// [`Membership::removed`]. Can be repeated until it succeeds.
     pub async fn remove(&self, group: GroupId) -> Result<(), Error> {
         let removal = self.start_removal(group).await?;
         (removal.await).map_err(|_| stopping().with_unknown_outcome())?
@@ -447,33 +420,25 @@ impl Groups {
     /// Lets the state machine of `group` save its state, if it does so itself. A group without new
     /// entries would otherwise keep its last ones in the log of the node.
     pub async fn save(&self, group: GroupId) -> Result<(), Error> {
-        let request = GroupRequest::Call(group, GroupCall::Save);
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| stopping())
+        self.tell(group, GroupCall::Save).await
     }
 
     /// Reports that a read has found the state of `group` damaged. If another member has it, this
     /// one gets it from there.
     pub async fn report_damage(&self, group: GroupId, found: String) -> Result<(), Error> {
-        let request = GroupRequest::Call(group, GroupCall::Damaged(found));
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| stopping())
+        self.tell(group, GroupCall::Damaged(found)).await
     }
 
     /// Tells a group that `node` is silent. The host reports that once; a group that became quiet
     /// just then would wait for its former leader until the next request.
     pub async fn report_lost(&self, group: GroupId, node: NodeId) -> Result<(), Error> {
-        let request = GroupRequest::Call(group, GroupCall::PeerLost(node));
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| stopping())
+        self.tell(group, GroupCall::PeerLost(node)).await
     }
 
     /// Transfers the leadership of a group that this node leads to another member, if it is up to
     /// date. Returns before that has happened.
     pub async fn transfer(&self, group: GroupId, to: NodeId) -> Result<(), Error> {
-        let request = GroupRequest::Call(group, GroupCall::Transfer(to));
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| stopping())
+        self.tell(group, GroupCall::Transfer(to)).await
     }
 
     /// Changes the members of a group that this node leads. Returns when the change is confirmed.
@@ -508,6 +473,12 @@ impl Groups {
 
     fn deadline(&self) -> Instant {
         self.clock.now().plus(self.timeout)
+    }
+
+    /// Sends a call that has no response.
+    async fn tell(&self, group: GroupId, call: GroupCall) -> Result<(), Error> {
+        let sent = self.requests.send(GroupRequest::Call(group, call)).await;
+        sent.map_err(|_| stopping())
     }
 
     async fn call<T>(

@@ -10,7 +10,9 @@
 
 use crate::BOOTSTRAP_POSITION;
 use crate::datadir::create_dir_durably;
-use crate::recovered_log::{build_log, continues_snapshot, last_index, term_at};
+use crate::recovered_log::{
+    build_log, continues_snapshot, is_whole, lacks_snapshot, last_index, term_at,
+};
 use crate::snapshots::files::existing_snapshots;
 use base::sync::lock;
 use base::types::{ClusterId, GroupId, Index, NodeId, Term};
@@ -210,21 +212,14 @@ fn install_newest<M: StateMachine>(
 
 /// The position without a snapshot. An error if the log does not begin there.
 fn first_position(log: &GroupLog, founders: &[NodeId]) -> Result<Position, String> {
-    let mark = log.snapshot.unwrap_or_default();
-    let first = log.entries.first().map(|entry| entry.index);
-    let is_whole = (mark.index, mark.term) == BOOTSTRAP_POSITION
-        || first == Some(Index(BOOTSTRAP_POSITION.0.0 + 1));
-    if is_whole && !founders.is_empty() {
+    if is_whole(log) && !founders.is_empty() {
         let voters: Vec<u64> = founders.iter().map(|id| id.0).collect();
         return Ok((BOOTSTRAP_POSITION, ConfState::from((voters, Vec::new()))));
     }
-    if mark.index == Index(0) && first.is_none() {
+    if log.snapshot.unwrap_or_default().index == Index(0) && log.entries.is_empty() {
         return Ok(((Index(0), Term(0)), ConfState::default()));
     }
-    Err(format!(
-        "no readable snapshot reaches entry {}, where the log begins",
-        first.unwrap_or(mark.index).min(mark.index)
-    ))
+    Err(lacks_snapshot(log))
 }
 
 /// The entry at which the saved state of a restored group must be. It is after the beginning of new
@@ -250,7 +245,7 @@ pub struct SurvivingReplica {
 mod tests {
     use super::*;
     use replica::state_machine::SnapshotTarget;
-    use replica::text_map::TextMap;
+    use replica::testing::TextMap;
 
     const CLUSTER: ClusterId = ClusterId(7);
     const GROUP: GroupId = GroupId(5);

@@ -3,6 +3,7 @@
 //! Only groups that got an input are looked at in an iteration of the event loop, and quiet groups
 //! get no ticks, so that a node can have many groups.
 
+use crate::Host;
 use crate::datadir::{Dirs, remove_group_files};
 use crate::groups::heartbeats::NodeHeartbeats;
 use crate::groups::hosted::{GroupEvent, HostedGroup};
@@ -12,7 +13,6 @@ use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
 use crate::limits::backlog::Backlogs;
 use crate::limits::stall::{Pace, STALLED};
 use crate::log_writer::{Persisted, REMOVAL};
-use crate::{BOOTSTRAP_POSITION, Host};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NODE_GROUP, NodeId};
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use transport::SnapshotSource;
 use transport::wire::SnapshotRequest;
 use wal::GroupLog;
 
+#[derive(Default)]
 pub struct GroupSet {
     running: BTreeMap<GroupId, Box<dyn HostedGroup>>,
     /// The first request, which waits until this node has a log for groups.
@@ -62,21 +63,8 @@ impl GroupSet {
     /// `start` must be new at each start of the process.
     pub fn new(start: u64) -> Self {
         GroupSet {
-            running: BTreeMap::new(),
-            first_request: None,
-            stored: BTreeMap::new(),
-            opening: BTreeSet::new(),
-            removing: BTreeMap::new(),
-            removed: BTreeSet::new(),
-            closed_installs: BTreeMap::new(),
-            full: BTreeSet::new(),
-            busy: BTreeSet::new(),
-            awake: BTreeSet::new(),
             heartbeats: NodeHeartbeats::new(start),
-            unsent_commits: BTreeSet::new(),
-            backlogs: Backlogs::default(),
-            shared_pace: Pace::Normal,
-            io_thread: None,
+            ..GroupSet::default()
         }
     }
 
@@ -210,7 +198,7 @@ impl GroupSet {
         if starting.is_new
             && let Some(log) = host.log_of_mut(id)
         {
-            log.found_group(id, BOOTSTRAP_POSITION);
+            log.found_group(id);
         }
         self.running.insert(id, starting.group);
         self.deliver(host, id, GroupEvent::Started(starting.snapshots));
@@ -223,9 +211,8 @@ impl GroupSet {
             let text = "this group cannot be removed";
             return drop(reply.send(Err(Error::new(Code::InvalidArgument, text))));
         }
-        if let Some(NotOpened::Failed(reason)) = host.groups_log.fault() {
-            let error = log_error(&NotOpened::Failed(reason.clone()));
-            return drop(reply.send(Err(error)));
+        if let Some(fault @ NotOpened::Failed(_)) = host.groups_log.fault() {
+            return drop(reply.send(Err(log_error(fault))));
         }
         if let Some(mut removed) = self.running.remove(&group) {
             let error = Error::new(Code::NotFound, format!("group {group} was removed"));
@@ -291,8 +278,7 @@ impl GroupSet {
     fn call(&mut self, host: &mut Host, group: GroupId, call: GroupCall) {
         let is_command = matches!(call, GroupCall::Propose { .. } | GroupCall::Change { .. });
         if !self.running.contains_key(&group) {
-            let text = format!("this node does not run group {group}");
-            return call.refuse(Error::new(Code::NotFound, text));
+            return call.refuse(not_running(group));
         }
         if is_command && !self.backlogs.total().accepts_commands(&host.shared.knobs) {
             let text = "this node is behind in applying entries";
@@ -317,7 +303,8 @@ impl GroupSet {
         host: &mut Host,
         group: GroupId,
         from: NodeId,
-        (mut messages, read_only): (Vec<Message>, bool),
+        mut messages: Vec<Message>,
+        read_only: bool,
         control_pace: Pace,
     ) {
         if group == NODE_GROUP {
@@ -362,8 +349,7 @@ impl GroupSet {
     ) {
         let group = GroupId(request.group);
         if !self.running.contains_key(&group) {
-            let text = format!("this node does not run group {group}");
-            return drop(reply.send(Err(Error::new(Code::NotFound, text))));
+            return drop(reply.send(Err(not_running(group))));
         }
         let event = GroupEvent::SnapshotRequest {
             from,
@@ -516,6 +502,11 @@ impl GroupSet {
     pub fn fail_all(&mut self, host: &mut Host, error: &Error) {
         self.deliver_all(host, || GroupEvent::Fail(error.clone()));
     }
+}
+
+fn not_running(group: GroupId) -> Error {
+    let text = format!("this node does not run group {group}");
+    Error::new(Code::NotFound, text)
 }
 
 /// The error of requests while the log of the groups cannot be used.

@@ -221,17 +221,13 @@ impl Host {
         let groups = self.disk.groups_space;
         let found =
             (self.files_thread).run(move || DiskUse::read(&dirs, &volumes, &keeper, groups));
-        let results = self.results.clone();
         let metrics = self.shared.metrics.clone();
-        self.shared.tasks.spawn(async move {
-            if let Ok(found) = found.await {
-                let found = found.map(|(disk_use, size)| {
-                    metrics.set_disk_size(size);
-                    disk_use
-                });
-                // The event loop may have ended.
-                drop(results.send(TaskResult::DiskChecked(found)).await);
-            }
+        self.spawn(async move {
+            let found = found.await.ok()?.map(|(disk_use, size)| {
+                metrics.set_disk_size(size);
+                disk_use
+            });
+            Some(TaskResult::DiskChecked(found))
         });
     }
 
@@ -242,14 +238,9 @@ impl Host {
         {
             return;
         }
-        let (volumes, results) = (self.disk.volumes.clone(), self.results.clone());
+        let volumes = self.disk.volumes.clone();
         let found = self.groups_files_thread.run(move || volumes.groups_space());
-        self.shared.tasks.spawn(async move {
-            if let Ok(found) = found.await {
-                // The event loop may have ended.
-                drop(results.send(TaskResult::GroupsDiskChecked(found)).await);
-            }
-        });
+        self.spawn(async move { found.await.ok().map(TaskResult::GroupsDiskChecked) });
     }
 
     pub fn on_groups_disk_checked(&mut self, found: Option<DiskSpace>) {
@@ -326,18 +317,15 @@ impl Host {
         let keeper = self.disk.keeper.clone();
         keeper.prepare_reclaim();
         // Not while a snapshot is written: there is space for only one of the two.
-        let (results, clock) = (self.results.clone(), self.shared.env.clock.clone());
+        let clock = self.shared.env.clock.clone();
         let job_clock = clock.clone();
         let reclaimed = (self.snapshot_thread).run(move || (job_clock.now(), keeper.reclaim()));
-        self.shared.tasks.spawn(async move {
-            let Ok((started, reclaimed)) = reclaimed.await else {
-                return; // The node is stopping.
-            };
-            let result = TaskResult::SpaceReclaimed {
+        self.spawn(async move {
+            let (started, reclaimed) = reclaimed.await.ok()?;
+            Some(TaskResult::SpaceReclaimed {
                 took: clock.now().since(started),
                 result: reclaimed.map_err(|error| error.to_string()),
-            };
-            drop(results.send(result).await);
+            })
         });
     }
 
@@ -403,11 +391,15 @@ impl Host {
             .is_none_or(|free| free >= self.control_reserve())
     }
 
-    /// Disk space that a snapshot must leave free, bytes. A read-only node uses most of its reserve
-    /// for a snapshot, because only then can its log shrink.
-    pub(crate) fn free_bytes_min(&self) -> u64 {
+    /// Disk space that a snapshot of `group` must leave free, bytes. A read-only node uses most of
+    /// its reserve for one of the control group, because only then can its log shrink.
+    pub(crate) fn free_bytes_min(&self, group: GroupId) -> u64 {
         let low = self.shared.knobs.disk_low_bytes;
-        if self.disk.read_only { low / 4 } else { low }
+        match group {
+            CONTROL_GROUP if self.disk.read_only => low / 4,
+            CONTROL_GROUP => low,
+            _ => self.control_reserve(),
+        }
     }
 
     /// Why this node should not lead; none if it may.

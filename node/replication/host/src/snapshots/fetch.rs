@@ -40,10 +40,7 @@ impl Offer {
             file,
             message,
             received_at: host.now(),
-            spare: match group {
-                CONTROL_GROUP => host.free_bytes_min(),
-                _ => host.control_reserve(),
-            },
+            spare: host.free_bytes_min(group),
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::snapshots::fetch::{Fetch, Offer};
 use crate::snapshots::transfer::{FetchError, FileErrorReporter, TransferProgress, open_source};
 use crate::{Host, TaskResult};
 use base::error::Error;
-use base::types::{CONTROL_GROUP, ClusterId, GroupId, Index, NodeId, Term};
+use base::types::{ClusterId, GroupId, Index, NodeId, Term};
 use raft::eraftpb::Message;
 use replica::Input;
 use replica::state_machine::{SnapshotTarget, StateMachine};
@@ -88,6 +88,7 @@ impl Owner {
     }
 }
 
+#[derive(Default)]
 pub struct SnapshotFiles {
     dir: PathBuf,
     /// Fetched files that can be installed.
@@ -114,15 +115,7 @@ impl SnapshotFiles {
     pub fn new(dir: PathBuf) -> Self {
         SnapshotFiles {
             dir,
-            fetched: BTreeMap::new(),
-            offers: None,
-            installs: watch::Sender::default(),
-            sending: BTreeMap::new(),
-            replaced: (0, 0),
-            taken_from: 0,
-            is_state_damaged: false,
-            is_state_lost: false,
-            last_error: None,
+            ..SnapshotFiles::default()
         }
     }
 
@@ -242,10 +235,7 @@ impl SnapshotFiles {
             dir: self.dir.clone(),
             group,
             time_ms: host.shared.env.clock.wall_ms(),
-            spare: match group {
-                CONTROL_GROUP => host.free_bytes_min(),
-                _ => host.control_reserve(),
-            },
+            spare: host.free_bytes_min(group),
         };
         self.taken_from = self.generation();
         let job = host.snapshot_thread_of(group).run(move || {
@@ -299,7 +289,7 @@ impl SnapshotFiles {
 
     /// Verifies the snapshot file with this index and term. Removes it if it is damaged: otherwise
     /// it would count as a kept snapshot.
-    pub fn verify(&self, host: &Host, group: GroupId, (index, term): (Index, Term)) {
+    pub fn verify(&self, host: &Host, group: GroupId, index: Index, term: Term) {
         let path = self.dir.join(snapshot::file_name(index.0, term.0));
         let job = host
             .snapshot_thread_of(group)

@@ -61,6 +61,7 @@ struct Ticket {
     is_current: bool,
 }
 
+#[derive(Default)]
 pub struct SendQueue {
     /// `Knobs::snapshot_timeout`.
     timeout: Duration,
@@ -86,16 +87,7 @@ impl SendQueue {
     pub(crate) fn new(timeout: Duration) -> Self {
         SendQueue {
             timeout,
-            tickets: BTreeMap::new(),
-            last_number: 0,
-            served: BTreeMap::new(),
-            is_contended: false,
-            fetch_failed_at: None,
-            must_pause: false,
-            paused_until: Instant::default(),
-            next_warning: Instant::default(),
-            too_large: None,
-            no_space: None,
+            ..SendQueue::default()
         }
     }
 

@@ -423,17 +423,9 @@ impl Core {
         let conf = self.configuration();
         let members = conf.voters.into_iter().chain(conf.learners);
         let others = members.filter(|id| *id != self.raw.raft.id);
-        let heartbeat = |to| {
-            let mut message = Message {
-                from: self.raw.raft.id,
-                to,
-                term: self.raw.raft.term,
-                commit: self.raw.raft.raft_log.committed,
-                context: Bytes::from_static(context),
-                ..Message::default()
-            };
-            message.set_msg_type(MessageType::MsgHeartbeat);
-            message
+        let heartbeat = |to| Message {
+            context: Bytes::from_static(context),
+            ..self.message(MessageType::MsgHeartbeat, to)
         };
         others.map(heartbeat).collect()
     }

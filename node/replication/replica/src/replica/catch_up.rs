@@ -106,8 +106,8 @@ impl<M: StateMachine> Replica<M> {
     /// The entries after which followers that were offered a snapshot need the log.
     pub(super) fn catch_up_indexes(&self, snapshot_bytes: u64, now: Instant) -> Vec<Index> {
         let log = self.core.log();
-        let bytes = (log.bytes(), snapshot_bytes);
-        if self.catch_ups.is_disk_short || !may_hold_log(bytes, &self.knobs) {
+
+        if self.catch_ups.is_disk_short || !may_hold_log(log.bytes(), snapshot_bytes, &self.knobs) {
             return Vec::new();
         }
         let holds = |catch_up: &&CatchUp| {
@@ -154,8 +154,7 @@ impl<M: StateMachine> Replica<M> {
             return Vec::new();
         }
         let log = self.core.log();
-        let may_be_far =
-            !M::SAVES_STATE && may_hold_log((log.bytes(), snapshot_bytes), &self.knobs);
+        let may_be_far = !M::SAVES_STATE && may_hold_log(log.bytes(), snapshot_bytes, &self.knobs);
         let holds = |progress: &Progress| {
             progress.active
                 && progress.matched >= log.base().0

@@ -283,7 +283,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether everything is applied that was known to be committed at the start.
     pub fn has_applied_known_commit(&self) -> bool {
-        self.applied.0 >= self.snapshots.commit_at_start()
+        self.applied.0 >= self.snapshots.commit_at_start
     }
 
     /// Digest of the applied state.
@@ -376,6 +376,10 @@ impl<M: StateMachine> Replica<M> {
         self.effects.push(Effect::Record(event));
     }
 
+    fn notify(&mut self, notice: Notice<M>) {
+        self.effects.push(Effect::Notify(notice));
+    }
+
     fn fail(&mut self, reason: String) {
         self.effects.push(Effect::Fail(reason));
     }
@@ -451,11 +455,9 @@ impl<M: StateMachine> Replica<M> {
                 assert!(self.leads() && index > self.core.commit());
                 let group = self.group;
                 self.record(Event::Proposed { group, index });
-                self.proposals.proposed(index, request, deadline, now);
+                self.proposals.insert(index, request, false, deadline, now);
             }
-            Err(error) => self
-                .effects
-                .push(Effect::Notify(Notice::Refused(request, error))),
+            Err(error) => self.notify(Notice::Refused(request, error)),
         }
     }
 
@@ -470,12 +472,8 @@ impl<M: StateMachine> Replica<M> {
         self.wake(now);
         let context = self.proposals.next_context();
         match self.core.propose_change(context, change) {
-            Ok(index) => self
-                .proposals
-                .change_proposed(index, request, deadline, now),
-            Err(error) => self
-                .effects
-                .push(Effect::Notify(Notice::Refused(request, error))),
+            Ok(index) => self.proposals.insert(index, request, true, deadline, now),
+            Err(error) => self.notify(Notice::Refused(request, error)),
         }
     }
 
@@ -488,8 +486,7 @@ impl<M: StateMachine> Replica<M> {
     ) {
         self.wake(now);
         if self.reads.push(request, consistency, deadline, now) {
-            self.effects
-                .push(Effect::Notify(Notice::ReadsReady(vec![request])));
+            self.notify(Notice::ReadsReady(vec![request]));
         }
     }
 

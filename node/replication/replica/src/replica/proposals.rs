@@ -11,7 +11,7 @@ use crate::raft::core::{decode_context, encode_context};
 use crate::state_machine::{AppliedEntry, StateMachine};
 use base::time::Instant;
 use base::types::Index;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A proposal in progress.
 struct Pending {
@@ -27,6 +27,7 @@ struct Pending {
 }
 
 /// All proposals of this node that are in progress and have a requester.
+#[derive(Default)]
 pub(super) struct Proposals {
     /// Distinguishes this start of the node from all others.
     nonce: u64,
@@ -35,7 +36,7 @@ pub(super) struct Proposals {
     /// Proposals by sequence number.
     pending: BTreeMap<u64, Pending>,
     /// Keys of `pending`, by index and sequence number.
-    by_index: BTreeMap<(Index, u64), ()>,
+    by_index: BTreeSet<(Index, u64)>,
     /// Configuration changes that are applied, but not confirmed.
     unconfirmed: Vec<Pending>,
 }
@@ -45,10 +46,7 @@ impl Proposals {
     pub(super) fn new(nonce: u64) -> Self {
         Proposals {
             nonce,
-            sequence: 0,
-            pending: BTreeMap::new(),
-            by_index: BTreeMap::new(),
-            unconfirmed: Vec::new(),
+            ..Proposals::default()
         }
     }
 
@@ -57,29 +55,8 @@ impl Proposals {
         encode_context(self.nonce, self.sequence)
     }
 
-    /// Records that the command with the last context is in the log at `index`.
-    pub(super) fn proposed(
-        &mut self,
-        index: Index,
-        request: Option<RequestId>,
-        deadline: Instant,
-        now: Instant,
-    ) {
-        self.insert(index, request, false, deadline, now);
-    }
-
-    /// Records that the configuration change with the last context is in the log at `index`.
-    pub(super) fn change_proposed(
-        &mut self,
-        index: Index,
-        request: Option<RequestId>,
-        deadline: Instant,
-        now: Instant,
-    ) {
-        self.insert(index, request, true, deadline, now);
-    }
-
-    fn insert(
+    /// Records that the proposal with the last context is in the log at `index`.
+    pub(super) fn insert(
         &mut self,
         index: Index,
         request: Option<RequestId>,
@@ -92,7 +69,7 @@ impl Proposals {
             !self.pending.contains_key(&self.sequence),
             "a context is used twice"
         );
-        self.by_index.insert((index, self.sequence), ());
+        self.by_index.insert((index, self.sequence));
         let pending = Pending {
             request,
             is_change,
@@ -131,12 +108,7 @@ impl Proposals {
         }
         self.fail_through(entry.index, Failure::Superseded, effects);
         // Whoever still waits for this index would wait until the deadline.
-        debug_assert!(
-            self.by_index
-                .keys()
-                .next()
-                .is_none_or(|key| key.0 > entry.index)
-        );
+        debug_assert!(self.by_index.first().is_none_or(|key| key.0 > entry.index));
     }
 
     /// True if somebody waits for the confirmation of a configuration change.
@@ -147,10 +119,8 @@ impl Proposals {
     /// Handles the confirmation of the applied configuration changes.
     pub(super) fn confirm_changes<M: StateMachine>(&mut self, effects: &mut Vec<Effect<M>>) {
         for pending in std::mem::take(&mut self.unconfirmed) {
-            effects.push(Effect::Notify(Notice::Answer(
-                pending.request,
-                Answer::Confirmed,
-            )));
+            let notice = Notice::Answer(pending.request, Answer::Confirmed);
+            effects.push(Effect::Notify(notice));
         }
     }
 
@@ -168,7 +138,7 @@ impl Proposals {
         failure: Failure,
         effects: &mut Vec<Effect<M>>,
     ) {
-        while let Some((&(place, sequence), ())) = self.by_index.first_key_value() {
+        while let Some(&(place, sequence)) = self.by_index.first() {
             if place > index {
                 return;
             }
@@ -214,7 +184,7 @@ impl Proposals {
         assert_eq!(self.pending.len(), self.by_index.len());
         if let Some((sequence, pending)) = self.pending.last_key_value() {
             assert!(*sequence <= self.sequence);
-            assert!(self.by_index.contains_key(&(pending.index, *sequence)));
+            assert!(self.by_index.contains(&(pending.index, *sequence)));
         }
     }
 
@@ -232,7 +202,7 @@ fn failed<M: StateMachine>(pending: &Pending, failure: Failure) -> Effect<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text_map::TextMap;
+    use crate::testing::TextMap;
     use base::types::{Revision, Term};
     use bytes::Bytes;
     use std::time::Duration;

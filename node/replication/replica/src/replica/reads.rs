@@ -44,6 +44,7 @@ struct ReadIndexRequest {
 }
 
 /// All pending reads of this node.
+#[derive(Default)]
 pub(super) struct Reads {
     /// Distinguishes this start of the node from all others.
     nonce: u64,
@@ -68,13 +69,7 @@ impl Reads {
     pub(super) fn new(nonce: u64) -> Self {
         Reads {
             nonce,
-            sequence: 0,
-            queued: Vec::new(),
-            requests: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            fresh_as_of: None,
-            refresh: false,
-            timeout: Duration::ZERO,
+            ..Reads::default()
         }
     }
 
@@ -226,28 +221,26 @@ impl Reads {
         let waiting = std::mem::take(&mut self.waiting).into_values();
         let reads = requests.chain(waiting).flat_map(|request| request.reads);
         for read in reads.chain(std::mem::take(&mut self.queued)) {
-            effects.push(Effect::Notify(Notice::ReadFailed(
-                read.request,
-                Failure::Ended,
-            )));
+            effects.push(failed(&read, Failure::Ended));
         }
     }
+}
+
+fn failed<M: StateMachine>(read: &Read, failure: Failure) -> Effect<M> {
+    Effect::Notify(Notice::ReadFailed(read.request, failure))
 }
 
 /// Fails the reads whose deadline has passed.
 fn expire<M: StateMachine>(reads: &mut Vec<Read>, now: Instant, effects: &mut Vec<Effect<M>>) {
     for late in reads.extract_if(.., |read| read.deadline <= now) {
-        effects.push(Effect::Notify(Notice::ReadFailed(
-            late.request,
-            Failure::TimedOut,
-        )));
+        effects.push(failed(&late, Failure::TimedOut));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text_map::TextMap;
+    use crate::testing::TextMap;
 
     fn at(ms: u64) -> Instant {
         Instant(Duration::from_millis(ms))

@@ -261,8 +261,7 @@ impl<M: StateMachine> Replica<M> {
             self.proposals.applied(entry, now, &mut self.effects);
         }
         self.applied = applied.position;
-        self.effects
-            .push(Effect::Notify(Notice::Changed(applied.changes)));
+        self.notify(Notice::Changed(applied.changes));
         self.core.applied(self.applied.0);
         self.core
             .release_entries(self.knobs.snapshot_log_bytes / MEMORY_SHARE);
@@ -306,8 +305,7 @@ impl<M: StateMachine> Replica<M> {
         if before == role {
             return;
         }
-        let notice = Notice::RoleChanged { before, now: role };
-        self.effects.push(Effect::Notify(notice));
+        self.notify(Notice::RoleChanged { before, now: role });
         self.record(Event::RoleChanged {
             group: self.group,
             role: role.0,

@@ -70,7 +70,7 @@ pub(super) fn is_due(since: LogGrowth, knobs: &Knobs) -> bool {
 }
 
 /// Whether a log of `log_bytes` may keep entries for followers that get a snapshot.
-pub(super) fn may_hold_log((log_bytes, snapshot_bytes): (u64, u64), knobs: &Knobs) -> bool {
+pub(super) fn may_hold_log(log_bytes: u64, snapshot_bytes: u64, knobs: &Knobs) -> bool {
     let log_bytes_max = knobs.snapshot_log_bytes * LOG_GROWTH_MAX;
     // The log of a large state is already longer than the state when a snapshot is due.
     let factor = if is_large(snapshot_bytes, knobs) {
@@ -232,10 +232,11 @@ impl Transfers {
         &self,
         now: Instant,
         timeout: Duration,
-        (log_bytes, snapshot_bytes): (u64, u64),
+        log_bytes: u64,
+        snapshot_bytes: u64,
         knobs: &Knobs,
     ) -> Vec<Index> {
-        if !may_hold_log((log_bytes, snapshot_bytes), knobs) {
+        if !may_hold_log(log_bytes, snapshot_bytes, knobs) {
             return Vec::new();
         }
         let moving = |transfer: &&Transfer| now.since(transfer.moved_at) < timeout;
@@ -375,9 +376,8 @@ mod tests {
         let mut transfers = Transfers::default();
         transfers.begin(NodeId(3), Index(2_000), at(0));
         transfers.idle_for(NodeId(2), Index(2_500), at(0));
-        let active_indexes = |transfers: &Transfers, now| {
-            transfers.active_indexes(at(now), timeout, (MIB, 0), &knobs)
-        };
+        let active_indexes =
+            |transfers: &Transfers, now| transfers.active_indexes(at(now), timeout, MIB, 0, &knobs);
         assert_eq!(active_indexes(&transfers, 9), [Index(2_500), Index(2_000)]);
         assert_eq!(active_indexes(&transfers, 10), [], "no progress");
         transfers.set_progress(NodeId(3), at(20), false);
@@ -391,8 +391,7 @@ mod tests {
             Index(2_000)
         );
         let grown = |snapshot_mib: u64| {
-            let bytes = (300 * MIB, snapshot_mib * MIB);
-            transfers.active_indexes(at(25), timeout, bytes, &knobs)
+            transfers.active_indexes(at(25), timeout, 300 * MIB, snapshot_mib * MIB, &knobs)
         };
         assert_eq!(grown(0), [], "too much log");
         assert_eq!(grown(400), sending, "less than the snapshot");

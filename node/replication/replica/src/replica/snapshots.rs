@@ -44,6 +44,7 @@ const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const HELD_SHARE: u64 = 8;
 
 /// State of everything that concerns snapshots.
+#[derive(Default)]
 pub(super) struct Snapshots {
     /// Last entry in the newest snapshot.
     newest: Index,
@@ -56,7 +57,7 @@ pub(super) struct Snapshots {
     kept_bytes: u64,
     /// Commit index at startup. The log's snapshot mark may be up to here: a snapshot at a lower
     /// index frees nothing, and the log would refuse its mark.
-    commit_at_start: Index,
+    pub(super) commit_at_start: Index,
     /// The log's newest snapshot mark may be up to here. Marks never go back.
     marked: Index,
     /// Last entry that followers do not get from the log, but by a snapshot: it cannot be read from
@@ -101,34 +102,11 @@ pub(super) struct Snapshots {
 impl Snapshots {
     pub(super) fn new(commit_at_start: Index) -> Self {
         Snapshots {
-            newest: Index(0),
-            newest_bytes: 0,
-            previous: Index(0),
-            kept_bytes: 0,
             commit_at_start,
             marked: commit_at_start,
-            withheld: Index(0),
-            released: Index(0),
-            check_held_at: None,
-            published_at: Instant::default(),
-            last_requested: Index(0),
             has_turn: true,
-            paused_until: Instant::default(),
-            taking: false,
-            fetching: None,
-            fetched: BTreeSet::new(),
-            installs: PendingInstalls::default(),
-            transfers: Transfers::default(),
-            verifying: false,
-            must_remove_older: false,
-            must_replace: false,
-            has_held_older: false,
-            disk: None,
+            ..Snapshots::default()
         }
-    }
-
-    pub(super) fn commit_at_start(&self) -> Index {
-        self.commit_at_start
     }
 }
 
@@ -216,10 +194,10 @@ impl<M: StateMachine> Replica<M> {
     /// Snapshots that are being sent.
     fn active_transfers(&self, now: Instant) -> Vec<Index> {
         let (knobs, log_bytes) = (&self.knobs, self.core.log().bytes());
-        let bytes = (log_bytes, self.snapshots.newest_bytes);
+        let snapshot_bytes = self.snapshots.newest_bytes;
         let timeout = knobs.snapshot_timeout;
         let transfers = &self.snapshots.transfers;
-        let mut active = transfers.active_indexes(now, timeout, bytes, knobs);
+        let mut active = transfers.active_indexes(now, timeout, log_bytes, snapshot_bytes, knobs);
         // A snapshot for a follower is not being sent immediately.
         let (newest, at) = (self.snapshots.newest, self.snapshots.published_at);
         if M::SAVES_STATE && newest.0 > 0 && now.since(at) < timeout {
@@ -353,7 +331,7 @@ impl<M: StateMachine> Replica<M> {
         let through = needed.into_iter().fold(saved, Index::min);
         self.snapshots.withheld = self.snapshots.withheld.max(through);
         if self.releasable(through) > self.snapshots.released {
-            self.trim_to_saved((saved, Term(term)), now);
+            self.trim_to_saved(saved, Term(term), now);
         }
     }
 
@@ -398,11 +376,11 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if let Ok(term) = self.core.log().term(saved.0) {
-            self.trim_to_saved((saved, Term(term)), now);
+            self.trim_to_saved(saved, Term(term), now);
         }
     }
 
-    fn trim_to_saved(&mut self, (saved, term): (Index, Term), now: Instant) {
+    fn trim_to_saved(&mut self, saved: Index, term: Term, now: Instant) {
         debug_assert!(M::SAVES_STATE && !self.snapshots.taking);
         self.mark_snapshot(saved, term);
         self.trim_log(saved, now);
@@ -437,7 +415,7 @@ impl<M: StateMachine> Replica<M> {
         if self.snapshots.taking || self.compactable(saved, now) < self.below_margin(saved) {
             self.snapshots.check_held_at = Some(now.plus(HELD_CHECK_INTERVAL));
         } else {
-            self.trim_to_saved((saved, Term(term)), now);
+            self.trim_to_saved(saved, Term(term), now);
         }
     }
 

@@ -158,18 +158,7 @@ fn index_of(path: &Path) -> Index {
 
 /// The names in the directory, sorted; empty if the directory does not exist.
 pub(super) fn names(dir: &Path) -> Result<Vec<String>, Error> {
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(Error::io("list", dir)(error)),
-    };
-    let mut names = Vec::new();
-    for entry in entries {
-        let name = entry.map_err(Error::io("list", dir))?.file_name();
-        names.extend(name.into_string());
-    }
-    names.sort_unstable();
-    Ok(names)
+    crate::marker::names(dir).map_err(Error::io("list", dir))
 }
 
 pub(super) fn remove(path: &Path) -> Result<(), Error> {

@@ -31,7 +31,7 @@ pub use dir::{
 pub use file::{load, read_meta, read_records, verify, write, write_described};
 pub use format::{Description, Meta};
 use serde::Serialize;
-pub use transfer::{Offer, OpenSnapshot, Receiver, offer, read_chunk};
+pub use transfer::{Offer, OpenSnapshot, Receiver, read_chunk};
 
 use base::disk_error::{is_shortage, is_unreadable};
 use std::path::{Path, PathBuf};

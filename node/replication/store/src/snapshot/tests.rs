@@ -19,6 +19,16 @@ use state::command::{Command, Limits, Op, SessionOpen};
 use state::{Batch, Entry, Genesis};
 use std::fs;
 
+fn offer(path: &Path) -> Offer {
+    let meta = read_meta(path).unwrap();
+    Offer {
+        index: meta.index,
+        term: meta.term,
+        bytes: meta.bytes,
+        checksum: meta.checksum,
+    }
+}
+
 /// A state after `entries` entries. The fixture contains it: do not change it.
 fn some_state(entries: u64) -> Memory {
     let mut memory = Memory::default();
@@ -186,11 +196,11 @@ fn a_snapshot_under_the_name_of_another_entry_is_listed_as_invalid() {
 fn a_transfer_resumes_after_an_interruption() {
     let (_from, path, _) = state_and_snapshot(100);
     let to = tempfile::tempdir().unwrap();
-    let offer = offer(&path).unwrap();
+    let offer = offer(&path);
     fs::write(to.path().join("other.part"), b"old").unwrap();
     let mut receiver = Receiver::open(to.path(), offer).unwrap();
     assert!(!to.path().join("other.part").exists());
-    while !receiver.is_complete() {
+    while receiver.offset() < offer.bytes {
         let chunk = read_chunk(&path, receiver.offset(), 1000).unwrap();
         let early = receiver.append(receiver.offset() + 1, &chunk);
         assert!(matches!(early, Err(Error::UnexpectedOffset { .. })));
@@ -212,7 +222,7 @@ fn a_transfer_resumes_after_an_interruption() {
 fn a_damaged_transfer_is_removed() {
     let (_from, path, _) = state_and_snapshot(100);
     let to = tempfile::tempdir().unwrap();
-    let offer = offer(&path).unwrap();
+    let offer = offer(&path);
     let mut receiver = Receiver::open(to.path(), offer).unwrap();
     let mut bytes = fs::read(&path).unwrap();
     bytes[500] ^= 1;
@@ -225,7 +235,7 @@ fn a_damaged_transfer_is_removed() {
 fn a_transfer_of_a_newer_format_is_removed() {
     let (_from, path, _) = state_and_snapshot(100);
     let to = tempfile::tempdir().unwrap();
-    let offer = offer(&path).unwrap();
+    let offer = offer(&path);
     let mut receiver = Receiver::open(to.path(), offer).unwrap();
     let mut bytes = fs::read(&path).unwrap();
     bytes[format::MAGIC.len() - 1] = 2;
@@ -250,7 +260,7 @@ fn a_flipped_bit_in_the_version_is_damage() {
 fn a_transfer_starts_again_after_a_bad_sector_but_not_after_a_shortage() {
     use rustix::io::Errno;
     let (_from, path, _) = state_and_snapshot(10);
-    let offer = offer(&path).unwrap();
+    let offer = offer(&path);
     for (errno, offset) in [(Errno::IO, 0), (Errno::MFILE, offer.bytes)] {
         let to = tempfile::tempdir().unwrap();
         let mut receiver = Receiver::open(to.path(), offer).unwrap();
@@ -265,7 +275,7 @@ fn a_transfer_starts_again_after_a_bad_sector_but_not_after_a_shortage() {
 fn a_transfer_whose_sync_failed_is_removed() {
     let (_from, path, _) = state_and_snapshot(100);
     let to = tempfile::tempdir().unwrap();
-    let offer = offer(&path).unwrap();
+    let offer = offer(&path);
     let name = file_name(offer.index.0, offer.term.0);
     let part = to
         .path()

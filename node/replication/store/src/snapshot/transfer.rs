@@ -10,7 +10,7 @@
 
 use super::Error;
 use super::dir::{file_name, names, remove, sync_dir};
-use super::file::{read_meta, verify};
+use super::file::verify;
 use super::format::Meta;
 use base::types::{Index, Term};
 use std::fs::{self, File, OpenOptions};
@@ -28,17 +28,6 @@ pub struct Offer {
     pub bytes: u64,
     /// Checksum in the trailer.
     pub checksum: u64,
-}
-
-/// The offer for a snapshot file.
-pub fn offer(path: &Path) -> Result<Offer, Error> {
-    let meta = read_meta(path)?;
-    Ok(Offer {
-        index: meta.index,
-        term: meta.term,
-        bytes: meta.bytes,
-        checksum: meta.checksum,
-    })
 }
 
 /// Reads up to `length_max` bytes of a file, starting at `offset`. Empty at the end of the file.
@@ -131,10 +120,6 @@ impl Receiver {
     /// Bytes received so far, which is the offset of the next chunk.
     pub fn offset(&self) -> u64 {
         self.offset
-    }
-
-    pub fn is_complete(&self) -> bool {
-        self.offset == self.offer.bytes
     }
 
     /// Aborts the transfer and removes the partial file.

@@ -38,7 +38,7 @@ impl JournalSink for Record {
 struct Node {
     transport: Transport,
     inbound: mpsc::Receiver<Inbound>,
-    policy: Arc<MembershipPolicy>,
+    policy: Arc<PeerPolicy>,
     tasks: TaskGroup,
     record: Record,
     env: Env,
@@ -119,7 +119,7 @@ async fn start_as(
     let listener = env.net.listen(listen).await.unwrap();
     let listens = listener.local_address();
     let (sender, inbound) = mpsc::channel(inbox_len);
-    let policy = Arc::new(MembershipPolicy::default());
+    let policy = Arc::new(PeerPolicy::default());
     policy.set_identity(identity(id, 10 + id));
     policy.set_members(
         [1, 2].map(|id| (NodeId(id), Incarnation(10 + id))).into(),
@@ -138,7 +138,7 @@ async fn start_as(
         knobs,
         tasks: tasks.clone(),
         listener,
-        policy: Arc::clone(&policy) as Arc<dyn PeerPolicy>,
+        policy: Arc::clone(&policy),
         security,
         inbound: sender,
         advertise,

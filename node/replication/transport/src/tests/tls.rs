@@ -220,11 +220,11 @@ async fn a_node_that_a_member_cannot_verify_learns_who_calls_it() {
         call_two(&one);
         let clock = &one.env.clock;
         let noted = clock.timeout(SOON, async {
-            while two.policy.callers().is_empty() || two.policy.tls_calls().count == 0 {
+            while two.policy.callers().is_empty() {
                 clock.sleep(Duration::from_millis(2)).await;
             }
         });
-        noted.await.expect("both calls are noted");
+        noted.await.expect("the caller is noted");
         assert_eq!(two.policy.callers(), [("n1".to_owned(), address(1))]);
     }
 }

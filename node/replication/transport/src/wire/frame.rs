@@ -159,6 +159,13 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// True if the connection simply failed, and the peer has done nothing wrong.
+    pub(crate) fn is_connection_lost(&self) -> bool {
+        matches!(self, Error::Io(_) | Error::Truncated { .. })
+    }
+}
+
 /// A frame with a verified checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {

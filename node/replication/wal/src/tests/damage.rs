@@ -235,27 +235,19 @@ fn damage_slot(anchor: &mut [u8], slot: usize) {
 fn one_unreadable_page_of_the_anchor_is_no_damage() {
     let dir = temp_dir();
     trimmed_log(dir.path());
-    let mut good = image(dir.path());
-    for is_from_earlier_commit in [false, true] {
-        if is_from_earlier_commit {
-            good.get_mut("anchor").unwrap().truncate(2 * SECTOR);
-            restore(dir.path(), &good);
-            open_or_damage(dir.path()).unwrap();
-            good = image(dir.path());
-        }
-        for page in 0..2 {
-            let mut damaged = good.clone();
-            // As `read_all` returns it.
-            damaged.get_mut("anchor").unwrap()[page * PAGE_BYTES..][..PAGE_BYTES].fill(0xff);
-            restore(dir.path(), &damaged);
-            open_or_damage(dir.path()).unwrap();
-            let repaired = &image(dir.path())["anchor"];
-            assert!(repaired[..PAGE_BYTES] == repaired[PAGE_BYTES..], "{page}");
-        }
+    let good = image(dir.path());
+    for page in 0..2 {
+        let mut damaged = good.clone();
+        // As `read_all` returns it.
+        damaged.get_mut("anchor").unwrap()[page * PAGE_BYTES..][..PAGE_BYTES].fill(0xff);
+        restore(dir.path(), &damaged);
+        open_or_damage(dir.path()).unwrap();
+        let repaired = &image(dir.path())["anchor"];
+        assert!(repaired[..PAGE_BYTES] == repaired[PAGE_BYTES..], "{page}");
     }
 }
 
-/// An earlier commit writes only the first page.
+/// The disk has lost the writes to the second page.
 #[test]
 fn an_outdated_copy_of_the_anchor_does_not_count_and_hides_no_trim() {
     let dir = temp_dir();

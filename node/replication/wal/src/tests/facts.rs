@@ -131,7 +131,7 @@ fn entries_are_read_back_while_the_log_is_in_use() {
     // Replaces entries 25 to 29.
     wal.append_and_sync(&[entries(0, 25, 10, 2, 300)]).unwrap();
     let read = |wal: &Wal, first, last, bytes_max| {
-        let job = wal.read_job(GroupId(0), (Index(first), Index(last)), bytes_max);
+        let job = wal.read_job(GroupId(0), Index(first), Index(last), bytes_max);
         let entries = job.unwrap().map_or(Vec::new(), |job| job.run().unwrap());
         Vec::from_iter(entries.iter().map(|entry| (entry.index.0, entry.term.0)))
     };
@@ -143,7 +143,7 @@ fn entries_are_read_back_while_the_log_is_in_use() {
     assert_eq!(read(&wal, 22, 34, 1), expected(22..=22), "at least one");
     assert_eq!(read(&wal, 22, 34, 600), expected(22..=23));
     assert_eq!(read(&wal, 35, 40, u64::MAX), []);
-    let job = wal.read_job(GroupId(0), (Index(2), Index(9)), u64::MAX);
+    let job = wal.read_job(GroupId(0), Index(2), Index(9), u64::MAX);
     wal.append_and_sync(&[mark(0, 34, 2)]).unwrap();
     wal.release(GroupId(0), Index(34));
     wal.append_and_sync(&[mark(7, 6, 9)]).unwrap();

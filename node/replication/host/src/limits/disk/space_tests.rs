@@ -14,7 +14,7 @@ use rt::net::BoxFuture;
 use std::sync::{Arc, Mutex};
 use store::Store;
 use tokio::sync::{mpsc, watch};
-use transport::{Identity, MembershipPolicy, Security, Transport};
+use transport::{Identity, PeerPolicy, Security, Transport};
 
 /// A clock that only the test sets. No timer expires.
 #[derive(Clone, Default)]
@@ -65,7 +65,7 @@ impl Node {
             knobs: knobs.clone(),
             tasks: env.tasks(),
             listener: env.net.listen(&config.listen.peer).await.unwrap(),
-            policy: Arc::new(MembershipPolicy::default()),
+            policy: Arc::new(PeerPolicy::default()),
             security: Security {
                 tls: tls::Tls::new(env.clock.clone(), Arc::new(|_: &identity::Peer| false)),
                 requires_certificates: watch::channel(None).1,

@@ -149,7 +149,7 @@ impl Core {
         if self.has_installed_state() || has_leader || is_up_to_date {
             return;
         }
-        let offer = self.exchange(ENTRIES, request.from, (log.last_index(), log.last_term()));
+        let offer = self.exchange(ENTRIES, request.from, log.last_index(), log.last_term());
         self.raw.raft.msgs.push(offer);
     }
 
@@ -172,7 +172,7 @@ impl Core {
         let entries = log.entries(index + 1, self.append_bytes_max, context);
         match (entries, log.term(index)) {
             (Ok(entries), Ok(term)) if !entries.is_empty() => {
-                let mut message = self.exchange(ENTRIES, to, (index, term));
+                let mut message = self.exchange(ENTRIES, to, index, term);
                 message.entries = entries;
                 self.raw.raft.msgs.push(message);
                 true
@@ -209,15 +209,17 @@ impl Core {
             self.copied_term = last_term;
             let (log, entries) = (&mut self.raw.raft.raft_log, &message.entries);
             log.maybe_append(message.index, message.log_term, message.commit, entries);
-            let last = (log.last_index(), log.last_term());
-            self.request_entries(message.from, last);
+            let (index, term) = (log.last_index(), log.last_term());
+            self.request_entries(message.from, index, term);
         } else {
-            self.request_entries(message.from, self.last_possibly_common(message));
+            let (index, term) = self.last_possibly_common(message);
+            self.request_entries(message.from, index, term);
         }
     }
 
-    fn request_entries(&mut self, from: u64, after: (u64, u64)) {
-        let request = self.exchange(REQUEST, from, after);
+    /// Requests the entries after the one with this index and term.
+    fn request_entries(&mut self, from: u64, index: u64, term: u64) {
+        let request = self.exchange(REQUEST, from, index, term);
         self.raw.raft.msgs.push(request);
     }
 
@@ -230,7 +232,7 @@ impl Core {
     }
 
     /// A message of the exchange of entries, about the entry with this index and term.
-    fn exchange(&self, kind: u64, to: u64, (index, log_term): (u64, u64)) -> Message {
+    fn exchange(&self, kind: u64, to: u64, index: u64, log_term: u64) -> Message {
         Message {
             index,
             log_term,
@@ -240,7 +242,7 @@ impl Core {
         }
     }
 
-    fn message(&self, kind: MessageType, to: u64) -> Message {
+    pub(super) fn message(&self, kind: MessageType, to: u64) -> Message {
         let mut message = Message {
             from: self.raw.raft.id,
             to,

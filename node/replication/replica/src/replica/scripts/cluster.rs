@@ -4,7 +4,7 @@ use super::format::{describe, summary};
 use crate::raft::Log;
 use crate::replica::{DiskReport, Effect, Input, RemovedBefore, Replica, RequestId, Setup, Write};
 use crate::state_machine::{Applied, Committed, StateMachine};
-use crate::text_map::{TextMap, TextMapView};
+use crate::testing::{TextMap, TextMapView};
 use base::knobs::{Knobs, Profile};
 use base::time::Instant;
 use base::types::Consistency;

@@ -2,7 +2,7 @@
 
 use super::cluster::is_empty;
 use crate::replica::{Answer, Effect, Failure, Notice, Replica, Write};
-use crate::text_map::TextMap;
+use crate::testing::TextMap;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 /// One line for an effect; nothing for journal events.
