@@ -9,7 +9,7 @@ use access::AuthMode;
 use base::error::{Code, Error};
 use base::types::CONTROL_GROUP;
 use handle::Request;
-use host::applier::{Applier, Batch};
+use host::applier::Applier;
 use host::datadir::Dirs;
 use host::group::Group;
 use host::groups::GroupRequest;
@@ -22,6 +22,7 @@ use host::log_writer::{LogTrimmed, LogWriter, Persisted, WriteResult};
 use host::snapshots::files::SnapshotFiles;
 use host::{Ended, Host, TaskResult};
 use rand_core::RngCore;
+use replica::state_machine::Applied;
 use replica::{DiskReport, Input, Replica};
 use rt::clock::{Deadline, Sleep};
 use rt::{Event, Instant};
@@ -72,18 +73,25 @@ impl EventLoop {
         group_requests: mpsc::Receiver<GroupRequest>,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Result<Self, String> {
+        let StartupState {
+            identity,
+            data,
+            wal_thread,
+            store_thread,
+        } = started;
+        let founders = data.founders();
         let clock = shared.host.env.clock.clone();
         let (now, timing) = (clock.now(), shared.host.config.profile.timing());
-        let incarnation = started.identity.incarnation;
+        let incarnation = identity.incarnation;
         let rngs = &shared.host.env.rngs;
-        let last = started.log.last().0;
+        let last = data.log.last().0;
         let setup = replica::Setup {
             group: CONTROL_GROUP,
-            id: started.identity.id,
+            id: identity.id,
             profile: shared.host.config.profile,
             knobs: shared.host.knobs.clone(),
-            log: started.log,
-            applied: started.applied,
+            log: data.log,
+            applied: data.applied,
             has_state: true,
             nonce: rngs
                 .stream(&format!("nonce {:?} {}", now, clock.wall_ms()))
@@ -97,60 +105,60 @@ impl EventLoop {
         // Before the first entry is applied: the long log of a large state is no reason for a
         // snapshot. Without snapshots, nothing follows from it yet.
         let report = DiskReport {
-            state_bytes: started.store.disk_bytes(),
+            state_bytes: data.store.disk_bytes(),
             ..DiskReport::default()
         };
         let effects = replica.step(Input::DiskChecked(report), now);
         assert!(effects.is_empty(), "the replica knows no snapshot yet");
         shared.host.env.journal.record(Event::Started {
-            id: started.identity.id,
-            cluster: started.identity.cluster_id,
+            id: identity.id,
+            cluster: identity.cluster_id,
             incarnation,
-            applied: started.applied,
+            applied: data.applied,
             last,
-            term: started.term,
+            term: data.term,
         });
         let spare_thread = shared.host.env.io_threads.open("spare");
-        let writer = LogWriter::new(started.wal, started.wal_thread, spare_thread, clock.clone());
+        let writer = LogWriter::new(data.wal, wal_thread, spare_thread, clock.clone());
         let dirs = Dirs::new(&shared.host.config.data_dir);
-        let verification = started.store.verification();
+        let verification = data.store.verification();
         let threads = StoreThreads::open(&shared.host.env.io_threads);
-        let state = ControlState::new(started.store, dirs.store, threads, &shared.host.knobs);
-        let groups_volume = started.volumes.groups.clone();
+        let state = ControlState::new(data.store, dirs.store, threads, &shared.host.knobs);
+        let groups_volume = data.volumes.groups.clone();
         shared.host.groups_volume.send_replace(groups_volume);
-        let disk = DiskState::new(now, state.space_keeper(), started.volumes);
+        let disk = DiskState::new(now, state.space_keeper(), data.volumes);
         let (result_sender, results) = mpsc::channel(RESULTS_LEN_MAX);
         let group = Group {
             id: CONTROL_GROUP,
             replica,
             applier: Applier::new(
                 Arc::new(Mutex::new(state)),
-                started.store_thread,
+                store_thread,
                 clock.clone(),
                 &shared.host.knobs,
             ),
             failure: None,
             files: SnapshotFiles::new(dirs.snapshots),
         };
-        let groups_log = GroupsLog::new(&shared.host, &started.identity);
+        let groups_log = GroupsLog::new(&shared.host, &identity);
         let mut host = Host::new(
             shared.host.clone(),
-            started.identity,
+            identity,
             writer,
             groups_log,
             disk,
             result_sender,
         );
-        if started.has_groups_log {
+        if data.has_groups_log {
             host.open_groups_log();
         }
         let control = Control::new(
             shared,
             group,
             &mut host,
-            started.founders,
-            started.members,
-            started.next_id,
+            founders,
+            data.members,
+            data.next_id,
         );
         if let Some(verification) = verification {
             control.verify_store(&host, verification);
@@ -233,7 +241,7 @@ impl EventLoop {
             LoopInput::GroupsWritten(WriteResult::Failed(reason)) => {
                 host.groups_fault = Some(NotOpened::Failed(reason));
             }
-            LoopInput::Applied(Ok(batch)) => self.on_applied(batch),
+            LoopInput::Applied(Ok((applied, took))) => self.on_applied(applied, took),
             LoopInput::Applied(Err(reason)) => host.fail(&format!("store: {reason}")),
             LoopInput::Served(served) => Control::on_served(host, served),
             LoopInput::Result(result) => self.on_result(result),
@@ -363,33 +371,27 @@ impl EventLoop {
     }
 
     /// Handles a batch of applied entries.
-    fn on_applied(&mut self, mut batch: Batch<ControlState>) {
+    fn on_applied(&mut self, mut applied: Applied<ControlState>, took: Duration) {
         let (control, host) = (&mut self.control, &mut self.host);
-        let is_read_short = batch.0.changes.is_read_short;
+        let is_read_short = applied.changes.is_read_short;
         host.disk.set_reads_short(is_read_short, host.now());
-        if batch.0.shortage.is_some() {
+        if applied.shortage.is_some() {
             if !is_read_short {
                 host.on_disk_full();
             }
             return;
         }
-        // Order: first publish the fleet, so that clients find the results of their requests; then
+        // Order: first publish the state, so that clients find the results of their requests; then
         // respond; then wake the subscribers.
-        let cluster = batch.0.changes.cluster.take();
+        let cluster = applied.changes.cluster.take();
         let published = cluster.map(|cluster| {
-            let setting = cluster
-                .access
-                .settings
-                .is_set
-                .then_some(cluster.access.settings.requires_certificates);
+            let (settings, shared) = (&cluster.access.settings, &control.shared);
+            let setting = settings.is_set.then_some(settings.requires_certificates);
             let update = |known: &mut _| std::mem::replace(known, setting) != setting;
-            control
-                .shared
-                .requires_certificates
-                .send_if_modified(update);
-            control.shared.cluster.publish(cluster)
+            shared.requires_certificates.send_if_modified(update);
+            shared.cluster.publish(cluster)
         });
-        let input = control.group.on_applied(batch, host);
+        let input = control.group.on_applied(applied, took, host);
         control.step(host, input);
         control.finish_loading(host);
         if let Some(published) = published {

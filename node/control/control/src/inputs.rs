@@ -132,14 +132,13 @@ impl EventLoop {
     /// peer sends it again.
     pub(super) fn handle_inbound(&mut self, inbound: Inbound) {
         let host = &mut self.host;
-        let inbound = match inbound {
+        let mut inbound = match inbound {
             Inbound::Raft {
                 from,
                 group,
                 messages,
                 read_only,
             } if group != CONTROL_GROUP => {
-                let received = (messages, read_only);
                 let (control, now) = (&self.control.group, host.now());
                 let is_leaderless = control.replica.leaderless_since(SLOW, now).is_some();
                 let pace = if is_leaderless || self.control.cannot_call_leader(now) {
@@ -147,7 +146,9 @@ impl EventLoop {
                 } else {
                     control.applier.pace(now)
                 };
-                return self.groups.on_messages(host, group, from, received, pace);
+                return self
+                    .groups
+                    .on_messages(host, group, from, messages, read_only, pace);
             }
             Inbound::Snapshot {
                 from,
@@ -172,27 +173,14 @@ impl EventLoop {
         if let Inbound::Unreachable { peer } = &inbound {
             self.groups.on_unreachable(host, *peer);
         }
-        let (backlog, knobs) = (self.control.group.backlog(), &host.shared.knobs);
-        let inbound = match inbound {
-            Inbound::Raft {
-                from,
-                group,
-                mut messages,
-                read_only,
-            } => {
-                self.control.group.check_log(host);
-                messages.retain(|message| backlog.accepts_message(knobs, message));
-                let pace = self.control.group.applier.pace(host.now());
-                messages.retain(|message| pace.accepts_message(message));
-                Inbound::Raft {
-                    from,
-                    group,
-                    messages,
-                    read_only,
-                }
-            }
-            other => other,
-        };
+        if let Inbound::Raft { messages, .. } = &mut inbound {
+            let (backlog, knobs) = (self.control.group.backlog(), &host.shared.knobs);
+            self.control.group.check_log(host);
+            let pace = self.control.group.applier.pace(host.now());
+            messages.retain(|message| {
+                backlog.accepts_message(knobs, message) && pace.accepts_message(message)
+            });
+        }
         self.control.on_inbound(host, inbound);
     }
 }

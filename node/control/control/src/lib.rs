@@ -41,7 +41,7 @@ use std::time::Duration;
 use telemetry::Metrics;
 use tls::Tls;
 use tokio::sync::{mpsc, watch};
-use transport::{Addresses, Inbound, MembershipPolicy, Security, Transport};
+use transport::{Addresses, Inbound, PeerPolicy, Security, Transport};
 
 /// Time for clients to get the answers to their last requests when the node stops.
 const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
@@ -51,12 +51,12 @@ const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
 struct Shared {
     host: host::Shared,
     /// Decides which peers may connect.
-    peer_policy: Arc<MembershipPolicy>,
+    peer_policy: Arc<PeerPolicy>,
     tls: Tls,
     /// Tells the transport what the applied state says about certificates.
     requires_certificates: watch::Sender<Option<bool>>,
     status: Arc<watch::Sender<Status>>,
-    /// Publishes the fleet in the applied state.
+    /// Publishes the applied cluster state.
     cluster: Arc<Publisher>,
     /// Calls for the manager.
     manager: mpsc::Sender<QueuedCall>,
@@ -148,15 +148,15 @@ pub fn prepare(setup: Setup) -> Prepared {
         peer_listener,
     } = setup;
     let (status, status_receiver) = watch::channel(initial_status(&config));
-    let (cluster, fleet_receiver) = Publisher::new();
+    let (cluster, subscriber) = Publisher::new();
     let (requests, request_queue) = mpsc::channel(knobs.request_queue_len_max);
     let (inbound, inbox) = mpsc::channel(knobs.inbox_len_max);
     let text = metrics.clone();
-    let applied = fleet_receiver.cluster.clone();
+    let applied = subscriber.cluster.clone();
     let handle = Handle::new(
         requests,
         status_receiver,
-        fleet_receiver,
+        subscriber,
         env.clock.clone(),
         knobs.request_timeout,
         Arc::new(move || text.render()),
@@ -172,13 +172,13 @@ pub fn prepare(setup: Setup) -> Prepared {
         requires_certificates: requires_certificates.subscribe(),
         issuer: Arc::new(JoinIssuer(Issuer::new(&handle, vault.clone()))),
     };
-    let peer_policy = Arc::new(MembershipPolicy::default());
+    let peer_policy = Arc::new(PeerPolicy::default());
     let transport = Transport::start(transport::Setup {
         env: env.clone(),
         knobs: knobs.clone(),
         tasks: tasks.clone(),
         listener: peer_listener,
-        policy: Arc::clone(&peer_policy) as Arc<dyn transport::PeerPolicy>,
+        policy: Arc::clone(&peer_policy),
         security,
         inbound,
         advertise: advertised_addresses(&config),

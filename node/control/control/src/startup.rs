@@ -17,7 +17,7 @@ pub(crate) mod join_certificate;
 use crate::Shared;
 use base::files::sync_dir;
 use base::member::Member;
-use base::types::{CONTROL_GROUP, ClusterOrigin, Incarnation, Index, NodeId, Term};
+use base::types::{CONTROL_GROUP, ClusterOrigin, Incarnation, Index, Term};
 use bootstrap::{ClusterIdentity, find_cluster};
 use handle::Request;
 use host::BOOTSTRAP_POSITION;
@@ -27,8 +27,10 @@ use host::datadir::{
     rename_foreign_snapshots, write_identity_file,
 };
 use host::groups::log as groups_log;
-use host::log_writer::wal_options;
-use host::recovered_log::{ControlLog, continues_snapshot, last_index, term_at};
+use host::log_writer::{founding_records, wal_options};
+use host::recovered_log::{
+    ControlLog, continues_snapshot, is_whole, lacks_snapshot, last_index, term_at,
+};
 use prost::Message;
 use raft::eraftpb::ConfState;
 use rand_core::RngCore;
@@ -49,27 +51,16 @@ pub(crate) enum StartupAborted {
     Failed(String),
 }
 
+impl From<String> for StartupAborted {
+    fn from(reason: String) -> Self {
+        StartupAborted::Failed(reason)
+    }
+}
+
 /// Everything that the replica needs to start.
 pub(crate) struct StartupState {
     pub identity: Identity,
-    pub wal: Wal,
-    /// Whether the data directory has a log for other groups.
-    pub has_groups_log: bool,
-    pub volumes: Volumes,
-    /// The log of the control group as Raft reads it.
-    pub log: Log,
-    /// The applied state.
-    pub store: Store,
-    /// Last entry in `store`.
-    pub applied: Index,
-    /// Founding members, for nodes that probe this one.
-    pub founders: Vec<Member>,
-    /// Members as far as known.
-    pub members: Vec<Member>,
-    /// Id of the next new member, as far as known.
-    pub next_id: u64,
-    /// Term at startup.
-    pub term: Term,
+    pub data: RecoveredData,
     /// I/O thread of the log.
     pub(crate) wal_thread: IoThread,
     /// I/O thread of the store.
@@ -145,7 +136,7 @@ pub(crate) async fn start_up(
     let dirs = Dirs::new(&shared.host.config.data_dir);
     let fresh_incarnation = Incarnation(shared.host.env.rngs.stream("incarnation").next_u64() | 1);
     let options = wal_options(&shared.host.knobs);
-    let closed = |closed: rt::io_thread::Closed| StartupAborted::Failed(closed.to_string());
+    let closed = |closed: rt::io_thread::Closed| closed.to_string();
     let mut opened = {
         let (dirs, name) = (dirs.clone(), shared.host.config.name.clone());
         let alone = is_single_node(&shared.host.config);
@@ -159,8 +150,7 @@ pub(crate) async fn start_up(
             })
             .await
     }
-    .map_err(closed)?
-    .map_err(StartupAborted::Failed)?;
+    .map_err(closed)??;
     loop {
         let known = match opened {
             OpenedDir::Existing(known) => known,
@@ -177,7 +167,7 @@ pub(crate) async fn start_up(
                         persist_identity(&dirs, &name, options, incarnation, &identity, first)
                     })
                     .await;
-                let settled = settled.map_err(closed)?.map_err(StartupAborted::Failed)?;
+                let settled = settled.map_err(closed)??;
                 if let Some(founds) = founds {
                     shared.host.env.journal.record(founds);
                 }
@@ -193,16 +183,18 @@ pub(crate) async fn start_up(
                 .await
         };
         match build.map_err(closed)? {
-            Ok(rebuilt) => {
-                let mut booted = rebuilt.into_startup_state(shared, wal_thread, store_thread);
-                booted.identity.name.clone_from(&shared.host.config.name);
-                return Ok(booted);
+            Ok(data) => {
+                let identity = data.publish_identity(shared);
+                return Ok(StartupState {
+                    identity,
+                    data,
+                    wal_thread,
+                    store_thread,
+                });
             }
             Err(RecoveryError::Failed(reason)) => return Err(StartupAborted::Failed(reason)),
             Err(RecoveryError::Lost(reason)) if is_single_node(&shared.host.config) => {
-                return Err(StartupAborted::Failed(format!(
-                    "{reason}; {NO_OTHER_MEMBER}"
-                )));
+                return Err(format!("{reason}; {NO_OTHER_MEMBER}").into());
             }
             // A log without a snapshot is not enough to restore the state: the node continues like
             // one whose log is damaged. A directory of a new incarnation has no state to lose, so
@@ -219,7 +211,7 @@ pub(crate) async fn start_up(
                     .await;
                 opened = OpenedDir::New {
                     incarnation: fresh_incarnation,
-                    lost: Some(given_up.map_err(closed)?.map_err(StartupAborted::Failed)?),
+                    lost: Some(given_up.map_err(closed)??),
                 };
             }
         }
@@ -393,23 +385,7 @@ pub fn persist_identity(
     };
     let mut records = vec![Record::Genesis(genesis.clone())];
     if !identity.joined {
-        let mark = wal::SnapshotMark {
-            index: first.0,
-            term: first.1,
-        };
-        records.push(Record::SnapshotMark {
-            group: CONTROL_GROUP,
-            mark,
-        });
-        let state = wal::HardState {
-            term: first.1,
-            vote: NodeId(0),
-            commit: first.0,
-        };
-        records.push(Record::HardState {
-            group: CONTROL_GROUP,
-            state,
-        });
+        records.extend(founding_records(CONTROL_GROUP, first.0, first.1));
     }
     wal.append_and_sync(&records).map_err(to_text)?;
     drop(wal);
@@ -425,9 +401,10 @@ pub fn persist_identity(
 /// The restored data of a member.
 pub struct RecoveredData {
     /// The log on disk.
-    wal: Wal,
-    has_groups_log: bool,
-    volumes: Volumes,
+    pub(crate) wal: Wal,
+    /// Whether the data directory has a log for other groups.
+    pub(crate) has_groups_log: bool,
+    pub(crate) volumes: Volumes,
     /// The log of the control group as Raft reads it.
     pub log: Log,
     /// The applied state.
@@ -439,10 +416,11 @@ pub struct RecoveredData {
     /// How the node became a member.
     founding: BootstrapRecord,
     /// Members in the state, or at the time of the bootstrap if there is no state.
-    members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
     /// Id of the next new member.
-    next_id: u64,
-    term: Term,
+    pub(crate) next_id: u64,
+    /// Term at startup.
+    pub(crate) term: Term,
 }
 
 /// Opens the state, or rebuilds it from the newest snapshot; then builds the log after it.
@@ -598,10 +576,7 @@ fn open_store(
             Err(error) => return Err(RecoveryError::Failed(error.to_string())),
         }
     }
-    let begins = group.entries.first().map(|first| first.index);
-    let is_whole = (mark.index, mark.term) == BOOTSTRAP_POSITION
-        || begins == Some(Index(BOOTSTRAP_POSITION.0.0 + 1));
-    if found.is_none() && is_whole && !founding.joined {
+    if found.is_none() && is_whole(group) && !founding.joined {
         let first = Genesis {
             cluster_id: genesis.cluster_id,
             members: founding.members.clone(),
@@ -616,10 +591,7 @@ fn open_store(
         found = Some(store);
     }
     let Some(store) = found else {
-        return Err(RecoveryError::Lost(format!(
-            "no readable snapshot reaches entry {}, where the log begins",
-            begins.unwrap_or(mark.index).min(mark.index)
-        )));
+        return Err(RecoveryError::Lost(lacks_snapshot(group)));
     };
     // Otherwise they would count as kept snapshots.
     for path in &bad {
@@ -684,13 +656,17 @@ fn check_store(
 }
 
 impl RecoveredData {
-    /// Publishes the node's identity to the listeners.
-    fn into_startup_state(
-        self,
-        shared: &Shared,
-        wal_thread: IoThread,
-        store_thread: IoThread,
-    ) -> StartupState {
+    /// The founding members, for nodes that probe this one.
+    pub(crate) fn founders(&self) -> Vec<Member> {
+        if self.founding.joined {
+            Vec::new()
+        } else {
+            self.founding.members.clone()
+        }
+    }
+
+    /// Publishes the node's identity to the listeners, and returns it.
+    fn publish_identity(&self, shared: &Shared) -> Identity {
         let identity = Identity {
             cluster_id: self.genesis.cluster_id,
             id: self.genesis.node_id,
@@ -700,25 +676,7 @@ impl RecoveredData {
         shared.peer_policy.set_identity(identity.clone());
         let origin = self.founding.origin();
         shared.status.send_modify(|status| status.created = origin);
-        StartupState {
-            identity,
-            wal: self.wal,
-            has_groups_log: self.has_groups_log,
-            volumes: self.volumes,
-            log: self.log,
-            store: self.store,
-            applied: self.applied,
-            founders: if self.founding.joined {
-                Vec::new()
-            } else {
-                self.founding.members
-            },
-            members: self.members,
-            next_id: self.next_id,
-            term: self.term,
-            wal_thread,
-            store_thread,
-        }
+        identity
     }
 }
 

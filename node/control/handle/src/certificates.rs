@@ -217,8 +217,7 @@ impl CertificateKeeper {
     /// Creates the authority if there is none, or renews this manager's certificate if it is time.
     async fn update(&mut self, state: &ClusterState) -> Result<(), Error> {
         let status = self.handle.status();
-        let mut members = status.members.iter().map(|member| &member.member);
-        let own = members.find(|member| member.id == status.id.0);
+        let own = status.member(status.id).map(|own| &own.member);
         let Some(own) = own.filter(|_| status.condition == Condition::Running) else {
             return Err(Error::new(Code::TooStale, "this node is not a member yet"));
         };

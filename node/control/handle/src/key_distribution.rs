@@ -70,7 +70,7 @@ impl KeyDistributor {
     /// Requests or distributes shares. Returns the time until the next check if nothing changes.
     async fn distribute(&mut self, cluster: &ClusterState) -> Result<Duration, Error> {
         let status = self.handle.status();
-        let is_member = |id: NodeId| status.members.iter().any(|member| member.member.id == id.0);
+        let is_member = |id: NodeId| status.member(id).is_some();
         if status.condition != Condition::Running || !is_member(status.id) {
             return Ok(RETRY_PAUSE);
         }

@@ -53,7 +53,7 @@ use kv::{HistoryQuery, WatchBatch};
 use rt::budget::Reservation;
 use rt::{Clock, Instant, Reply};
 use serde::Serialize;
-use state::command::{Command, Done, FleetCommand, Op, Outcome};
+use state::command::{ClusterOp, Command, Done, Op, Outcome};
 use state::{ClusterState, MemberChange};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -186,12 +186,13 @@ pub struct Status {
 }
 
 impl Status {
+    pub fn member(&self, id: NodeId) -> Option<&MemberStatus> {
+        self.members.iter().find(|member| member.member.id == id.0)
+    }
+
     /// The leader with its addresses, if known.
     pub fn leader_info(&self) -> Option<Leader> {
-        let known = self
-            .members
-            .iter()
-            .find(|member| member.member.id == self.leader.0)?;
+        let known = self.member(self.leader)?;
         Some(Leader {
             id: self.leader,
             name: known.member.name.clone(),
@@ -201,10 +202,7 @@ impl Status {
 
     /// Whether `node` is this manager, or one to which it is connected.
     pub fn is_connected(&self, node: NodeId) -> bool {
-        let member = self
-            .members
-            .iter()
-            .find(|member| member.member.id == node.0);
+        let member = self.member(node);
         node == self.id || member.is_some_and(|member| member.release.is_some())
     }
 
@@ -442,10 +440,7 @@ impl Handle {
     /// node knows.
     pub fn is_revoked(&self, peer: &Peer) -> bool {
         let is_removed = match peer.identity.subject {
-            Subject::Manager(id) => {
-                let status = self.status.borrow();
-                !status.members.iter().any(|member| member.member.id == id.0)
-            }
+            Subject::Manager(id) => self.status.borrow().member(id).is_none(),
             Subject::Worker(_) | Subject::User(_) => false,
         };
         is_removed || self.cluster.cluster.borrow().access.is_revoked(peer)
@@ -554,7 +549,7 @@ impl Handle {
         timeout: Option<Duration>,
     ) -> Result<(base::records::CommandResult, Outcome), Error> {
         let json = command.to_json();
-        let op = Op::Fleet(FleetCommand { json });
+        let op = Op::Cluster(ClusterOp { json });
         let command = Command {
             op: Some(op),
             user: self.user.to_string(),
@@ -562,7 +557,7 @@ impl Handle {
         };
         let mut outcome = self.propose(command, timeout).await?;
         match outcome.done.take() {
-            Some(Done::Fleet(done)) => match serde_json::from_slice(&done.json) {
+            Some(Done::Cluster(done)) => match serde_json::from_slice(&done.json) {
                 Ok(done) => Ok((done, outcome)),
                 Err(error) => {
                     let message = format!("the outcome cannot be decoded: {error}");

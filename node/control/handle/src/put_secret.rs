@@ -6,7 +6,7 @@ use crate::{Handle, Status};
 use base::error::{Code, Error};
 use base::records::CommandResult;
 use base::types::{Consistency, Role};
-use fleet::secret::Version;
+
 use fleet::{Command, Fleet};
 use rt::Instant;
 use secrets::VALUE_BYTES_MAX;
@@ -50,11 +50,7 @@ impl Handle {
             let command = Command::SecretPut {
                 name: name.to_owned(),
                 version,
-                data: Version {
-                    key: id,
-                    bytes: value.len() as u64,
-                    sealed: vault.seal(&key, name, version, value),
-                },
+                data: vault.seal(id, &key, name, version, value),
             };
             match self.command(&command, Some(self.time_left(end)?)).await {
                 Ok((CommandResult::Secret { version }, outcome)) => return Ok((version, outcome)),

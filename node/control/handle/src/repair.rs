@@ -67,8 +67,7 @@ impl Handle {
         }
     }
 
-    /// The last entry that has changed the fleet of another manager; needs no leader. None if its
-    /// version does not report that.
+    /// The last entry that has changed the fleet of another manager; needs no leader.
     pub async fn fleet_index_of(&self, manager: NodeId, timeout: Duration) -> Result<u64, Error> {
         let call = Call::LastSeen { workers: vec![] };
         match self.dispatch(Some(manager), call, Some(timeout)).await? {

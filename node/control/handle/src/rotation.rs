@@ -28,7 +28,7 @@ impl Handle {
             let error = Error::new(Code::Conflict, "the data key has changed meanwhile");
             return Err(error.hint("try again"));
         }
-        let is_member = |id: NodeId| status.members.iter().any(|member| member.member.id == id.0);
+        let is_member = |id: NodeId| status.member(id).is_some();
         let authority = cluster.access.usable_authority();
         let rotation = vault.rotate(&cluster.access.keyring, &old, authority, is_member);
         let rotation = rotation.map_err(|refused| {

@@ -196,10 +196,6 @@ impl Handle {
     ) -> Result<Version, Error> {
         let vault = self.vault()?;
         let (id, key) = self.data_key(vault, self.deadline(None)).await?;
-        Ok(Version {
-            key: id,
-            bytes: value.len() as u64,
-            sealed: vault.seal(&key, name, version, value),
-        })
+        Ok(vault.seal(id, &key, name, version, value))
     }
 }

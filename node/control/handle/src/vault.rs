@@ -64,7 +64,7 @@ impl Vault {
             return Ok(pair);
         }
         let mut fresh = Zeroizing::new([0; KEY_BYTES]);
-        self.fill_random(&mut *fresh);
+        self.rng().fill_bytes(&mut *fresh);
         let dir = self.0.dir.clone();
         let opened = self
             .0
@@ -106,11 +106,6 @@ impl Vault {
             let message = format!("cannot save the credentials of this manager: {error}");
             Error::new(Code::ReadOnly, message)
         })
-    }
-
-    fn fill_random(&self, bytes: &mut [u8]) {
-        let mut rng = self.rng();
-        rng.fill_bytes(bytes);
     }
 
     /// Decrypts the data key from the share of `node`; none if there is no usable share.
@@ -180,10 +175,21 @@ impl Vault {
         lock(&self.0.rng)
     }
 
-    /// Encrypts a value for the log.
-    pub fn seal(&self, key: &DataKey, name: &str, version: u64, clear: &Plaintext) -> Sealed {
-        let mut rng = self.rng();
-        key.seal(clear, SealContext::Value { name, version }, &mut *rng)
+    /// Encrypts a value for the log, with the data key that has the id `key_id`.
+    pub fn seal(
+        &self,
+        key_id: u64,
+        key: &DataKey,
+        name: &str,
+        version: u64,
+        clear: &Plaintext,
+    ) -> Version {
+        let about = SealContext::Value { name, version };
+        Version {
+            key: key_id,
+            bytes: clear.len() as u64,
+            sealed: key.seal(clear, about, &mut *self.rng()),
+        }
     }
 
     /// Creates a new data key for these managers, and an authority that replaces `authority`.
@@ -237,11 +243,7 @@ impl Vault {
         version: u64,
     ) -> Option<Version> {
         let clear = open_value(cluster, key, name, version)?;
-        Some(Version {
-            key: cluster.access.keyring.id,
-            bytes: clear.len() as u64,
-            sealed: self.seal(key, name, version, &clear),
-        })
+        Some(self.seal(cluster.access.keyring.id, key, name, version, &clear))
     }
 
     /// Creates a certificate authority, encrypted with the data key.
@@ -313,24 +315,15 @@ impl Vault {
         if key.is_none() && !cluster.access.keyring.is_empty() {
             return Err(no_share());
         }
-        let public = cluster
-            .fleet
-            .worker_details
-            .get(&worker)
-            .and_then(|note| note.public_key);
         for task in assignments.tasks.iter_mut().filter(|task| wanted(task)) {
             let pinned = cluster.fleet.view.tasks.get(&task.task);
             for (name, &version) in pinned.into_iter().flat_map(|task| &task.secrets) {
-                let sealed = self.reseal(cluster, key.as_ref(), worker, public, name, version);
-                let (sealed, why) = match sealed {
-                    Ok(sealed) => (Some(sealed), None),
-                    Err(why) => (None, Some(why)),
-                };
-                let given = SealedSecret {
+                let mut given = SealedSecret {
                     version,
-                    sealed,
-                    reason: why,
+                    sealed: None,
+                    reason: None,
                 };
+                self.fill(cluster, key.as_ref(), worker, name, &mut given);
                 task.secrets.insert(name.clone(), given);
             }
         }
@@ -357,17 +350,13 @@ impl Vault {
         let Some(key) = self.data_key(&pair, cluster, node) else {
             return;
         };
-        let details = cluster.fleet.worker_details.get(&worker);
-        let public = details.and_then(|details| details.public_key);
+
         for (name, given) in answer
             .changed
             .iter_mut()
             .flat_map(|service| &mut service.certificates)
         {
-            match self.reseal(cluster, Some(&key), worker, public, name, given.version) {
-                Ok(sealed) => given.sealed = Some(sealed),
-                Err(why) => given.reason = Some(why),
-            }
+            self.fill(cluster, Some(&key), worker, name, given);
         }
     }
 
@@ -385,13 +374,24 @@ impl Vault {
         }
         let Ok(pair) = self.pair().await else { return };
         let key = self.data_key(&pair, cluster, node);
-        let details = cluster.fleet.worker_details.get(&worker);
-        let public = details.and_then(|details| details.public_key);
+
         for (name, given) in pulls.iter_mut().flat_map(|pull| &mut pull.credentials) {
-            match self.reseal(cluster, key.as_ref(), worker, public, name, given.version) {
-                Ok(sealed) => given.sealed = Some(sealed),
-                Err(why) => given.reason = Some(why),
-            }
+            self.fill(cluster, key.as_ref(), worker, name, given);
+        }
+    }
+
+    /// Adds the value to `given`, or the reason why there is none.
+    fn fill(
+        &self,
+        cluster: &ClusterState,
+        key: Option<&DataKey>,
+        worker: WorkerId,
+        name: &str,
+        given: &mut SealedSecret,
+    ) {
+        match self.reseal(cluster, key, worker, name, given.version) {
+            Ok(sealed) => given.sealed = Some(sealed),
+            Err(why) => given.reason = Some(why),
         }
     }
 
@@ -401,7 +401,6 @@ impl Vault {
         cluster: &ClusterState,
         key: Option<&DataKey>,
         worker: WorkerId,
-        public: Option<PublicKey>,
         name: &str,
         version: u64,
     ) -> Result<Sealed, String> {
@@ -419,6 +418,8 @@ impl Vault {
         let about = SealContext::Value { name, version };
         let clear = key.and_then(|key| key.open(&kept.sealed, about));
         let clear = clear.ok_or_else(lost)?;
+        let details = cluster.fleet.worker_details.get(&worker);
+        let public = details.and_then(|details| details.public_key);
         let public = public.ok_or_else(|| {
             format!("worker {worker} has no public key, which secret {name} needs")
         })?;

@@ -8,7 +8,7 @@ use super::registration::acknowledged;
 use super::{Context, leading_term};
 use base::error::{Code, Error};
 use base::records::CommandResult;
-use base::types::{Consistency, Epoch, Incarnation, NodeId, Role, Term, WorkerId};
+use base::types::{Consistency, Epoch, NodeId, Role, Term, WorkerId};
 use fleet::Command;
 use fleet::command::WorkerRegistration;
 use handle::Answer;
@@ -19,22 +19,13 @@ use state::{ClusterState, MemberChange};
 use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::report::WorkerReports;
-use worker_protocol::{Call, Reply};
+use worker_protocol::{Call, HeartbeatCall, Reply};
 
 pub(super) type Job = BoxFuture<'static, Completion>;
 
 /// A heartbeat that waits for a lease.
 pub(super) struct Heartbeat {
-    pub(super) worker: WorkerId,
-    /// Number of the heartbeat, returned in the reply.
-    pub(super) number: u64,
-    /// Epoch of the worker's registration.
-    pub(super) epoch: Epoch,
-    /// Incarnation of the worker's data directory.
-    pub(super) incarnation: Incarnation,
-    /// Number of the worker's newest report.
-    pub(super) reports: u64,
-    pub(super) authority: u64,
+    pub(super) call: HeartbeatCall,
     pub(super) answer: Answer,
 }
 
@@ -82,7 +73,15 @@ pub(super) struct PassResult {
     pub(super) took: Duration,
 }
 
-/// Runs a reconciler pass on `fleet`. With ten thousand tasks a pass takes longer than heartbeats
+/// The job that does `work` for the leader of `term`.
+fn job(term: Term, work: impl Future<Output = JobResult> + Send + 'static) -> Job {
+    Box::pin(async move {
+        let result = work.await;
+        Completion { term, result }
+    })
+}
+
+/// Runs a reconciler pass on `cluster`. With ten thousand tasks a pass takes longer than heartbeats
 /// and elections can wait, so it runs on its own thread.
 pub(super) fn reconcile(
     context: &Context,
@@ -92,7 +91,7 @@ pub(super) fn reconcile(
     leader_context: LeaderContext,
 ) -> Job {
     let clock = context.clock.clone();
-    let job = context.io_thread.run(move || {
+    let pass = context.io_thread.run(move || {
         let began = clock.now();
         let plan = reconciler.pass(&cluster.fleet.view, &leader_context);
         Box::new(PassResult {
@@ -102,25 +101,20 @@ pub(super) fn reconcile(
             took: clock.now().since(began),
         })
     });
-    Box::pin(async move {
-        let what = JobResult::PassDone(job.await.ok());
-        Completion { term, result: what }
-    })
+    job(term, async move { JobResult::PassDone(pass.await.ok()) })
 }
 
 /// Waits until everything that was committed before is applied here.
 pub(super) fn catch_up(context: Context, term: Term) -> Job {
-    Box::pin(async move {
-        let what = JobResult::CaughtUp(context.confirm_leadership().await);
-        Completion { term, result: what }
+    job(term, async move {
+        JobResult::CaughtUp(context.confirm_leadership().await)
     })
 }
 
 /// Confirms with a majority that this node still leads.
 pub(super) fn confirm(context: Context, term: Term, heartbeats: Vec<Heartbeat>) -> Job {
-    Box::pin(async move {
-        let what = JobResult::Confirmed(heartbeats, context.confirm_leadership().await);
-        Completion { term, result: what }
+    job(term, async move {
+        JobResult::Confirmed(heartbeats, context.confirm_leadership().await)
     })
 }
 
@@ -131,7 +125,7 @@ pub(super) fn register(
     registration: Box<WorkerRegistration>,
     answer: Answer,
 ) -> Job {
-    Box::pin(async move {
+    job(term, async move {
         let result = context
             .command(&Command::WorkerRegister(registration))
             .await;
@@ -144,14 +138,13 @@ pub(super) fn register(
                 Err(Error::new(Code::Internal, message).with_unknown_outcome())
             }
         }));
-        let what = JobResult::Registered;
-        Completion { term, result: what }
+        JobResult::Registered
     })
 }
 
 /// Proposes the reports of several workers and answers each worker.
 pub(super) fn report(context: Context, term: Term, reported: Vec<PendingReport>) -> Job {
-    Box::pin(async move {
+    job(term, async move {
         let (batch, answers): (Vec<_>, Vec<_>) = reported
             .into_iter()
             .map(|pending| (pending.reports, pending.answer))
@@ -168,14 +161,13 @@ pub(super) fn report(context: Context, term: Term, reported: Vec<PendingReport>)
                 Err(error) => Err(error.clone()),
             });
         }
-        let what = JobResult::Reported;
-        Completion { term, result: what }
+        JobResult::Reported
     })
 }
 
 /// Proposes a plan entry by entry. Each entry is applied before the next is proposed.
 pub(super) fn apply_plan(context: Context, term: Term, changes: Vec<Change>) -> Job {
-    Box::pin(async move {
+    job(term, async move {
         let (most, bytes_max) = (context.knobs.plan_changes_max, context.knobs.plan_bytes_max);
         let mut result = Ok(());
         for changes in chunks(changes, most, bytes_max) {
@@ -188,8 +180,7 @@ pub(super) fn apply_plan(context: Context, term: Term, changes: Vec<Change>) -> 
                 break;
             }
         }
-        let what = JobResult::PlanApplied(result);
-        Completion { term, result: what }
+        JobResult::PlanApplied(result)
     })
 }
 
@@ -214,15 +205,14 @@ fn chunks(changes: Vec<Change>, most: usize, bytes_max: usize) -> Vec<Vec<Change
 
 /// Marks workers down.
 pub(super) fn mark_down(context: Context, term: Term, expired: Vec<(WorkerId, Epoch)>) -> Job {
-    Box::pin(async move {
+    job(term, async move {
         let changes = expired.iter();
         let changes = changes
             .map(|(worker, epoch)| (*worker, *epoch, Status::Down))
             .collect();
         let command = Command::WorkerStatus { term, changes };
         let result = context.command(&command).await.map(drop);
-        let what = JobResult::MarkedDown(expired, result);
-        Completion { term, result: what }
+        JobResult::MarkedDown(expired, result)
     })
 }
 
@@ -234,13 +224,12 @@ pub(super) fn ask_peers(
     expired: Vec<(WorkerId, Epoch)>,
     ready: Vec<WorkerId>,
 ) -> Job {
-    Box::pin(async move {
+    job(term, async move {
         let views = match context.confirm_leadership().await {
             Ok(()) => Ok(peer_views(&context, &ready).await),
             Err(error) => Err(error),
         };
-        let what = JobResult::PeersAnswered(expired, views);
-        Completion { term, result: what }
+        JobResult::PeersAnswered(expired, views)
     })
 }
 
@@ -275,11 +264,10 @@ async fn peer_views(context: &Context, ready: &[WorkerId]) -> Vec<PeerView> {
 
 /// Transfers leadership to `target`.
 pub(super) fn transfer_leadership(context: Context, term: Term, target: NodeId) -> Job {
-    Box::pin(async move {
+    job(term, async move {
         let change = MemberChange::Transfer { to: target };
         let result = context.handle.change_members(change, None).await;
-        let what = JobResult::LeadershipTransferred(result.map(drop));
-        Completion { term, result: what }
+        JobResult::LeadershipTransferred(result.map(drop))
     })
 }
 
@@ -292,10 +280,8 @@ impl Context {
     }
 
     async fn command(&self, command: &Command) -> Result<CommandResult, Error> {
-        self.handle
-            .command(command, None)
-            .await
-            .map(|(done, _)| done)
+        let (done, _) = self.handle.command(command, None).await?;
+        Ok(done)
     }
 }
 

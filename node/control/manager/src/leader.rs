@@ -248,23 +248,7 @@ impl LeaderState {
                     self.register(*registration, answer);
                 }
             }
-            Call::Heartbeat(HeartbeatCall {
-                worker,
-                number,
-                epoch,
-                incarnation,
-                assignments_version: _,
-                reports,
-                authority,
-            }) => self.on_heartbeat(Heartbeat {
-                worker,
-                number,
-                epoch,
-                incarnation,
-                reports,
-                authority,
-                answer,
-            }),
+            Call::Heartbeat(call) => self.on_heartbeat(call, answer),
             Call::Report(reports) => self.on_report(reports, answer),
             Call::LastSeen { workers } => answer(Ok(self.context.last_seen_reply(&workers))),
             Call::Probe { .. } => unreachable!("the manager task answers probes itself"),
@@ -310,44 +294,34 @@ impl LeaderState {
         }
     }
 
-    fn on_heartbeat(&mut self, heartbeat: Heartbeat) {
+    fn on_heartbeat(&mut self, call: HeartbeatCall, answer: Answer) {
         debug_assert!(
             self.caught_up,
             "an earlier leader may have ended the registration"
         );
         let now = self.now();
         self.context.metrics.heartbeats.increment(1);
-        let (assignments_version, is_known) =
-            match registration::registered_worker(&self.cluster, heartbeat.worker, heartbeat.epoch)
-            {
-                Ok(note) if note.incarnation != heartbeat.incarnation => {
-                    return (heartbeat.answer)(Ok(registration::wrong_incarnation()));
-                }
-                Ok(note) => (
-                    note.assignments_version,
-                    heartbeat.reports <= note.acknowledged,
-                ),
-                Err(over) => return (heartbeat.answer)(Ok(*over)),
-            };
-        self.liveness
-            .on_heartbeat(heartbeat.worker, heartbeat.authority, now);
-        if is_known {
+        let details = match registration::registered_worker(&self.cluster, call.worker, call.epoch)
+        {
+            Ok(details) if details.incarnation != call.incarnation => {
+                return answer(Ok(registration::wrong_incarnation()));
+            }
+            Ok(details) => details,
+            Err(over) => return answer(Ok(*over)),
+        };
+        self.liveness.on_heartbeat(call.worker, call.authority, now);
+        if call.reports <= details.acknowledged {
             let now_ms = self.time_ms(now);
-            self.liveness.on_fully_reported(heartbeat.worker, now_ms);
+            self.liveness.on_fully_reported(call.worker, now_ms);
         }
-        if !registration::needs_lease(&self.cluster.fleet, heartbeat.worker) {
-            let reply = self.context.heartbeat_reply(
-                heartbeat.number,
-                heartbeat.epoch,
-                assignments_version,
-                0,
-            );
-            return (heartbeat.answer)(Ok(reply));
+        if !registration::needs_lease(&self.cluster.fleet, call.worker) {
+            let version = details.assignments_version;
+            return answer(Ok(self.context.heartbeat_reply(&call, version, 0)));
         }
         if self.unconfirmed.len() + self.confirmed.len() < self.context.knobs.worker_calls_max {
-            self.unconfirmed.push(heartbeat);
+            self.unconfirmed.push(Heartbeat { call, answer });
         } else {
-            (heartbeat.answer)(Err(overloaded()));
+            answer(Err(overloaded()));
         }
     }
 
@@ -463,49 +437,37 @@ impl LeaderState {
     /// however long the plan takes.
     fn grant_leases(&mut self) {
         let (leases, planned) = (&self.leases, self.planned_at);
-        let waits = |heartbeat: &Heartbeat| leases.remaining(heartbeat.worker, planned).is_zero();
+        let waits = |call: &HeartbeatCall| leases.remaining(call.worker, planned).is_zero();
         let (waiting, granted): (Vec<Heartbeat>, Vec<Heartbeat>) =
             std::mem::take(&mut self.confirmed)
                 .into_iter()
-                .partition(|heartbeat| self.in_flight.planning && waits(heartbeat));
+                .partition(|heartbeat| self.in_flight.planning && waits(&heartbeat.call));
         self.confirmed = waiting;
         if granted.is_empty() {
             return;
         }
         let cluster = self.context.handle.cluster();
         let leads = leading_term(&self.context.status.borrow()) == Some(self.term);
-        for heartbeat in granted {
+        for Heartbeat { call, answer } in granted {
             if !leads {
-                (heartbeat.answer)(Err(not_leader(&self.context)));
+                answer(Err(not_leader(&self.context)));
                 continue;
             }
-            let assignments_version = match registration::registered_worker(
-                &cluster,
-                heartbeat.worker,
-                heartbeat.epoch,
-            ) {
-                Ok(note) => note.assignments_version,
+            let version = match registration::registered_worker(&cluster, call.worker, call.epoch) {
+                Ok(details) => details.assignments_version,
                 Err(over) => {
-                    (heartbeat.answer)(Ok(*over));
+                    answer(Ok(*over));
                     continue;
                 }
             };
             // The plan in flight may replace the tasks of a worker whose lease had expired.
             debug_assert!(
-                !self.in_flight.planning
-                    || !self.leases.remaining(heartbeat.worker, planned).is_zero()
+                !self.in_flight.planning || !self.leases.remaining(call.worker, planned).is_zero()
             );
             let lease_ms = self.context.knobs.worker_lease.as_millis();
             let lease_ms = u64::try_from(lease_ms).unwrap_or(u64::MAX);
-            let context = &self.context;
-            let reply = context.heartbeat_reply(
-                heartbeat.number,
-                heartbeat.epoch,
-                assignments_version,
-                lease_ms,
-            );
-            (heartbeat.answer)(Ok(reply));
-            self.leases.granted(heartbeat.worker, self.now());
+            answer(Ok(self.context.heartbeat_reply(&call, version, lease_ms)));
+            self.leases.granted(call.worker, self.now());
         }
     }
 

@@ -82,7 +82,7 @@ use rt::{Clock, Env, Instant, IoThread, Journal};
 use std::sync::Arc;
 use telemetry::Metrics;
 use tokio::sync::{mpsc, watch};
-use worker_protocol::{Call, Reply};
+use worker_protocol::{Call, HeartbeatCall, Reply};
 
 /// Everything that the manager and its jobs use. Clones share the same state.
 #[derive(Clone)]
@@ -228,8 +228,7 @@ impl Context {
     /// The reply to a heartbeat.
     fn heartbeat_reply(
         &self,
-        number: u64,
-        epoch: Epoch,
+        call: &HeartbeatCall,
         assignments_version: u64,
         lease_ms: u64,
     ) -> Reply {
@@ -237,8 +236,8 @@ impl Context {
         let is_usual = pace == self.knobs.worker_heartbeat;
         let heartbeat_interval_ms = u64::try_from(pace.as_millis()).unwrap_or(u64::MAX);
         Reply::Heartbeat {
-            number,
-            epoch,
+            number: call.number,
+            epoch: call.epoch,
             assignments_version,
             lease_ms,
             heartbeat_interval_ms: (!is_usual).then_some(heartbeat_interval_ms),

@@ -176,7 +176,8 @@ impl Liveness {
     /// Whether the registration `epoch` of `worker` had no contact for `bound` or longer.
     pub(super) fn is_silent(
         &self,
-        (worker, epoch): (WorkerId, Epoch),
+        worker: WorkerId,
+        epoch: Epoch,
         now: Instant,
         bound: Duration,
     ) -> bool {

@@ -14,7 +14,7 @@ use prost::Message;
 use scheduler::{LeaderContext, reconcile};
 use service::Spec;
 use service::spec::Amounts;
-use state::command::{Command, FleetCommand, Limits, Op};
+use state::command::{ClusterOp, Command, Limits, Op};
 use state::{Batch, ClusterCommand, ClusterState, Entry, Genesis};
 use std::path::Path;
 use std::sync::Arc;
@@ -162,7 +162,7 @@ fn fleet_entry(index: u64, command: &dyn JsonCommand) -> Entry {
     let json = command.to_json();
     let command = Command {
         time_ms: 1_000_000 + index,
-        op: Some(Op::Fleet(FleetCommand { json })),
+        op: Some(Op::Cluster(ClusterOp { json })),
         ..Command::default()
     };
     Entry {

@@ -16,7 +16,9 @@ use kv::{Abort, Access, ReadBudget, TXN_READ_BUDGET, refuse};
 use prost::Message;
 use std::sync::Arc;
 
-const NOTHING: Done = Done::Nothing(Nothing {});
+pub(super) const NOTHING: Done = Done::Nothing(Nothing {});
+/// With debug assertions, the keys are checked if a batch begins at a multiple of this index.
+const CHECK_INTERVAL: u64 = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -27,6 +29,7 @@ pub struct Entry {
 }
 
 /// The command being executed.
+#[derive(Default)]
 pub(super) struct CommandContext {
     /// Index of its entry.
     pub(super) index: u64,
@@ -39,6 +42,14 @@ pub(super) struct CommandContext {
 }
 
 impl CommandContext {
+    /// The context of the entry `index`, before its command is decoded.
+    pub(super) fn at(index: Index) -> Self {
+        CommandContext {
+            index: index.0,
+            ..CommandContext::default()
+        }
+    }
+
     /// Handles a command that cannot be decoded. If this version wrote it, all managers reject it
     /// alike. If another version wrote it, that version may have executed it, so this replica must
     /// stop.
@@ -84,6 +95,13 @@ impl<'a> Batch<'a> {
             meta_bytes: meta_before,
             applied_bytes: applied_before,
         } = record::founded(view)?;
+        if cfg!(debug_assertions)
+            && applied.index > 0
+            && applied.index.is_multiple_of(CHECK_INTERVAL)
+        {
+            // An error of the store is for ordinary reads to report.
+            kv::check_invariants(view).ok();
+        }
         let meta_hash = record_hash(&base::view::META_KEY, &meta_before);
         Ok(Batch {
             over: Overlay::new(view, applied.state_hash.wrapping_sub(meta_hash)),
@@ -167,23 +185,18 @@ impl<'a> Batch<'a> {
     }
 
     /// All writes of the batch, including meta and position.
-    pub fn finish(mut self) -> Writes {
+    pub fn finish(self) -> Writes {
         let applied = self.position();
-        let meta = encode(&self.meta);
-        self.replace_special(&base::view::META_KEY, self.meta_before.clone(), meta);
-        let applied = encode(&applied);
-        self.replace_special(
-            &base::view::APPLIED_KEY,
-            self.applied_before.clone(),
+        let (meta, applied) = (Some(encode(&self.meta)), Some(encode(&applied)));
+        // These two records are kept apart during the batch.
+        let (mut over, key) = (self.over, Bytes::from_static);
+        over.replace(key(&base::view::META_KEY), Some(&self.meta_before), meta);
+        over.replace(
+            key(&base::view::APPLIED_KEY),
+            Some(&self.applied_before),
             applied,
         );
-        self.over.into_writes()
-    }
-
-    /// Writes one of the two records that are kept apart during the batch.
-    fn replace_special(&mut self, key: &'static [u8], old: Bytes, new: Bytes) {
-        let key = Bytes::from_static(key);
-        self.over.replace(key, Some(&old), Some(new));
+        over.into_writes()
     }
 
     /// Moves the position to the next entry.
@@ -203,52 +216,43 @@ impl<'a> Batch<'a> {
 
     /// Decodes an entry and executes its command, within its session if it has one.
     fn run_command(&mut self, entry: &Entry) -> Result<Outcome, Error> {
-        let mut step = self.step(entry.index, 0);
+        let mut context = CommandContext::at(entry.index);
         if entry.payload.is_empty() {
-            return Ok(self.outcome(&step, NOTHING));
+            return Ok(self.outcome(&context, NOTHING));
         }
         let command = match Command::decode(entry.payload.clone()) {
             Ok(command) => command,
             Err(error) => {
                 let stop = refuse(Refusal::Invalid, format!("unreadable command: {error}"));
-                return self.finish_command(step, Err(stop));
+                return self.finish_command(context, Err(stop));
             }
         };
-        step.time_ms = command.time_ms;
-        step.writer = command.writer;
-        step.user.clone_from(&command.user);
+        context.time_ms = command.time_ms;
+        context.writer = command.writer;
+        context.user.clone_from(&command.user);
         // Decoding drops fields that are unknown to this version.
         if command.writer > WRITER && command.encoded_len() != entry.payload.len() {
-            let stop = step.unreadable("it has fields that are unknown to this version".to_owned());
-            return self.finish_command(step, Err(stop));
+            let stop =
+                context.unreadable("it has fields that are unknown to this version".to_owned());
+            return self.finish_command(context, Err(stop));
         }
         self.check_level(entry.index, &command)?;
         if let Err(stop) = self.check_site(&command) {
-            return self.finish_command(step, Err(stop));
+            return self.finish_command(context, Err(stop));
         }
         if command.session == 0 {
-            let result = self.execute(&step, &command);
-            return self.finish_command(step, result);
+            let result = self.execute(&context, &command);
+            return self.finish_command(context, result);
         }
-        match self.begin_session(&step, command.session, command.seq) {
+        match self.begin_session(&context, command.session, command.seq) {
             Ok(Some(replay)) => return Ok(replay),
             Ok(None) => {}
-            Err(stop) => return self.finish_command(step, Err(stop)),
+            Err(stop) => return self.finish_command(context, Err(stop)),
         }
-        let result = self.execute(&step, &command);
-        let outcome = self.finish_command(step, result)?;
+        let result = self.execute(&context, &command);
+        let outcome = self.finish_command(context, result)?;
         self.end_session(command.session, command.seq, &outcome)?;
         Ok(outcome)
-    }
-
-    /// The context of a new command.
-    pub(super) fn step(&self, index: Index, time_ms: u64) -> CommandContext {
-        CommandContext {
-            index: index.0,
-            time_ms,
-            writer: 0,
-            user: String::new(),
-        }
     }
 
     /// Executes a command. Rejection happens before the first write, or its writes are rolled back.
@@ -293,7 +297,7 @@ impl<'a> Batch<'a> {
             }
             Some(Op::MemberUpdate(member)) => self.member_update(member),
             Some(Op::SetLimits(limits)) => self.set_limits(limits),
-            Some(Op::Fleet(command)) => self.fleet_command(context, command),
+            Some(Op::Cluster(command)) => self.cluster_command(context, command),
             Some(Op::Site(command)) => self.site_command(context, command),
             Some(Op::RaiseLevel(raise)) => self.raise_level(raise),
             None => Err(context.unreadable("unknown operation".to_owned())),
@@ -366,7 +370,7 @@ impl<'a> Batch<'a> {
             Err(Abort::Refused(refused)) => Done::Refused(*refused),
             Err(Abort::Error(error)) => return Err(error),
         };
-        if let Done::Fleet(done) = &done {
+        if let Done::Cluster(done) = &done {
             self.result_bytes += done.json.len();
         }
         Ok(self.outcome(&context, done))

@@ -119,7 +119,7 @@ pub enum Op {
     SetLimits(Limits),
     /// A command for services, topics, access or the cluster as a whole.
     #[prost(message, tag = "22")]
-    Fleet(FleetCommand),
+    Cluster(ClusterOp),
     /// Raises the feature level.
     #[prost(message, tag = "23")]
     RaiseLevel(RaiseLevel),
@@ -145,7 +145,7 @@ pub struct RaiseLevel {
 
 /// A command for services, topics, access or the cluster as a whole.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct FleetCommand {
+pub struct ClusterOp {
     /// JSON of a [`crate::ClusterCommand`].
     #[prost(bytes = "bytes", tag = "1")]
     pub json: Bytes,
@@ -214,7 +214,7 @@ pub enum Done {
     Refused(Refused),
     /// Of a command for services, topics, access or the cluster as a whole.
     #[prost(message, tag = "17")]
-    Fleet(FleetDone),
+    Cluster(ClusterDone),
     /// Of raising the feature level.
     #[prost(message, tag = "18")]
     Level(LevelDone),
@@ -222,7 +222,7 @@ pub enum Done {
 
 /// Result of a command for services, topics, access or the cluster as a whole.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct FleetDone {
+pub struct ClusterDone {
     /// JSON of a [`base::records::CommandResult`].
     #[prost(bytes = "bytes", tag = "1")]
     pub json: Bytes,

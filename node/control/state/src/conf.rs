@@ -1,7 +1,7 @@
 //! Founding state, Raft configuration, members and shared limits.
 
-use super::apply::Batch;
-use super::command::{Done, Limits, Nothing, Outcome};
+use super::apply::{Batch, CommandContext, NOTHING};
+use super::command::{Done, Limits, Outcome};
 use super::keys;
 use super::record::Meta;
 use base::error::Refusal;
@@ -125,8 +125,7 @@ impl Batch<'_> {
         self.meta.conf = entry.conf.clone();
         self.meta.conf_index = entry.index.0;
         self.sweep(entry.index.0)?;
-        let step = self.step(entry.index, 0);
-        Ok(self.outcome(&step, Done::Nothing(Nothing {})))
+        Ok(self.outcome(&CommandContext::at(entry.index), NOTHING))
     }
 
     /// Called after a member called `name` was removed. If no other member has the name, it was not
@@ -178,7 +177,7 @@ impl Batch<'_> {
             ));
         }
         self.set_member(update.id, Some(&update))?;
-        Ok(Done::Nothing(Nothing {}))
+        Ok(NOTHING)
     }
 
     pub(super) fn set_limits(&mut self, limits: &Limits) -> Result<Done, Abort> {
@@ -186,7 +185,7 @@ impl Batch<'_> {
             return Err(refuse(Refusal::Invalid, "limits must not be zero"));
         }
         self.meta.limits = *limits;
-        Ok(Done::Nothing(Nothing {}))
+        Ok(NOTHING)
     }
 }
 

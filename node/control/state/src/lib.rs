@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Reading order: [`command`], commands and outcomes; `keys` and `record`, the stored records;
-//! `apply`, applying an entry; `session`, `conf`, [`level`], [`site`] and `fleet_commands`, one
+//! `apply`, applying an entry; `session`, `conf`, [`level`], [`site`] and `cluster_commands`, one
 //! kind of command each; [`cluster`], the part that is also in memory. [`restart()`] makes the
 //! state of one cluster the beginning of another.
 //!
@@ -24,9 +24,9 @@
 
 mod apply;
 pub mod cluster;
+mod cluster_commands;
 pub mod command;
 mod conf;
-mod fleet_commands;
 mod keys;
 pub mod level;
 mod record;
@@ -38,7 +38,7 @@ mod tests;
 
 pub use apply::{Batch, Entry};
 pub use cluster::{ClusterCommand, ClusterState, ControlCommand};
+pub use cluster_commands::is_readable;
 pub use conf::{ConfEntry, Genesis, MemberChange, genesis, member, members};
-pub use fleet_commands::is_readable;
 pub use record::{Meta, meta};
 pub use restart::{Gaps, Restart, Restarted, first_member_after, restart};

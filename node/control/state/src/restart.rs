@@ -128,9 +128,9 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
         term,
         time_ms: new.time_ms,
     };
-    let manager = (NodeId(first), new.data_key);
+
     batch.change_cluster(|state| {
-        state.restart(restored, gaps.task, manager, at);
+        state.restart(restored, gaps.task, NodeId(first), new.data_key, at);
         if let Some(message) = new.recovery {
             state.record_recovery(message, at);
         }
@@ -161,7 +161,7 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, FleetCommand, Limits, Op};
+    use crate::command::{ClusterOp, Command, Limits, Op};
     use crate::{Entry, Genesis, genesis, meta};
     use base::records::JsonCommand;
     use base::types::Revision;
@@ -196,7 +196,7 @@ mod tests {
             worker: None,
         };
         let json = volume.to_json();
-        apply(&mut memory, 2, 3, Op::Fleet(FleetCommand { json }));
+        apply(&mut memory, 2, 3, Op::Cluster(ClusterOp { json }));
         apply(&mut memory, 3, 3, put("a"));
         memory
     }

@@ -4,8 +4,8 @@
 //! many, the least recently used one is dropped. Use is measured in log entries, so all replicas
 //! drop the same one.
 
-use super::apply::{Batch, CommandContext};
-use super::command::{Done, Nothing, Outcome, SessionClose, SessionDone};
+use super::apply::{Batch, CommandContext, NOTHING};
+use super::command::{Done, Outcome, SessionClose, SessionDone};
 use super::keys;
 use super::record::Session;
 use base::error::Refusal;
@@ -52,11 +52,7 @@ impl Batch<'_> {
         self.over
             .replace(keys::session_use(session.used_index, id), Some(&[]), None);
         session.used_index = context.index;
-        self.over.replace(
-            keys::session_use(context.index, id),
-            None,
-            Some(Bytes::new()),
-        );
+        self.record_use(id, context.index);
         self.over.replace(key, Some(&raw), Some(encode(&session)));
         Ok(replay.map(|outcome| Outcome {
             replayed: true,
@@ -95,11 +91,7 @@ impl Batch<'_> {
         };
         self.over
             .replace(keys::session(id), None, Some(encode(&session)));
-        self.over.replace(
-            keys::session_use(context.index, id),
-            None,
-            Some(Bytes::new()),
-        );
+        self.record_use(id, context.index);
         self.meta.sessions += 1;
         self.evict()?;
         Ok(Done::Session(SessionDone { id }))
@@ -116,7 +108,13 @@ impl Batch<'_> {
             return Err(unknown());
         }
         self.remove_session(close.id, &raw)?;
-        Ok(Done::Nothing(Nothing {}))
+        Ok(NOTHING)
+    }
+
+    /// Orders the session `id` by its use in the entry `index`.
+    fn record_use(&mut self, id: u64, index: u64) {
+        let key = keys::session_use(index, id);
+        self.over.replace(key, None, Some(Bytes::new()));
     }
 
     /// Drops the least recently used sessions while there are too many.

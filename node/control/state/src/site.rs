@@ -3,12 +3,11 @@
 //! Here: the command, and which commands a site refuses. [`kv::site`] copies the keys, and
 //! [`crate::cluster`] changes the role.
 
-use crate::apply::{Batch, CommandContext};
+use crate::apply::{Batch, CommandContext, NOTHING};
 use crate::cluster::{KeySummary, SiteChange};
 use crate::command::{Command, Done, Nothing, Op};
 use base::error::Refusal;
-use base::records::EntryContext;
-use base::types::Term;
+
 use base::view::Error;
 use bytes::Bytes;
 use cluster_types::site::{REVISION_GAP, Site, SiteRole};
@@ -85,7 +84,7 @@ impl Batch<'_> {
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
             // The export of a fenced site needs the history.
             Some(Op::Compact(compact)) => !site.follows && compact.revision > self.meta.compacted,
-            Some(Op::Fleet(command)) => crate::ClusterCommand::from_json(&command.json)
+            Some(Op::Cluster(command)) => crate::ClusterCommand::from_json(&command.json)
                 .is_ok_and(|command| command.needs_primary()),
             _ => false,
         };
@@ -147,18 +146,14 @@ impl Batch<'_> {
             }
             Some(SiteStep::Continue(_)) => {}
         }
-        Ok(Done::Nothing(Nothing {}))
+        Ok(NOTHING)
     }
 
     fn change_site(&mut self, context: &CommandContext, change: &SiteChange) -> Result<(), Abort> {
         use SiteChange::{EndPromotion, Pair, Remove};
         self.check_copy(change)?;
         let was_passive = self.meta.is_passive();
-        let at = EntryContext {
-            index: context.index,
-            term: Term(self.applied.term),
-            time_ms: context.time_ms,
-        };
+        let at = self.entry_context(context);
         let keys = KeySummary {
             revision: self.meta.revision,
             count: self.meta.keys,

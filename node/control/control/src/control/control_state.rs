@@ -1,4 +1,4 @@
-//! The state machine of the control group: keys, leases, members and the fleet, in the store.
+//! The state machine of the control group: keys, leases, members and subjects, in the store.
 
 use base::knobs::Knobs;
 use base::member::Member;
@@ -30,7 +30,7 @@ pub(crate) struct Changes {
     pub all_leases: bool,
     /// Whether another site is the primary; none if the state was not read.
     pub is_passive: Option<bool>,
-    /// The fleet, if it changed.
+    /// The cluster state, if it changed.
     pub cluster: Option<Arc<ClusterState>>,
     /// The members, if they changed.
     pub members: Option<Vec<Member>>,
@@ -57,7 +57,7 @@ pub(crate) struct Changes {
 pub(crate) enum Question {
     /// All leases: this node has become the leader.
     Leases,
-    /// Position, revision, members and fleet: the node has started.
+    /// Position, revision, members and cluster state: the node has started.
     Everything,
     /// What a crash would leave of the state, so that the log can become shorter.
     Durable,
@@ -83,7 +83,7 @@ pub(crate) struct ControlState {
     threads: StoreThreads,
     /// Watches the space of the store, also after it was replaced.
     keeper: SpaceKeeper,
-    /// The fleet in the store; none until it is loaded.
+    /// The cluster state in the store; none until it is loaded.
     cluster: Option<Arc<ClusterState>>,
 }
 
@@ -138,7 +138,7 @@ impl ControlState {
         })
     }
 
-    /// The fleet, loaded from the store if necessary.
+    /// The cluster state, loaded from the store if necessary.
     fn cluster(&mut self) -> Result<Arc<ClusterState>, store::Error> {
         if let Some(cluster) = &self.cluster {
             return Ok(Arc::clone(cluster));
@@ -539,7 +539,7 @@ mod tests {
     use access::AuthMode;
     use base::types::{ClusterId, GroupId};
     use kv::command::{ExpiredLease, LeaseExpire, LeaseGrant, Put, Txn, TxnOp, TxnStep};
-    use state::command::{FleetCommand, Limits};
+    use state::command::{ClusterOp, Limits};
     use state::{Genesis, genesis};
 
     fn open_in(dir: &std::path::Path) -> ControlState {
@@ -566,7 +566,7 @@ mod tests {
 
     fn fleet_entry(index: u64, command: &dyn base::records::JsonCommand) -> Committed {
         let json = command.to_json();
-        entry(index, Op::Fleet(FleetCommand { json }))
+        entry(index, Op::Cluster(ClusterOp { json }))
     }
 
     fn volume(index: u64, name: &str) -> Committed {

@@ -32,12 +32,7 @@ impl Control {
             let error = conflict(format!("member {id} is the last voter"));
             return Err(error.hint("promote another member first"));
         }
-        if let Some(next) = self
-            .members
-            .all
-            .iter()
-            .find(|member| member.replaces == id.0)
-        {
+        if let Some(next) = self.members.find(|member| member.replaces == id.0) {
             let error = conflict(format!("member {} is replacing member {id}", next.id));
             return Err(error.hint("demote the new member when it has become a voter"));
         }

@@ -13,12 +13,12 @@ use host::group::GroupResult;
 use host::{Host, TaskResult};
 use kv::ReadError;
 use kv::site::{Feed, FeedQuery};
-use rt::{Instant, IoThread, IoThreads, Reply};
+use rt::{IoThread, IoThreads, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{StoreView, Verification};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Long reads that may wait; more are rejected.
 const WAITING_MAX: usize = 256;
@@ -78,6 +78,11 @@ impl ReadThreads {
             ranges: io_threads.open("ranges"),
             permits: Arc::new(Semaphore::new(WAITING_MAX)),
         }
+    }
+
+    /// A place for a long read; none if too many wait.
+    fn reserve(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 }
 
@@ -142,9 +147,8 @@ impl Control {
 
     /// Queues a long read.
     fn start_range(&mut self, host: &Host, read: Read) {
-        let Ok(place) = Arc::clone(&self.reads.threads.permits).try_acquire_owned() else {
-            drop(read.reply.send(Err(too_many())));
-            return;
+        let Some(place) = self.reads.threads.reserve() else {
+            return respond_error(read.reply, too_many());
         };
         let (machine, clock) = (self.group.applier.machine(), host.shared.env.clock.clone());
         let range_max = host.shared.config.limits.range_max as u64;
@@ -168,7 +172,7 @@ impl Control {
             if let Ok(Some(answered)) = job.await {
                 let (reply, answer): ReadResponse = answered;
                 drop(reply.send(answer));
-                metrics.observe_storage("read", "ok", since(&timer, due));
+                metrics.observe_storage("read", "ok", timer.now().since(due));
             }
             drop(place);
         });
@@ -201,7 +205,7 @@ impl Control {
         if let Some(error) = self.shared.removed_error() {
             return respond_error(reply, error);
         }
-        let Ok(place) = Arc::clone(&self.reads.threads.permits).try_acquire_owned() else {
+        let Some(place) = self.reads.threads.reserve() else {
             return respond_error(reply, too_many());
         };
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
@@ -224,9 +228,8 @@ impl Control {
 
     /// Queues a history request that starts far back.
     fn start_history_query(&mut self, host: &Host, query: HistoryRead) {
-        let Ok(place) = Arc::clone(&self.reads.threads.permits).try_acquire_owned() else {
-            drop(query.reply.send(Err(too_many())));
-            return;
+        let Some(place) = self.reads.threads.reserve() else {
+            return respond_error(query.reply, too_many());
         };
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
         let job = self.reads.threads.ranges.run(move || {
@@ -272,11 +275,7 @@ fn lease_status(
     status.collect()
 }
 
-fn since(clock: &rt::Clock, then: Instant) -> Duration {
-    clock.now().since(then)
-}
-
-fn millis(age: Duration) -> u64 {
+pub(super) fn millis(age: Duration) -> u64 {
     age.as_millis().try_into().unwrap_or(u64::MAX)
 }
 

@@ -10,7 +10,7 @@
 //! needs a token for that.
 //!
 //! A node that no operator added can join with a manager token. The token is checked when the
-//! node's admission, a fleet command, is applied. Only then does the node become a learner. Its
+//! node's admission, a cluster command, is applied. Only then does the node become a learner. Its
 //! record contains the token, so that any leader promotes it to voter when it has caught up. If the
 //! token is revoked between the two entries, the node is not admitted.
 
@@ -19,7 +19,7 @@ mod older_cluster;
 mod promotion_tests;
 
 use super::Control;
-use super::responder::{Responder, respond_with_error};
+use super::responder::Responder;
 use crate::Shared;
 use access::{AuthMode, token_hash};
 use base::error::{Code, Error};
@@ -32,7 +32,7 @@ use replica::raft::core::Progress;
 use replica::{Failure, Input};
 use rt::Instant;
 use state::MemberChange;
-use state::command::{FleetCommand, Op};
+use state::command::{ClusterOp, Op};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +46,7 @@ const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const FIELD_LEN_MAX: usize = 512;
 
 /// The members, and the nodes that ask to become members.
+#[derive(Default)]
 pub(super) struct Members {
     /// Members in the applied state.
     pub(super) all: Vec<Member>,
@@ -59,8 +60,7 @@ pub(super) struct Members {
     next_address_update: Instant,
     /// Next check for callers that have this node as a member of another cluster.
     next_caller_check: Instant,
-    /// Number of failed TLS calls at the last such check.
-    tls_calls: u64,
+
     /// Why this node refuses writes: an older cluster has it as a member.
     older_cluster: Option<String>,
 }
@@ -68,26 +68,29 @@ pub(super) struct Members {
 impl Members {
     /// An older member with the name of `learner`. It must be removed before the promotion.
     fn replaced_by(&self, learner: &Member) -> Option<&Member> {
-        let is_older = |member: &&Member| member.name == learner.name && member.id < learner.id;
-        self.all.iter().find(is_older)
+        self.find(|member| member.name == learner.name && member.id < learner.id)
     }
 
     /// `next_id` as far as known.
     pub(super) fn new(founders: Vec<Member>, next_id: u64) -> Self {
         Members {
-            all: Vec::new(),
             next_id,
             founders,
-            waiting: Vec::new(),
-            next_address_update: Instant::default(),
-            next_caller_check: Instant::default(),
-            tls_calls: 0,
-            older_cluster: None,
+            ..Members::default()
         }
     }
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Member> {
-        self.all.iter().find(|member| member.id == id.0)
+        self.find(|member| member.id == id.0)
+    }
+
+    pub(super) fn find(&self, is_wanted: impl Fn(&Member) -> bool) -> Option<&Member> {
+        self.all.iter().find(|member| is_wanted(member))
+    }
+
+    /// The member with the data directory of `join`.
+    fn of_join(&self, join: &Join) -> Option<&Member> {
+        self.find(|member| member.incarnation == join.incarnation)
     }
 
     /// Refuses commands and new members if an older cluster has this node as a member. With one
@@ -148,7 +151,7 @@ impl Control {
         deadline: Instant,
     ) {
         if let Err(error) = self.members.check_uncontested() {
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         let planned = match &change {
             MemberChange::Add { name, peer, http } => {
@@ -161,7 +164,7 @@ impl Control {
         };
         match planned {
             Ok(planned) => self.propose_change(host, planned, Some(responder), deadline),
-            Err(error) => respond_with_error(responder, error),
+            Err(error) => responder.fail(error),
         }
     }
 
@@ -179,7 +182,7 @@ impl Control {
                 let message = format!("the disk of member {id} is nearly full: it refuses writes");
                 let error = Error::new(Code::Conflict, message)
                     .hint("free disk space on that member, or choose another one");
-                respond_with_error(responder, error);
+                responder.fail(error);
             }
             Some(id) => {
                 self.step(host, Input::Transfer(id));
@@ -190,7 +193,7 @@ impl Control {
                 let error = Error::new(Code::Conflict, message).hint(
                     "the target must be a voter other than the leader, reachable and caught up",
                 );
-                respond_with_error(responder, error);
+                responder.fail(error);
             }
         }
     }
@@ -198,21 +201,13 @@ impl Control {
     /// Plans to add a learner.
     fn plan_add(&self, name: String, peer: String, http: String) -> Result<ConfChange, Error> {
         check_lengths(&name, &peer, &http)?;
-        if let Some(known) = self
-            .members
-            .all
-            .iter()
-            .find(|member| member.name == name || member.peer == peer)
-        {
+        let is_same = |member: &Member| member.name == name || member.peer == peer;
+        if let Some(known) = self.members.find(is_same) {
             if self.raft().has_pending_change() {
                 // A new leader may not have applied a removal that was reported as done.
                 return Err(super::demotion::change_in_progress());
             }
-            let message = format!(
-                "member {} already exists: '{}' at {}",
-                known.id, known.name, known.peer
-            );
-            return Err(Error::new(Code::Conflict, message).hint("remove it first"));
+            return Err(exists_error(known));
         }
         let member = Member {
             id: self.members.next_id,
@@ -244,11 +239,7 @@ impl Control {
             return Err(Error::new(Code::Conflict, message)
                 .hint("the leader removes it by itself; see `seaworthy cluster members`"));
         }
-        let voter = Member {
-            replaces: 0,
-            ..member.clone()
-        };
-        Ok(conf_change(ConfChangeType::AddNode, &voter))
+        Ok(promotion(member.clone()))
     }
 
     /// Plans to remove a member, unless the others would have no majority.
@@ -299,8 +290,7 @@ impl Control {
             // that removes that member would take "not found" for done.
             return Err(super::demotion::change_in_progress());
         }
-        let known = self.members.all.iter().find(|member| member.id == id.0);
-        known.ok_or_else(|| {
+        self.members.get(id).ok_or_else(|| {
             Error::new(Code::NotFound, format!("there is no member {id}"))
                 .hint("run `seaworthy cluster members`")
         })
@@ -315,7 +305,8 @@ impl Control {
         deadline: Instant,
     ) {
         let id = NodeId(change.node_id);
-        let request = responder.map(|responder| self.requests.add(responder.for_member(id)));
+        let request =
+            responder.map(|responder| self.requests.responders.add(responder.for_member(id)));
         let input = Input::ProposeChange {
             request,
             change,
@@ -343,12 +334,7 @@ impl Control {
         if self.raft().role() == Role::Leader {
             return self.admit(host, join, reply);
         }
-        let Some(leader) = self
-            .members
-            .all
-            .iter()
-            .find(|member| member.id == self.raft().leader().0)
-        else {
+        let Some(leader) = self.members.get(self.raft().leader()) else {
             let error = Error::new(
                 Code::NoLeader,
                 "there is no leader that could admit a member",
@@ -370,12 +356,7 @@ impl Control {
         join: Join,
         reply: oneshot::Sender<Result<Joined, Error>>,
     ) {
-        let known = self
-            .members
-            .all
-            .iter()
-            .find(|member| member.incarnation == join.incarnation);
-        if let Some(known) = known {
+        if let Some(known) = self.members.of_join(&join) {
             if known.name != join.name {
                 let message = format!("this data directory belongs to member '{}'", known.name);
                 let error = Error::new(Code::Conflict, message).hint("use that name");
@@ -427,8 +408,7 @@ impl Control {
             |member: &Member| with_new_addresses(member, addresses.get(&NodeId(member.id))?);
         let moved: Vec<Member> = self.members.all.iter().filter_map(moved).collect();
         for member in moved {
-            let deadline = now.plus(OWN_CHANGE_TIMEOUT);
-            self.members.next_address_update = deadline;
+            self.members.next_address_update = now.plus(OWN_CHANGE_TIMEOUT);
             // Proposals that got lost are repeated by the next leader.
             self.propose_own(host, Op::MemberUpdate(member));
         }
@@ -441,12 +421,7 @@ impl Control {
             if reply.is_closed() {
                 continue;
             }
-            if self
-                .members
-                .all
-                .iter()
-                .any(|member| member.incarnation == join.incarnation)
-            {
+            if self.members.of_join(&join).is_some() {
                 self.admit(host, join, reply);
                 continue;
             }
@@ -467,23 +442,13 @@ impl Control {
         self.check_joiner(join)?;
         check_lengths(&join.name, &join.peer, &join.http)?;
         let deadline = host.now().plus(OWN_CHANGE_TIMEOUT);
-        if self
-            .shared
-            .cluster
-            .cluster()
-            .access
-            .settings
-            .requires_certificates
-        {
+        let settings = Arc::clone(&self.shared.cluster.cluster().access.settings);
+        if settings.requires_certificates {
             // Also for an expected member, and for one that lost its disk: it gets a certificate.
             check_token(&self.shared, join)?;
         }
-        let expected = self
-            .members
-            .all
-            .iter()
-            .find(|member| member.name == join.name && member.incarnation == 0)
-            .cloned();
+        let is_expected = |member: &Member| member.name == join.name && member.incarnation == 0;
+        let expected = self.members.find(is_expected).cloned();
         // Only an admission lets a token get a certificate.
         let needs_admission = !join.signing_request.is_empty();
         if let Some(expected) = expected {
@@ -519,7 +484,7 @@ impl Control {
                 .hint("two nodes are configured with the same name"));
         }
         let token = if named().any(|member| member.peer == join.peer) {
-            if self.shared.cluster.cluster().access.settings.mode != AuthMode::Off {
+            if settings.mode != AuthMode::Off {
                 // A name and an address are no secrets, and a member can create any key.
                 check_token(&self.shared, join)?;
             }
@@ -565,17 +530,8 @@ impl Control {
                  or add it first: seaworthy cluster members add NAME --peer ... --http ...",
             ));
         }
-        if let Some(known) = self
-            .members
-            .all
-            .iter()
-            .find(|member| member.peer == join.peer)
-        {
-            let message = format!(
-                "member {} already exists: '{}' at {}",
-                known.id, known.name, known.peer
-            );
-            return Err(Error::new(Code::Conflict, message).hint("remove it first"));
+        if let Some(known) = self.members.find(|member| member.peer == join.peer) {
+            return Err(exists_error(known));
         }
         self.admission(host, join)
     }
@@ -596,7 +552,7 @@ impl Control {
         };
         let json = serde_json::to_vec(&admission).expect("commands are plain data");
         // Proposals that got lost are repeated by the next periodic run; a duplicate has no effect.
-        self.propose_own(host, Op::Fleet(FleetCommand { json: json.into() }));
+        self.propose_own(host, Op::Cluster(ClusterOp { json: json.into() }));
         Ok(None)
     }
 
@@ -605,30 +561,17 @@ impl Control {
     /// cannot respond.
     fn promote_learners(&mut self, host: &mut Host, now: Instant) {
         let (conf, progress) = (self.raft().configuration(), self.progress(host));
-        let learners = self
-            .members
-            .all
-            .iter()
-            .filter(|member| conf.learners.contains(&member.id));
-        let ready: Vec<Member> = learners
-            .filter(|member| {
-                progress
-                    .get(&NodeId(member.id))
-                    .is_some_and(|p| self.has_caught_up(p))
-            })
-            .cloned()
-            .collect();
+        let is_ready = |member: &&Member| {
+            let known = progress.get(&NodeId(member.id));
+            conf.learners.contains(&member.id)
+                && known.is_some_and(|known| self.has_caught_up(known))
+        };
+        let ready: Vec<Member> = self.members.all.iter().filter(is_ready).cloned().collect();
         for learner in ready {
             let deadline = now.plus(OWN_CHANGE_TIMEOUT);
             let planned = match self.members.replaced_by(&learner) {
                 Some(old) => self.plan_remove(host, NodeId(old.id)),
-                None if learner.replaces != 0 || learner.token != 0 => {
-                    let voter = Member {
-                        replaces: 0,
-                        ..learner
-                    };
-                    Ok(conf_change(ConfChangeType::AddNode, &voter))
-                }
+                None if learner.replaces != 0 || learner.token != 0 => Ok(promotion(learner)),
                 None => continue,
             };
             if let Ok(change) = planned {
@@ -719,6 +662,20 @@ pub(super) fn conf_change(kind: ConfChangeType, member: &Member) -> ConfChange {
     change.node_id = member.id;
     change.context = member.encode_to_vec().into();
     change
+}
+
+/// The change that makes `learner` a voter, which replaces nobody any more.
+fn promotion(learner: Member) -> ConfChange {
+    let voter = Member {
+        replaces: 0,
+        ..learner
+    };
+    conf_change(ConfChangeType::AddNode, &voter)
+}
+
+fn exists_error(Member { id, name, peer, .. }: &Member) -> Error {
+    let message = format!("member {id} already exists: '{name}' at {peer}");
+    Error::new(Code::Conflict, message).hint("remove it first")
 }
 
 /// Error of a node that has the name of an inactive member but another address, and no token.

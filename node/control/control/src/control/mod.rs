@@ -25,11 +25,11 @@ use crate::Shared;
 use base::error::{Error, Leader};
 use base::member::Member;
 use base::sync::lock;
-use base::types::{CONTROL_GROUP, NodeId, Revision, Role, Term};
+use base::types::{CONTROL_GROUP, NodeId, Revision, Role};
 use control_state::{Changes, ControlState, Question};
 use handle::Condition;
 use host::applier::ApplyTask;
-use host::group::Group;
+use host::group::{Group, entries_to_apply};
 use host::groups::set::GroupSet;
 use host::{Host, failure_error};
 use leases::Leases;
@@ -40,7 +40,7 @@ use removal::Refusals;
 use replica::raft::Core;
 use replica::{Answer, DiskReport, Effect, Input, Notice};
 use requests::{PendingRequest, Requests};
-use responder::{refusal, respond_with_error, respond_with_outcome};
+
 use rt::{Event, Instant, Reply};
 use state::command::{Command, Op, WRITER};
 use status::StatusPublisher;
@@ -84,7 +84,7 @@ pub(crate) struct Control {
     /// Whether the state still contains history that was compacted.
     has_compacted_history: bool,
     level: FeatureLevel,
-    /// Time and value of the timestamp from which those of later fleet commands count.
+    /// Time and value of the timestamp from which those of later cluster commands count.
     timestamp_base: (Instant, u64),
     /// True until this node has applied what it knew to be committed when it started.
     is_loading: bool,
@@ -107,7 +107,7 @@ impl Control {
             result_sender,
             results,
             group,
-            requests: Requests::new(),
+            requests: Requests::default(),
             reads: Reads::new(&host.shared.env.io_threads),
             members: Members::new(founders, next_member_id),
             refusals: Refusals::default(),
@@ -143,11 +143,9 @@ impl Control {
     /// no work.
     pub(crate) fn advance(&mut self, host: &mut Host) -> Option<usize> {
         let effects = self.group.replica.step(Input::Advance, host.now());
-        let applies = |effect: &&Effect<_>| matches!(effect, Effect::Apply(_));
-        let count = effects.iter().filter(applies).count();
-        let had_work = !effects.is_empty();
+        let count = entries_to_apply(&effects);
         self.carry_out(host, effects);
-        had_work.then_some(count)
+        count
     }
 
     fn carry_out(&mut self, host: &mut Host, effects: Vec<Effect<ControlState>>) {
@@ -161,26 +159,26 @@ impl Control {
     fn on_notice(&mut self, host: &mut Host, notice: Notice<ControlState>) {
         match notice {
             Notice::Changed(changes) => self.on_changes(host, changes),
-            Notice::RoleChanged { before, now } => self.on_role_changed(before, now),
+            Notice::RoleChanged { before, now } => self.on_role_changed(before.0, now.0, now.2),
             Notice::Refused(request, error) => {
-                let responder = request.and_then(|request| self.requests.take(request));
+                let responder = request.and_then(|request| self.requests.responders.take(request));
                 if let Some(responder) = responder {
-                    let error = refusal(&responder, &error, self.leader_info());
-                    respond_with_error(responder, error);
+                    let error = responder.refusal(&error, self.leader_info());
+                    responder.fail(error);
                 }
             }
             Notice::Answer(request, answer) => {
-                let Some(responder) = self.requests.take(request) else {
+                let Some(responder) = self.requests.responders.take(request) else {
                     return;
                 };
                 match answer {
                     Answer::Applied { outcome, took } => {
-                        respond_with_outcome(responder, outcome);
+                        responder.respond_with_outcome(outcome);
                         host.shared.metrics.observe_commit(took);
                     }
                     Answer::Confirmed => responder.succeed(),
                     Answer::Failed(failure) => {
-                        respond_with_error(responder, failure_error(failure, self.leader_info()));
+                        responder.fail(failure_error(failure, self.leader_info()));
                     }
                 }
             }
@@ -209,7 +207,7 @@ impl Control {
 
     pub(crate) fn on_result(&mut self, result: ControlResult) {
         match result {
-            ControlResult::Retry(request) => self.requests.retry(*request),
+            ControlResult::Retry(request) => self.requests.pending.push(*request),
             ControlResult::OlderCluster(reason) => self.on_older_cluster(reason),
         }
     }
@@ -258,16 +256,12 @@ impl Control {
         }
     }
 
-    fn on_role_changed(
-        &mut self,
-        before: (Role, Term, NodeId),
-        (role, _, leader): (Role, Term, NodeId),
-    ) {
+    fn on_role_changed(&mut self, before: Role, role: Role, leader: NodeId) {
         self.requests.set_leader(leader);
-        if role == Role::Candidate && before.0 != Role::Candidate {
+        if role == Role::Candidate && before != Role::Candidate {
             self.status.elections += 1;
         }
-        if before.0 != role {
+        if before != role {
             self.leases.reset(role == Role::Leader);
             if role == Role::Leader {
                 self.level.begin_term(self.raft().log().last().0);
@@ -295,9 +289,9 @@ impl Control {
         !refused
     }
 
-    /// Sets the timestamp of a command: the wall clock. Timestamps of fleet commands never go back
-    /// and never stall after a wall clock was set back, also after a change of leader: the running
-    /// time of tasks is computed from them (scenario `many-faults`, seed 1030).
+    /// Sets the timestamp of a command: the wall clock. Timestamps of cluster commands never go
+    /// back and never stall after a wall clock was set back, also after a change of leader: the
+    /// running time of tasks is computed from them (scenario `many-faults`, seed 1030).
     fn stamp(&mut self, host: &Host, mut command: Command) -> Command {
         if command.writer == 0 {
             command.writer = WRITER;
@@ -305,7 +299,7 @@ impl Control {
         command.next_level = self.level.current > base::feature_level::MAX;
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
-        if let Some(Op::Fleet(_) | Op::Site(_)) = command.op {
+        if let Some(Op::Cluster(_) | Op::Site(_)) = command.op {
             let least_ms = wall_ms.max(self.shared.cluster.cluster().newest_ms());
             command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
@@ -350,8 +344,8 @@ impl Control {
         for effect in self.group.replica.step(Input::FailRequests, host.now()) {
             match effect {
                 Effect::Notify(Notice::Answer(request, _)) => {
-                    if let Some(responder) = self.requests.take(request) {
-                        respond_with_error(responder, error.clone().with_unknown_outcome());
+                    if let Some(responder) = self.requests.responders.take(request) {
+                        responder.fail(error.clone().with_unknown_outcome());
                     }
                 }
                 Effect::Notify(Notice::ReadFailed(read, _)) => self.reads.fail(read, error),

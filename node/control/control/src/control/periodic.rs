@@ -3,6 +3,7 @@
 
 use super::Control;
 use super::control_state::Question;
+use super::responder::Responder;
 use base::types::{CONTROL_GROUP, Role};
 use host::Host;
 use host::limits::stall::{Pace, STALLED};
@@ -17,7 +18,7 @@ const EXPIRE_MAX: usize = 64;
 impl Control {
     pub(crate) fn run_periodic_tasks(&mut self, host: &mut Host, now: Instant) {
         self.check_membership(host, now);
-        let abandoned = self.requests.abandoned();
+        let abandoned = self.requests.responders.abandoned(Responder::is_closed);
         self.step(host, Input::Expire { abandoned });
         self.reads.drop_abandoned();
         self.retry_pending(host, now);

@@ -1,7 +1,7 @@
 //! Reads: when the applied state is recent enough, they run on I/O threads, on views of the state.
 
 use super::control_state::ControlState;
-use super::long_reads::{DamageReporter, ReadThreads};
+use super::long_reads::{DamageReporter, ReadThreads, millis};
 use super::{Control, respond_error};
 use base::error::{Code, Error, Leader};
 use base::sync::lock;
@@ -150,7 +150,7 @@ impl Control {
         if let Some(error) = self.shared.removed_error() {
             return respond_error(reply, error);
         }
-        let request = self.requests.next_id();
+        let request = self.requests.responders.next_id();
         let age = self.group.replica.age(host.now());
         let read = Read {
             query,
@@ -261,11 +261,7 @@ impl Control {
             return;
         }
         let now = host.now();
-        let age_ms = self
-            .group
-            .replica
-            .age(now)
-            .map(|age| age.as_millis().try_into().unwrap_or(u64::MAX));
+        let age_ms = self.group.replica.age(now).map(millis);
         let machine = self.group.applier.machine();
         let range_max = host.shared.config.limits.range_max as u64;
         let count = reads.len();

@@ -4,21 +4,21 @@
 mod retry_tests;
 
 use super::level::FeatureLevel;
-use super::responder::{Responder, respond_with_error};
+use super::responder::Responder;
 use super::{Control, ControlResult, respond_error};
 use crate::forwarded::{PeerRequest, PeerResponse};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, Index, NodeId, Role};
 use bytes::Bytes;
 use handle::{LogEntries, QueuedCall, Request};
-use host::Host;
 use host::group::GroupResult;
+use host::{Host, Requesters};
 use prost::Message as _;
-use replica::{Input, RequestId};
+use replica::Input;
 use rt::{Instant, Reply};
 use state::command::{Command, Op, WRITER};
 use state::{MemberChange, is_readable};
-use std::collections::BTreeMap;
+
 use std::time::Duration;
 use store::snapshot::SnapshotInfo;
 use tokio::sync::watch;
@@ -52,13 +52,12 @@ pub(crate) struct PendingRequest {
 }
 
 /// Proposals in progress, and requests that wait for something else.
+#[derive(Default)]
 pub(super) struct Requests {
-    /// Last id of a proposal or read.
-    last_id: u64,
-    /// Requesters of proposals.
-    responders: BTreeMap<RequestId, Responder>,
+    /// Requesters of proposals. Reads have their ids from here, too.
+    pub(super) responders: Requesters<Responder>,
     /// Requests that wait for a leader.
-    pending: Vec<PendingRequest>,
+    pub(super) pending: Vec<PendingRequest>,
     /// Operators that wait for a snapshot. Each has the index of the newest entry that was applied
     /// at the time of its request.
     snapshot_replies: Vec<(Index, Reply<SnapshotInfo>)>,
@@ -67,53 +66,10 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new() -> Self {
-        Requests {
-            last_id: 0,
-            responders: BTreeMap::new(),
-            pending: Vec::new(),
-            snapshot_replies: Vec::new(),
-            leader: watch::channel(NodeId(0)).0,
-        }
-    }
-
-    pub(super) fn next_id(&mut self) -> RequestId {
-        self.last_id += 1;
-        RequestId(self.last_id)
-    }
-
-    /// Adds the requester of a proposal.
-    pub(super) fn add(&mut self, responder: Responder) -> RequestId {
-        let id = self.next_id();
-        self.responders.insert(id, responder);
-        id
-    }
-
-    /// Removes the requester of a proposal, to respond to it.
-    pub(super) fn take(&mut self, request: RequestId) -> Option<Responder> {
-        self.responders.remove(&request)
-    }
-
-    /// Proposals whose requesters have given up.
-    pub(super) fn abandoned(&self) -> Vec<RequestId> {
-        let all = self.responders.iter();
-        all.filter(|(_, responder)| responder.is_closed())
-            .map(|(id, _)| *id)
-            .collect()
-    }
-
-    /// Adds a request that was certainly not executed: it is retried.
-    pub(super) fn retry(&mut self, request: PendingRequest) {
-        self.pending.push(request);
-    }
-
     /// Sets the current leader; zero if unknown.
     pub(super) fn set_leader(&self, leader: NodeId) {
-        self.leader.send_if_modified(|known| {
-            let has_changed = *known != leader;
-            *known = leader;
-            has_changed
-        });
+        self.leader
+            .send_if_modified(|known| std::mem::replace(known, leader) != leader);
     }
 }
 
@@ -234,7 +190,7 @@ impl Control {
         }
         let files_thread = host.files_thread.clone();
         let read =
-            (host.writer).read_entries(CONTROL_GROUP, (from, applied), ARCHIVE_BYTES, files_thread);
+            (host.writer).read_entries(CONTROL_GROUP, from, applied, ARCHIVE_BYTES, files_thread);
         host.shared.tasks.spawn(async move {
             let answer = match read.await {
                 Ok(entries) => {
@@ -310,27 +266,27 @@ impl Control {
         let ask = match PeerRequest::decode(request) {
             Ok(PeerRequest::Dispatch(call)) => return self.call_manager(*call, responder),
             Ok(ask) => ask,
-            Err(error) => return respond_with_error(responder, error),
+            Err(error) => return responder.fail(error),
         };
         // A transfer needs no entry, and is the remedy for a leader that is behind.
         let is_transfer = matches!(ask, PeerRequest::Change(MemberChange::Transfer { .. }));
         if !is_transfer && !self.group.backlog().accepts_commands(&host.shared.knobs) {
             let error = Error::new(Code::Overloaded, "the leader is behind in applying entries")
                 .hint("the command was not executed; retry in a moment");
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         // The sender may allow larger frames than this node.
         if let PeerRequest::Propose(command) = &ask
             && let Err(error) = host.check_command_size(command.encoded_len())
         {
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         if self.raft().role() == Role::Leader {
             self.handle_as_leader(host, ask, responder, deadline);
         } else {
             let error = Error::new(Code::NotLeader, "this node is no longer the leader")
                 .leader(self.leader_info());
-            respond_with_error(responder, error);
+            responder.fail(error);
         }
     }
 
@@ -346,10 +302,10 @@ impl Control {
             let error = Error::new(Code::ShuttingDown, "this node is stopping")
                 .leader(self.leader_info())
                 .hint("use another node of the cluster");
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         if let Some(error) = self.shared.removed_error() {
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         let leader = self.raft().leader();
         if leader == host.identity.id {
@@ -435,7 +391,7 @@ impl Control {
         deadline: Instant,
     ) {
         if let Err(error) = self.members.check_uncontested() {
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         if host.disk.read_only
             && !(is_allowed_when_full(&command) && host.has_reserve_space(CONTROL_GROUP))
@@ -450,7 +406,7 @@ impl Control {
                 "the leader transfers leadership to a member with free disk space, if there is one: try again in a moment; \
                  otherwise free disk space on the members, or delete keys and compact the history; writes then resume automatically",
             );
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         if !is_readable(&command) {
             let error = Error::new(
@@ -459,15 +415,15 @@ impl Control {
             )
             .leader(self.leader_info())
             .hint("the command was not executed; upgrade all members first");
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         let checked = self.leases.check_room(&command);
         let checked = checked.and_then(|()| self.level.check(&command));
         if let Err(error) = checked.and_then(|()| self.check_raise(host, &mut command)) {
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         let command = self.stamp(host, command);
-        let request = Some(self.requests.add(responder));
+        let request = Some(self.requests.responders.add(responder));
         let input = Input::Propose {
             request,
             command: command.encode_to_vec(),
@@ -488,7 +444,7 @@ impl Control {
         deadline: Instant,
     ) {
         if let Err(error) = prepare_forward(&self.level, &mut ask) {
-            return respond_with_error(responder, error);
+            return responder.fail(error);
         }
         let answer = send_to_peer(host, leader, ask.clone(), deadline);
         let (results, clock) = (self.result_sender.clone(), host.shared.env.clock.clone());
@@ -535,12 +491,12 @@ impl Control {
             .enumerate()
         {
             if now.plus(RESPONSE_TIME) >= parked.deadline {
-                respond_with_error(parked.responder, no_leader());
+                parked.responder.fail(no_leader());
             } else if place >= limit {
-                respond_with_error(
-                    parked.responder,
-                    Error::new(Code::Overloaded, "too many requests wait for a leader"),
-                );
+                parked.responder.fail(Error::new(
+                    Code::Overloaded,
+                    "too many requests wait for a leader",
+                ));
             } else if !is_removed && (parked.not_before > now || self.raft().leader().0 == 0) {
                 self.requests.pending.push(parked);
             } else {
@@ -578,7 +534,7 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 fn is_allowed_when_full(command: &Command) -> bool {
     use topics::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
     use topics::Command::{BrokerUpdate, ReplicasDeleted, TopicRemove, TopicSet};
-    if let Some(Op::Fleet(command)) = &command.op {
+    if let Some(Op::Cluster(command)) = &command.op {
         return matches!(
             state::ClusterCommand::from_json(&command.json),
             Ok(state::ClusterCommand::Topics(

@@ -1,5 +1,6 @@
 //! The receivers of responses, and the errors that they get.
 
+use super::demotion::retryable;
 use crate::forwarded::PeerResponse;
 use base::error::{Code, Error, Leader};
 use base::types::NodeId;
@@ -50,7 +51,7 @@ impl Responder {
                 .with_unknown_outcome()
         };
         match (self, answer) {
-            (responder, Err(error)) => respond_with_error(responder, error),
+            (responder, Err(error)) => responder.fail(error),
             (Responder::Command(reply), Ok(PeerResponse::Outcome(outcome))) => {
                 drop(reply.send(Ok(outcome)));
             }
@@ -59,7 +60,7 @@ impl Responder {
                 drop(reply.send(Ok(answer)))
             }
             (Responder::Remote(reply), Ok(answer)) => drop(reply.send(Ok(answer.encode()))),
-            (responder, Ok(_)) => respond_with_error(responder, odd()),
+            (responder, Ok(_)) => responder.fail(odd()),
         }
     }
 
@@ -72,54 +73,43 @@ impl Responder {
             Responder::Remote(reply) | Responder::RemoteChange(_, reply) => reply.is_closed(),
         }
     }
-}
 
-/// Sends the outcome. If the reply is closed, nobody waits any more.
-pub(super) fn respond_with_outcome(responder: Responder, outcome: Option<Outcome>) {
-    let answer = outcome.map(PeerResponse::Outcome);
-    let answer = answer.ok_or_else(|| {
-        Error::new(
-            Code::Internal,
-            "the command had no outcome, although it was applied",
-        )
-        .with_unknown_outcome()
-    });
-    match responder {
-        Responder::Change(id, reply) => drop(reply.send(Ok(id))),
-        Responder::RemoteChange(id, reply) => {
-            drop(reply.send(Ok(PeerResponse::Member(id).encode())))
-        }
-        other => other.respond(answer),
+    fn is_change(&self) -> bool {
+        matches!(self, Responder::Change(..) | Responder::RemoteChange(..))
     }
-}
 
-/// Responds with an error.
-pub(super) fn respond_with_error(responder: Responder, error: Error) {
-    match responder {
-        Responder::Command(reply) => drop(reply.send(Err(error))),
-        Responder::Change(_, reply) => drop(reply.send(Err(error))),
-        Responder::Dispatch(reply) => drop(reply.send(Err(error))),
-        Responder::Remote(reply) | Responder::RemoteChange(_, reply) => {
-            drop(reply.send(Err(error)))
+    /// Reports that an entry was applied.
+    pub(super) fn respond_with_outcome(self, outcome: Option<Outcome>) {
+        match outcome {
+            _ if self.is_change() => self.succeed(),
+            Some(outcome) => self.respond(Ok(PeerResponse::Outcome(outcome))),
+            None => {
+                let message = "the command had no outcome, although it was applied";
+                self.fail(Error::new(Code::Internal, message).with_unknown_outcome());
+            }
         }
     }
-}
 
-/// The error of a proposal that Raft refused. Nothing was proposed.
-pub(super) fn refusal(
-    responder: &Responder,
-    error: &raft::core::Error,
-    leader: Option<Leader>,
-) -> Error {
-    match responder {
-        Responder::Change(..) | Responder::RemoteChange(..) => {
+    /// Responds with an error. The requester may have given up.
+    pub(super) fn fail(self, error: Error) {
+        match self {
+            Responder::Command(reply) => drop(reply.send(Err(error))),
+            Responder::Change(_, reply) => drop(reply.send(Err(error))),
+            Responder::Dispatch(reply) => drop(reply.send(Err(error))),
+            Responder::Remote(reply) | Responder::RemoteChange(_, reply) => {
+                drop(reply.send(Err(error)))
+            }
+        }
+    }
+
+    /// The error of a proposal that Raft refused. Nothing was proposed.
+    pub(super) fn refusal(&self, error: &raft::core::Error, leader: Option<Leader>) -> Error {
+        if self.is_change() {
             let error = Error::new(Code::Conflict, error.to_string());
-            super::demotion::retryable(
-                error.hint("this request changed nothing; retry in a moment"),
-            )
+            return retryable(error.hint("this request changed nothing; retry in a moment"));
         }
-        _ => Error::new(Code::Overloaded, error.to_string())
+        Error::new(Code::Overloaded, error.to_string())
             .leader(leader)
-            .hint("the command was not executed; retry in a moment"),
+            .hint("the command was not executed; retry in a moment")
     }
 }

@@ -21,7 +21,7 @@ use host::{BOOTSTRAP_POSITION, Groups};
 use raft::eraftpb::{ConfState, Entry, Message, MessageType};
 use replica::SnapshotDemand;
 use replica::state_machine::{SnapshotTarget, StateMachine};
-use replica::text_map::TextMap;
+use replica::testing::TextMap;
 use rt::clock::ClockDriver;
 use rt::{Clock, real};
 use std::collections::BTreeSet;
@@ -178,7 +178,14 @@ impl ManualNode {
         prepare(&mut map);
         let machine = Arc::new(Mutex::new(map));
         let groups = self.groups.clone();
-        let opened = groups.open(GROUP, Arc::clone(&machine), [1, 2, 3].map(NodeId).into());
+        let opened = groups.open(
+            GROUP,
+            Arc::clone(&machine),
+            host::groups::Membership {
+                founders: [1, 2, 3].map(NodeId).into(),
+                ..Default::default()
+            },
+        );
         self.answer(opened).await.unwrap();
         self.settle().await;
         machine

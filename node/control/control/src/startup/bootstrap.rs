@@ -23,7 +23,7 @@ use transport::{Identity, Inbound};
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What to do with a node that started without data, and that an older cluster calls.
-pub(crate) const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
+const HOW_TO_REJOIN: &str = "If this node has lost its disk: stop it, list the other managers in cluster.members, set cluster.join = true, \
      and start it, with a token if their cluster requires authentication (seaworthy cluster token create --role manager). \
      If it has created a new cluster meanwhile, save what was written there before the stop, and move its data directory away before the start. \
      If other founding members have lost their disks too, stop all of them before you start the first";
@@ -111,15 +111,14 @@ async fn bootstrap_or_join(
         .filter(|founder| founder.name != me.name)
         .collect();
     let wait = caller_timeout(shared, &others);
-    let mut founds_from = shared.host.env.clock.now().plus(wait);
-    let mut has_tls_call = false;
+    let founds_from = shared.host.env.clock.now().plus(wait);
     loop {
         let callers = callers(shared, &others);
         let mut answers = Vec::new();
         let mut silent = Vec::new();
         let mut refusals = Vec::new();
         for other in &others {
-            match probe(shared, other).await {
+            match shared.host.transport.probe(&other.peer).await {
                 Ok(answer) => answers.push((*other, answer)),
                 Err(_) => silent.push(other.name.clone()),
             }
@@ -128,7 +127,8 @@ async fn bootstrap_or_join(
             // A caller that is starting does not know its members yet.
             let has_members =
                 |answer: &ProbeAnswer| answer.cluster_id != 0 && !answer.members.is_empty();
-            let Some(mut answer) = probe(shared, caller).await.ok().filter(has_members) else {
+            let probed = shared.host.transport.probe(&caller.peer).await;
+            let Some(mut answer) = probed.ok().filter(has_members) else {
                 continue;
             };
             if config.requires_auth() {
@@ -176,11 +176,6 @@ async fn bootstrap_or_join(
             .flatten();
         // A directory that had data must not bootstrap a cluster: its old cluster may still exist.
         let may_found = all_fresh && !config.cluster.join && lost.is_none() && objection.is_none();
-        // One TLS call may be the check of a load balancer. A member repeats it in this time.
-        if others.is_empty() && !has_tls_call && shared.peer_policy.tls_calls().count > 0 {
-            has_tls_call = true;
-            founds_from = shared.host.env.clock.now().plus(wait * 2);
-        }
         let old_cluster = sign_of_old_cluster(shared, &listings.borrow());
         if may_found && old_cluster.is_none() && shared.host.env.clock.now() >= founds_from {
             let now_ms = shared.host.env.clock.wall_ms();
@@ -220,20 +215,12 @@ fn caller_timeout(shared: &Shared, others: &[&MemberConfig]) -> Duration {
 /// one. A caller that has fallen silent still counts: it may only be restarting.
 fn sign_of_old_cluster(shared: &Shared, listings: &Listings) -> Option<String> {
     let mut callers = outside_callers(shared).into_iter();
-    let caller = callers.find(|caller| listings.get(&caller.peer) != Some(&None));
-    let tls_calls = shared.peer_policy.tls_calls();
-    let sign = match caller {
-        Some(caller) if !may_join_callers(shared) => needs_token(&caller),
-        Some(MemberConfig { name, peer, .. }) => {
-            format!("{name} at {peer} has called this node as a member, and does not respond now")
-        }
-        // Members of an earlier version that require TLS do not say who they are.
-        // With several founding members, the calls may be those of one that is ahead.
-        None if tls_calls.count > 1 && founding_members(shared).len() == 1 => format!(
-            "{} has called this node with TLS, as the members of a cluster do. {HOW_TO_REJOIN}",
-            tls_calls.last_host
-        ),
-        None => return None,
+    let caller = callers.find(|caller| listings.get(&caller.peer) != Some(&None))?;
+    let sign = if may_join_callers(shared) {
+        let MemberConfig { name, peer, .. } = caller;
+        format!("{name} at {peer} has called this node as a member, and does not respond now")
+    } else {
+        needs_token(&caller)
     };
     Some(format!(
         "the cluster that this node may belong to: {sign}. \
@@ -302,7 +289,7 @@ pub(crate) async fn find_older_cluster(
     let mut callers = callers(shared, &[]);
     callers.retain(|caller| !is_other_founder(&caller.name));
     for caller in callers {
-        let Ok(answer) = probe(shared, &caller).await else {
+        let Ok(answer) = shared.host.transport.probe(&caller.peer).await else {
             continue;
         };
         let theirs = ClusterId(answer.cluster_id);
@@ -400,11 +387,6 @@ pub(crate) fn waiting_for(silent: &[String], refusals: &[String]) -> String {
     }
 }
 
-/// Probes another founding member.
-async fn probe(shared: &Shared, other: &MemberConfig) -> Result<ProbeAnswer, Error> {
-    shared.host.transport.probe(&other.peer).await
-}
-
 /// The identity that the founding map has for this data directory.
 fn own_identity(
     shared: &Shared,
@@ -458,12 +440,8 @@ pub(crate) async fn join(
         level_max: release.level_max,
         signing_request: signing_request.unwrap_or_default(),
     };
-    let deadline = shared
-        .host
-        .env
-        .clock
-        .now()
-        .plus(shared.host.knobs.request_timeout);
+    let now = shared.host.env.clock.now();
+    let deadline = now.plus(shared.host.knobs.request_timeout);
     let joined = shared.host.transport.join(address, join, deadline).await?;
     if let Some(certificate) = certificate {
         certificate.accept(shared, &joined).await?;

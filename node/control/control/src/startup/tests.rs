@@ -8,7 +8,7 @@ mod interrupted;
 
 use super::*;
 use base::knobs::Knobs;
-use base::types::{ClusterId, ClusterOrigin, GroupId};
+use base::types::{ClusterId, ClusterOrigin, GroupId, NodeId};
 use base::view::Memory;
 use host::datadir::{lock_dir, mark_log_unusable};
 use rt::Journal;
@@ -17,8 +17,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use transport::PeerPolicy;
 use transport::wire::Hello;
-use transport::{MembershipPolicy, PeerPolicy};
 
 const CLUSTER: ClusterId = ClusterId(7);
 
@@ -443,7 +443,7 @@ fn a_node_without_a_state_accepts_members_that_joined_later() {
     let Ok(rebuilt) = recover(&dir.dirs, &Knobs::default(), *known, &journal) else {
         panic!("it has nothing to lose");
     };
-    let policy = MembershipPolicy::default();
+    let policy = PeerPolicy::default();
     policy.set_identity(Identity {
         cluster_id: CLUSTER,
         id: NodeId(4),

@@ -15,7 +15,7 @@ use base::types::{NodeId, Revision, Role};
 use handle::{Condition, Status};
 use kv::HistoryQuery;
 use kv::command::Get;
-use restore::{ArchivedLog, NewCluster, RestoreEnd, begin_from_snapshot};
+use restore::{ArchivedLog, NewCluster, begin_from_snapshot};
 use rt::{TaskGroup, real};
 use state::MemberChange;
 use std::path::Path;
@@ -185,7 +185,7 @@ async fn a_restored_cluster_next_to_the_old_one_accepts_writes() {
     };
     let log = ArchivedLog {
         parts: &mut std::iter::empty(),
-        end: RestoreEnd::default(),
+        end: Default::default(),
     };
     let (unfinished, _) = begin_from_snapshot(&old.join(taken.file), log, new).unwrap();
     unfinished.finish().unwrap();

@@ -16,7 +16,7 @@ use handle::Handle;
 use host::BOOTSTRAP_POSITION;
 use kv::command::{Compact, Delete, Get, Put};
 use raft::eraftpb::ConfState;
-use replica::text_map::TextMap;
+use replica::testing::TextMap;
 use rt::real;
 use state::command::{Command, Op, Outcome};
 use std::fs;
@@ -129,7 +129,14 @@ async fn a_full_disk_of_groups_leaves_the_control_group_alone() {
     let conf = ConfState::from((vec![status.id.0], Vec::new()));
     let machine = TextMap::new(status.cluster_id, BOOTSTRAP_POSITION, conf);
     let machine = Arc::new(Mutex::new(machine));
-    let opened = node.groups.open(GROUP, machine, vec![status.id]);
+    let opened = node.groups.open(
+        GROUP,
+        machine,
+        host::groups::Membership {
+            founders: vec![status.id],
+            ..Default::default()
+        },
+    );
     opened.await.unwrap();
     let clock = real::env("clock").unwrap().clock;
     let value = "x".repeat(100_000);

@@ -16,7 +16,7 @@ use handle::Status;
 use host::BOOTSTRAP_POSITION;
 use kv::command::{Delete, Put};
 use raft::eraftpb::ConfState;
-use replica::text_map::TextMap;
+use replica::testing::TextMap;
 use rt::real;
 use state::command::{Command, Op};
 use std::path::Path;
@@ -62,7 +62,14 @@ async fn try_open(node: &Running, group: GroupId) -> Result<Arc<Mutex<TextMap>>,
     let conf = ConfState::from((ids, Vec::new()));
     let machine = TextMap::new(status.cluster_id, BOOTSTRAP_POSITION, conf);
     let machine = Arc::new(Mutex::new(machine));
-    let opened = node.groups.open(group, Arc::clone(&machine), founders);
+    let opened = node.groups.open(
+        group,
+        Arc::clone(&machine),
+        host::groups::Membership {
+            founders,
+            ..Default::default()
+        },
+    );
     opened.await?;
     Ok(machine)
 }
@@ -206,7 +213,14 @@ async fn the_only_member_does_not_start_without_its_state_although_it_is_no_foun
     stop(node).await;
     // Without the founders, the log is not enough to rebuild the state.
     let node = start().await;
-    let opened = (node.groups).open_only_member(GROUP, machine, Vec::new(), None);
+    let opened = node.groups.open(
+        GROUP,
+        machine,
+        host::groups::Membership {
+            is_only_member: true,
+            ..Default::default()
+        },
+    );
     let error = opened.await.unwrap_err().to_string();
     assert!(error.contains("no readable snapshot"), "{error}");
     open(&node, GROUP).await;
@@ -360,7 +374,14 @@ async fn a_saved_state_that_is_ahead_of_the_log_closes_all_groups() {
             let position = (base::types::Index(99), BOOTSTRAP_POSITION.1);
             let ahead = TextMap::new(status.cluster_id, position, ConfState::default()).saved();
             let ahead = Arc::new(Mutex::new(ahead));
-            let opened = nodes[0].groups.open(GroupId(1), ahead, vec![status.id]);
+            let opened = nodes[0].groups.open(
+                GroupId(1),
+                ahead,
+                host::groups::Membership {
+                    founders: vec![status.id],
+                    ..Default::default()
+                },
+            );
             assert!(opened.await.is_err());
             assert_eq!(nodes[0].groups.running().await, Ok([].into()));
         } else {

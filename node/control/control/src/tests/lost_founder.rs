@@ -161,18 +161,8 @@ async fn assert_waits(node: &Running, words: &str) {
     assert!(status.created.is_none(), "{:?}", status.condition);
 }
 
-/// Members of an earlier version that require TLS send nothing else.
 #[tokio::test]
-async fn repeated_tls_calls_hold_back_the_bootstrap() {
-    let (home, peer) = (tempfile::tempdir().unwrap(), free());
-    let n1 = start(home.path(), &peer, NewClusterAuth::Required).await;
-    tokio::join!(call_with_tls(&peer), call_with_tls(&peer));
-    assert_waits(&n1, "with TLS").await;
-    stop(n1).await;
-}
-
-#[tokio::test]
-async fn a_single_tls_call_does_not_prevent_the_bootstrap() {
+async fn a_tls_call_does_not_prevent_the_bootstrap() {
     let (home, peer) = (tempfile::tempdir().unwrap(), free());
     let n1 = start(home.path(), &peer, NewClusterAuth::Off).await;
     call_with_tls(&peer).await;
@@ -280,7 +270,7 @@ async fn tls_calls_do_not_hold_back_several_founders() {
     stop(n3).await;
 }
 
-/// The test also plays n3, which has bootstrapped. The caller n2 has joined it, or is older.
+/// The test also plays n3, which has bootstrapped, and the caller n2.
 #[tokio::test]
 async fn a_late_founder_takes_its_identity_unless_another_cluster_lists_it() {
     for cluster in [7, 9] {

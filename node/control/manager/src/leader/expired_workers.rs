@@ -80,9 +80,9 @@ impl LeaderState {
         }
         debug_assert!(self.caught_up && !self.in_flight.checking_liveness);
         // Their tasks are replaced, so a worker that was heard in time must not be among them.
-        debug_assert!(expired.iter().all(|worker| {
+        debug_assert!(expired.iter().all(|&(worker, epoch)| {
             self.liveness
-                .is_silent(*worker, self.now(), self.context.knobs.worker_down)
+                .is_silent(worker, epoch, self.now(), self.context.knobs.worker_down)
         }));
         self.in_flight.checking_liveness = true;
         let job = jobs::mark_down(self.context.clone(), self.term, expired);

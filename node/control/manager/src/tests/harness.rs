@@ -13,7 +13,7 @@ use kv::command::{GetDone, Refused};
 use rt::{Env, TaskGroup};
 use scheduler::model;
 use service::spec::Amounts;
-use state::command::{Done, FleetDone, Op, Outcome};
+use state::command::{ClusterDone, Done, Op, Outcome};
 use state::{ClusterCommand, ClusterState, MemberChange};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -330,7 +330,7 @@ async fn serve(
 }
 
 fn is_plan(op: &Option<Op>) -> bool {
-    let Some(Op::Fleet(command)) = op else {
+    let Some(Op::Cluster(command)) = op else {
         return false;
     };
     let command = ClusterCommand::from_json(&command.json).unwrap();
@@ -342,7 +342,7 @@ impl ReplicaState {
         if let Some(error) = self.failures.pop() {
             return Err(error);
         }
-        let Some(Op::Fleet(command)) = op else {
+        let Some(Op::Cluster(command)) = op else {
             panic!("{op:?}");
         };
         let command = ClusterCommand::from_json(&command.json).unwrap();
@@ -353,7 +353,7 @@ impl ReplicaState {
             time_ms: self.index + self.ahead_ms,
         };
         let done = match self.cluster.apply(&command, at) {
-            Ok(done) => Done::Fleet(FleetDone {
+            Ok(done) => Done::Cluster(ClusterDone {
                 json: serde_json::to_vec(&done).unwrap().into(),
             }),
             Err(refused) => Done::Refused(Refused {

@@ -70,7 +70,8 @@ impl ClusterState {
         &mut self,
         restored: RestoredFrom,
         task_gap: u64,
-        (first, data_key): (NodeId, Option<Holder>),
+        first: NodeId,
+        data_key: Option<Holder>,
         at: EntryContext,
     ) {
         let next_task = &mut self.fleet.view.next_task;

@@ -36,7 +36,7 @@ impl ClusterState {
             _ => 0,
         };
         if is_audited(&event.kind) {
-            self.add_to_audit((index, number), event.clone());
+            self.add_to_audit(index, number, event.clone());
         }
         self.events.insert((index, number), event);
         self.mark_dirty(Key::Event(index, number));
@@ -78,13 +78,13 @@ impl ClusterState {
                 message: entry.message.clone(),
                 ..Event::default()
             };
-            self.add_to_audit((at.index, number), event);
+            self.add_to_audit(at.index, number, event);
         }
         CommandResult::Nothing
     }
 
     /// Beyond the limit of its part of the audit log, the oldest entry is dropped.
-    fn add_to_audit(&mut self, (index, number): (u64, u32), event: Event) {
+    fn add_to_audit(&mut self, index: u64, number: u32, event: Event) {
         let (part, len_max) = self.audit.part_mut(&event.kind);
         part.insert((index, number), event);
         let oldest = part.first_key_value().map(|(key, _)| *key);

@@ -28,7 +28,7 @@ fn message(outcome: &Outcome) -> &str {
 }
 
 fn fleet_op(command: &dyn base::records::JsonCommand) -> Op {
-    Op::Fleet(FleetCommand {
+    Op::Cluster(ClusterOp {
         json: command.to_json(),
     })
 }
@@ -66,7 +66,10 @@ fn with_token() -> TestState {
         ttl_ms: 1_000_000,
         role: access::TokenRole::Worker,
     }));
-    assert!(matches!(created.done, Some(Done::Fleet(_))), "{created:?}");
+    assert!(
+        matches!(created.done, Some(Done::Cluster(_))),
+        "{created:?}"
+    );
     state
 }
 

@@ -83,6 +83,7 @@ impl TestState {
         let writes = batch.finish();
         self.0.write(&writes);
         assert_eq!(full_hash(&self.0).unwrap(), hash);
+        kv::check_invariants(&self.0).unwrap();
         assert_eq!(applied(&self.0).unwrap().unwrap().state_hash, hash);
         outcome
     }
@@ -590,7 +591,7 @@ fn a_removed_manager_can_only_rejoin_with_a_newer_token() {
     let mut m = TestState::new();
     let cluster = |m: &mut TestState, command: access::Command| {
         let json = serde_json::to_vec(&command).unwrap();
-        let outcome = m.op(Op::Fleet(FleetCommand { json: json.into() }));
+        let outcome = m.op(Op::Cluster(ClusterOp { json: json.into() }));
         refusal(&outcome)
     };
     let token = |letter: &str| access::Command::TokenCreate {
@@ -654,7 +655,7 @@ fn a_read_only_cluster_refuses_changes_until_its_time_is_over() {
     };
     let cluster = |command: &dyn JsonCommand| {
         let json = command.to_json();
-        Op::Fleet(FleetCommand { json })
+        Op::Cluster(ClusterOp { json })
     };
     let set = |read_only, ttl_ms| cluster(&access::Command::ReadOnlySet { read_only, ttl_ms });
     let volume = |name: &str| {

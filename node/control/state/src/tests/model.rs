@@ -573,6 +573,7 @@ impl Action {
 fn compare(memory: &Memory, model: &Model) {
     let applied = applied(memory).unwrap().unwrap();
     assert_eq!(full_hash(memory).unwrap(), applied.state_hash);
+    kv::check_invariants(memory).unwrap();
     let counted = meta(memory).unwrap().unwrap().keys;
     assert_eq!(counted, model.at.last().map_or(0, |keys| keys.len()) as u64);
     let all = |revision| Get {

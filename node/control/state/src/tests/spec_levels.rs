@@ -7,7 +7,7 @@
 //! spec_levels` adds it to level 1 instead.
 
 use crate::cluster::SiteChange;
-use crate::command::{Command, FleetCommand, Op};
+use crate::command::{ClusterOp, Command, Op};
 use crate::level::needed;
 use crate::site::SiteCommand;
 use base::feature_level::MAX;
@@ -58,7 +58,7 @@ fn fields() -> BTreeSet<String> {
 fn levels(spec: &Spec) -> [u32; 3] {
     let of_fleet = |command: fleet::Command| {
         let json = command.to_json();
-        Op::Fleet(FleetCommand { json })
+        Op::Cluster(ClusterOp { json })
     };
     let copy = SiteCommand {
         step: Some(SiteChange::PutService(Box::new(spec.clone())).into()),

@@ -17,7 +17,7 @@ fn create(writer: u32, new: &str) -> Command {
     let json = json.replace("\"name\":\"web\"", &format!("\"name\":\"web\"{new}"));
     Command {
         writer,
-        op: Some(Op::Fleet(FleetCommand { json: json.into() })),
+        op: Some(Op::Cluster(ClusterOp { json: json.into() })),
         ..Command::default()
     }
 }
@@ -58,7 +58,7 @@ fn a_manager_stops_at_parts_that_only_a_newer_version_knows() {
         ..Command::default()
     };
     let kind = |writer| Command {
-        op: Some(Op::Fleet(FleetCommand {
+        op: Some(Op::Cluster(ClusterOp {
             json: r#"{"type":"service_teleport","name":"web"}"#.into(),
         })),
         ..create(writer, "")

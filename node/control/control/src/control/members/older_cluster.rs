@@ -6,7 +6,7 @@
 
 use super::requires_auth;
 use crate::control::{Control, ControlResult};
-use crate::startup::bootstrap::{HOW_TO_REJOIN, find_older_cluster};
+use crate::startup::bootstrap::find_older_cluster;
 use base::types::Role;
 use handle::Condition;
 use host::Host;
@@ -19,9 +19,6 @@ const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Number of failed TLS calls between two checks that causes a warning. A member calls more often.
-const TLS_CALLS_MIN: u64 = 3;
 
 impl Control {
     /// Checks whether an older cluster has this node as a member, if this node bootstrapped a new
@@ -47,11 +44,8 @@ impl Control {
             return;
         }
         self.members.next_caller_check = now.plus(CHECK_INTERVAL);
-        // Several founding members call each other before all have their certificates.
-        let is_alone = self.members.founders.len() == 1;
-        let tls_warning = self.check_tls_calls().filter(|_| is_alone);
         if self.shared.peer_policy.callers().is_empty() {
-            return self.shared.set_older_cluster_warning(tls_warning);
+            return self.shared.set_older_cluster_warning(None);
         }
         let (shared, me, results) = (
             self.shared.clone(),
@@ -63,7 +57,7 @@ impl Control {
             match find_older_cluster(&shared, &me, &founders).await {
                 // The replica may have ended.
                 Some(reason) => drop(results.send(ControlResult::OlderCluster(reason)).await),
-                None => shared.set_older_cluster_warning(tls_warning),
+                None => shared.set_older_cluster_warning(None),
             }
         });
     }
@@ -96,21 +90,6 @@ impl Control {
             self.shared.set_condition(Condition::Running);
         }
     }
-
-    /// A warning if callers keep expecting another certificate. That is all that this node sees of
-    /// members of an earlier version that require TLS.
-    fn check_tls_calls(&mut self) -> Option<String> {
-        let calls = self.shared.peer_policy.tls_calls();
-        let before = std::mem::replace(&mut self.members.tls_calls, calls.count);
-        (calls.count - before >= TLS_CALLS_MIN).then(|| {
-            let caller = &calls.last_host;
-            format!(
-                "this node started without data and created a cluster, but callers at its peer address expect the certificate of another one, last {caller}. \
-                 If that is a manager with a token of another cluster, give it a token of this one. \
-                 {HOW_TO_REJOIN}"
-            )
-        })
-    }
 }
 
 #[cfg(test)]
@@ -121,7 +100,6 @@ mod tests {
     use base::types::NodeId;
     use raft::eraftpb::{Message, MessageType};
     use replica::Input;
-    use transport::PeerPolicy;
 
     #[tokio::test]
     async fn only_a_leader_is_contested() {
@@ -163,21 +141,5 @@ mod tests {
         let status = control.shared.status.borrow().clone();
         assert!(!matches!(status.condition, Condition::Contested { .. }));
         assert!(status.older_cluster.unwrap().contains("n2 calls"));
-    }
-
-    #[tokio::test]
-    async fn failed_tls_calls_cause_a_warning_while_they_go_on() {
-        let mut node = ManualNode::start().await;
-        for (calls, warns) in [(1, false), (TLS_CALLS_MIN, true), (0, false)] {
-            let now = node.pass(CHECK_INTERVAL);
-            let (control, host) = node.parts();
-            (0..calls).for_each(|_| control.shared.peer_policy.note_tls_call("n2:1"));
-            control.check_older_cluster(host, now);
-            assert_eq!(
-                control.shared.status.borrow().older_cluster.is_some(),
-                warns
-            );
-            assert_eq!(control.members.check_uncontested(), Ok(()));
-        }
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 fn park(node: &mut ManualNode, timeout: Duration) -> oneshot::Receiver<Result<Outcome, Error>> {
     let command = crate::testing::put_command();
     let ((control, host), (reply, response)) = (node.parts(), oneshot::channel());
-    control.requests.retry(PendingRequest {
+    control.requests.pending.push(PendingRequest {
         request: PeerRequest::Propose(command),
         responder: Responder::Command(reply),
         deadline: host.now().plus(timeout),

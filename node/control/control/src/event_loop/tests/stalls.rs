@@ -240,7 +240,7 @@ async fn reads_of_other_groups_do_not_use_the_thread_of_the_control_group() {
     let last = Index(node.append(1, false).await);
     let io_threads = stuck(real::env("n1").unwrap().io_threads, "files");
     node.inner.host.files_thread = io_threads.open("files");
-    node.inner.host.read_entries(GROUP, (last, last));
+    node.inner.host.read_entries(GROUP, last, last);
     let result = (node.clock.real).timeout(WAIT_TIMEOUT, node.inner.results.recv());
     assert!(matches!(
         result.await.unwrap(),

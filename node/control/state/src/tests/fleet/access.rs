@@ -61,7 +61,7 @@ fn cluster_has_one_authority_per_data_key() {
         term: base::types::Term(9),
         time_ms: 1,
     };
-    restored.restart(from, 1, (base::types::NodeId(1), None), at);
+    restored.restart(from, 1, base::types::NodeId(1), None, at);
     assert!(restored.access.usable_authority().is_none());
 }
 

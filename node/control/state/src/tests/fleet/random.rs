@@ -6,7 +6,7 @@
 
 use super::*;
 use crate::command;
-use crate::command::{FleetCommand, Op, Outcome};
+use crate::command::{ClusterOp, Op, Outcome};
 use crate::{Batch, Entry, Genesis, genesis};
 use ::access::TokenRole;
 use base::types::{ClusterId, Index};
@@ -176,7 +176,7 @@ impl Pair {
 
     fn propose_json(&mut self, json: Vec<u8>) -> Outcome {
         self.index += 1;
-        let op = Op::Fleet(FleetCommand { json: json.into() });
+        let op = Op::Cluster(ClusterOp { json: json.into() });
         let command = command::Command {
             time_ms: self.now_ms,
             op: Some(op),

@@ -5,7 +5,7 @@
 //! commands take no revision: revisions count changes of keys.
 
 use super::apply::{Batch, CommandContext};
-use super::command::{Command, Done, FleetCommand, FleetDone, Op, WRITER};
+use super::command::{ClusterDone, ClusterOp, Command, Done, Op, WRITER};
 use crate::{ClusterCommand, ClusterState};
 use base::records::{Changed, EntryContext, JsonCommand};
 use base::types::Term;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub fn is_readable(command: &Command) -> bool {
     match &command.op {
         _ if matches!(command.writer, 0 | WRITER) => true,
-        Some(Op::Fleet(given)) => read(&given.json, command.writer).is_ok(),
+        Some(Op::Cluster(given)) => read(&given.json, command.writer).is_ok(),
         op => op.is_some(),
     }
 }
@@ -34,10 +34,10 @@ fn read(json: &[u8], writer: u32) -> Result<ClusterCommand, String> {
 }
 
 impl Batch<'_> {
-    pub(super) fn fleet_command(
+    pub(super) fn cluster_command(
         &mut self,
         context: &CommandContext,
-        command: &FleetCommand,
+        command: &ClusterOp,
     ) -> Result<Done, Abort> {
         let command = read(&command.json, context.writer)
             .map_err(|why| context.unreadable(format!("cannot read the command: {why}")))?;
@@ -45,11 +45,7 @@ impl Batch<'_> {
         if command.changes_data() {
             self.check_writable(context)?;
         }
-        let at = EntryContext {
-            index: context.index,
-            term: Term(self.applied.term),
-            time_ms: context.time_ms,
-        };
+        let at = self.entry_context(context);
         let result =
             self.change_cluster(|cluster| cluster.apply_for(&context.user, &command, at))?;
         let done = result.map_err(|refused| refuse(refused.why, refused.message))?;
@@ -60,7 +56,16 @@ impl Batch<'_> {
             self.meta.read_only_until_ms = until;
         }
         let json = serde_json::to_vec(&done).expect("outcomes are plain data with text keys");
-        Ok(Done::Fleet(FleetDone { json: json.into() }))
+        Ok(Done::Cluster(ClusterDone { json: json.into() }))
+    }
+
+    /// The current entry, as the subjects see it.
+    pub(super) fn entry_context(&self, context: &CommandContext) -> EntryContext {
+        EntryContext {
+            index: context.index,
+            term: Term(self.applied.term),
+            time_ms: context.time_ms,
+        }
     }
 
     /// Applies `change` to the state and writes the records that it changed.
