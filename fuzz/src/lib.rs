@@ -9,14 +9,11 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    clippy::unwrap_used,
     reason = "targets use real files and runtimes; they never run in the simulator"
 )]
 
 pub mod disk;
 pub mod manager;
-#[path = "../../node/server/tests/costs/net.rs"]
-mod net;
 pub mod text;
 pub mod wire;
 pub mod witness;
@@ -64,6 +61,6 @@ fn parts(input: &[u8]) -> Vec<&[u8]> {
 /// An environment whose network is in memory. Its listeners get the ports 1, 2 and so on.
 fn env() -> rt::Env {
     let mut env = rt::real::env("n1").expect("the system has random numbers");
-    env.net = rt::Net::new(net::InMemory::default());
+    env.net = rt::Net::new(test_net::InMemory::default());
     env
 }

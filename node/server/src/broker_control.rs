@@ -5,12 +5,10 @@ use base::records::CommandResult;
 use base::types::{Consistency, NodeId, Role};
 use broker::control::{ControlGroup, IsReady, Status};
 use handle::{Condition, Handle};
-use std::pin::Pin;
+use rt::net::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use topics::{Command, StreamsView};
-
-type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 pub(crate) struct BrokerControl {
     handle: Handle,

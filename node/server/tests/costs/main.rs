@@ -15,7 +15,6 @@
 mod etcd;
 mod http;
 mod kafka;
-mod net;
 
 use base::config::{Config, NewClusterAuth};
 use base::knobs::Knobs;
@@ -89,7 +88,7 @@ impl Node {
     async fn start(requires_keys: bool) -> Node {
         let (_alone, _home) = (ALONE.lock().await, tempfile::tempdir().unwrap());
         let mut env = rt::real::env("n1").unwrap();
-        env.net = Net::new(net::InMemory::default());
+        env.net = Net::new(test_net::InMemory::default());
         let mut config = Config::single_node(_home.path());
         config.listen.kafka = Some(config.listen.http.clone());
         config.listen.etcd = Some(config.listen.http.clone());

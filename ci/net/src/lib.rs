@@ -1,5 +1,6 @@
 //! A network without the buffers of the kernel, which would hide answers that nobody reads.
 
+use base::sync::lock;
 use rt::Stream;
 use rt::net::{BoxFuture, Listener, NetDriver};
 use std::io;
@@ -11,20 +12,20 @@ const BACKLOG: usize = 128;
 
 /// The listeners. The port of each is its position, from one.
 #[derive(Default)]
-pub(crate) struct InMemory(Mutex<Vec<Sender<Stream>>>);
+pub struct InMemory(Mutex<Vec<Sender<Stream>>>);
 
 struct Port(usize, Receiver<Stream>);
 
 impl NetDriver for InMemory {
     fn listen(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (mut ports, (sender, receiver)) = (self.0.lock().unwrap(), channel(BACKLOG));
+        let (mut ports, (sender, receiver)) = (lock(&self.0), channel(BACKLOG));
         ports.push(sender);
         let port: Box<dyn Listener> = Box::new(Port(ports.len(), receiver));
         Box::pin(async { Ok(port) })
     }
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let (ports, (near, far)) = (self.0.lock().unwrap(), tokio::io::duplex(BUFFER_BYTES));
+        let (ports, (near, far)) = (lock(&self.0), tokio::io::duplex(BUFFER_BYTES));
         let port = address.strip_prefix("127.0.0.1:");
         let port = port.and_then(|port| ports.get(port.parse::<usize>().ok()?.checked_sub(1)?));
         let connected = match port.map(|port| port.try_send(Box::new(far))) {
