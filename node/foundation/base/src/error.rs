@@ -9,7 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Stable error code for programs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
     /// This node is not the leader and could not forward the request. Or another node leads the
@@ -59,31 +61,6 @@ pub enum Code {
 }
 
 impl Code {
-    /// Every code, for documentation and tests.
-    pub const ALL: [Code; 21] = [
-        Code::NotLeader,
-        Code::NoLeader,
-        Code::Timeout,
-        Code::Overloaded,
-        Code::TooLarge,
-        Code::InvalidArgument,
-        Code::NotFound,
-        Code::PreconditionFailed,
-        Code::Compacted,
-        Code::FutureRevision,
-        Code::LeaseNotFound,
-        Code::SessionUnknown,
-        Code::SessionStale,
-        Code::ReadOnly,
-        Code::TooStale,
-        Code::Conflict,
-        Code::Forbidden,
-        Code::ShuttingDown,
-        Code::Poisoned,
-        Code::Unreachable,
-        Code::Internal,
-    ];
-
     /// HTTP status of the code.
     pub fn http_status(self) -> u16 {
         match self {
@@ -154,6 +131,16 @@ pub struct Error {
     /// What to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// For callers in this process. It is not sent.
+    #[serde(skip)]
+    pub cause: Option<Cause>,
+}
+
+/// Tells apart errors with the same [`Code`] that another protocol reports differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Too many keys have changed since the revision of a read.
+    RevisionTooOld,
 }
 
 impl Error {
@@ -167,6 +154,7 @@ impl Error {
             retry_after_s: None,
             leader: None,
             hint: None,
+            cause: None,
         }
     }
 

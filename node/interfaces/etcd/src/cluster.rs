@@ -31,9 +31,7 @@ pub(crate) async fn members(
     request: MemberListRequest,
 ) -> Result<MembersResponse, Status> {
     if request.linearizable {
-        let handle = &call.node.handle;
-        let cluster = handle.read_cluster(Consistency::Linearizable, call.timeout);
-        cluster.await?;
+        call.read_cluster().await?;
     }
     Ok(member_list(call))
 }
@@ -64,11 +62,7 @@ fn member_list(call: &Call) -> MembersResponse {
 pub(crate) async fn remove(call: &Call, request: MemberRequest) -> Result<MembersResponse, Status> {
     call.check_member_admin()?;
     let id = NodeId(request.id);
-    let reading = call
-        .node
-        .handle
-        .read_cluster(Consistency::Linearizable, call.timeout);
-    let (cluster, _) = reading.await?;
+    let cluster = call.read_cluster().await?;
     if cluster.streams.brokers.contains_key(&id) {
         // Its replicas must move away before.
         let message =

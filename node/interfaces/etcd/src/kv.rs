@@ -12,11 +12,12 @@ use crate::status::{
 };
 use crate::txn::{txn_command, txn_response};
 use base::config::Limits;
-use base::types::{Consistency, Revision};
+use base::error::Cause;
+use base::types::Consistency;
 use bytes::Bytes;
 use handle::ReadFreshness;
 use kv::command::{Compact, Delete, Get, GetDone, Put, Selection, Target};
-use kv::{Access, ReadError, command};
+use kv::{Access, command};
 use state::command::{Done, Nothing, Op};
 
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -69,8 +70,7 @@ async fn read(
     call.retry_overloaded(reading).await.map_err(|error| {
         // After this error, clients begin again at the latest revision. They know no other one for
         // a revision that is too old.
-        let wanted = Revision(query.revision);
-        if error.message == (ReadError::TooFar { wanted }).to_string() {
+        if error.cause == Some(Cause::RevisionTooOld) {
             COMPACTED
         } else {
             error.into()

@@ -8,7 +8,7 @@ use crate::messages::{
     LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status, TIMEOUT};
-use base::types::{Consistency, LeaseId};
+use base::types::LeaseId;
 use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use state::command::{Done, Op};
 
@@ -100,7 +100,7 @@ pub(crate) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     call.check_reader()?;
-    confirm(call).await?;
+    call.read_cluster().await?;
     let id = LeaseId(request.id.cast_unsigned());
     let reading = || call.node.handle.leases(Some(id));
     let found = call.retry_overloaded(reading).await?.pop();
@@ -124,7 +124,7 @@ pub(crate) async fn time_to_live(
 
 pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesResponse, Status> {
     call.check_reader()?;
-    confirm(call).await?;
+    call.read_cluster().await?;
     let leases = call
         .retry_overloaded(|| call.node.handle.leases(None))
         .await?;
@@ -133,16 +133,6 @@ pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesRespon
         header: call.current_header(),
         leases: ids.map(|id| LeaseRequest { id }).collect(),
     })
-}
-
-/// Waits until this node has applied everything that was acknowledged before.
-async fn confirm(call: &Call) -> Result<(), Status> {
-    let cluster = call
-        .node
-        .handle
-        .read_cluster(Consistency::Linearizable, call.timeout);
-    cluster.await?;
-    Ok(())
 }
 
 /// Whole seconds, as in etcd.

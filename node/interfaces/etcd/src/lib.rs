@@ -51,11 +51,13 @@ use crate::status::{Code, Status};
 use base::browsers::CrossSiteGuard;
 use base::config::Limits;
 use base::error::{self, Error};
+use base::types::Consistency;
 use handle::{Checked, Handle};
 use identity::Grants;
 use rt::Clock;
 use rt::budget::{Account, Budget, Reservation};
 use rt::pool::Pool;
+use state::ClusterState;
 use state::command::{Command, Done, Op};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,6 +123,15 @@ impl Call {
     /// The header of an answer that is not about keys.
     fn current_header(&self) -> Option<ResponseHeader> {
         self.header(self.node.handle.status().revision.0)
+    }
+
+    /// The state of the cluster, after this node has applied everything that was acknowledged.
+    async fn read_cluster(&self) -> Result<Arc<ClusterState>, Status> {
+        let reading = self
+            .node
+            .handle
+            .read_cluster(Consistency::Linearizable, self.timeout);
+        Ok(reading.await?.0)
     }
 
     /// Commits a command. Returns the revision after it, and its result.

@@ -261,11 +261,6 @@ pub(super) fn invalid(message: &str) -> Abort {
     refuse(Refusal::Invalid, message)
 }
 
-/// Rejects an empty or too long key.
-fn check_key(key: &[u8]) -> Result<(), Abort> {
-    check_span(key, &[])
-}
-
 pub(super) fn check_put(put: &Put) -> Result<(), Abort> {
     if put.keep_value && !put.value.is_empty() || put.keep_lease && put.lease != 0 {
         return Err(invalid("a value or lease that is kept cannot be given"));
@@ -273,7 +268,7 @@ pub(super) fn check_put(put: &Put) -> Result<(), Abort> {
     if put.value.len() > VALUE_BYTES_MAX {
         return Err(invalid("the value is too long"));
     }
-    check_key(&put.key)
+    check_span(&put.key, &[])
 }
 
 pub(super) fn check_delete(delete: &Delete) -> Result<(), Abort> {

@@ -58,7 +58,7 @@ pub(super) fn lease(id: u64) -> Bytes {
 }
 
 pub(super) fn lease_range() -> Bounds {
-    (key(LEASE, &[], &[]), key(LEASE + 1, &[], &[]))
+    family_range(LEASE)
 }
 
 /// The record that links a lease to one of its keys.

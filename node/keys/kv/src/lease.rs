@@ -69,8 +69,7 @@ impl Batch<'_, '_> {
         context: &mut CommandContext,
         revoke: &LeaseRevoke,
     ) -> Result<Option<LeaseDone>, Abort> {
-        let lease: Option<Lease> = fetch(&*self.over, "lease", &keys::lease(revoke.id))?;
-        let lease = lease.ok_or_else(not_found)?;
+        let lease = lease(&*self.over, LeaseId(revoke.id))?.ok_or_else(not_found)?;
         let has_ended = self.end_lease(context, revoke.id, lease)?;
         Ok((!has_ended).then(|| lease_done(revoke.id, 0)))
     }
@@ -94,7 +93,7 @@ impl Batch<'_, '_> {
         expire: &LeaseExpire,
     ) -> Result<(), Abort> {
         for expired in &expire.leases {
-            let lease: Option<Lease> = fetch(&*self.over, "lease", &keys::lease(expired.id))?;
+            let lease = lease(&*self.over, LeaseId(expired.id))?;
             if let Some(lease) = lease.filter(|lease| lease.renewals == expired.renewals) {
                 self.end_lease(context, expired.id, lease)?;
             }
@@ -107,8 +106,7 @@ impl Batch<'_, '_> {
         if id == 0 {
             return Ok(());
         }
-        let lease: Option<Lease> = fetch(&*self.over, "lease", &keys::lease(id))?;
-        match lease {
+        match lease(&*self.over, LeaseId(id))? {
             Some(lease) if !lease.ending => Ok(()),
             _ => Err(not_found()),
         }
@@ -124,7 +122,7 @@ impl Batch<'_, '_> {
     ) -> Result<bool, Error> {
         let key = keys::lease(id);
         let raw = encode(&lease);
-        for tied in self.some_lease_keys(id, context.used.changes_left() + 1)? {
+        for tied in first_keys(&*self.over, id, context.used.changes_left() + 1)? {
             let Some(held) = self.current_record(&tied)? else {
                 continue;
             };
@@ -140,15 +138,6 @@ impl Batch<'_, '_> {
         }
         self.over.replace(key, Some(&raw), None);
         Ok(true)
-    }
-
-    /// The first keys of a lease, at most `most`.
-    fn some_lease_keys(&self, id: u64, most: usize) -> Result<Vec<Bytes>, Error> {
-        let (start, end) = keys::lease_key_range(id);
-        let links = self.over.scan(&start, &end).take(most);
-        links
-            .map(|link| Ok(keys::lease_key_user_key(&link?.0)))
-            .collect()
     }
 }
 
@@ -177,8 +166,13 @@ pub fn leases(view: &dyn View) -> Result<Vec<(LeaseId, Lease)>, Error> {
 
 /// The keys of a lease, in key order.
 pub fn lease_keys(view: &dyn View, id: LeaseId) -> Result<Vec<Bytes>, Error> {
-    let (start, end) = keys::lease_key_range(id.0);
-    let links = view.scan(&start, &end);
+    first_keys(view, id.0, usize::MAX)
+}
+
+/// The first keys of a lease, at most `most`.
+fn first_keys(view: &dyn View, id: u64, most: usize) -> Result<Vec<Bytes>, Error> {
+    let (start, end) = keys::lease_key_range(id);
+    let links = view.scan(&start, &end).take(most);
     links
         .map(|link| Ok(keys::lease_key_user_key(&link?.0)))
         .collect()

@@ -6,7 +6,7 @@
 //! Reading order: [`command`], commands and results; `keys` and [`record`], the stored records;
 //! `batch`, one command and its limits; `change`, `txn` with `scans`, `lease` and `compact`, one
 //! kind of command each; [`read()`] with `select`, and [`history()`], queries; [`site`], the copy
-//! on a standby.
+//! on a standby; `invariants`, what holds between the records.
 //!
 //! Invariants:
 //! - A command that changes a key takes the next revision; other commands take none.
@@ -21,6 +21,7 @@ mod batch;
 mod change;
 pub mod command;
 mod compact;
+mod invariants;
 mod keys;
 mod lease;
 mod read;
@@ -31,6 +32,7 @@ pub mod site;
 mod txn;
 
 pub use batch::{Abort, Batch, CommandContext, Usage, refuse};
+pub use invariants::check_invariants;
 pub use lease::{lease, lease_keys, leases};
 pub use read::{
     HistoryQuery, PREVIOUS_BYTES_MAX, ReadBudget, ReadError, TXN_READ_BUDGET, WatchBatch, history,

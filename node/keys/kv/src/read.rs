@@ -11,7 +11,7 @@ use super::keys;
 use super::record;
 use super::record::{Meta, StoredEvent, StoredKey, decode, fetch};
 use crate::command::KeyEvent;
-use base::error::Code;
+use base::error::{Cause, Code};
 use base::types::{Index, Revision};
 use base::view::{Applied, Error, View};
 use bytes::Bytes;
@@ -180,7 +180,10 @@ impl From<ReadError> for base::error::Error {
                 answer.hint("try again in a moment, or use another node")
             }
             ReadError::State(Error::Shortage { .. }) => answer.hint("try again in a moment"),
-            ReadError::TooFar { .. } => answer.hint("read a later revision"),
+            ReadError::TooFar { .. } => Self {
+                cause: Some(Cause::RevisionTooOld),
+                ..answer.hint("read a later revision")
+            },
             ReadError::RangeTooLarge => answer.hint("read smaller ranges"),
             _ => answer,
         }

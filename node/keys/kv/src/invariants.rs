@@ -1,0 +1,153 @@
+//! What holds between the records of keys, events and leases after every entry.
+
+use crate::keys;
+use crate::record::{self, StoredEvent, StoredKey, decode};
+use base::view::{Bounds, Error, View, record_hash};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A state with a larger family of records is not checked, so that a check has a bounded cost.
+const FAMILY_BYTES_MAX: usize = 512 << 10;
+
+type Records = BTreeMap<Bytes, Bytes>;
+
+/// Panics if the records contradict each other. It reads all of them: for tests and samples.
+pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
+    let (meta, _) = record::founded(view)?;
+    // A standby removes and moves its records over many entries.
+    if meta.phase().is_installing() {
+        return Ok(());
+    }
+    let [current, history, links] = keys::data_ranges().map(|range| read_family(view, range));
+    let leases = read_family(view, keys::lease_range());
+    let (Some(current), Some(history), Some(links), Some(leases)) =
+        (current?, history?, links?, leases?)
+    else {
+        return Ok(());
+    };
+    let event_hash = |revision, sub| {
+        let key = keys::history(revision, sub);
+        history.get(&key).map(|raw| record_hash(&key, raw))
+    };
+
+    assert_eq!(current.len() as u64, meta.keys, "all keys are counted");
+    let mut needed_links = BTreeSet::new();
+    for (key, raw) in current {
+        let stored: StoredKey = decode("current key", raw)?;
+        let kv = &stored.kv;
+        assert_eq!(key, keys::current(&kv.key), "a record is under its key");
+        assert_eq!(
+            event_hash(kv.mod_revision, stored.sub),
+            Some(stored.event_hash),
+            "the last write of a key stays in history"
+        );
+        if kv.lease != 0 {
+            let lease = keys::lease(kv.lease);
+            assert!(leases.contains_key(&lease), "the lease of a key exists");
+            needed_links.insert(keys::lease_key(kv.lease, &kv.key));
+        }
+    }
+    assert!(
+        links.keys().eq(&needed_links),
+        "a lease is linked to exactly its keys"
+    );
+
+    for (key, raw) in &history {
+        let (revision, _) = keys::history_position(key);
+        let past: StoredEvent = decode("event", raw.clone())?;
+        assert_eq!(past.event.kv.mod_revision, revision);
+        assert!(revision <= meta.revision, "no event is in the future");
+        if revision > meta.compacted && past.event.prev_revision != 0 {
+            assert_eq!(
+                event_hash(past.event.prev_revision, past.prev_sub),
+                Some(past.prev_hash),
+                "the record before a readable event is in history"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// None if it is too large.
+fn read_family(view: &dyn View, (start, end): Bounds) -> Result<Option<Records>, Error> {
+    let (mut records, mut bytes) = (Records::new(), 0);
+    for record in view.scan(&start, &end) {
+        let (key, value) = record?;
+        bytes += key.len() + value.len();
+        if bytes > FAMILY_BYTES_MAX {
+            return Ok(None);
+        }
+        records.insert(key, value);
+    }
+    Ok(Some(records))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Batch;
+    use crate::command::{LeaseGrant, Put};
+    use crate::record::{Meta, encode};
+    use base::view::{APPLIED_KEY, Applied, FORMAT, META_KEY, Memory, Overlay};
+
+    /// Checks a state with one key, written twice and with a lease, that lacks the record `lost`.
+    fn check_without(lost: Bytes) {
+        let mut memory = Memory::default();
+        let mut over = Overlay::new(&memory, 0);
+        let meta = Meta {
+            format: FORMAT,
+            ..Meta::default()
+        };
+        let mut batch = Batch {
+            over: &mut over,
+            meta,
+        };
+        let grant = LeaseGrant { ttl_ms: 1, id: 7 };
+        assert!(
+            batch
+                .run(1, 0, |keys, at| keys.lease_grant(at, &grant))
+                .0
+                .is_ok()
+        );
+        let put = Put {
+            key: "a".into(),
+            lease: 7,
+            ..Put::default()
+        };
+        for index in [2, 3] {
+            assert!(
+                batch
+                    .run(index, 0, |keys, at| keys.put_command(at, &put))
+                    .0
+                    .is_ok()
+            );
+        }
+        let meta = encode(&batch.meta);
+        let mut writes = over.into_writes();
+        writes.set(Bytes::from_static(&META_KEY), Some(meta));
+        writes.set(
+            Bytes::from_static(&APPLIED_KEY),
+            Some(encode(&Applied::default())),
+        );
+        writes.set(lost, None);
+        memory.write(&writes);
+        check_invariants(&memory).unwrap();
+    }
+
+    #[test]
+    fn a_complete_state_passes() {
+        check_without(keys::current(b"other"));
+    }
+
+    #[test]
+    #[should_panic = "a lease is linked to exactly its keys"]
+    fn a_lost_link_is_found() {
+        check_without(keys::lease_key(7, b"a"));
+    }
+
+    #[test]
+    #[should_panic = "the record before a readable event is in history"]
+    fn a_lost_event_is_found() {
+        check_without(keys::history(1, 0));
+    }
+}
