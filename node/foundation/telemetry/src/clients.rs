@@ -1,6 +1,7 @@
 //! Metrics of clients: requests of Kafka and etcd, failures, and the memory that all of them use.
 
-use super::{Metrics, float};
+use super::{Metrics, float, labelled};
+use crate::table::Family;
 use base::sync::lock;
 use metrics::{Counter, Histogram, Label};
 use rt::budget::{Budget, Purpose};
@@ -19,7 +20,8 @@ pub(crate) struct RequestSeries {
 }
 
 /// What clients ask for, in any protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum RequestKind {
     Keys,
     Records,
@@ -27,13 +29,6 @@ pub enum RequestKind {
 
 impl RequestKind {
     pub const ALL: [RequestKind; 2] = [RequestKind::Keys, RequestKind::Records];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            RequestKind::Keys => "keys",
-            RequestKind::Records => "records",
-        }
-    }
 }
 
 /// The requests of a kind since the start.
@@ -50,9 +45,11 @@ type Labels = (&'static str, &'static str, i16);
 impl Metrics {
     /// Records the answer to a Kafka request. `code` is its first error code, or 0.
     pub fn observe_kafka(&self, request: &'static str, code: i16, took: Duration) {
-        let counter = "seaworthy_kafka_requests_total";
-        let histogram = "seaworthy_kafka_request_duration_seconds";
-        self.observe_request((counter, request, code), histogram, Some(took));
+        let families = [
+            labelled::KAFKA_REQUESTS,
+            labelled::KAFKA_REQUEST_DURATION_SECONDS,
+        ];
+        self.observe_request(families, request, code, Some(took));
         if request == "Produce" {
             // An unknown error, a timeout, and the disk.
             let has_failed = matches!(code, -1 | 7 | 56);
@@ -63,9 +60,11 @@ impl Metrics {
 
     /// Records the end of a call of etcd, with its gRPC status code. Streams have no duration.
     pub fn observe_etcd(&self, request: &'static str, code: i16, took: Option<Duration>) {
-        let counter = "seaworthy_etcd_requests_total";
-        let histogram = "seaworthy_etcd_request_duration_seconds";
-        self.observe_request((counter, request, code), histogram, took);
+        let families = [
+            labelled::ETCD_REQUESTS,
+            labelled::ETCD_REQUEST_DURATION_SECONDS,
+        ];
+        self.observe_request(families, request, code, took);
         if request.starts_with("KV/") {
             let failure: &dyn Display = &"unavailable, or timed out";
             self.count_outcome(RequestKind::Keys, matches!(code, 4 | 14).then_some(failure));
@@ -90,20 +89,26 @@ impl Metrics {
     pub fn set_conditions(&self, kind: &'static str, is_failure: bool, count: usize) {
         let severity = if is_failure { "failure" } else { "warning" };
         let labels = [("kind", kind), ("severity", severity)];
-        let labels = labels.map(|(name, value)| Label::from_static_parts(name, value));
-        self.gauge("seaworthy_health_conditions", labels.into())
+        self.gauge(labelled::HEALTH_CONDITIONS, &labels)
             .set(float(count as u64));
     }
 
-    fn observe_request(&self, labels: Labels, histogram: &'static str, took: Option<Duration>) {
+    fn observe_request(
+        &self,
+        [counter, histogram]: [&Family; 2],
+        request: &'static str,
+        code: i16,
+        took: Option<Duration>,
+    ) {
         let mut series = lock(&self.0.requests.series);
-        let (count, seconds) = series.entry(labels).or_insert_with(|| {
-            let (counter, request, code) = labels;
-            let request = Label::from_static_parts("request", request);
-            let code = Label::new("code", code.to_string());
-            let count = self.counter(counter, vec![request.clone(), code]);
-            (count, self.histogram(histogram, vec![request]))
-        });
+        let (count, seconds) = series
+            .entry((counter.name, request, code))
+            .or_insert_with(|| {
+                let request = Label::from_static_parts("request", request);
+                let code = Label::new("code", code.to_string());
+                let count = self.counter(counter, vec![request.clone(), code]);
+                (count, self.histogram(histogram, vec![request]))
+            });
         count.increment(1);
         if let Some(took) = took {
             seconds.record(took.as_secs_f64());
@@ -112,13 +117,13 @@ impl Metrics {
 
     pub fn observe_budget(&self, budget: &Budget) {
         for purpose in Purpose::ALL {
-            let labels = || vec![Label::from_static_parts("purpose", purpose.name())];
+            let labels = &[("purpose", <&str>::from(purpose))];
             let usage = budget.usage(purpose);
-            self.gauge("seaworthy_memory_budget_bytes", labels())
+            self.gauge(labelled::MEMORY_BUDGET_BYTES, labels)
                 .set(float(usage.size_bytes as u64));
-            self.gauge("seaworthy_memory_used_bytes", labels())
+            self.gauge(labelled::MEMORY_USED_BYTES, labels)
                 .set(float(usage.used_bytes as u64));
-            self.counter("seaworthy_memory_shortages_total", labels())
+            self.counter(labelled::MEMORY_SHORTAGES, labels)
                 .absolute(usage.shortages);
         }
     }

@@ -1,9 +1,9 @@
 //! The metrics of a node in the Prometheus text format (0.0.4).
 //!
-//! Each manager has one [`Metrics`] with its own recorder. There is no global recorder, so
-//! the nodes of one process (`dev`, the simulator) never mix their metrics. `table` has names,
-//! kinds, descriptions and buckets. Histograms have fixed buckets. There are no summaries and no
-//! idle timeouts, because they need a clock.
+//! Each manager has one [`Metrics`] with its own recorder. There is no global recorder, so the
+//! nodes of one process (`dev`, the simulator) never mix their metrics. `table` and `labelled` have
+//! names, kinds, descriptions and buckets. Histograms have fixed buckets. There are no summaries
+//! and no idle timeouts, because they need a clock.
 //!
 //! Workers and the witness fill a [`Page`] for each scrape; their tables are [`worker`] and
 //! [`witness`].
@@ -15,6 +15,7 @@
 //! in `_total`, like those of counters: docs/internals/decisions/gauges-named-total.md.
 
 mod clients;
+pub mod labelled;
 mod page;
 mod streams;
 mod table;
@@ -28,7 +29,7 @@ pub use streams::{CopyLag, LedPartition, StreamReport};
 pub use table::Values;
 
 use base::sync::lock;
-use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
+use metrics::{Counter, Gauge, IntoLabels, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
@@ -38,7 +39,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use table::{Kind, families};
+use table::{Family, Kind, families};
 
 /// The origin of our metrics, as required by the `metrics` crate.
 const SOURCE: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -140,22 +141,18 @@ impl Metrics {
     }
 
     fn set_replication_lag(&self, peer: &str, entries: u64) {
-        let labels = vec![Label::new("peer", peer.to_owned())];
-        self.gauge("seaworthy_raft_replication_lag_entries", labels)
+        let labels = &[("peer", peer.to_owned())];
+        self.gauge(labelled::RAFT_REPLICATION_LAG_ENTRIES, labels)
             .set(float(entries));
     }
 
     pub fn set_nodes(&self, role: &'static str, status: &'static str, count: u64) {
-        let labels = vec![
-            Label::from_static_parts("role", role),
-            Label::from_static_parts("status", status),
-        ];
-        self.gauge("seaworthy_nodes_total", labels)
-            .set(float(count));
+        let labels = &[("role", role), ("status", status)];
+        self.gauge(labelled::NODES, labels).set(float(count));
     }
 
     pub fn set_tasks(&self, state: String, count: u64) {
-        self.gauge("seaworthy_tasks_total", vec![Label::new("state", state)])
+        self.gauge(labelled::TASKS, &[("state", state)])
             .set(float(count));
     }
 
@@ -169,29 +166,19 @@ impl Metrics {
     ) {
         let mut answers = lock(&self.0.http);
         let series = answers.entry((route, method, status));
-        let (count, seconds) = series.or_insert_with(|| self.register_http(method, route, status));
+        let (count, seconds) = series.or_insert_with(|| {
+            let (method, route) = (Label::new("method", method), Label::new("route", route));
+            let labels = vec![
+                method,
+                route.clone(),
+                Label::new("status", status.to_string()),
+            ];
+            let count = self.counter(labelled::HTTP_REQUESTS, labels);
+            let seconds = self.histogram(labelled::HTTP_REQUEST_DURATION_SECONDS, vec![route]);
+            (count, seconds)
+        });
         count.increment(1);
         seconds.record(took.as_secs_f64());
-    }
-
-    /// Registers the metrics for a new combination of method, route and status.
-    fn register_http(
-        &self,
-        method: &'static str,
-        route: &'static str,
-        status: u16,
-    ) -> (Counter, Histogram) {
-        let route = Label::from_static_parts("route", route);
-        let labels = vec![
-            Label::from_static_parts("method", method),
-            route.clone(),
-            Label::new("status", status.to_string()),
-        ];
-        let count = self.counter("seaworthy_http_requests_total", labels);
-        (
-            count,
-            self.histogram("seaworthy_http_request_duration_seconds", vec![route]),
-        )
     }
 
     pub fn observe_connections(&self, port: &rt::serve::Port) {
@@ -200,24 +187,16 @@ impl Metrics {
     }
 
     pub fn count_shed_request(&self, class: &'static str) {
-        let labels = vec![Label::from_static_parts("class", class)];
-        self.counter("seaworthy_http_requests_shed_total", labels)
+        self.counter(labelled::HTTP_REQUESTS_SHED, &[("class", class)])
             .increment(1);
     }
 
     pub fn observe_storage(&self, operation: &'static str, status: &'static str, took: Duration) {
-        let operation = Label::from_static_parts("operation", operation);
-        let labels = vec![
-            operation.clone(),
-            Label::from_static_parts("status", status),
-        ];
-        self.counter("seaworthy_storage_operations_total", labels)
+        let labels = [("operation", operation), ("status", status)];
+        self.counter(labelled::STORAGE_OPERATIONS, &labels)
             .increment(1);
-        self.histogram(
-            "seaworthy_storage_operation_duration_seconds",
-            vec![operation],
-        )
-        .record(took.as_secs_f64());
+        self.histogram(labelled::STORAGE_OPERATION_DURATION_SECONDS, &[labels[0]])
+            .record(took.as_secs_f64());
     }
 
     pub fn set_wal(&self, bytes: u64, segments: u64) {
@@ -250,18 +229,18 @@ impl Metrics {
         [0, 1].map(|at| self.0.disk[at].load(Ordering::Relaxed))
     }
 
-    fn gauge(&self, name: &'static str, labels: Vec<Label>) -> Gauge {
-        let key = Key::from_parts(name, labels);
+    fn gauge(&self, family: &Family, labels: impl IntoLabels) -> Gauge {
+        let key = Key::from_parts(family.name, labels);
         self.0.recorder.register_gauge(&key, &SOURCE)
     }
 
-    fn counter(&self, name: &'static str, labels: Vec<Label>) -> Counter {
-        let key = Key::from_parts(name, labels);
+    fn counter(&self, family: &Family, labels: impl IntoLabels) -> Counter {
+        let key = Key::from_parts(family.name, labels);
         self.0.recorder.register_counter(&key, &SOURCE)
     }
 
-    fn histogram(&self, name: &'static str, labels: Vec<Label>) -> Histogram {
-        let key = Key::from_parts(name, labels);
+    fn histogram(&self, family: &Family, labels: impl IntoLabels) -> Histogram {
+        let key = Key::from_parts(family.name, labels);
         self.0.recorder.register_histogram(&key, &SOURCE)
     }
 }

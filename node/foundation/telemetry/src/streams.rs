@@ -1,6 +1,7 @@
 //! Metrics of topics and consumer groups.
 
-use super::{Metrics, float};
+use super::{Metrics, float, labelled};
+use crate::table::Family;
 use base::sync::lock;
 use metrics::{Counter, Gauge, Label};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::sync::Mutex;
 pub(crate) struct StreamSeries {
     topics: Mutex<BTreeMap<String, TopicCounters>>,
     /// The gauges of the last report, by name and labels.
-    gauges: Mutex<BTreeMap<(&'static str, Vec<String>), Gauge>>,
+    gauges: Mutex<BTreeMap<(&'static str, Vec<Label>), Gauge>>,
 }
 
 struct TopicCounters {
@@ -75,12 +76,12 @@ impl Metrics {
         if let Some(counters) = topics.get(topic) {
             return count(counters);
         }
-        let counter = |name| self.counter(name, vec![Label::new("topic", topic.to_owned())]);
+        let counter = |family| self.counter(family, &[("topic", topic.to_owned())]);
         let counters = TopicCounters {
-            records_in: counter("seaworthy_stream_records_in_total"),
-            bytes_in: counter("seaworthy_stream_bytes_in_total"),
-            records_out: counter("seaworthy_stream_records_out_total"),
-            bytes_out: counter("seaworthy_stream_bytes_out_total"),
+            records_in: counter(labelled::STREAM_RECORDS_IN),
+            bytes_in: counter(labelled::STREAM_BYTES_IN),
+            records_out: counter(labelled::STREAM_RECORDS_OUT),
+            bytes_out: counter(labelled::STREAM_BYTES_OUT),
         };
         count(&counters);
         topics.insert(topic.to_owned(), counters);
@@ -97,48 +98,36 @@ impl Metrics {
         self.under_replicated.set(behind.count() as f64);
         self.partitions_without_leader
             .set(report.without_leader as f64);
-        let mut values: BTreeMap<(&'static str, Vec<String>), f64> = BTreeMap::new();
+        let mut gauges = lock(&self.0.streams.gauges);
+        let mut outdated = std::mem::take(&mut *gauges);
+        let mut set = |family: &Family, labels: &[Label], value| {
+            let series = (family.name, labels.to_vec());
+            let known = outdated.remove(&series);
+            let gauge = known.unwrap_or_else(|| self.gauge(family, labels.to_vec()));
+            gauge.set(value);
+            gauges.insert(series, gauge);
+        };
+        let of_topic = |topic: &str| Label::new("topic", topic.to_owned());
         for partition in &report.partitions {
-            let labels = vec![partition.topic.clone(), partition.partition.to_string()];
+            let number = Label::new("partition", partition.partition.to_string());
+            let labels = &[of_topic(&partition.topic), number];
             let (start, end) = (partition.start_offset as f64, partition.end_offset as f64);
-            values.insert(("seaworthy_stream_start_offset", labels.clone()), start);
-            values.insert(("seaworthy_stream_end_offset", labels), end);
+            set(labelled::STREAM_START_OFFSET, labels, start);
+            set(labelled::STREAM_END_OFFSET, labels, end);
         }
         for ((group, topic), lag) in &report.lags {
-            let labels = vec![topic.clone(), group.clone()];
-            values.insert(("seaworthy_stream_group_lag_records", labels), float(*lag));
+            let labels = &[of_topic(topic), Label::new("group", group.clone())];
+            set(labelled::STREAM_GROUP_LAG_RECORDS, labels, float(*lag));
         }
         for (topic, lag) in &report.copies {
             let seconds = lag.age_ms.map_or(-1.0, |ms| float(ms) / 1e3);
-            for (name, value) in [
-                ("seaworthy_site_topic_lag_records", float(lag.records)),
-                ("seaworthy_site_topic_lag_bytes", float(lag.bytes)),
-                ("seaworthy_site_topic_lag_seconds", seconds),
-            ] {
-                values.insert((name, vec![topic.clone()]), value);
-            }
+            let labels = &[of_topic(topic)];
+            set(labelled::SITE_TOPIC_LAG_RECORDS, labels, float(lag.records));
+            set(labelled::SITE_TOPIC_LAG_BYTES, labels, float(lag.bytes));
+            set(labelled::SITE_TOPIC_LAG_SECONDS, labels, seconds);
         }
-        let mut gauges = lock(&self.0.streams.gauges);
-        gauges.retain(|series, gauge| {
-            let is_reported = values.contains_key(series);
-            if !is_reported {
-                gauge.set(0.0);
-            }
-            is_reported
-        });
-        for ((name, labels), value) in values {
-            let gauge = gauges
-                .entry((name, labels))
-                .or_insert_with_key(|(name, labels)| {
-                    let second = match *name {
-                        "seaworthy_stream_group_lag_records" => "group",
-                        _ => "partition",
-                    };
-                    let labels = ["topic", second].into_iter().zip(labels);
-                    let labels = labels.map(|(key, value)| Label::new(key, value.clone()));
-                    self.gauge(name, labels.collect())
-                });
-            gauge.set(value);
+        for gauge in outdated.values() {
+            gauge.set(0.0);
         }
     }
 }

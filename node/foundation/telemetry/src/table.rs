@@ -1,5 +1,5 @@
-//! The metrics of a manager, in two tables. A new metric is one row here, and one that sets it:
-//! `metrics.snapshots.increment(1)`.
+//! The metrics of a manager without labels; `labelled` has the others. A new metric is one row, and
+//! one line that sets it: `metrics.snapshots.increment(1)`.
 
 use metrics::{Counter, Gauge, Histogram, Key, Recorder};
 use metrics_exporter_prometheus::PrometheusRecorder;
@@ -11,7 +11,7 @@ pub(crate) const SLOW_SECONDS: [f64; 15] = [
 ];
 
 /// Histogram buckets for operations in memory or cache, seconds.
-const FAST_SECONDS: [f64; 12] = [
+pub(crate) const FAST_SECONDS: [f64; 12] = [
     0.000_01, 0.000_025, 0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.005, 0.01, 0.05, 0.25, 1.0,
 ];
 
@@ -206,140 +206,8 @@ unlabelled! {
     partitions_without_leader: Gauge "seaworthy_stream_partitions_without_leader";
 }
 
-/// The metrics with labels.
-const LABELLED: &[Family] = &[
-    family(
-        "seaworthy_raft_replication_lag_entries",
-        Kind::Gauge,
-        "Number of log entries that a peer is behind the leader. Only reported by the leader.",
-    ),
-    family(
-        "seaworthy_http_requests_total",
-        Kind::Counter,
-        "HTTP requests by method, route and status.",
-    ),
-    family(
-        "seaworthy_http_requests_shed_total",
-        Kind::Counter,
-        "HTTP requests that were refused because of the limits for requests, by class.",
-    ),
-    family(
-        "seaworthy_http_request_duration_seconds",
-        Kind::Histogram(&SLOW_SECONDS),
-        "Time from receiving a request's headers to sending the response headers, by route.",
-    ),
-    family(
-        "seaworthy_kafka_requests_total",
-        Kind::Counter,
-        "Answered Kafka requests, by request and by the first error code of the answer; 0 for none.",
-    ),
-    family(
-        "seaworthy_kafka_request_duration_seconds",
-        Kind::Histogram(&SLOW_SECONDS),
-        "Time from receiving a Kafka request to its answer. Fetch, JoinGroup and SyncGroup wait on purpose.",
-    ),
-    family(
-        "seaworthy_etcd_requests_total",
-        Kind::Counter,
-        "Ended calls of etcd's protocol, by request and gRPC status code.",
-    ),
-    family(
-        "seaworthy_etcd_request_duration_seconds",
-        Kind::Histogram(&SLOW_SECONDS),
-        "Duration of calls of etcd's protocol, by request, except for streams, locks and campaigns.",
-    ),
-    family(
-        "seaworthy_health_conditions",
-        Kind::Gauge,
-        "Objects with each condition of `/health`, as far as this manager knows, by kind and severity.",
-    ),
-    family(
-        "seaworthy_memory_budget_bytes",
-        Kind::Gauge,
-        "The part of `limits.memory_bytes` for each purpose: calls and watches, requests, answers.",
-    ),
-    family(
-        "seaworthy_memory_used_bytes",
-        Kind::Gauge,
-        "Memory that clients hold, by purpose.",
-    ),
-    family(
-        "seaworthy_memory_shortages_total",
-        Kind::Counter,
-        "How often a client had to wait for memory or was refused, by purpose.",
-    ),
-    family(
-        "seaworthy_storage_operations_total",
-        Kind::Counter,
-        "Operations on the store, by operation and status.",
-    ),
-    family(
-        "seaworthy_storage_operation_duration_seconds",
-        Kind::Histogram(&FAST_SECONDS),
-        "Duration of operations on the store, by operation.",
-    ),
-    family(
-        "seaworthy_nodes_total",
-        Kind::Gauge,
-        "Number of nodes by role and status. Managers are active, silent or learner; workers are joining, ready or down. Only reported by the leader.",
-    ),
-    family(
-        "seaworthy_tasks_total",
-        Kind::Gauge,
-        "Number of tasks by state, including recently ended ones. Only reported by the leader.",
-    ),
-    family(
-        "seaworthy_stream_records_in_total",
-        Kind::Counter,
-        "Records that clients have written to this manager, by topic.",
-    ),
-    family(
-        "seaworthy_stream_bytes_in_total",
-        Kind::Counter,
-        "Bytes of records written to this manager, by topic, as stored (perhaps compressed).",
-    ),
-    family(
-        "seaworthy_stream_records_out_total",
-        Kind::Counter,
-        "Records that clients have read from this manager, by topic.",
-    ),
-    family(
-        "seaworthy_stream_bytes_out_total",
-        Kind::Counter,
-        "Bytes of records read from this manager, by topic, as stored (perhaps compressed).",
-    ),
-    family(
-        "seaworthy_stream_start_offset",
-        Kind::Gauge,
-        "Offset of the first record of a partition. Only reported by its leader.",
-    ),
-    family(
-        "seaworthy_stream_end_offset",
-        Kind::Gauge,
-        "Offset after the last committed record of a partition. Only reported by its leader.",
-    ),
-    family(
-        "seaworthy_site_topic_lag_records",
-        Kind::Gauge,
-        "Records of a followed topic that a standby site lacked at the last contact.",
-    ),
-    family(
-        "seaworthy_site_topic_lag_bytes",
-        Kind::Gauge,
-        "Estimated size of the records of a followed topic that a standby site lacked at the last contact.",
-    ),
-    family(
-        "seaworthy_site_topic_lag_seconds",
-        Kind::Gauge,
-        "Age of a standby site's copy of a topic; -1 before its first complete copy.",
-    ),
-    family(
-        "seaworthy_stream_group_lag_records",
-        Kind::Gauge,
-        "Records of a topic that a consumer group has not read yet. Only reported by the group's coordinator.",
-    ),
-];
-
 pub(crate) fn families() -> impl Iterator<Item = &'static Family> {
-    UNLABELLED.iter().chain(LABELLED)
+    UNLABELLED
+        .iter()
+        .chain(crate::labelled::TABLE.iter().copied())
 }
