@@ -18,8 +18,11 @@ use crate::objects::SimObjects;
 use crate::sites::hooks::Hooks;
 use rand_core::RngCore;
 use rt::journal::JournalSink;
-use rt::{Clock, Env, IoThreads, Journal, Net, Processes, ResourceUsage, Rngs, Spawner};
+use rt::net::BoxFuture;
+use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};
+use rt::{Clock, Env, Instant, IoThreads, Journal, Net, ResourceUsage, Rngs, Spawner};
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex};
 
 /// Everything that the hosts of one simulation share. A clone shares it, too.
@@ -73,8 +76,8 @@ impl SimWorld {
             rngs,
             journal: Journal::new(journal),
             recent_log: rt::RecentLog::default(),
-            process: ResourceUsage::unknown(),
-            processes: Processes::none(),
+            process: ResourceUsage::default(),
+            processes: Arc::new(NoProcesses),
             spawner: Spawner::default(),
         }
     }
@@ -90,5 +93,30 @@ impl SimWorld {
             .stream(&format!("world.{host}.boot{boot}"))
             .fill_bytes(&mut seed);
         Rngs::from_seed(seed)
+    }
+}
+
+/// Cannot start any process.
+struct NoProcesses;
+
+impl ProcessesDriver for NoProcesses {
+    fn start(&self, _: Command) -> BoxFuture<'static, io::Result<ProcessId>> {
+        Box::pin(async { Err(io::Error::from(io::ErrorKind::Unsupported)) })
+    }
+
+    fn lease(&self, _: Instant) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn signal(&self, _: ProcessId, _: Signal) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn wait(&self, _: ProcessId) -> BoxFuture<'static, ExitInfo> {
+        Box::pin(async { ExitInfo::default() })
+    }
+
+    fn marked(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<MarkedProcess>>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 }

@@ -36,7 +36,7 @@ struct Driver {
 impl Hooks {
     /// The processes of a manager that starts with `env`.
     pub(crate) fn processes(&self, env: &Env, plan: &Plan) -> Processes {
-        Processes::new(Driver {
+        Arc::new(Driver {
             hooks: self.clone(),
             rng: Mutex::new(env.rngs.stream("hooks")),
             killed: Arc::default(),

@@ -4,7 +4,6 @@ use crate::quota::Quota;
 use identity::AuthorityRecord;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The settings of access, and the authority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,8 +53,11 @@ impl AccessSettings {
 }
 
 /// Whether requests need rights.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum AuthMode {
     /// Everybody may do everything.
     #[default]
@@ -64,16 +66,6 @@ pub enum AuthMode {
     Warn,
     /// Requests without the necessary rights are refused.
     Required,
-}
-
-impl fmt::Display for AuthMode {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            AuthMode::Off => "off",
-            AuthMode::Warn => "warn",
-            AuthMode::Required => "required",
-        })
-    }
 }
 
 /// The certificate authority of the cluster.

@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// Which nodes a token lets join.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "lowercase")]
 pub enum TokenRole {
     #[default]
     Worker,
@@ -19,14 +22,6 @@ impl TokenRole {
     /// Whether this is the default.
     pub fn is_worker(&self) -> bool {
         *self == TokenRole::Worker
-    }
-
-    /// The role in text for people.
-    pub fn word(self) -> &'static str {
-        match self {
-            TokenRole::Worker => "worker",
-            TokenRole::Manager => "manager",
-        }
     }
 }
 

@@ -186,9 +186,7 @@ impl Config {
     /// This node's entry in `cluster.members`, or one built from `listen`. The other members have
     /// recorded its addresses in this spelling.
     pub fn as_member(&self) -> MemberConfig {
-        let mut members = self.cluster.members.iter();
-        let listed = members.find(|member| member.name == self.name).cloned();
-        listed.unwrap_or_else(|| MemberConfig {
+        self.own_entry().cloned().unwrap_or_else(|| MemberConfig {
             name: self.name.clone(),
             peer: self.peer_address(),
             http: self.http_address(),

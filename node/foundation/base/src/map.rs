@@ -34,6 +34,7 @@ type Pair<K, V> = (K, Arc<V>);
 type Chunk<K, V> = Arc<Vec<Pair<K, V>>>;
 
 /// An ordered map with cheap copies: a copy shares all unchanged entries.
+#[derive(Clone)]
 pub struct PersistentMap<K, V> {
     chunks: Vec<Chunk<K, V>>,
     /// Number of entries in all chunks.
@@ -373,15 +374,6 @@ impl<'a, K, V> IntoIterator for &'a PersistentMap<K, V> {
         let pairs_of: PairsOf<'a, K, V> = |chunk| chunk.iter();
         let parts: fn(&'a Pair<K, V>) -> (&'a K, &'a V) = |(key, value)| (key, &**value);
         self.chunks.iter().flat_map(pairs_of).map(parts)
-    }
-}
-
-impl<K, V> Clone for PersistentMap<K, V> {
-    fn clone(&self) -> Self {
-        PersistentMap {
-            chunks: self.chunks.clone(),
-            len: self.len,
-        }
     }
 }
 

@@ -132,12 +132,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Tolerant<D> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        let fields_of = Some(fields);
-        let watch = TolerantVisitor {
+        let visitor = TolerantVisitor {
             visitor,
-            fields: fields_of,
+            fields: Some(fields),
         };
-        self.0.deserialize_struct(name, fields, watch)
+        self.0.deserialize_struct(name, fields, visitor)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -325,11 +324,10 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Tolerant<A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        let fields_of = Some(fields);
-        let watch = TolerantVisitor {
+        let visitor = TolerantVisitor {
             visitor,
-            fields: fields_of,
+            fields: Some(fields),
         };
-        self.0.struct_variant(fields, watch)
+        self.0.struct_variant(fields, visitor)
     }
 }

@@ -163,8 +163,9 @@ pub enum Consistency {
 }
 
 /// Role of a member in a Raft group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
     Leader,
     /// A voter that follows a leader.
@@ -173,17 +174,6 @@ pub enum Role {
     Candidate,
     /// Receives the log without a vote.
     Learner,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Candidate => "candidate",
-            Role::Learner => "learner",
-        })
-    }
 }
 
 /// Maximum number of keys that one entry changes. Clients split larger deletions.

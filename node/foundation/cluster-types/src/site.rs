@@ -16,7 +16,6 @@ use crate::site_topics::SiteTopics;
 use base::types::ClusterId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The secret with the API key for the peer and, in a second line, the token of the witness. Users
 /// cannot create or mount a secret of this name.
@@ -33,8 +32,9 @@ pub const FOLLOWER_USER_PREFIX: &str = "peer-site.";
 pub const REVISION_GAP: u64 = 1_000_000_000_000;
 
 /// The role of a site in its pair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "lowercase")]
 pub enum SiteRole {
     /// Accepts writes and runs tasks.
     Primary,
@@ -196,19 +196,6 @@ impl SiteRole {
     /// Whether the site runs tasks, and a standby may follow it.
     pub fn is_active(self) -> bool {
         matches!(self, SiteRole::Primary | SiteRole::Yielding)
-    }
-}
-
-impl fmt::Display for SiteRole {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            SiteRole::Primary => "primary",
-            SiteRole::Yielding => "yielding",
-            SiteRole::Fenced => "fenced",
-            SiteRole::Standby => "standby",
-            SiteRole::Promoting => "promoting",
-            SiteRole::Follower => "follower",
-        })
     }
 }
 

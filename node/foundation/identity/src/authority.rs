@@ -225,14 +225,13 @@ impl AuthorityRecord {
 
     /// What nodes and people of the cluster trust.
     pub fn trust(&self, cluster: ClusterId) -> TrustBundle {
-        let (previous, cross_signed) = match &self.previous {
-            Some(previous) => (
-                Some(previous.root.clone()),
-                Some(previous.cross_signed.clone()),
-            ),
-            None => (None, None),
-        };
-        TrustBundle::new(cluster, self.root.clone(), previous, cross_signed)
+        let previous = self.previous.as_ref();
+        TrustBundle {
+            cluster,
+            root: self.root.clone(),
+            previous: previous.map(|previous| previous.root.clone()),
+            cross_signed: previous.map(|previous| previous.cross_signed.clone()),
+        }
     }
 }
 
@@ -355,13 +354,9 @@ fn public_info(key: &PrivateKey) -> SubjectPublicKeyInfo {
 
 /// The serial number of an authority's certificate follows from its key.
 fn first_serial(key: &PrivateKey) -> [u8; SERIAL_BYTES] {
-    let (serial, _) = key
-        .fingerprint()
-        .as_bytes()
-        .split_first_chunk()
-        .map(|(first, rest)| (*first, rest.len()))
-        .expect("a fingerprint is longer");
-    serial
+    let fingerprint = key.fingerprint();
+    let serial = fingerprint.as_bytes().first_chunk();
+    *serial.expect("a fingerprint is longer")
 }
 
 /// From 1970 to 9999, which RFC 5280 prescribes for certificates without an end.

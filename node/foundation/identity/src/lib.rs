@@ -45,6 +45,6 @@ pub use credentials::Credentials;
 pub use key::{Fingerprint, PrivateKey};
 pub use name::{Identity, Subject, UserName};
 pub use request::SigningRequest;
-pub use rights::{Grant, Grants, MissingRight, Needed, check};
+pub use rights::{Grant, Grants, MissingRight, Needed};
 pub use token::JoinToken;
 pub use trust::{Peer, Rejection, TrustBundle};

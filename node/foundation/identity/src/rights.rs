@@ -16,13 +16,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use strum::{Display, EnumIter, EnumString, IntoEnumIterator, VariantNames};
 
 /// Maximum number of grants of one person or API key.
 pub const GRANTS_MAX: usize = 100;
 /// Maximum length of a grant, bytes.
 pub const GRANT_BYTES_MAX: usize = 1024;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
     /// See everything but the values of secrets.
     Read,
@@ -33,7 +35,8 @@ pub enum Role {
 }
 
 /// A kind of objects that have names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub enum Kind {
     Key,
     Service,
@@ -47,7 +50,10 @@ pub enum Kind {
 }
 
 /// A right that no role includes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumIter, EnumString, VariantNames,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Right {
     /// Run commands directly on workers, or containers that can take control of them.
     /// Limited by the service's name.
@@ -115,40 +121,6 @@ pub struct MissingRight {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidGrant(String);
-
-const ROLES: [(Role, &str); 3] = [
-    (Role::Read, "read"),
-    (Role::Operate, "operate"),
-    (Role::Admin, "admin"),
-];
-const KINDS: [(Kind, &str); 7] = [
-    (Kind::Key, "key"),
-    (Kind::Service, "service"),
-    (Kind::Secret, "secret"),
-    (Kind::Topic, "topic"),
-    (Kind::Group, "group"),
-    (Kind::Transaction, "transaction"),
-    (Kind::Volume, "volume"),
-];
-const RIGHTS: [(Right, &str); 7] = [
-    (Right::HostCommands, "host-commands"),
-    (Right::HostPaths, "host-paths"),
-    (Right::SecretValues, "secret-values"),
-    (Right::ForcedRemoval, "forced-removal"),
-    (Right::Tokens, "tokens"),
-    (Right::Replicate, "replicate"),
-    (Right::Exec, "exec"),
-];
-
-/// Checks whether `grants` permit what is needed. The refusal names the missing right.
-pub fn check(grants: &Grants, needed: &Needed<'_>) -> Result<(), MissingRight> {
-    if !grants.known.iter().any(|grant| grant.permits(needed)) {
-        return Err(MissingRight {
-            missing: Grant::smallest_for(needed),
-        });
-    }
-    Ok(())
-}
 
 /// The longest prefix that all keys from `from` up to, but not including, `to` have in common. A
 /// request for the range needs a role for this prefix. Without `to`, the range has no end.
@@ -258,23 +230,25 @@ fn text_prefix(name: &[u8]) -> String {
 impl Grants {
     /// Everything, for the first administrator of a cluster.
     pub fn all() -> Self {
-        let rights = RIGHTS.map(|(right, _)| Grant::Right(right, String::new()));
-        rights
-            .into_iter()
-            .chain([Grant::Role(Role::Admin)])
-            .collect()
+        let rights = Right::iter().map(|right| Grant::Right(right, String::new()));
+        rights.chain([Grant::Role(Role::Admin)]).collect()
     }
 
-    /// See [`check`].
+    /// Checks whether they permit what is needed. The refusal names the missing right.
     pub fn check(&self, needed: &Needed<'_>) -> Result<(), MissingRight> {
-        check(self, needed)
+        if !self.known.iter().any(|grant| grant.permits(needed)) {
+            return Err(MissingRight {
+                missing: Grant::smallest_for(needed),
+            });
+        }
+        Ok(())
     }
 
     /// Checks whether the owner of these grants may give `others` to somebody: nobody can give more
     /// than they have.
     pub fn check_includes(&self, others: &Grants) -> Result<(), MissingRight> {
         let mut others = others.known.iter();
-        others.try_for_each(|grant| check(self, &grant.as_needed()))
+        others.try_for_each(|grant| self.check(&grant.as_needed()))
     }
 
     /// The grants that this version knows.
@@ -305,32 +279,13 @@ impl FromIterator<Grant> for Grants {
     }
 }
 
-fn word<T: PartialEq>(table: &[(T, &'static str)], value: &T) -> &'static str {
-    let found = table.iter().find(|(known, _)| known == value);
-    found
-        .map(|(_, word)| *word)
-        .expect("the tables are complete")
-}
-
-fn find<T: Copy>(table: &[(T, &str)], word: &str) -> Option<T> {
-    let found = table.iter().find(|(_, known)| *known == word);
-    found.map(|(value, _)| *value)
-}
-
 impl fmt::Display for Grant {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Grant::Role(role) => out.write_str(word(&ROLES, role)),
-            Grant::Scoped(role, kind, prefix) => {
-                write!(
-                    out,
-                    "{}:{}/{prefix}",
-                    word(&ROLES, role),
-                    word(&KINDS, kind)
-                )
-            }
-            Grant::Right(right, prefix) if prefix.is_empty() => out.write_str(word(&RIGHTS, right)),
-            Grant::Right(right, prefix) => write!(out, "{}:{prefix}", word(&RIGHTS, right)),
+            Grant::Role(role) => write!(out, "{role}"),
+            Grant::Scoped(role, kind, prefix) => write!(out, "{role}:{kind}/{prefix}"),
+            Grant::Right(right, prefix) if prefix.is_empty() => write!(out, "{right}"),
+            Grant::Right(right, prefix) => write!(out, "{right}:{prefix}"),
         }
     }
 }
@@ -346,16 +301,16 @@ impl FromStr for Grant {
             Some((name, limit)) => (name, Some(limit)),
             None => (text, None),
         };
-        if let Some(role) = find(&ROLES, name) {
+        if let Ok(role) = name.parse() {
             let Some(limit) = limit else {
                 return Ok(Grant::Role(role));
             };
             let scope = limit.split_once('/');
-            let scope = scope.and_then(|(kind, prefix)| Some((find(&KINDS, kind)?, prefix)));
+            let scope = scope.and_then(|(kind, prefix)| Some((kind.parse().ok()?, prefix)));
             let (kind, prefix) = scope.ok_or_else(|| unknown_kind(text, name))?;
             return Ok(Grant::Scoped(role, kind, prefix.to_owned()));
         }
-        let right = find(&RIGHTS, name).ok_or_else(|| unknown_name(text))?;
+        let right: Right = name.parse().map_err(|_| unknown_name(text))?;
         let has_limits = !matches!(
             right,
             Right::ForcedRemoval | Right::Tokens | Right::Replicate
@@ -377,15 +332,15 @@ impl FromStr for Grant {
 }
 
 fn unknown_kind(text: &str, role: &str) -> InvalidGrant {
-    let kinds = KINDS.map(|(_, word)| word).join(", ");
+    let kinds = Kind::VARIANTS.join(", ");
     InvalidGrant(format!(
         "{text:?}: write `{role}:KIND/PREFIX`, where KIND is one of {kinds}"
     ))
 }
 
 fn unknown_name(text: &str) -> InvalidGrant {
-    let roles = ROLES.map(|(_, word)| word).join(", ");
-    let rights = RIGHTS.map(|(_, word)| word).join(", ");
+    let roles = Role::VARIANTS.join(", ");
+    let rights = Right::VARIANTS.join(", ");
     InvalidGrant(format!(
         "{text:?} is not a right; roles are {roles}, other rights {rights}"
     ))

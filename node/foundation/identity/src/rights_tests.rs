@@ -5,6 +5,31 @@ use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
 
+// The words are in the log, so they must not change.
+const ROLES: [(Role, &str); 3] = [
+    (Role::Read, "read"),
+    (Role::Operate, "operate"),
+    (Role::Admin, "admin"),
+];
+const KINDS: [(Kind, &str); 7] = [
+    (Kind::Key, "key"),
+    (Kind::Service, "service"),
+    (Kind::Secret, "secret"),
+    (Kind::Topic, "topic"),
+    (Kind::Group, "group"),
+    (Kind::Transaction, "transaction"),
+    (Kind::Volume, "volume"),
+];
+const RIGHTS: [(Right, &str); 7] = [
+    (Right::HostCommands, "host-commands"),
+    (Right::HostPaths, "host-paths"),
+    (Right::SecretValues, "secret-values"),
+    (Right::ForcedRemoval, "forced-removal"),
+    (Right::Tokens, "tokens"),
+    (Right::Replicate, "replicate"),
+    (Right::Exec, "exec"),
+];
+
 fn grants(texts: &[&str]) -> Grants {
     Grants::parse(texts.iter().copied()).unwrap()
 }
@@ -27,6 +52,16 @@ fn refusal_names_the_missing_right() {
     assert!(refusal(all).contains("`operate`"));
     let path = Needed::Right(Right::HostPaths, b"/srv/data");
     assert!(refusal(path).contains("`host-paths:/srv/data`"));
+}
+
+#[test]
+fn roles_and_kinds_keep_their_words() {
+    for (role, word) in ROLES {
+        assert_eq!(role.to_string(), word);
+    }
+    for (kind, word) in KINDS {
+        assert_eq!(kind.to_string(), word);
+    }
 }
 
 #[test]

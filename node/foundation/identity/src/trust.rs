@@ -111,20 +111,6 @@ impl Peer {
 }
 
 impl TrustBundle {
-    pub fn new(
-        cluster: ClusterId,
-        root: Certificate,
-        previous: Option<Certificate>,
-        cross_signed: Option<Certificate>,
-    ) -> Self {
-        TrustBundle {
-            cluster,
-            root,
-            previous,
-            cross_signed,
-        }
-    }
-
     /// Differs between bundles with different roots.
     pub fn version(&self) -> String {
         let roots = self.roots().map(|root| root.fingerprint().to_string());
@@ -147,7 +133,12 @@ impl TrustBundle {
         let root = roots.next();
         let root = root.ok_or_else(|| Malformed("no certificate of an authority".to_owned()))?;
         let cross_signed = others.into_iter().find(Certificate::is_authority);
-        Ok(TrustBundle::new(cluster, root, roots.next(), cross_signed))
+        Ok(TrustBundle {
+            cluster,
+            root,
+            previous: roots.next(),
+            cross_signed,
+        })
     }
 
     /// The certificates of the authorities, for files and for clients such as `curl`.

@@ -39,7 +39,8 @@ const TURN: Duration = Duration::from_millis(4);
 const SHORT_POLL: Duration = Duration::from_micros(150);
 
 /// What memory is needed for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Purpose {
     /// Calls and watches, of which one connection can have many.
     Calls,
@@ -51,14 +52,6 @@ pub enum Purpose {
 
 impl Purpose {
     pub const ALL: [Purpose; 3] = [Purpose::Calls, Purpose::Requests, Purpose::Answers];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Purpose::Calls => "calls",
-            Purpose::Requests => "requests",
-            Purpose::Answers => "answers",
-        }
-    }
 
     fn part_of(self, bytes: usize) -> usize {
         match self {

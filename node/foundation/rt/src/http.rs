@@ -1,31 +1,13 @@
-//! Adapters that let hyper use this interface: an executor based on [`TaskGroup`] and a timer based
-//! on [`Clock`].
-
+//! A timer for hyper, based on [`Clock`].
 #![expect(
     clippy::disallowed_types,
     reason = "hyper's trait uses std's Instant; only differences are used"
 )]
 
-use super::{Clock, TaskGroup};
+use super::Clock;
 use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
-
-/// Spawns hyper's tasks in a node's task group.
-#[derive(Clone)]
-pub struct Executor(pub TaskGroup);
-
-impl<F> hyper::rt::Executor<F> for Executor
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    fn execute(&self, work: F) {
-        self.0.spawn(async move {
-            drop(work.await);
-        });
-    }
-}
 
 /// hyper's timer, based on a node's clock.
 #[derive(Clone)]

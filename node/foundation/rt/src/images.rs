@@ -36,26 +36,4 @@ pub trait ImagesDriver: Send + Sync {
 }
 
 /// Access to all registries.
-#[derive(Clone)]
-pub struct Images(Arc<dyn ImagesDriver>);
-
-impl Images {
-    pub fn new(driver: impl ImagesDriver + 'static) -> Self {
-        Images(Arc::new(driver))
-    }
-
-    /// See [`ImagesDriver::with_credentials`].
-    pub fn with_credentials(&self, text: &str) -> Result<Images, String> {
-        self.0.with_credentials(text)
-    }
-
-    /// The manifest or index of `image`.
-    pub async fn manifest(&self, image: &str) -> Result<Bytes, Error> {
-        self.0.manifest(image).await
-    }
-
-    /// The blob with `digest` in the repository of `image`.
-    pub async fn blob(&self, image: &str, digest: &str) -> Result<Blob, Error> {
-        self.0.blob(image, digest).await
-    }
-}
+pub type Images = Arc<dyn ImagesDriver>;

@@ -6,6 +6,7 @@
 //! below the node's data directory.
 
 use super::net::BoxFuture;
+use base::sync::lock;
 use std::sync::{Arc, Mutex};
 
 /// A blocking operation.
@@ -58,14 +59,13 @@ impl IoThread {
         let put = Arc::clone(&slot);
         let ran = self.0.submit(Box::new(move || {
             let result = work();
-            *put.lock()
-                .expect("only this job and its reader hold the slot") = Some(result);
+            *lock(&put) = Some(result);
         }));
         Box::pin(async move {
             if !ran.await {
                 return Err(Closed);
             }
-            slot.lock().expect("the job has ended").take().ok_or(Closed)
+            lock(&slot).take().ok_or(Closed)
         })
     }
 }

@@ -11,20 +11,13 @@ use std::sync::Arc;
 /// After an error, and after its future was dropped, a change may still happen.
 pub type Pending<T> = BoxFuture<'static, Result<T, Error>>;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
+    #[error("the object does not exist")]
     NotFound,
     /// Everything else, for people.
+    #[error("{0}")]
     Failed(String),
-}
-
-impl std::fmt::Display for Error {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Error::NotFound => out.write_str("the object does not exist"),
-            Error::Failed(reason) => out.write_str(reason),
-        }
-    }
 }
 
 /// No call blocks its thread. The caller sets time limits.

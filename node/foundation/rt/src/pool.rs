@@ -5,7 +5,7 @@
 
 use base::sync::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Clone)]
@@ -39,7 +39,7 @@ impl Pool {
     /// Takes a share, and evicts older ones until it fits or is the only one. The holder must
     /// release what it holds when `evicted` is cancelled.
     pub fn take(&self, size: usize, evicted: &CancellationToken) -> Share {
-        let mut holders = self.lock();
+        let mut holders = lock(&self.0);
         while holders.size + size > holders.size_max && holders.evict_oldest() {}
         let id = holders.next_id;
         holders.next_id += 1;
@@ -47,10 +47,6 @@ impl Pool {
         holders.by_age.insert(id, (size, evicted.clone()));
         let pool = self.clone();
         Share { pool, id }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Holders> {
-        lock(&self.0)
     }
 }
 
@@ -68,7 +64,7 @@ impl Holders {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        let mut holders = self.pool.lock();
+        let mut holders = lock(&self.pool.0);
         if let Some((size, _)) = holders.by_age.remove(&self.id) {
             holders.size -= size;
         }
@@ -91,6 +87,6 @@ mod tests {
         let _fourth = pool.take(4, &tokens[3]);
         assert_eq!(evicted(), [true, false, false, false]);
         drop(first);
-        assert_eq!(pool.lock().size, 10);
+        assert_eq!(lock(&pool.0).size, 10);
     }
 }

@@ -4,9 +4,7 @@
 //! In production the numbers come from the operating system; a simulated process has none.
 
 use serde::Serialize;
-use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// Resource usage of a process since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -82,50 +80,19 @@ pub struct Profiler {
     pub heap: fn() -> Profile,
 }
 
-/// Returns the resource usage of a node's process.
-#[derive(Clone)]
+/// The sources of the resource usage of a node's process. By default there are none.
+#[derive(Clone, Default)]
 pub struct ResourceUsage {
-    process: Arc<dyn Fn() -> Option<Usage> + Send + Sync>,
-    threads: Option<fn() -> Vec<ThreadUsage>>,
+    pub process: Option<fn() -> Option<Usage>>,
+    /// Lists the threads. It reads files, so it belongs into a job of an I/O thread.
+    pub threads: Option<fn() -> Vec<ThreadUsage>>,
     /// Set by the program, which owns the allocator and the signals.
     pub profiler: Option<Profiler>,
 }
 
 impl ResourceUsage {
-    /// Calls `ask` for the resource usage.
-    pub fn new(ask: impl Fn() -> Option<Usage> + Send + Sync + 'static) -> Self {
-        ResourceUsage {
-            process: Arc::new(ask),
-            threads: None,
-            profiler: None,
-        }
-    }
-
-    /// Also calls `ask` for the threads.
-    pub fn with_threads(mut self, ask: fn() -> Vec<ThreadUsage>) -> Self {
-        self.threads = Some(ask);
-        self
-    }
-
-    /// The function that lists the threads, if they are known. It reads files, so it belongs into a
-    /// job of an I/O thread.
-    pub fn threads(&self) -> Option<fn() -> Vec<ThreadUsage>> {
-        self.threads
-    }
-
-    /// A process without resource usage.
-    pub fn unknown() -> Self {
-        ResourceUsage::new(|| None)
-    }
-
     /// Resource usage, if known.
     pub fn get(&self) -> Option<Usage> {
-        (self.process)()
-    }
-}
-
-impl fmt::Debug for ResourceUsage {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Process")
+        self.process.and_then(|read| read())
     }
 }

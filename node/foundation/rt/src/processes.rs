@@ -90,8 +90,8 @@ pub enum KillWith {
     None,
     /// When the program that started it has ended, for whatever reason.
     Program,
-    /// When that program has ended, or when the lease has expired ([`Processes::lease`]), even if
-    /// the program hangs.
+    /// When that program has ended, or when the lease has expired ([`ProcessesDriver::lease`]),
+    /// even if the program hangs.
     Lease,
 }
 
@@ -197,76 +197,4 @@ pub trait ProcessesDriver: Send + Sync {
     }
 }
 
-#[derive(Clone)]
-pub struct Processes(Arc<dyn ProcessesDriver>);
-
-impl Processes {
-    pub fn new(driver: impl ProcessesDriver + 'static) -> Self {
-        Processes(Arc::new(driver))
-    }
-
-    /// An environment in which no process can be started.
-    pub fn none() -> Self {
-        Processes::new(Nowhere)
-    }
-
-    /// Starts a process in its own process group. After an error there is no process.
-    pub async fn start(&self, command: Command) -> io::Result<ProcessId> {
-        self.0.start(command).await
-    }
-
-    /// See [`ProcessesDriver::lease`].
-    pub fn lease(&self, until: Instant) -> io::Result<()> {
-        self.0.lease(until)
-    }
-
-    /// See [`ProcessesDriver::signal`].
-    pub fn signal(&self, process: ProcessId, signal: Signal) -> io::Result<()> {
-        self.0.signal(process, signal)
-    }
-
-    /// See [`ProcessesDriver::wait`].
-    pub async fn wait(&self, process: ProcessId) -> ExitInfo {
-        self.0.wait(process).await
-    }
-
-    /// See [`ProcessesDriver::kill_descendants`].
-    pub async fn kill_descendants(&self, root: ProcessId) -> io::Result<()> {
-        self.0.kill_descendants(root).await
-    }
-
-    /// See [`ProcessesDriver::usage`].
-    pub async fn usage(&self, roots: Vec<ProcessId>) -> io::Result<BTreeMap<ProcessId, Usage>> {
-        self.0.usage(roots).await
-    }
-
-    /// See [`ProcessesDriver::marked`].
-    pub async fn marked(&self, prefix: &str) -> io::Result<Vec<MarkedProcess>> {
-        self.0.marked(prefix).await
-    }
-}
-
-/// Cannot start any process.
-struct Nowhere;
-
-impl ProcessesDriver for Nowhere {
-    fn start(&self, _: Command) -> BoxFuture<'static, io::Result<ProcessId>> {
-        Box::pin(async { Err(io::Error::from(io::ErrorKind::Unsupported)) })
-    }
-
-    fn lease(&self, _: Instant) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn signal(&self, _: ProcessId, _: Signal) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn wait(&self, _: ProcessId) -> BoxFuture<'static, ExitInfo> {
-        Box::pin(async { ExitInfo::default() })
-    }
-
-    fn marked(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<MarkedProcess>>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-}
+pub type Processes = Arc<dyn ProcessesDriver>;

@@ -4,7 +4,7 @@
 
 use base::sync::lock;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 /// Memory for all lines.
 const BYTES_MAX: usize = 256 << 10;
@@ -30,7 +30,7 @@ impl RecentLog {
     pub fn push(&self, line: &str) {
         let line = &line[..line.floor_char_boundary(LINE_BYTES_MAX)];
         let line = without_credentials(line.trim_end());
-        let mut lines = self.lock();
+        let mut lines = lock(&self.0);
         lines.bytes += line.len();
         lines.kept.push_back(line);
         while lines.bytes > BYTES_MAX
@@ -42,11 +42,7 @@ impl RecentLog {
 
     /// The oldest first.
     pub fn lines(&self) -> Vec<String> {
-        self.lock().kept.iter().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Lines> {
-        lock(&self.0)
+        lock(&self.0).kept.iter().cloned().collect()
     }
 }
 

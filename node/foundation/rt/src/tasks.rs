@@ -1,6 +1,8 @@
 //! Async tasks that belong to one node and end with it.
 
 use super::net::BoxFuture;
+use crate::real::ConsensusThread;
+use base::sync::lock;
 use std::future::Future;
 use std::panic::Location;
 use std::sync::{Arc, Mutex};
@@ -18,17 +20,12 @@ pub trait SpawnerDriver: Send + Sync {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// An async runtime besides the current one.
-pub(crate) trait Executor: Send + Sync {
-    fn spawn(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()>;
-}
-
 /// Starts async tasks. By default they run unchanged, on the current runtime.
 #[derive(Clone, Default)]
 pub struct Spawner {
     driver: Option<Arc<dyn SpawnerDriver>>,
     /// Where consensus runs; none if it has no executor of its own.
-    consensus: Option<Arc<dyn Executor>>,
+    consensus: Option<Arc<ConsensusThread>>,
     is_for_consensus: bool,
 }
 
@@ -41,9 +38,9 @@ impl Spawner {
         }
     }
 
-    pub(crate) fn with_consensus(executor: impl Executor + 'static) -> Self {
+    pub(crate) fn with_consensus_thread() -> Self {
         Spawner {
-            consensus: Some(Arc::new(executor)),
+            consensus: Some(Arc::default()),
             ..Spawner::default()
         }
     }
@@ -106,13 +103,6 @@ pub struct TaskGroup {
 /// Work that [`TaskGroup::finish`] waits for, until this is dropped.
 pub struct Unfinished(Arc<watch::Sender<usize>>);
 
-impl Unfinished {
-    fn new(count: &Arc<watch::Sender<usize>>) -> Self {
-        count.send_modify(|count| *count += 1);
-        Unfinished(Arc::clone(count))
-    }
-}
-
 impl Drop for Unfinished {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
@@ -153,11 +143,7 @@ impl TaskGroup {
                 () = work => {}
             }
         }));
-        let mut running = self
-            .running
-            .lock()
-            .expect("no task panics while holding the list");
-        running.add(handle);
+        lock(&self.running).add(handle);
     }
 
     /// Like [`TaskGroup::spawn`], for work that [`TaskGroup::finish`] waits for.
@@ -172,7 +158,8 @@ impl TaskGroup {
     }
 
     pub fn unfinished(&self) -> Unfinished {
-        Unfinished::new(&self.unfinished)
+        self.unfinished.send_modify(|count| *count += 1);
+        Unfinished(Arc::clone(&self.unfinished))
     }
 
     /// Waits until all work of [`TaskGroup::spawn_unfinished`] has ended.
@@ -193,12 +180,7 @@ impl TaskGroup {
     pub async fn stop(&self) {
         self.stop.cancel();
         loop {
-            let next = self
-                .running
-                .lock()
-                .expect("no task panics while holding the list")
-                .tasks
-                .pop();
+            let next = lock(&self.running).tasks.pop();
             let Some(task) = next else { return };
             // A task that was cancelled or has panicked has ended either way.
             drop(task.await);

@@ -128,6 +128,18 @@ impl KeyPair {
     }
 }
 
+fn encrypt(
+    key: &[u8; KEY_BYTES],
+    nonce: &[u8; NONCE_BYTES],
+    clear: &[u8],
+    about: SealContext<'_>,
+) -> Vec<u8> {
+    let aad = &about.bytes();
+    let text =
+        XChaCha20Poly1305::new(key.into()).encrypt(nonce.into(), Payload { msg: clear, aad });
+    text.expect("a value is far shorter than the cipher allows")
+}
+
 /// Decrypts a ciphertext; none if the key, the nonce or the context differ, or if it is damaged.
 fn decrypt(
     key: &[u8; KEY_BYTES],
@@ -135,11 +147,8 @@ fn decrypt(
     text: &[u8],
     about: SealContext<'_>,
 ) -> Option<Plaintext> {
-    let aad = about.bytes();
-    let text = Payload {
-        msg: text,
-        aad: &aad,
-    };
+    let aad = &about.bytes();
+    let text = Payload { msg: text, aad };
     let clear = XChaCha20Poly1305::new(key.into()).decrypt(nonce.into(), text);
     clear.ok().map(Zeroizing::new)
 }
@@ -156,17 +165,8 @@ pub fn seal_for(
     let once = KeyPair::from_private(&private);
     let key = derive_key(&once.private, to, once.public.0, to)?;
     // The key is used only once, so a constant nonce is safe.
-    let text = XChaCha20Poly1305::new((&*key).into()).encrypt(
-        (&[0; NONCE_BYTES]).into(),
-        Payload {
-            msg: clear,
-            aad: &about.bytes(),
-        },
-    );
-    let mut bytes = vec![VERSION];
-    bytes.extend(once.public.0);
-    bytes.extend(text.ok()?);
-    Some(Sealed::encode(&bytes))
+    let text = encrypt(&key, &[0; NONCE_BYTES], clear, about);
+    Some(Sealed::encode(&once.public.0, &text))
 }
 
 /// Derives the key for [`seal_for`]; none if the other public key gives no secret (a point of low
@@ -210,17 +210,7 @@ impl DataKey {
     pub fn seal(&self, clear: &[u8], about: SealContext<'_>, rng: &mut impl RngCore) -> Sealed {
         let mut nonce = [0; NONCE_BYTES];
         rng.fill_bytes(&mut nonce);
-        let text = XChaCha20Poly1305::new((&*self.0).into()).encrypt(
-            (&nonce).into(),
-            Payload {
-                msg: clear,
-                aad: &about.bytes(),
-            },
-        );
-        let mut bytes = vec![VERSION];
-        bytes.extend(nonce);
-        bytes.extend(text.expect("a value is far shorter than the cipher allows"));
-        Sealed::encode(&bytes)
+        Sealed::encode(&nonce, &encrypt(&self.0, &nonce, clear, about))
     }
 
     /// Decrypts a ciphertext of this key; none if the key or the context differ, or if it is
@@ -234,7 +224,9 @@ impl DataKey {
 }
 
 impl Sealed {
-    fn encode(bytes: &[u8]) -> Self {
+    /// `head` is the ephemeral public key, or the nonce.
+    fn encode(head: &[u8], text: &[u8]) -> Self {
+        let bytes = [&[VERSION], head, text].concat();
         Sealed(STANDARD_NO_PAD.encode(bytes).into())
     }
 
@@ -360,7 +352,7 @@ mod tests {
         let mut bytes = sealed.bytes().unwrap();
         let at = at % bytes.len();
         bytes[at] ^= 1;
-        Sealed::encode(&bytes)
+        Sealed(STANDARD_NO_PAD.encode(bytes).into())
     }
 
     #[test]

@@ -141,8 +141,7 @@ pub enum Refused {
 }
 
 impl Tls {
-    /// Without credentials: accepts and opens nothing until [`Tls::install`] or
-    /// [`Tls::install_trust`].
+    /// Without credentials: accepts and opens nothing until [`Tls::install`].
     pub fn new(clock: Clock, is_revoked: IsRevoked) -> Self {
         Tls(Arc::new(Shared {
             clock,
@@ -169,20 +168,12 @@ impl Tls {
         let certified = Arc::new(certified);
         let server = |callers| self.server(&trust, &certified, callers).map_err(malformed);
         let servers = (server(Callers::Managers)?, server(Callers::Anyone)?);
-        self.set(Current {
+        self.0.current.send_replace(Current {
             trust: Some(Arc::clone(&trust)),
             certified: Some(certified),
             servers: Some(servers),
         });
         Ok(())
-    }
-
-    /// Trusts these authorities, without a certificate of its own: for clients with an API key.
-    pub fn install_trust(&self, trust: TrustBundle) {
-        self.set(Current {
-            trust: Some(Arc::new(trust)),
-            ..Current::default()
-        });
     }
 
     /// Whether this side has a certificate, so that others can verify it.
@@ -351,12 +342,14 @@ impl Tls {
         certified: &Arc<CertifiedKey>,
         callers: Callers,
     ) -> Result<Arc<ServerConfig>, rustls::Error> {
-        let verifier = ClientVerifier::new(
-            Arc::clone(trust),
+        let hints = trust.roots().map(|root| root.subject_der().to_vec().into());
+        let verifier = ClientVerifier {
+            trust: Arc::clone(trust),
             callers,
-            Arc::clone(&self.0.is_revoked),
-            Arc::clone(&self.0.provider),
-        );
+            is_revoked: Arc::clone(&self.0.is_revoked),
+            provider: Arc::clone(&self.0.provider),
+            hints: hints.collect(),
+        };
         let config = ServerConfig::builder_with_details(
             Arc::clone(&self.0.provider),
             Arc::new(NodeTime(self.0.clock.clone())),
@@ -368,10 +361,6 @@ impl Tls {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
-    }
-
-    fn set(&self, new: Current) {
-        self.0.current.send_replace(new);
     }
 }
 

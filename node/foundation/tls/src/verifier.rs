@@ -20,12 +20,12 @@ pub(super) struct NodeTime(pub(super) Clock);
 
 /// Verifies the certificates of callers.
 pub(super) struct ClientVerifier {
-    trust: Arc<TrustBundle>,
-    callers: Callers,
-    is_revoked: IsRevoked,
-    provider: Arc<CryptoProvider>,
+    pub(super) trust: Arc<TrustBundle>,
+    pub(super) callers: Callers,
+    pub(super) is_revoked: IsRevoked,
+    pub(super) provider: Arc<CryptoProvider>,
     /// Names of the authorities: browsers offer only certificates of these.
-    hints: Vec<DistinguishedName>,
+    pub(super) hints: Vec<DistinguishedName>,
 }
 
 /// Verifies the certificate of the server for one connection.
@@ -41,24 +41,6 @@ impl TimeProvider for NodeTime {
     fn current_time(&self) -> Option<UnixTime> {
         let now = Duration::from_millis(self.0.wall_ms());
         Some(UnixTime::since_unix_epoch(now))
-    }
-}
-
-impl ClientVerifier {
-    pub(super) fn new(
-        trust: Arc<TrustBundle>,
-        callers: Callers,
-        is_revoked: IsRevoked,
-        provider: Arc<CryptoProvider>,
-    ) -> Self {
-        let hints = trust.roots().map(|root| root.subject_der().to_vec().into());
-        ClientVerifier {
-            hints: hints.collect(),
-            trust,
-            callers,
-            is_revoked,
-            provider,
-        }
     }
 }
 

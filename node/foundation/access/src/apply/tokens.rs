@@ -73,7 +73,7 @@ impl Access {
         };
         self.tokens.insert(id, token);
         self.mark_dirty(Key::Token(id));
-        let message = format!("token {id} created: {}s can join with it", role.word());
+        let message = format!("token {id} created: {role}s can join with it");
         self.emit("token.created", message, at);
         Ok(CommandResult::Token { id, expires_ms })
     }
@@ -124,7 +124,7 @@ impl Access {
         let message = match self.tokens.iter().find(|(_, token)| token.hash == hash) {
             None => format!("the token is unknown, expired or revoked: {make}"),
             Some((id, token)) if token.role != role => {
-                format!("token {id} is for {}s: {make}", token.role.word())
+                format!("token {id} is for {}s: {make}", token.role)
             }
             Some((id, token)) if token.expires_ms <= time_ms => {
                 format!("token {id} has expired: {make}")

@@ -9,8 +9,9 @@ use std::fmt;
 use std::net::IpAddr;
 
 /// Severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, strum::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Level {
     /// The node does not start.
     Error,
@@ -57,11 +58,7 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let level = match self.level {
-            Level::Error => "error",
-            Level::Warning => "warning",
-        };
-        write!(out, "{level}: {}: {}", self.place, self.message)?;
+        write!(out, "{}: {}: {}", self.level, self.place, self.message)?;
         if !self.advice.is_empty() {
             write!(out, "\n  {}", self.advice)?;
         }
@@ -212,7 +209,7 @@ impl Config {
         }
     }
 
-    fn own_entry(&self) -> Option<&MemberConfig> {
+    pub(super) fn own_entry(&self) -> Option<&MemberConfig> {
         self.cluster
             .members
             .iter()

@@ -25,7 +25,8 @@
 )]
 
 use crate::processes::Limits;
-use rustix::process::{Pid, Signal, kill_process};
+use crate::real::proc;
+use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -53,9 +54,6 @@ const TRACKERS: [&str; 6] = ["unified", "pids", "freezer", "memory", "cpu", "sys
 const PERIOD_US: u64 = 100_000;
 /// Minimum CPU quota that the kernel accepts, microseconds.
 const QUOTA_US_MIN: u64 = 1_000;
-
-/// An error with the file on which it occurred.
-type Failed = (PathBuf, io::Error);
 
 /// Where this program can create cgroups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +105,7 @@ impl Groups {
         mark: &str,
     ) -> Result<(Cgroup, Option<String>), String> {
         let name = Groups::name(mark);
-        let track = make_dir(self.track.join(&name)).map_err(describe_error)?;
+        let track = make_dir(self.track.join(&name))?;
         let mut cgroup = Cgroup(vec![track.clone()]);
         let limited = match &self.limits {
             _ if *limits == Limits::default() => Ok(()),
@@ -115,7 +113,7 @@ impl Groups {
             LimitScope::Same => limit_v2(&track, limits),
             LimitScope::Apart { memory, cpu } => limit_v1(memory, cpu, &name, limits, &mut cgroup),
         };
-        Ok((cgroup, limited.err().map(describe_error)))
+        Ok((cgroup, limited.err()))
     }
 
     /// The groups of all markers that begin with `prefix`. The prefix must contain the marker's
@@ -208,10 +206,8 @@ impl Cgroup {
         // This fails before Linux 5.14, and with version 1. Some later kernels report success, but
         // skip a process whose main thread has ended.
         fs::write(self.tracker().join("cgroup.kill"), "1").ok();
-        let pids = self.pids().into_iter();
-        for pid in pids.filter_map(|pid| Pid::from_raw(pid.try_into().ok()?)) {
-            // An error means that it has already ended.
-            kill_process(pid, Signal::KILL).ok();
+        for pid in self.pids() {
+            proc::send(pid, Signal::KILL);
         }
     }
 
@@ -312,9 +308,9 @@ fn hash(owner: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(owner.as_bytes())
 }
 
-/// Formats an error as a sentence.
-fn describe_error((path, error): Failed) -> String {
-    format!("{}: {error}", path.display())
+/// A sentence about an error, with the file on which it occurred.
+fn failed(path: &Path, error: impl Into<io::Error>) -> String {
+    format!("{}: {}", path.display(), error.into())
 }
 
 /// Version 2 only: one hierarchy for everything.
@@ -325,16 +321,16 @@ fn find_v2(mount: &Path, own: &str) -> Result<Groups, String> {
     let own = above.unwrap_or(own);
     let (track, parent) = match make_base(mount) {
         Ok(track) => (track, mount),
-        Err(_) => (make_base(&own).map_err(describe_error)?, own.as_path()),
+        Err(_) => (make_base(&own)?, own.as_path()),
     };
     let allow = |parent: &Path| match enable(parent) {
         // The group has processes. If it is the worker's own group, the worker can move out of it.
         Err(_) if parent == own && !is_leaf => {
-            move_to_leaf(&own, own == mount).and_then(|()| enable(parent).map_err(describe_error))
+            move_to_leaf(&own, own == mount).and_then(|()| enable(parent))
         }
-        enabled => enabled.map_err(describe_error),
+        enabled => enabled,
     };
-    let limits = match allow(parent).and_then(|()| enable(&track).map_err(describe_error)) {
+    let limits = match allow(parent).and_then(|()| enable(&track)) {
         // If one controller is missing, the other limit is still enforced.
         Err(why) if enabled(&track).is_empty() => LimitScope::Nowhere(why),
         _ => LimitScope::Same,
@@ -344,7 +340,7 @@ fn find_v2(mount: &Path, own: &str) -> Result<Groups, String> {
 
 /// Enables the controllers for the groups below `parent`, as far as possible. Returns the first
 /// error.
-fn enable(parent: &Path) -> Result<(), Failed> {
+fn enable(parent: &Path) -> Result<(), String> {
     let (control, enabled) = (parent.join("cgroup.subtree_control"), enabled(parent));
     let mut missing = vec!["memory", "cpu"];
     missing.retain(|controller| !enabled.split_whitespace().any(|known| known == *controller));
@@ -353,7 +349,7 @@ fn enable(parent: &Path) -> Result<(), Failed> {
     // exempt; only it has no type.
     let has_processes = || fs::read(parent.join("cgroup.procs")).is_ok_and(|pids| !pids.is_empty());
     if !missing.is_empty() && parent.join("cgroup.type").exists() && has_processes() {
-        return Err((control, io::ErrorKind::ResourceBusy.into()));
+        return Err(failed(&control, io::ErrorKind::ResourceBusy));
     }
     missing
         .iter()
@@ -383,9 +379,9 @@ fn move_to_leaf(own: &Path, is_root: bool) -> Result<(), String> {
             own.display()
         ));
     }
-    let leaf = make_dir(own.join(LEAF)).map_err(describe_error)?;
+    let leaf = make_dir(own.join(LEAF))?;
     for pid in listed.lines() {
-        write(&leaf.join("cgroup.procs"), pid).map_err(describe_error)?;
+        write(&leaf.join("cgroup.procs"), pid)?;
     }
     Ok(())
 }
@@ -397,9 +393,7 @@ fn find_v1(mount: &Path, own: &str) -> Result<Groups, String> {
         let root = mount.join(hierarchy);
         if track.is_err() && root.join("cgroup.procs").exists() {
             let own = below(&root, path_of(own, controller(hierarchy)).unwrap_or("/"));
-            track = make_base(&root)
-                .or_else(|_| make_base(&own))
-                .map_err(describe_error);
+            track = make_base(&root).or_else(|_| make_base(&own));
         }
     }
     let own = |controller: &str| {
@@ -428,7 +422,7 @@ fn controller(name: &str) -> &str {
 }
 
 /// Creates the parent group, and checks that a process can enter a group below it.
-fn make_base(parent: &Path) -> Result<PathBuf, Failed> {
+fn make_base(parent: &Path) -> Result<PathBuf, String> {
     let base = make_dir(parent.join(BASE))?;
     let guards = make_dir(base.join(GUARDS))?;
     let entered = std::process::Command::new("/bin/sh")
@@ -438,13 +432,13 @@ fn make_base(parent: &Path) -> Result<PathBuf, Failed> {
         .status();
     match entered {
         Ok(status) if status.success() => Ok(base),
-        Ok(_) => Err((guards, io::ErrorKind::PermissionDenied.into())),
-        Err(error) => Err((guards, error)),
+        Ok(_) => Err(failed(&guards, io::ErrorKind::PermissionDenied)),
+        Err(error) => Err(failed(&guards, error)),
     }
 }
 
 /// Sets limits on a group of version 2.
-fn limit_v2(dir: &Path, limits: &Limits) -> Result<(), Failed> {
+fn limit_v2(dir: &Path, limits: &Limits) -> Result<(), String> {
     if limits.memory_bytes > 0 {
         write(&dir.join("memory.max"), &limits.memory_bytes.to_string())?;
         // Missing on kernels without swap accounting.
@@ -464,7 +458,7 @@ fn limit_v1(
     name: &str,
     limits: &Limits,
     cgroup: &mut Cgroup,
-) -> Result<(), Failed> {
+) -> Result<(), String> {
     if limits.memory_bytes > 0 {
         let dir = make_dir(memory.join(name))?;
         let bytes = limits.memory_bytes.to_string();
@@ -544,15 +538,15 @@ fn path_of<'a>(lines: &'a str, controller: &str) -> Option<&'a str> {
     })
 }
 
-fn make_dir(dir: PathBuf) -> Result<PathBuf, Failed> {
+fn make_dir(dir: PathBuf) -> Result<PathBuf, String> {
     match fs::create_dir(&dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err((dir, error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(&dir, error)),
         _ => Ok(dir),
     }
 }
 
-fn write(path: &Path, text: &str) -> Result<(), Failed> {
-    fs::write(path, text).map_err(|error| (path.to_owned(), error))
+fn write(path: &Path, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| failed(path, error))
 }
 
 #[cfg(test)]

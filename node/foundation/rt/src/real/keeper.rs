@@ -20,9 +20,9 @@
 
 use crate::processes::ExitInfo;
 use crate::real::proc;
-use crate::real::proc::Stat;
+use crate::real::proc::{Stat, send};
 use crate::real::processes::with_odd_variables;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
+use rustix::process::{Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -165,12 +165,6 @@ fn kill_after_watchdog(watchdog: u32) {
 /// Call this before the task of the keeper `pid` gets a stop signal.
 pub(super) fn announce_stop(pid: u32) {
     send(pid, STOP_NOTICE);
-}
-
-fn send(pid: u32, signal: Signal) {
-    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        kill_process(pid, signal).ok(); // An error means that it has already ended.
-    }
 }
 
 /// Ends this program in the same way as `status`: returns the exit code, or kills this program with

@@ -21,12 +21,10 @@ use crate::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use crate::journal::{Event, JournalSink};
 use crate::net::{BoxFuture, IpFilter, Listener, NetDriver, Stream};
 use crate::process::{ContainerRuntime, HostInfo, ResourceUsage, ThreadUsage, Usage};
-use crate::processes::Processes;
 use crate::real::dial::{Resolver, connect_any};
 pub use crate::real::keeper::{KEEP, keep};
 use crate::real::processes::OsProcesses;
 use crate::real::watchdog::boot_time;
-use crate::tasks::Executor;
 use crate::{Clock, Env, IoThreads, Journal, Net, RecentLog, Rngs, Spawner};
 use base::types::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -59,21 +57,23 @@ pub fn env_with_keeper(name: &str) -> io::Result<Env> {
 }
 
 fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
-    let mut seed = [0; 32];
-    getrandom::fill(&mut seed).map_err(|error| io::Error::other(format!("no entropy: {error}")))?;
     let origin = boot_time();
     Ok(Env {
         clock: Clock::new(OsClock { origin }),
         net: Net::new(Tcp::default()),
         io_threads: IoThreads::new(Threads),
-        rngs: Rngs::from_seed(seed),
+        rngs: Rngs::from_seed(entropy()?),
         journal: Journal::new(Log {
             node: name.to_owned(),
         }),
         recent_log: RecentLog::default(),
-        process: ResourceUsage::new(usage).with_threads(threads),
-        processes: Processes::new(OsProcesses::new(origin, has_keeper)),
-        spawner: Spawner::with_consensus(ConsensusThread::default()),
+        process: ResourceUsage {
+            process: Some(usage),
+            threads: Some(threads),
+            profiler: None,
+        },
+        processes: Arc::new(OsProcesses::new(origin, has_keeper)),
+        spawner: Spawner::with_consensus_thread(),
     })
 }
 
@@ -184,10 +184,14 @@ pub fn make_files_private() {
 
 /// A random secret: 256 bits of entropy, in hex.
 pub fn secret() -> io::Result<String> {
+    Ok(base16ct::lower::encode_string(&entropy()?))
+}
+
+fn entropy() -> io::Result<[u8; 32]> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)
         .map_err(|error| io::Error::other(format!("no entropy: {error}")))?;
-    Ok(base16ct::lower::encode_string(&bytes))
+    Ok(bytes)
 }
 
 /// The operating system's clocks. The monotonic clock includes the time that the machine sleeps,
@@ -312,10 +316,10 @@ impl Listener for TcpServer {
 /// An async runtime on a thread of its own. It starts with its first task, and ends when this is
 /// dropped.
 #[derive(Default)]
-struct ConsensusThread(OnceLock<(Handle, oneshot::Sender<()>)>);
+pub(crate) struct ConsensusThread(OnceLock<(Handle, oneshot::Sender<()>)>);
 
-impl Executor for ConsensusThread {
-    fn spawn(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
+impl ConsensusThread {
+    pub(crate) fn spawn(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let (runtime, _) = self.0.get_or_init(|| {
             let runtime = Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("cannot create a runtime: raise the limit of open files");

@@ -9,6 +9,7 @@
 )]
 
 use crate::processes::{ProcessId, Usage};
+use crate::real::labelled;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -154,15 +155,24 @@ fn children() -> io::Result<BTreeMap<u32, Vec<(u32, u64)>>> {
     Ok(children)
 }
 
+pub(super) fn pid_of(number: u32) -> Option<Pid> {
+    i32::try_from(number).ok().and_then(Pid::from_raw)
+}
+
+/// Signals a process, unless it has ended.
+pub(super) fn send(pid: u32, signal: Signal) {
+    if let Some(pid) = pid_of(pid) {
+        kill_process(pid, signal).ok();
+    }
+}
+
 pub(super) fn kill_descendants(root: ProcessId) -> io::Result<()> {
     let mut children = children()?;
     let mut open = Vec::from_iter(Stat::of_process(root, boot())?.map(|_| root.pid));
     while let Some(parent) = open.pop() {
         for (pid, _) in children.remove(&parent).unwrap_or_default() {
             open.push(pid);
-            if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
-                kill_process(pid, Signal::KILL).unwrap_or(()); // It may have ended.
-            }
+            send(pid, Signal::KILL);
         }
     }
     Ok(())
@@ -180,14 +190,7 @@ pub(super) fn usage(roots: &[ProcessId]) -> io::Result<BTreeMap<ProcessId, Usage
         let mut open = vec![(root.pid, stat.cpu_ticks)];
         while let Some((pid, cpu_ticks)) = open.pop() {
             let status = read_text(pid, "status").unwrap_or_default();
-            let bytes = |name: &str| {
-                let line = status
-                    .lines()
-                    .find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
-                line.and_then(|kib| kib.trim().parse::<u64>().ok())
-                    .unwrap_or(0)
-                    << 10
-            };
+            let bytes = |name: &str| labelled(&status, name).unwrap_or(0) << 10;
             usage.cpu_ms += cpu_ticks * TICK_MS;
             usage.memory_bytes += bytes("RssAnon:");
             usage.processes += 1;

@@ -24,13 +24,13 @@ use crate::processes::{
     Command, ExitInfo, KillWith, Limits, MarkedProcess, ProcessId, ProcessesDriver, Signal, Usage,
 };
 use crate::real::cgroup::{Cgroup, Groups};
-use crate::real::proc::{MARK, ProcessScanner, Stat};
+use crate::real::proc::{MARK, ProcessScanner, Stat, pid_of};
 use crate::real::watchdog::LeasePage;
 use crate::real::{cgroup, keeper, proc, watchdog};
 use base::sync::lock;
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, PidfdFlags, Resource, WaitId, WaitIdOptions, WaitOptions, getpgrp, getrlimit,
+    PidfdFlags, Resource, WaitId, WaitIdOptions, WaitOptions, getpgrp, getrlimit,
     kill_process_group, pidfd_open, waitid, waitpid,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -610,10 +610,6 @@ fn output(path: Option<&Path>) -> io::Result<Stdio> {
             .into()),
         None => Ok(Stdio::null()),
     }
-}
-
-fn pid_of(number: u32) -> Option<Pid> {
-    i32::try_from(number).ok().and_then(Pid::from_raw)
 }
 
 /// Signals a process group, but never the one of this program.

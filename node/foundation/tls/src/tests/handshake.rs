@@ -182,7 +182,11 @@ async fn caller_without_certificate_is_nobody() {
     let mut cluster = Cluster::new(1);
     let manager = node(&cluster.issue("manager/1", NOW_MS));
     let person = Tls::new(clock(NOW_MS), nobody());
-    person.install_trust(cluster.record.trust(cluster.id));
+    let trust = Some(Arc::new(cluster.record.trust(cluster.id)));
+    person
+        .0
+        .current
+        .send_modify(|current| current.trust = trust);
     let (accepted, connected) = meet((&manager, ANYONE), (&person, Expected::AnyManager)).await;
     assert!(accepted.unwrap().peer.is_none());
     assert!(connected.is_ok());
