@@ -2,20 +2,18 @@
 //! [`Client::call`].
 
 use super::watch::Watch;
-use super::{Client, ClientRequest, ResponseOf};
-use api_types::cluster::{ClusterAnswer, ManagersHealthAnswer, SnapshotAnswer, StatsAnswer};
-use api_types::header::{ConsistencyName, WriteHeader};
-use api_types::kv::{
-    CompactRequest, DeleteAnswer, GetAnswer, LeaseAnswer, LeaseRequest, PutAnswer, RangeAnswer,
-};
+use super::{Client, ResponseOf};
+use api_types::cluster::{ClusterAnswer, ManagersHealthAnswer};
+use api_types::header::ConsistencyName;
+use api_types::kv::{DeleteAnswer, GetAnswer, LeaseAnswer, LeaseRequest, PutAnswer, RangeAnswer};
 use api_types::operation::Response as _;
 use api_types::operations::{
-    Compact, DeleteKey, DeleteRange, GetKey, GetRange, GrantLease, KeepLease, OpenSession, PutKey,
-    ShowCluster, ShowManagersHealth, ShowMetrics, ShowStats, TakeSnapshot, Transact, WatchKeys,
+    DeleteKey, GetKey, GetRange, GrantLease, KeepLease, OpenSession, PutKey, ShowCluster,
+    ShowManagersHealth, ShowMetrics, Transact, WatchKeys,
 };
 use api_types::params::{
-    AFTER_KEY, CONSISTENCY, COUNT_ONLY, DELETE_LIMIT, END, IF_ABSENT, IF_MOD_REVISION, IF_VERSION,
-    KEY, KEYS_ONLY, LEASE, LEASE_ID, MAX_AGE_MS, PREFIX, PREV, RANGE_LIMIT, REVISION, START,
+    AFTER_KEY, CONSISTENCY, COUNT_ONLY, END, IF_ABSENT, IF_MOD_REVISION, IF_VERSION, KEY,
+    KEYS_ONLY, LEASE, LEASE_ID, MAX_AGE_MS, PREFIX, PREV, RANGE_LIMIT, REVISION, START,
     WATCHED_KEY,
 };
 use api_types::txn::{TxnAnswer, TxnRequest};
@@ -23,12 +21,6 @@ use api_types::{Call, Operation};
 use base::error::{Code, Error};
 use base::types::{Consistency, LeaseId, Revision, SessionId};
 use bytes::Bytes;
-use std::time::Duration;
-
-/// Number of keys in each step when a range is too large to delete in one log entry.
-const DELETE_BATCH_LEN: u64 = base::types::KEY_CHANGES_MAX as u64;
-/// Timeout for a snapshot; the node itself waits as long.
-const SNAPSHOT_LIMIT: Duration = Duration::from_secs(600);
 
 /// Preconditions and options of a put or delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,55 +120,8 @@ impl Client {
         self.call(reading.add_to(call)).await
     }
 
-    /// Deletes a range: at one revision or, if the range is too large for that, in several steps.
-    /// After an error some keys may be left. If others were deleted, its outcome is unknown.
-    pub async fn delete_range(&self, range: &Range, prev: bool) -> Result<DeleteAnswer, Error> {
-        let is_unknown = match self.delete_batch(range, prev, None).await {
-            Err(error) if error.code == Code::TooLarge => error.outcome_unknown,
-            answer => return answer,
-        };
-        let next_part = || self.delete_batch(range, prev, Some(DELETE_BATCH_LEN));
-        let mut whole = next_part().await.map_err(|mut error| {
-            error.outcome_unknown |= is_unknown;
-            error
-        })?;
-        while whole.done.more {
-            let part = next_part().await.map_err(Error::with_unknown_outcome)?;
-            let was_partial = whole.place.partial;
-            whole.place = part.place;
-            whole.place.partial |= was_partial;
-            whole.done.deleted += part.done.deleted;
-            whole.done.prev.extend(part.done.prev);
-            whole.done.more = part.done.more;
-        }
-        Ok(whole)
-    }
-
-    /// Deletes a range, or its first `limit` keys, at one revision.
-    async fn delete_batch(
-        &self,
-        range: &Range,
-        prev: bool,
-        limit: Option<u64>,
-    ) -> Result<DeleteAnswer, Error> {
-        let call = Call::<DeleteRange>::new();
-        let call = match range {
-            Range::All => call.with(&PREFIX, Bytes::new()),
-            other => other.add_to(call),
-        };
-        let call = call.with(&PREV, prev).with_some(&DELETE_LIMIT, limit);
-        self.call(call).await
-    }
-
     pub async fn txn(&self, txn: &TxnRequest) -> Result<TxnAnswer, Error> {
         self.call(Call::<Transact>::new().body(txn)).await
-    }
-
-    /// Compacts the history up to and including `revision`.
-    pub async fn compact(&self, revision: Revision) -> Result<WriteHeader, Error> {
-        let revision = revision.0;
-        let call = Call::<Compact>::new().body(&CompactRequest { revision });
-        self.call(call).await
     }
 
     pub async fn grant_lease(&self, ttl_ms: u64) -> Result<LeaseAnswer, Error> {
@@ -207,43 +152,15 @@ impl Client {
         Watch::open(self.clone(), call, from).await
     }
 
-    /// The members with their replication state, as seen by the leader, or by another node if the
-    /// leader does not respond.
-    pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
-        let answer = self.call(Call::<ShowCluster>::new()).await?;
-        if answer.leader == answer.id {
-            return Ok(answer);
-        }
-        let leader = answer
-            .members
-            .iter()
-            .find(|member| member.id == answer.leader);
-        match leader {
-            Some(leader) => Ok(self.cluster_at(&leader.http).await.unwrap_or(answer)),
-            None => Ok(answer),
-        }
-    }
-
     /// The cluster as seen by the node at `endpoint`.
     pub async fn cluster_at(&self, endpoint: &str) -> Result<ClusterAnswer, Error> {
         self.read_at(endpoint, Call::<ShowCluster>::new()).await
-    }
-
-    /// Takes a snapshot on the node that receives the request.
-    pub async fn snapshot(&self) -> Result<SnapshotAnswer, Error> {
-        let request = ClientRequest::from(Call::<TakeSnapshot>::new());
-        self.send_as::<TakeSnapshot>(request.within(SNAPSHOT_LIMIT))
-            .await
     }
 
     /// What needs attention in the cluster, as the node at `endpoint` sees it.
     pub async fn cluster_health(&self, endpoint: &str) -> Result<ManagersHealthAnswer, Error> {
         self.read_at(endpoint, Call::<ShowManagersHealth>::new())
             .await
-    }
-
-    pub async fn stats(&self, endpoint: &str) -> Result<StatsAnswer, Error> {
-        self.read_at(endpoint, Call::<ShowStats>::new()).await
     }
 
     /// Metrics of the node at `endpoint`, in the Prometheus text format.

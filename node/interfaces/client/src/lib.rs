@@ -319,11 +319,7 @@ impl Client {
 
     /// Calls an operation.
     pub async fn call<O: Operation>(&self, call: Call<O>) -> Result<ResponseOf<O>, Error> {
-        self.send_as::<O>(ClientRequest::from(call)).await
-    }
-
-    /// Sends a request of the operation `O` and parses the response.
-    async fn send_as<O: Operation>(&self, request: ClientRequest) -> Result<ResponseOf<O>, Error> {
+        let request = ClientRequest::from(call);
         let writes = request.is_write();
         let raw = self.send(request).await?;
         decode::<O>(&raw, writes)

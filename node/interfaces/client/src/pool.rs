@@ -8,7 +8,7 @@ use base::sync::lock;
 use rt::connection::{Connection, Outgoing, RawResponse};
 use rt::{Clock, Instant};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Idle connections that are kept for each endpoint.
@@ -76,7 +76,7 @@ impl Pool {
     /// An idle connection that is still usable.
     pub fn take(&self, endpoint: &str) -> Option<Connection> {
         let now = self.clock.now();
-        let mut all = self.lock();
+        let mut all = lock(&self.idle);
         let idle = all.get_mut(endpoint)?;
         while let Some((since, connection)) = idle.pop() {
             if now.since(since) < IDLE_MAX && connection.is_usable() {
@@ -92,7 +92,7 @@ impl Pool {
             return;
         }
         let now = self.clock.now();
-        let mut all = self.lock();
+        let mut all = lock(&self.idle);
         let idle = all.entry(endpoint.to_owned()).or_default();
         idle.retain(|(since, _)| now.since(*since) < IDLE_MAX);
         if idle.len() < IDLE_LEN_MAX {
@@ -102,11 +102,7 @@ impl Pool {
 
     /// Closes all idle connections.
     pub fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Idle> {
-        lock(&self.idle)
+        lock(&self.idle).clear();
     }
 }
 

@@ -52,10 +52,8 @@ impl Retry {
     /// Retries until the timeout, but only while at least one endpoint responds.
     pub fn while_responding() -> Self {
         Retry {
-            tries_max: u32::MAX,
-            pause_min: Duration::from_millis(20),
-            pause_max: Duration::from_millis(200),
             needs_response: true,
+            ..Retry::unlimited(Duration::from_millis(20), Duration::from_millis(200))
         }
     }
 }

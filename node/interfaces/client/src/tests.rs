@@ -8,7 +8,10 @@ use super::watch::WatchUpdate;
 use super::{Client, Options, Page, Range, ReadOptions, Retry, WriteOptions};
 use api::test_server::{TestServer, WriteFault};
 use api_types::Call;
-use api_types::operations::{CreateTopic, ReadRecords};
+use api_types::kv::CompactRequest;
+use api_types::operations::{
+    Compact, CreateTopic, ReadRecords, ShowCluster, ShowStats, TakeSnapshot,
+};
 use api_types::params::{PARTITION, TOPIC};
 use api_types::streams::TopicRequest;
 use api_types::txn::{Compare, PutStep, TxnOp, TxnRequest, TxnResult};
@@ -20,6 +23,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+fn compact(revision: u64) -> Call<Compact> {
+    Call::new().body(&CompactRequest { revision })
+}
 
 pub(super) fn client(world: &TestServer, options: Options) -> Client {
     let endpoints = vec![world.address.clone()];
@@ -127,16 +134,9 @@ async fn keys_ranges_and_transactions() {
         .range(&Range::All, &page, ReadOptions::default())
         .await;
     assert_eq!(all.unwrap().found.count, 2);
-    let range = Range::Key(Bytes::from_static(b"t"));
-    assert_eq!(
-        client
-            .delete_range(&range, true)
-            .await
-            .unwrap()
-            .done
-            .deleted,
-        1
-    );
+    let single = Range::Key(Bytes::from_static(b"t"));
+    let found = client.range(&single, &page, ReadOptions::default()).await;
+    assert_eq!(found.unwrap().found.count, 1);
     let gone = client.delete(key, WriteOptions::default()).await.unwrap();
     assert_eq!(gone.done.deleted, 1);
     world.stop().await;
@@ -196,11 +196,14 @@ async fn leases_members_snapshots_and_metrics() {
     let lease = client.grant_lease(500).await.unwrap();
     assert_eq!(lease.ttl_ms, 500);
     assert_eq!(client.keep_lease(lease.id).await.unwrap().id, lease.id);
-    client.compact(Revision(0)).await.unwrap();
-    assert_eq!(client.cluster().await.unwrap().members.len(), 2);
-    assert_eq!(client.snapshot().await.unwrap().bytes, 100);
+    client.call(compact(0)).await.unwrap();
+    let cluster = client.call(Call::<ShowCluster>::new()).await;
+    assert_eq!(cluster.unwrap().members.len(), 2);
+    let snapshot = client.call(Call::<TakeSnapshot>::new()).await;
+    assert_eq!(snapshot.unwrap().bytes, 100);
     let url = format!("http://{}/", world.address);
-    assert_eq!(client.stats(&url).await.unwrap().node["name"], "n1");
+    let stats = client.call_at(&url, Call::<ShowStats>::new()).await;
+    assert_eq!(stats.unwrap().node["name"], "n1");
     let metrics = client.metrics(&url).await.unwrap();
     assert!(
         metrics.contains("\nseaworthy_http_connections 1\n"),
@@ -363,7 +366,7 @@ async fn outcome_is_unknown_if_the_connection_fails_during_a_write() {
         (Code::Unreachable, true)
     );
     assert_eq!(seen.lock().unwrap().len(), 1);
-    let error = client.cluster().await.unwrap_err();
+    let error = client.call(Call::<ShowCluster>::new()).await.unwrap_err();
     assert_eq!(
         error.code,
         Code::Internal,
@@ -652,7 +655,7 @@ async fn watch_returns_history_and_new_changes() {
             }
         }
     }
-    client.compact(Revision(2)).await.unwrap();
+    client.call(compact(2)).await.unwrap();
     let error = client.watch(&range, Some(Revision(1))).await.err().unwrap();
     assert_eq!(error.code, Code::Compacted);
     world.stop().await;

@@ -296,16 +296,13 @@ pub fn address(url: &str) -> Result<String, Error> {
     Err(Error::usage(message, "use http://HOST:PORT"))
 }
 
-/// The member that leads. In `cluster`, the field `leader` is an id or a whole member.
+/// The member that leads.
 pub fn leader_of(cluster: &Value, members: &[Value]) -> Option<Value> {
-    match cluster.get("leader") {
-        Some(leader @ Value::Object(_)) => Some(leader.clone()),
-        Some(Value::Number(id)) if id.as_u64() != Some(0) => members
-            .iter()
-            .find(|member| member.get("id") == Some(&Value::Number(id.clone())))
-            .cloned(),
-        _ => None,
-    }
+    let leader = cluster.get("leader").filter(|leader| **leader != 0)?;
+    members
+        .iter()
+        .find(|member| member.get("id") == Some(leader))
+        .cloned()
 }
 
 /// Resolves a member's id or name to its id.
