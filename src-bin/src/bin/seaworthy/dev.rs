@@ -2,20 +2,17 @@
 
 use crate::dev_workers;
 use crate::logs;
+use crate::os::{self, StopSignals};
 use crate::start::{Running, start};
-use base::config::{
-    Cluster, Config, Limits, Listen, Log, LogFormat, MemberConfig, Storage, Workers,
-};
+use base::config::{Cluster, Config, Listen, LogFormat, MemberConfig};
 use base::knobs::{Knobs, Profile};
 use cli::args::DEV_PORT_BASE;
 use cli::daemons::args::Dev;
 use cli::{Error, Exit};
 use handle::Handle;
 use rt::{Clock, Env, TaskGroup, real};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 /// Maximum wait for a leader before the welcome text is printed.
@@ -34,7 +31,7 @@ So each container can run commands as your user. Run only images that you trust.
 
 /// Runs the cluster until Ctrl-C, or until all managers have stopped.
 pub(crate) async fn run(options: &Dev) -> Result<Exit, Error> {
-    let env = real_env("dev")?;
+    let env = os::env("dev")?;
     logs::init(&options.log, LogFormat::Text, Some(env.recent_log.clone()))?;
     let home = DataDir::new(options.data_dir.as_deref())?;
     let members: Vec<MemberConfig> = (1..=options.managers)
@@ -107,7 +104,7 @@ async fn serve(
     };
     let failed = tokio::select! {
         biased; // A requested stop is a clean one, even if something fails now.
-        () = stop.received() => None,
+        _ = stop.next() => None,
         failed = served => Some(failed),
     };
     if failed.is_none() {
@@ -200,24 +197,15 @@ fn config(
         listen: Listen {
             http: own.http.clone(),
             peer: own.peer.clone(),
-            advertise_http: None,
-            advertise_peer: None,
-            hosts: None,
             kafka: Some(kafka_address(number, port_base)),
-            advertise_kafka: None,
-            kafka_listeners: None,
             etcd: Some(etcd_address(number, port_base)),
-            advertise_etcd: None,
+            ..Listen::default()
         },
         cluster: Cluster {
             members: members.to_vec(),
             ..Cluster::default()
         },
-        limits: Limits::default(),
-        storage: Storage::default(),
-        workers: Workers::default(),
-        site: base::config::Site::default(),
-        log: Log::default(),
+        ..Config::default()
     }
 }
 
@@ -229,25 +217,18 @@ async fn start_node(
     recent_log: &rt::RecentLog,
 ) -> Result<Running, Error> {
     let config = config(number, own, members, home, port_base);
-    let mut env = real_env(&own.name)?;
+    let mut env = os::env(&own.name)?;
     env.recent_log = recent_log.clone();
-    start(env, config, Knobs::default()).await.map_err(|error| {
+    start(env, config).await.map_err(|error| {
         let message = format!("manager {} cannot start: {error}", own.name);
         Error::local(message, format!("its data is in {}", home.display()))
     })
 }
 
-fn real_env(name: &str) -> Result<Env, Error> {
-    real::env(name).map_err(|error| Error::local(error.to_string(), ""))
-}
-
 /// Checks that an address is free, before any data is written.
 async fn check_free(env: &Env, address: &str, options: &Dev) -> Result<(), Error> {
     match env.net.listen(address).await {
-        Ok(listener) => {
-            drop(listener);
-            Ok(())
-        }
+        Ok(_) => Ok(()),
         Err(error) => Err(Error::local(
             error.to_string(),
             format!(
@@ -255,34 +236,6 @@ async fn check_free(env: &Env, address: &str, options: &Dev) -> Result<(), Error
                 options.port_base.wrapping_add(10_000).clamp(10_000, 60_000)
             ),
         )),
-    }
-}
-
-/// The signals that stop the cluster.
-struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignals {
-    fn new() -> Result<Self, Error> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))
-        };
-        Ok(StopSignals {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-        })
-    }
-
-    /// Waits for a signal.
-    async fn received(&mut self) {
-        tokio::select! {
-            biased; // Both have the same effect.
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
     }
 }
 
@@ -309,15 +262,9 @@ fn watch_ends(nodes: Vec<Running>, tasks: &TaskGroup) -> mpsc::Receiver<String> 
 /// The name of the leader, if there is one in time.
 async fn wait_for_leader(handle: &Handle, clock: &Clock) -> Option<String> {
     let mut status = handle.subscribe_status();
-    let known = async {
-        loop {
-            if let Some(leader) = status.borrow_and_update().leader_info() {
-                return Some(leader.name);
-            }
-            status.changed().await.ok()?;
-        }
-    };
-    clock.timeout(LEADER_WAIT, known).await.ok().flatten()
+    let known = status.wait_for(|status| status.leader_info().is_some());
+    let status = clock.timeout(LEADER_WAIT, known).await.ok()?.ok()?;
+    Some(status.leader_info()?.name)
 }
 
 fn welcome_text(
@@ -401,6 +348,5 @@ fn next_steps(members: &[MemberConfig], has_workers: bool) -> String {
 
 /// Writes to standard output. Errors are ignored: a closed output must not stop the cluster.
 fn print_text(text: &str) {
-    let mut out = io::stdout().lock();
-    drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
+    os::print(text).ok();
 }

@@ -6,14 +6,12 @@ use ::worker::network::{NetworkConfig, NetworkMode};
 use ::worker::{RunningWorker, WorkerConfig};
 use access::Command;
 use base::config::MemberConfig;
-use base::knobs::Knobs;
 use cli::Error;
 use handle::Handle;
 use rt::{Clock, TaskGroup, real};
 use service::spec::Amounts;
 use std::path::Path;
 use std::time::Duration;
-use tokio::sync::mpsc;
 use worker_protocol::report::MachineInfo;
 
 /// Lifetime of the token. The workers join immediately.
@@ -78,7 +76,7 @@ pub(crate) async fn start(
             task_ports: ::worker::config::TASK_PORTS,
             reserved_ports: Vec::new(),
         };
-        let worker = worker::start(config, Knobs::default(), &means).await?;
+        let worker = worker::start(config, &means).await?;
         real::raise_open_files();
         workers.push(worker);
     }
@@ -87,17 +85,11 @@ pub(crate) async fn start(
 
 /// Stops the workers and their tasks concurrently, within [`STOP_MAX`].
 pub(crate) async fn stop(workers: Vec<RunningWorker>, clock: &Clock) {
-    let (tasks, (stopped, mut all_stopped)) = (TaskGroup::default(), mpsc::channel::<()>(1));
+    let tasks = TaskGroup::default();
     for worker in workers {
-        let stopped = stopped.clone();
-        tasks.spawn(async move {
-            worker.stop_with_tasks(GRACE_MAX).await;
-            drop(stopped);
-        });
+        tasks.spawn_unfinished(async move { worker.stop_with_tasks(GRACE_MAX).await });
     }
-    drop(stopped);
-    // The channel closes when the last worker has stopped.
-    let stopping = clock.timeout(STOP_MAX, all_stopped.recv()).await;
+    let stopping = clock.timeout(STOP_MAX, tasks.finish()).await;
     if stopping.is_err() {
         tracing::error!("some tasks are still running: look for SEAWORTHY_MARK in /proc/*/environ");
     }

@@ -4,8 +4,8 @@
 //! Reading order: this file; [`server`], a manager and its signals; [`worker`], a worker and its
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
-//! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`logs`]; [`profiles`]; [`wal`].
-//! Every command that a scenario can run is in the crate `cli`.
+//! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
+//! [`wal`]. Every command that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -17,6 +17,7 @@ mod drill;
 mod drill_copy;
 mod init;
 mod logs;
+mod os;
 mod profiles;
 mod restart;
 mod restore_env;
@@ -250,14 +251,8 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             adopt_workers,
             output,
         } => {
-            cli::backups::restore::run(
-                restore_env::env()?,
-                *config,
-                backup,
-                adopt_workers,
-                restore_env::Stdout(output),
-            )
-            .await
+            let answer = restore_env::restore(&config, &backup, adopt_workers).await?;
+            restore_env::print(output, &answer)
         }
         HostCommand::Drill {
             backup,
@@ -269,15 +264,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             config,
             options,
             output,
-        } => {
-            cli::backups::restore::recover(
-                restore_env::env()?,
-                *config,
-                options,
-                restore_env::Stdout(output),
-            )
-            .await
-        }
+        } => restore_env::print(output, &restore_env::recover(&config, &options).await?),
         HostCommand::Write { dir, files } => write(&dir, &files),
     }
 }

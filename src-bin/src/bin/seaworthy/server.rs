@@ -5,6 +5,7 @@
 //! immediately with exit code 1. Acknowledged writes survive that, too. USR1 takes a snapshot. A
 //! client can request a restart: the process stops gracefully, and then runs the installed program.
 
+use crate::os::{self, StopSignals};
 use crate::start::{Ended, start};
 use crate::{logs, restart};
 use base::config::{Config, Limits};
@@ -13,9 +14,8 @@ use cli::{Error, Exit};
 use handle::Handle;
 use rt::budget::DEFAULT_BYTES;
 use rt::{Env, RecentLog, TaskGroup, real};
-use std::io;
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 /// Extra time for stopping, beyond the node's own limit.
 const STOP_GRACE: Duration = Duration::from_secs(2);
@@ -53,14 +53,13 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
         config.limits.connections_max = most;
     }
     share_memory(&mut config.limits, real::memory_limit());
-    let mut signals = Signals::new()
-        .map_err(|error| Error::local(format!("cannot listen for signals: {error}"), ""))?;
-    let knobs = Knobs::default();
-    let stop_bound = knobs.stop_timeout + STOP_GRACE;
-    let mut env = real::env(&config.name).map_err(|error| Error::local(error.to_string(), ""))?;
+    let mut stop = StopSignals::new()?;
+    let mut snapshot_requests = os::catch(SignalKind::user_defined1())?;
+    let stop_bound = Knobs::default().stop_timeout + STOP_GRACE;
+    let mut env = os::env(&config.name)?;
     env.process.profiler = Some(crate::profiles::PROFILER);
     let clock = env.clock.clone();
-    let running = start(Env { recent_log, ..env }, config, knobs)
+    let running = start(Env { recent_log, ..env }, config)
         .await
         .map_err(|error| Error::local(format!("the node cannot start: {error}"), ""))?;
     tracing::info!(
@@ -83,20 +82,18 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
                 }
                 _ => exit_result(&ended),
             },
-            meaning = signals.next() => match meaning {
-                SignalAction::Snapshot => snapshot(&tasks, handle.clone()),
-                SignalAction::Stop(reason) => {
-                    tracing::info!(reason, "stopping");
-                    handle.stop(reason).await;
-                    break;
-                }
+            reason = stop.next() => {
+                tracing::info!(reason, "stopping");
+                handle.stop(reason).await;
+                break;
             }
+            _ = snapshot_requests.recv() => snapshot(&tasks, handle.clone()),
         }
     }
     tokio::select! {
         biased; // A graceful stop counts, even if the time limit has passed.
         ended = &mut ended => exit_result(&ended),
-        reason = signals.stop() => Err(forced_stop(&format!("second {reason}"))),
+        reason = stop.next() => Err(forced_stop(&format!("second {reason}"))),
         () = clock.sleep(stop_bound) => Err(forced_stop(&format!("not stopped within {stop_bound:?}"))),
     }
 }
@@ -119,48 +116,6 @@ fn connections_max(configured: usize, open_files: u64, listeners: u64) -> usize 
         .saturating_sub(RESERVED_FILES)
         .max(open_files / 2);
     configured.min(usize::try_from(left / listeners).unwrap_or(usize::MAX))
-}
-
-/// The action for a signal.
-enum SignalAction {
-    /// Stop gracefully. The text is the signal's name.
-    Stop(&'static str),
-    Snapshot,
-}
-
-/// The signals that a manager handles.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    snapshot: Signal,
-}
-
-impl Signals {
-    fn new() -> io::Result<Self> {
-        Ok(Signals {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            snapshot: signal(SignalKind::user_defined1())?,
-        })
-    }
-
-    async fn next(&mut self) -> SignalAction {
-        tokio::select! {
-            biased; // Stopping goes first.
-            _ = self.terminate.recv() => SignalAction::Stop("SIGTERM"),
-            _ = self.interrupt.recv() => SignalAction::Stop("SIGINT"),
-            _ = self.snapshot.recv() => SignalAction::Snapshot,
-        }
-    }
-
-    /// Waits for the next stop signal and returns its name.
-    async fn stop(&mut self) -> &'static str {
-        loop {
-            if let SignalAction::Stop(name) = self.next().await {
-                return name;
-            }
-        }
-    }
 }
 
 /// Takes a snapshot in a separate task, because it may take long.

@@ -2,14 +2,14 @@
 
 pub(crate) use server::{Ended, Running};
 
-use anyhow::Result;
 use base::config::Config;
 use base::knobs::Knobs;
 use rt::Env;
 use rt::objects::Objects;
+use server::StartError;
 
-pub(crate) async fn start(env: Env, config: Config, knobs: Knobs) -> Result<Running> {
-    Ok(server::start_with_remote(env, config, knobs, open_remote).await?)
+pub(crate) async fn start(env: Env, config: Config) -> Result<Running, StartError> {
+    server::start_with_remote(env, config, Knobs::default(), open_remote).await
 }
 
 /// Opens the remote storage of topics, with credentials from the environment.

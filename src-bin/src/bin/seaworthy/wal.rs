@@ -1,17 +1,16 @@
 //! `debug wal`: prints the write-ahead log in a data directory, read-only. Exit code 7 if it is
 //! damaged.
 
+use crate::os;
 use cli::args::Output;
 use cli::{Error, Exit, table};
-use rt::real;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use wal::{Inspection, RecoveryStatus, inspect};
 
 /// Prints the log in `dir`.
 pub(crate) async fn run(dir: &str, output: Output) -> Result<Exit, Error> {
     let path = log_dir(Path::new(dir))?;
-    let env = real::env("debug").map_err(|error| Error::local(error.to_string(), ""))?;
+    let env = os::env("debug")?;
     let (io_thread, place) = (env.io_threads.open("wal"), path.clone());
     let read = io_thread.run(move || inspect(&place)).await;
     let read = read.map_err(|closed| Error::local(closed.to_string(), ""))?;
@@ -20,7 +19,7 @@ pub(crate) async fn run(dir: &str, output: Output) -> Result<Exit, Error> {
         Output::Table => as_text(&path, &found),
         Output::Json => as_json(&path, &found),
     };
-    print_text(&text)?;
+    os::print(&text).map_err(|_| Error::OutputClosed)?;
     match found.verdict {
         RecoveryStatus::Damaged(_) => Ok(Exit::CheckFailed),
         RecoveryStatus::Clean | RecoveryStatus::TornTail { .. } => Ok(Exit::Ok),
@@ -115,12 +114,4 @@ fn as_json(path: &Path, found: &Inspection) -> String {
         "status": found.verdict.to_string(),
     });
     format!("{whole:#}\n")
-}
-
-/// Writes to standard output. A closed output is not a failure.
-fn print_text(text: &str) -> Result<(), Error> {
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())
-        .and_then(|()| out.flush())
-        .map_err(|_| Error::OutputClosed)
 }
