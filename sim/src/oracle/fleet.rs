@@ -21,6 +21,7 @@ struct ObservedStates {
     observations: Observations,
     /// Number of notes that were already reported as probes.
     reported_notes: usize,
+    availability: check::Availability,
 }
 
 /// Checks fleet states. A clone is the same checker.
@@ -51,7 +52,9 @@ impl FleetObserver {
 
     /// The next states are those of a restored cluster: they do not follow from the last ones.
     pub fn forget_managers(&self) {
-        self.lock().last_by_manager.clear();
+        let mut seen = self.lock();
+        seen.last_by_manager.clear();
+        seen.availability = check::Availability::default();
     }
 
     /// All observations of services so far.
@@ -91,6 +94,7 @@ impl FleetObserver {
                 violations.extend(compare((manager, &state), (other, theirs)));
             }
         }
+        let shortages = seen.availability.check(self.recorder.now(), &state);
         // Each state is checked once, for the first manager that publishes it.
         if state.index > seen.observations.newest.index {
             violations.extend(check::fleet::fleet(&state).iter().map(ToString::to_string));
@@ -122,6 +126,9 @@ impl FleetObserver {
         }
         for violation in violations {
             self.recorder.fail(violation);
+        }
+        for shortage in shortages {
+            self.recorder.fail(shortage);
         }
     }
 }

@@ -11,6 +11,7 @@
 //! | [`stale`] | Did reads that may be stale state their age and revision correctly? |
 //! | [`ranges`] | Did each range read show the state at one revision? |
 //! | [`fleet`] | Do the managers' states of services, tasks and workers keep the contract? |
+//! | [`Availability`] | Did each planned stop of a task leave enough others that serve? |
 //! | [`tasks`] | Did the processes that really ran keep the contract? |
 //! | [`streams`] | Did topics and consumer groups keep what clients were told? |
 //!
@@ -18,6 +19,7 @@
 //! changes in order, as a watch from revision 1 shows them after the faults. A checker reports only
 //! what is certainly wrong. If an unknown outcome could explain an observation, it is not reported.
 
+mod availability;
 mod counterexample;
 mod durability;
 pub mod fleet;
@@ -40,6 +42,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use availability::Availability;
 pub use counterexample::{Counterexample, counterexample};
 pub use durability::durability;
 pub use linearizable::{STEPS_MAX, Verdict, Violation, linearizable, linearizable_within};
