@@ -199,6 +199,8 @@ pub enum Checker {
     Transactions,
     /// Retention leaves what the topic keeps.
     Retention,
+    /// Records leave the disks only after their upload was verified.
+    Uploads,
     /// Committed offsets of consumer groups never go back.
     GroupOffsets,
     /// Each answer to a Kafka client is right by itself.
@@ -291,6 +293,7 @@ impl Checker {
             Checker::LeaderEpochs => "leader epochs",
             Checker::Transactions => "transactions",
             Checker::Retention => "retention",
+            Checker::Uploads => "verified uploads",
             Checker::GroupOffsets => "offsets of consumer groups",
             Checker::BrokerAnswers => "answers of brokers",
             Checker::Partitions => "available partitions",

@@ -1,10 +1,13 @@
 //! The remote storage of topics: an object store in memory, shared by the managers of a run.
 //!
 //! Each call takes a random time. Some fail, before or after they have had their effect, and some
-//! reads return a wrong bit. In half of the runs, all calls fail for a few seconds. Calls stall
-//! only while the run has faults, as disks and the network do; errors and wrong bits go on.
+//! reads and uploads get a wrong bit. In half of the runs, all calls fail for a few seconds. Calls
+//! stall only while the run has faults, as disks and the network do; errors and wrong bits go on.
+//!
+//! The store remembers which objects were read back intact. Only their records may leave the disks.
 
 use crate::trace::Recorder;
+use base::types::GroupId;
 use bytes::Bytes;
 use madsim::time;
 use rand::Rng;
@@ -20,16 +23,28 @@ use std::time::Duration;
 const FAILURES: f64 = 0.02;
 /// Share of the calls that take longer than a consumer's request waits.
 const SLOW: f64 = 0.02;
+/// Share of the uploads of segments that are stored with a wrong bit. A run has only a few.
+const DAMAGED_UPLOADS: f64 = 0.1;
 
 #[derive(Clone)]
 pub struct SimObjects(Arc<Mutex<Content>>);
 
 struct Content {
-    objects: BTreeMap<String, Bytes>,
+    objects: BTreeMap<String, Object>,
     rng: ChaCha8Rng,
     /// When all calls fail, on the clock of the run.
     outage: Range<Duration>,
     can_stall: bool,
+    /// A planted bug: see [`SimObjects::hide_damage`].
+    hides_damage: bool,
+}
+
+struct Object {
+    bytes: Bytes,
+    /// What the manager has sent. The same as `bytes`, unless the upload was damaged.
+    sent: Bytes,
+    /// Whether one read has returned all of it, as it was sent.
+    is_verified: bool,
 }
 
 impl SimObjects {
@@ -42,6 +57,7 @@ impl SimObjects {
             rng,
             outage: begin..begin + length,
             can_stall: true,
+            hides_damage: false,
         })))
     }
 
@@ -56,6 +72,25 @@ impl SimObjects {
         self.content().can_stall = false;
     }
 
+    /// From now on, the verification of an upload gets what was sent, without reading the object.
+    pub(crate) fn hide_damage(&self) {
+        self.content().hides_damage = true;
+    }
+
+    /// The offset up to which verified objects have all records of a partition from `start` on.
+    pub fn verified_end(&self, group: GroupId, start: i64) -> i64 {
+        let content = self.content();
+        let verified = content.objects.iter().filter(|(_, it)| it.is_verified);
+        let ranges = verified.filter_map(|(name, _)| offsets_of(name, group));
+        // Names sort by their first offset.
+        ranges.fold(
+            start,
+            |end, range| {
+                if range.contains(&end) { range.end } else { end }
+            },
+        )
+    }
+
     /// The store as a manager uses it.
     pub fn open(&self, recorder: &Recorder) -> Objects {
         Arc::new(Connection {
@@ -67,6 +102,13 @@ impl SimObjects {
     fn content(&self) -> MutexGuard<'_, Content> {
         self.0.lock().expect("no panic under this lock")
     }
+}
+
+/// The offsets in the name `CLUSTER/GROUP/BASE-NEXT-EPOCH-ATTEMPT.segment`, if it is of `group`.
+fn offsets_of(name: &str, group: GroupId) -> Option<Range<i64>> {
+    let (_, file) = name.split_once(&format!("/{}/", group.0))?;
+    let mut numbers = file.split('-').map(str::parse);
+    Some(numbers.next()?.ok()?..numbers.next()?.ok()?)
 }
 
 struct Connection {
@@ -111,8 +153,20 @@ impl Connection {
 impl ObjectStore for Connection {
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
         let name = name.to_owned();
-        self.call(move |content, _| {
-            content.objects.insert(name, bytes);
+        self.call(move |content, recorder| {
+            let mut stored = bytes.to_vec();
+            if !stored.is_empty() && content.rng.random_bool(DAMAGED_UPLOADS) {
+                let at = content.rng.random_range(0..stored.len());
+                // Another bit than in a read, which must not repair it.
+                stored[at] ^= 2;
+                recorder.sometimes("remote storage damaged an upload");
+            }
+            let object = Object {
+                bytes: stored.into(),
+                sent: bytes,
+                is_verified: false,
+            };
+            content.objects.insert(name, object);
             Ok(())
         })
     }
@@ -120,18 +174,21 @@ impl ObjectStore for Connection {
     fn read(&self, name: &str, range: Range<u64>) -> Pending<Bytes> {
         let name = name.to_owned();
         self.call(move |content, recorder| {
-            let object = content.objects.get(&name).ok_or(Error::NotFound)?;
-            let within = |position: u64| object.len().min(position as usize);
-            let mut bytes = object[within(range.start)..within(range.end)].to_vec();
+            let object = content.objects.get_mut(&name).ok_or(Error::NotFound)?;
+            let within = |position: u64| object.bytes.len().min(position as usize);
+            let mut bytes = object.bytes[within(range.start)..within(range.end)].to_vec();
             // An object of a run is so small that its upload is verified with one read.
-            if bytes.len() < object.len() {
+            if bytes.len() < object.bytes.len() {
                 recorder.sometimes("records were read from remote storage");
+            } else if content.hides_damage {
+                return Ok(object.sent.clone());
             }
             if !bytes.is_empty() && content.rng.random_bool(FAILURES) {
                 let at = content.rng.random_range(0..bytes.len());
                 bytes[at] ^= 1;
                 recorder.sometimes("remote storage returned a wrong bit");
             }
+            object.is_verified |= bytes == object.sent;
             Ok(bytes.into())
         })
     }

@@ -131,6 +131,9 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     world.network.set_capture(capture);
     world.network.add_host(crate::operator::HOST);
     world.objects.speed_up(scenario.speedup());
+    if plan.planted_bug.is_some_and(|bug| bug.skips_verification()) {
+        world.objects.hide_damage();
+    }
     let profile = format!("{:?}", plan.profile).to_lowercase();
     recorder.log(
         "storm",

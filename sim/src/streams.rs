@@ -323,6 +323,9 @@ impl StreamClients {
                     Ok(_) => {}
                     Err(why) => self.fail(failure!(Copies, "copies_differ: {place}: {why}")),
                 }
+                if self.is_tiered(group) {
+                    self.check_uploads(group, &replicas, &read);
+                }
                 partitions.push(read);
             }
         }
@@ -454,6 +457,22 @@ impl StreamClients {
     fn is_tiered(&self, group: GroupId) -> bool {
         let tiered = self.group_of(&TopicPartition::new(TIERED, 0));
         tiered.is_some_and(|(tiered, _)| tiered == group)
+    }
+
+    /// Each record that has left the disk of a replica is in an object that was verified.
+    fn check_uploads(&self, group: GroupId, replicas: &[NodeId], read: &finish::FinalPartition) {
+        let end = self.cluster.world.objects.verified_end(group, read.start);
+        let members = self.members();
+        for name in replicas.iter().filter_map(|id| members.get(id)) {
+            let first = batches_on_disk(name, group, read.start).into_keys().next();
+            if let Some(first) = first.filter(|first| *first > end) {
+                self.fail(failure!(
+                    Uploads,
+                    "upload_not_verified: {}: {name} begins at {first}, but verified objects end at {end}",
+                    read.place
+                ));
+            }
+        }
     }
 
     /// Waits until the segment files of all replicas have the same records from `start` on. Returns

@@ -89,6 +89,8 @@ enum Injection {
     Broker(BrokerBug),
     /// The files of partitions are changed, or not synced.
     Partition(partition_files::PartitionBug),
+    /// The remote storage answers the verification of an upload without reading the object.
+    UnverifiedUploads,
     /// The executor of a worker's tasks makes mistakes.
     Executor(ExecutorBug),
     /// Messages between workers and managers are changed.

@@ -1,11 +1,17 @@
 //! Planted bugs of the replicas of partitions: their log, their segments and their peers.
 
 use super::partition_files::PartitionBug;
-use super::{Bug, Injection, PeerProtocolBug};
+use super::{Bug, Injection, PeerProtocolBug, PlantedBug};
 use scenarios::Checker;
 use simdisk::CrashMode;
 
-pub(super) static PARTITION_BUGS: [Bug; 6] = [
+impl PlantedBug {
+    pub(crate) fn skips_verification(self) -> bool {
+        self.is_active && self.bug.injection == Injection::UnverifiedUploads
+    }
+}
+
+pub(super) static PARTITION_BUGS: [Bug; 7] = [
     Bug {
         name: "watermark-ahead-of-majority",
         description: "the high watermark counts followers that have not written the records yet",
@@ -50,6 +56,15 @@ pub(super) static PARTITION_BUGS: [Bug; 6] = [
         scenarios: &["short-streams"],
         checkers: &[Checker::BrokerAnswers],
         crash_mode: Some(CrashMode::LoseAll),
+    },
+    Bug {
+        name: "upload-not-verified",
+        description: "a segment counts as remote although its upload was not read back",
+        injected_how: "remote storage: the verification gets the bytes that were sent",
+        injection: Injection::UnverifiedUploads,
+        scenarios: &["streams-leader-crash"],
+        checkers: &[Checker::Uploads],
+        crash_mode: None,
     },
     Bug {
         name: "diverging-copies",
