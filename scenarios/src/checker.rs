@@ -189,6 +189,8 @@ pub enum Checker {
     SafeRepair,
     /// Tasks run until the adoption of their workers, and those in the backup also after it.
     TasksKept,
+    /// Before its adoption, a worker is not marked down, and no other disk gets its name.
+    OldWorkers,
     /// Acknowledged records are there, at their offsets.
     Records,
     /// Records of idempotent producers are there once, in order.
@@ -288,6 +290,7 @@ impl Checker {
             Checker::OneAtATime => "one manager at a time",
             Checker::SafeRepair => "repairs keep their budget",
             Checker::TasksKept => "tasks survive a restore",
+            Checker::OldWorkers => "workers await their adoption",
             Checker::Records => "acknowledged records",
             Checker::RecordOrder => "order of records",
             Checker::LeaderEpochs => "leader epochs",

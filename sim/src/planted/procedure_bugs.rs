@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PROCEDURE_BUGS: [Bug; 12] = [
+pub(super) static PROCEDURE_BUGS: [Bug; 13] = [
     Bug {
         name: "restore-older-backup",
         description: "a restore takes the oldest backup, not the newest one",
@@ -67,6 +67,15 @@ pub(super) static PROCEDURE_BUGS: [Bug; 12] = [
         injection: Injection::Procedure(ProcedureBug::AdoptsAtOnce),
         scenarios: &["restore-workers"],
         checkers: &[Checker::TasksKept],
+        crash_mode: None,
+    },
+    Bug {
+        name: "restore-marks-workers-down",
+        description: "a restored cluster expects heartbeats of workers that it has not adopted",
+        injected_how: "procedure: the workers are switched off, and adopted at once",
+        injection: Injection::Procedure(ProcedureBug::WatchesOldWorkers),
+        scenarios: &["restore-workers"],
+        checkers: &[Checker::OldWorkers],
         crash_mode: None,
     },
     Bug {

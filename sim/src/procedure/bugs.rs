@@ -18,6 +18,7 @@ pub(crate) enum ProcedureBug {
     NewestFiles,
     LossAfterLastEntry,
     AdoptsAtOnce,
+    WatchesOldWorkers,
     NoGate,
     RepairIgnoresLock,
     RepairRemovesFirst,
@@ -73,6 +74,13 @@ pub(super) fn before_restore(run: &Run) {
         backups[1..]
             .iter()
             .for_each(|name| run.storage.remove(name));
+    }
+}
+
+pub(super) async fn before_adoption(run: &Run) {
+    if run.bug == Some(ProcedureBug::WatchesOldWorkers) {
+        run.power_off(&run.cluster.worker_names()).await;
+        run.command("backup adopt --yes").await;
     }
 }
 

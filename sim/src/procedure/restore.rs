@@ -237,7 +237,8 @@ pub(super) async fn with_workers(run: &Run, load: &Load, delay: Duration) -> Res
     let new = restore(run, &replace_first(run), "").await?;
     new.add_managers(run, load, None).await?;
     new.finish(run, load, &old, promise(before, &new)).await?;
-    madsim::time::sleep(delay).await;
+    bugs::before_adoption(run).await;
+    workers::check_await_adoption(cluster, delay).await?;
 
     run.step("The operator adopts the workers.");
     let preview = run.succeed("backup adopt").await?;

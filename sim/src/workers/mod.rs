@@ -145,6 +145,32 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
     None
 }
 
+/// Lets `span` pass before the adoption of the workers by a restored cluster. Meanwhile a machine
+/// with an empty disk and a valid token asks for the name of one. No worker may be marked down, or
+/// lose its name.
+pub async fn check_await_adoption(cluster: &Cluster, span: Duration) -> Result<(), Failure> {
+    let (names, before) = (cluster.worker_names(), newest(cluster));
+    let stranger = worker::start_namesake(cluster);
+    madsim::time::sleep(span).await;
+    cluster.remove_machine(stranger).await;
+    let after = newest(cluster);
+    for name in &names {
+        let disk = |state: &ClusterState| {
+            let worker = state.fleet.worker(name)?;
+            let details = state.fleet.worker_details.get(&worker.id)?;
+            (worker.status != Status::Down).then_some(details.incarnation)
+        };
+        if disk(&after).is_none() || disk(&after) != disk(&before) {
+            return Err(failure!(
+                OldWorkers,
+                "old_worker_given_up: {name} is down or has another disk before its adoption: {:?}",
+                after.fleet.worker(name)
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Runs `change`, and waits until all workers have registered again and have had time for a
 /// heartbeat. Before that, managers know only the former states of their tasks.
 pub async fn wait_registered_after<T>(

@@ -59,6 +59,23 @@ pub async fn start_all(cluster: &Cluster, plan: &Plan) {
     }
 }
 
+/// Starts a further machine whose worker has the name of the first one. Returns its host.
+pub(super) fn start_namesake(cluster: &Cluster) -> &'static str {
+    let host = "namesake";
+    cluster.world.network.add_host(host);
+    simdisk::disk(host).set_capacity(64 << 20);
+    let config = WorkerConfig {
+        data_dir: format!("/simdisk/{host}/worker").into(),
+        listen: format!("{host}:8081"),
+        publish_host: host.to_owned(),
+        ..config(cluster, 1)
+    };
+    let text = format!("starts with an EMPTY disk as {}", config.machine.name);
+    cluster.recorder.log(host, Level::Story, text);
+    cluster.add_worker(host, config, cluster.plan.knobs.clone());
+    host
+}
+
 /// Lets the machine of a removed worker rejoin: stops its process, empties its disk or gives it a
 /// new token, and starts it.
 pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
