@@ -181,6 +181,8 @@ pub enum Checker {
     Counters,
     /// A restored cluster and the members of the old one refuse each other.
     OldMembers,
+    /// What a client knew keeps its meaning after a restore or a failover, or is refused.
+    OldClients,
     /// A step that would lose data is refused with a reason.
     UnsafeSteps,
     /// A rolling restart stops a manager only while all others run.
@@ -286,6 +288,7 @@ impl Checker {
             Checker::RestoreLoss => "printed end of a restore",
             Checker::Counters => "new counters",
             Checker::OldMembers => "old members refused",
+            Checker::OldClients => "clients continue",
             Checker::UnsafeSteps => "unsafe steps refused",
             Checker::OneAtATime => "one manager at a time",
             Checker::SafeRepair => "repairs keep their budget",

@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PROCEDURE_BUGS: [Bug; 13] = [
+pub(super) static PROCEDURE_BUGS: [Bug; 14] = [
     Bug {
         name: "restore-older-backup",
         description: "a restore takes the oldest backup, not the newest one",
@@ -58,6 +58,15 @@ pub(super) static PROCEDURE_BUGS: [Bug; 13] = [
         injection: Injection::Procedure(ProcedureBug::KeepsCounters),
         scenarios: &["restore"],
         checkers: &[Checker::Counters],
+        crash_mode: None,
+    },
+    Bug {
+        name: "restore-continues-watches",
+        description: "a watch continues in a restored cluster as if nothing was lost",
+        injected_how: "procedure: the new managers get copies of the old directories, from the time of the backup",
+        injection: Injection::Procedure(ProcedureBug::KeepsCounters),
+        scenarios: &["restore"],
+        checkers: &[Checker::OldClients],
         crash_mode: None,
     },
     Bug {

@@ -1,15 +1,17 @@
 //! A run in which an operator follows a procedure with the production command line: a restore, a
 //! forced recovery, a rolling restart, an upgrade or an automatic repair.
 //!
-//! Reading order: [`simulate`], here; `operator`, the commands; `storage`, the backups; `load`, the
-//! clients; the procedures in `restore`, `recover`, `restart` and `repair`; `new_cluster`, the
-//! steps after a restore; `files`, copies of data directories; `checks`; `bugs`, planted ones.
+//! Reading order: [`simulate`], here; `operator`, the commands; `storage`, the backups; `load` and
+//! `holder`, the clients; the procedures in `restore`, `recover`, `restart` and `repair`;
+//! `new_cluster`, the steps after a restore; `files`, copies of data directories; `checks`; `bugs`,
+//! planted ones.
 //!
 //! A restored cluster runs on the machines of the old one, and has the same Raft checker.
 
 pub(crate) mod bugs;
 mod checks;
 mod files;
+mod holder;
 mod load;
 mod new_cluster;
 pub(crate) mod operator;
@@ -73,6 +75,9 @@ struct RunState {
     /// The start of the procedure, and the answers to clients.
     timeline: Timeline,
     recovery_key: String,
+    claims: Vec<holder::Claim>,
+    /// Whether a command has begun to create a cluster.
+    has_new_cluster: bool,
     /// Only for planted bugs: the files of each manager at an earlier time.
     copies: BTreeMap<String, Vec<files::File>>,
 }
@@ -106,6 +111,8 @@ pub(crate) async fn simulate(
             report,
             timeline: Timeline::default(),
             recovery_key: String::new(),
+            claims: Vec::new(),
+            has_new_cluster: false,
             copies: BTreeMap::new(),
         })),
         cluster: Cluster::start(&plan, "n", world, recorder.clone()),
@@ -130,6 +137,12 @@ impl Run {
         operator::prepare()?;
         self.state().timeline.start_us = micros(self.now());
         let load = load::Load::start(self, "c", &self.cluster.manager_names());
+        if !matches!(
+            procedure,
+            Procedure::LostLogs | Procedure::Repair | Procedure::Restart | Procedure::Upgrade
+        ) {
+            madsim::task::spawn(holder::claim_repeatedly(self.clone()));
+        }
         self.pause(500..1_500).await;
         match procedure {
             Procedure::Restore => restore::after_total_loss(self, &load).await,

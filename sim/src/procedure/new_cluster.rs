@@ -4,7 +4,7 @@
 use super::checks::{self, Promise};
 use super::load::{Load, Write};
 use super::operator::Printed;
-use super::{Run, bugs};
+use super::{Run, bugs, holder};
 use crate::trace::Level;
 use base::types::{Index, NodeId, Role};
 use handle::Status;
@@ -60,6 +60,7 @@ impl Run {
         line: &str,
     ) -> Result<(NewCluster, Printed), Failure> {
         let began = self.now();
+        self.state().has_new_cluster = true;
         let printed = self.succeed(line).await?;
         let created = printed.json.get("created").unwrap_or(&printed.json);
         let number = |path: &str| {
@@ -144,6 +145,7 @@ impl NewCluster {
         let (writes, keys) = checks::final_state(run, load).await?;
         checks::old_writes(run, old, promise, &keys);
         checks::counters(run, old, &writes);
+        holder::check(run, promise).await?;
         checks::secret(run).await
     }
 }
