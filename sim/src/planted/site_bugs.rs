@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static SITE_BUGS: [Bug; 21] = [
+pub(super) static SITE_BUGS: [Bug; 22] = [
     Bug {
         name: "site-endless-lease",
         description: "the primary's lease does not end",
@@ -31,6 +31,15 @@ pub(super) static SITE_BUGS: [Bug; 21] = [
         injection: Injection::Site(SiteBug::NoWaitForLease),
         scenarios: &["site-cut-off"],
         checkers: &[Checker::OnePrimary],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-loses-watched-writes",
+        description: "a watch continues on a new primary that lacks the last writes",
+        injected_how: "sites: the promotion is ended at once, as complete",
+        injection: Injection::Site(SiteBug::NoWaitForYield),
+        scenarios: &["short-sites"],
+        checkers: &[Checker::OldClients],
         crash_mode: None,
     },
     Bug {

@@ -2,8 +2,8 @@
 //! production command line.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
-//! `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `topics`; `bugs`, planted ones.
-//! Each site has its own recorder, so the Raft checkers see one cluster.
+//! `resume`; `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `topics`; `bugs`,
+//! planted ones. Each site has its own recorder, so the Raft checkers see one cluster.
 
 pub(crate) mod bugs;
 mod chain;
@@ -12,6 +12,7 @@ pub(crate) mod hooks;
 mod incidents;
 mod load;
 mod operator;
+mod resume;
 mod runbook;
 mod seed;
 mod topics;
@@ -80,6 +81,7 @@ struct PairState {
     in_flight: u32,
     /// Writes that were acknowledged since the last incident.
     acknowledged: Vec<load::Write>,
+    grants: Vec<resume::Grant>,
     topics: topics::History,
     /// The results of all requests of clients.
     timeline: Timeline,
@@ -128,6 +130,7 @@ pub(crate) async fn simulate(
             is_writing: true,
             in_flight: 0,
             acknowledged: Vec::new(),
+            grants: Vec::new(),
             topics: topics::History::default(),
             timeline: Timeline::default(),
             errors: BTreeMap::new(),
@@ -207,7 +210,13 @@ impl Pair {
             self.linger(500..1_500).await;
             let former = self.pair_state().primary;
             let state = self.settle().await?;
+            // `state` must have all acknowledged writes.
+            self.pair_state().is_writing = false;
+            if let Err(failure) = resume::check(self, former, printed).await {
+                self.recorder.fail(failure);
+            }
             checks::check_writes(self, incident, former, printed, &state)?;
+            self.pair_state().is_writing = true;
         }
         if monitor.is_some() {
             // Alerts must end.
