@@ -12,6 +12,8 @@ pub enum Procedure {
     Restore,
     /// The newest backup is damaged, and an older one is restored.
     RestoreDamaged,
+    /// A restore of topics, whose clients run all the time.
+    RestoreTopics,
     /// A restore with the archived log: to its end, to an entry, or up to a gap.
     RestoreArchive,
     /// A restore on one machine, while the other managers of the old cluster run.

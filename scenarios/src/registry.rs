@@ -97,6 +97,7 @@ const FILES: &[(&str, &str)] = files![
     "restore-archive",
     "restore-old-cluster",
     "restore-workers",
+    "restore-topics",
     "forced-recovery",
     "all-logs-damaged",
     "automatic-repair",

@@ -8,11 +8,12 @@
 //! had copies.
 //!
 //! Scenarios about streams add clients (`further`), faults of files (`files`) and measures
-//! (`observer`).
+//! (`observer`). `restored` has the clients that go on after a restore.
 
 mod files;
 mod further;
 mod observer;
+mod restored;
 
 pub use observer::StreamObserver;
 
@@ -47,6 +48,8 @@ use workloads::streams::transactional::{PARTITIONS, TOPIC, TransactionalProducer
 
 /// Port of the listener for Kafka clients.
 const PORT: u16 = 9092;
+/// How long a client waits for an answer.
+pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time until a partition accepts a record after all faults.
 const WRITE_MAX: Duration = Duration::from_secs(30);
 /// Longest time until a partition was read completely.
@@ -65,6 +68,11 @@ pub fn address(name: &str) -> String {
     format!("{name}:{PORT}")
 }
 
+fn is_done(done: &Arc<AtomicBool>) -> impl Fn() -> bool + use<> {
+    let done = Arc::clone(done);
+    move || done.load(Ordering::Relaxed)
+}
+
 /// The clients of a run.
 pub struct StreamClients {
     pub(crate) recorder: StreamRecorder,
@@ -78,37 +86,41 @@ pub struct StreamClients {
 impl StreamClients {
     /// Starts them. They stop after `done`.
     pub fn start(cluster: &Cluster, managers: &[String], done: &Arc<AtomicBool>) -> Self {
-        let clock = cluster.recorder.clone();
-        let mut clients = StreamClients {
-            recorder: StreamRecorder::new(move || clock.now()),
-            cluster: cluster.clone(),
-            seeds: managers.iter().map(|name| address(name)).collect(),
-            rng: cluster.world.rngs().stream("streams"),
-            tasks: Vec::new(),
-        };
+        let mut clients = StreamClients::new(cluster, managers);
+        let (mut admin, is_over) = (clients.admin(), is_done(done));
+        clients.spawn("admin", async move { admin.run(is_over).await });
         clients.start_all(done);
         clients.start_transactions(done);
         clients
     }
 
-    fn start_all(&mut self, done: &Arc<AtomicBool>) {
-        let is_done = |done: &Arc<AtomicBool>| {
-            let done = Arc::clone(done);
-            move || done.load(Ordering::Relaxed)
-        };
-        let value_bytes = self.rng.random_range(0..2) * self.rng.random_range(50..1_500);
+    fn new(cluster: &Cluster, managers: &[String]) -> Self {
+        let clock = cluster.recorder.clone();
+        StreamClients {
+            recorder: StreamRecorder::new(move || clock.now()),
+            cluster: cluster.clone(),
+            seeds: managers.iter().map(|name| address(name)).collect(),
+            rng: cluster.world.rngs().stream("streams"),
+            tasks: Vec::new(),
+        }
+    }
+
+    fn admin(&self) -> Admin {
         let speedup = self.cluster.plan.scenario.speedup();
         let (client, rng) = self.client("admin");
-        let mut admin = Admin {
+        Admin {
             client,
             recorder: self.recorder.clone(),
             rng,
             replicas: self.replicas(),
             retention_bytes: 40_000 / u64::from(speedup.pow(2)),
             speedup,
-        };
-        let is_over = is_done(done);
-        self.spawn("admin", async move { admin.run(is_over).await });
+        }
+    }
+
+    fn start_all(&mut self, done: &Arc<AtomicBool>) {
+        let value_bytes = self.rng.random_range(0..2) * self.rng.random_range(50..1_500);
+        let speedup = self.cluster.plan.scenario.speedup();
         for number in 1..=3 {
             let name = format!("producer{number}");
             let mut producer = self.producer(&name, number, value_bytes);
@@ -220,8 +232,7 @@ impl StreamClients {
     fn client(&self, host: &str) -> (Client, ChaCha8Rng) {
         self.cluster.world.network.add_host(host);
         let env = self.cluster.world.env(host, NoJournal);
-        let timeout = Duration::from_secs(3);
-        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), timeout);
+        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), CLIENT_TIMEOUT);
         (client, env.rngs.stream("actions"))
     }
 
@@ -270,6 +281,12 @@ impl StreamClients {
 
     /// Checks all topics after the faults, when all members run.
     pub async fn check(&mut self, report: &mut Report) {
+        let partitions = self.read_partitions(report).await;
+        self.judge(&partitions, report).await;
+    }
+
+    /// Writes to each partition, reads it, and compares its copies.
+    async fn read_partitions(&mut self, report: &mut Report) -> Vec<finish::FinalPartition> {
         let mut producer = self.producer("last-producer", 9, 0);
         let (client, _) = self.client("last-reader");
         let mut fetcher = Fetcher::new(client, self.recorder.clone(), None);
@@ -329,13 +346,18 @@ impl StreamClients {
                 partitions.push(read);
             }
         }
-        if let Err(why) = self.check_transactions().await {
-            self.fail(failure!(Transactions, "transactions: {why}"));
-        }
         let slowest_ms = slowest.as_secs_f64() * 1_000.0;
         report
             .measures
             .insert("partition_write_ms".to_owned(), slowest_ms);
+        partitions
+    }
+
+    /// Compares what clients were told with `partitions`.
+    async fn judge(&self, partitions: &[finish::FinalPartition], report: &mut Report) {
+        if let Err(why) = self.check_transactions().await {
+            self.fail(failure!(Transactions, "transactions: {why}"));
+        }
         let mut history = self.recorder.edit().clone();
         report.records = history.sent.len() as u64;
         if self.are_offsets_lost() {
@@ -345,10 +367,10 @@ impl StreamClients {
             history.commits.clear();
             history.committed.clear();
         }
-        for failure in check::streams(&history, &partitions) {
+        for failure in check::streams(&history, partitions) {
             self.fail(failure);
         }
-        self.count_probes(&history, &partitions);
+        self.count_probes(&history, partitions);
     }
 
     fn fail(&self, what: Failure) {

@@ -69,8 +69,10 @@ impl RaftChecker {
     }
 
     /// A restored cluster continues after `index`. Its indexes, terms and ids are above those of
-    /// the old one, so one checker serves both.
+    /// the old one, so one checker serves both. The logs of partitions begin anew.
     pub fn restored(&mut self, index: Index, voter: NodeId) {
+        self.leaders.retain(|(group, _), _| *group == CONTROL_GROUP);
+        self.applied.retain(|(group, _), _| *group == CONTROL_GROUP);
         let known = self.configurations.entry(CONTROL_GROUP).or_default();
         known.insert(index, vec![voter]);
     }

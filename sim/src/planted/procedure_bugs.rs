@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PROCEDURE_BUGS: [Bug; 14] = [
+pub(super) static PROCEDURE_BUGS: [Bug; 15] = [
     Bug {
         name: "restore-older-backup",
         description: "a restore takes the oldest backup, not the newest one",
@@ -49,6 +49,15 @@ pub(super) static PROCEDURE_BUGS: [Bug; 14] = [
         injection: Injection::Procedure(ProcedureBug::HiddenDamage),
         scenarios: &["restore-archive"],
         checkers: &[Checker::UnsafeSteps],
+        crash_mode: None,
+    },
+    Bug {
+        name: "restore-skips-topic",
+        description: "a restore leaves a topic empty",
+        injected_how: "procedure: the restore gets --exclude-topic",
+        injection: Injection::Procedure(ProcedureBug::WithoutRecords),
+        scenarios: &["restore-topics"],
+        checkers: &[Checker::Records],
         crash_mode: None,
     },
     Bug {

@@ -13,6 +13,7 @@ pub(crate) enum ProcedureBug {
     OlderBackup,
     EndsEarly,
     HiddenDamage,
+    WithoutRecords,
     KeepsCounters,
     KeepsClusterId,
     NewestFiles,
@@ -27,6 +28,9 @@ pub(crate) enum ProcedureBug {
 pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {
     if run.bug == Some(ProcedureBug::NoGate) && args[1..] == ["cluster", "restart"] {
         args.push("--force".to_owned());
+    }
+    if run.bug == Some(ProcedureBug::WithoutRecords) && args[1..3] == ["backup", "restore"] {
+        args.extend(["--exclude-topic", "replicated"].map(str::to_owned));
     }
 }
 

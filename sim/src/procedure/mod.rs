@@ -90,7 +90,7 @@ pub(crate) async fn simulate(
 ) -> Report {
     let plan = Plan {
         groups: false,
-        streams: false,
+        streams: procedure == Procedure::RestoreTopics,
         etcd: false,
         two_versions: false,
         ..plan.clone()
@@ -147,6 +147,7 @@ impl Run {
         match procedure {
             Procedure::Restore => restore::after_total_loss(self, &load).await,
             Procedure::RestoreDamaged => restore::from_older_backup(self, &load).await,
+            Procedure::RestoreTopics => restore::with_topics(self, &load).await,
             Procedure::RestoreArchive => restore::with_archive(self, &load).await,
             Procedure::RestoreBesideOld => restore::beside_old_cluster(self, &load).await,
             Procedure::RestoreWorkers { adopt_after_s } => {

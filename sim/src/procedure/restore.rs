@@ -5,11 +5,15 @@ use super::load::Load;
 use super::new_cluster::{NewCluster, OldCluster};
 use super::operator::{KEY_FILE, STORAGE, TERMINATED};
 use super::{Run, bugs, files};
+use crate::report::Report;
+use crate::streams::{CLIENT_TIMEOUT, StreamClients};
 use crate::workers;
 use backup::log::{LogPart, after, list_log};
 use base::types::Role;
 use handle::Condition;
 use scenarios::{Crash, Failure, failure};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use workloads::ledger::TaskProcess;
 
@@ -76,6 +80,33 @@ pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Fail
     let new = restore(run, &first, &format!(" {older}")).await?;
     new.add_managers(run, load, None).await?;
     new.finish(run, load, &old, promise(before, &new)).await
+}
+
+pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
+    let done = Arc::new(AtomicBool::new(false));
+    let mut clients = StreamClients::start_for_restore(&run.cluster, &done).await;
+    create_key(run).await?;
+    run.pause(2_000..5_000).await;
+    let at_backup = clients.knowledge();
+    let before = back_up(run).await?;
+    run.pause(0..1_500).await;
+    run.step("All managers are lost.");
+    let old = run.end_cluster(load).await;
+    // A producer records its answers together, when the last one has timed out.
+    madsim::time::sleep(CLIENT_TIMEOUT).await;
+    let at_loss = clients.knowledge();
+    let new = restore(run, &replace_first(run), "").await?;
+    new.add_managers(run, load, None).await?;
+    run.pause(2_000..4_000).await;
+    new.finish(run, load, &old, promise(before, &new)).await?;
+    done.store(true, Ordering::Relaxed);
+    clients.stop().await;
+    let mut report = Report::default();
+    clients
+        .check_restored(at_backup..at_loss, &mut report)
+        .await;
+    run.state().report.records = report.records;
+    Ok(())
 }
 
 pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> {
