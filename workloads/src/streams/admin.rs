@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Number of topics in a short run.
 const SHORT_TOPICS: usize = 3;
 /// Name of the topic that is removed and created again.
-const REPLACED: &str = "replaced";
+pub(super) const REPLACED: &str = "replaced";
 /// Settings of the compacted topic. Reading it at the end takes less time than tombstones stay.
 const COMPACTION: [(&str, &str); 2] = [
     ("cleanup.policy", "compact"),

@@ -119,7 +119,13 @@ impl Fetcher {
                     Err(what) => self.recorder.wrong(format!("{place}: {what}")),
                 },
                 Some(ErrorCode::OffsetOutOfRange) => self.begin_again(place).await,
-                Some(_) => self.client.forget_leader(place),
+                Some(code) => {
+                    if code == ErrorCode::FencedLeaderEpoch {
+                        self.recorder
+                            .sometimes("a fetch with an old leader epoch was refused");
+                    }
+                    self.client.forget_leader(place);
+                }
             }
         }
         count

@@ -64,6 +64,9 @@ impl Member {
                 clock.sleep(RETRY_PAUSE).await;
                 continue;
             }
+            if self.generation > 0 && self.rng.random_bool(0.3) {
+                self.commit_late(&coordinator).await;
+            }
             self.consume(&coordinator, &is_done).await;
             if self.rng.random_bool(0.2) {
                 self.leave(&coordinator).await;
@@ -357,6 +360,36 @@ impl Member {
             }
         }
         result
+    }
+
+    /// Sends a commit of the previous generation, as if a network had delayed it. It would take the
+    /// group back to the first record.
+    async fn commit_late(&mut self, coordinator: &str) -> Option<()> {
+        let place = self.fetcher.positions.keys().next()?;
+        let request = OffsetCommitRequest {
+            group_id: self.group.clone(),
+            generation_id_or_member_epoch: self.generation - 1,
+            member_id: self.id.clone(),
+            topics: vec![CommitTopic {
+                name: place.topic.clone(),
+                partitions: vec![CommitPartition {
+                    partition_index: place.partition,
+                    ..CommitPartition::default()
+                }],
+            }],
+            ..OffsetCommitRequest::default()
+        };
+        let answer = self.ask(coordinator, OFFSET_COMMIT, &request).await;
+        let answer: OffsetCommitResponse = answer.ok()?;
+        let recorder = &self.fetcher.recorder;
+        match error(answer.topics[0].partitions[0].error_code) {
+            None => recorder.wrong(format!("{} has committed in an old generation", self.id)),
+            Some(ErrorCode::IllegalGeneration) => {
+                recorder.sometimes("a commit of an old generation was refused");
+            }
+            Some(_) => {}
+        }
+        Some(())
     }
 
     async fn leave(&mut self, coordinator: &str) {

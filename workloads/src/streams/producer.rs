@@ -1,5 +1,6 @@
 //! Producers: one that is idempotent and repeats its requests, and one that gives up at once.
 
+use super::admin::REPLACED;
 use super::client::{Client, error};
 use super::history::{Loss, RecordId, Sent, StreamRecorder, TopicPartition};
 use kafka::apis::{INIT_PRODUCER_ID, PRODUCE};
@@ -8,6 +9,7 @@ use kafka::messages::records::{
     ProduceResponse, ProduceTopic,
 };
 use rand::Rng;
+use rand::seq::IteratorRandom;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,6 +20,10 @@ use stream_log::records::{ProducerStamp, encode};
 const IN_FLIGHT_MAX: usize = 5;
 /// Maximum number of records in a batch.
 const RECORDS_MAX: u32 = 4;
+/// Acknowledged batches that may arrive again. More than brokers remember.
+const LATE_MAX: usize = 2 * IN_FLIGHT_MAX;
+/// Share of the writes after which an acknowledged batch arrives again.
+const LATE: f64 = 0.1;
 
 /// Records that are sent together.
 struct Batch {
@@ -34,6 +40,8 @@ struct Line {
     next_sequence: i32,
     /// Batches without an answer, oldest first.
     waiting: VecDeque<Batch>,
+    /// The last acknowledged batches, oldest first.
+    written: VecDeque<Batch>,
     /// Time of the last acknowledgement since the producer has its number.
     acknowledged: Option<Duration>,
 }
@@ -80,7 +88,9 @@ impl Producer {
                 let place =
                     TopicPartition::new(&topic.name, self.rng.random_range(0..topic.partitions));
                 let batches = self.rng.random_range(1..=3);
-                self.produce(&place, batches).await;
+                if self.produce(&place, batches).await && self.rng.random_bool(LATE) {
+                    self.repeat_late(&place).await;
+                }
             }
             let pause_ms = self.rng.random_range(pause_ms.0..=pause_ms.1);
             let pause = Duration::from_millis(pause_ms);
@@ -104,7 +114,7 @@ impl Producer {
         let waiting = self.lines.get(place).map_or(0, |line| line.waiting.len());
         let mut sent = 0;
         for at in 0..waiting {
-            let request = self.request(place, producer, at);
+            let request = self.request(place, producer, &self.lines[place].waiting[at]);
             if self.client.send(&address, PRODUCE, &request).await.is_err() {
                 break;
             }
@@ -126,6 +136,27 @@ impl Producer {
             return is_done;
         }
         line.waiting.is_empty()
+    }
+
+    /// Sends an acknowledged batch again, as if a network had delayed an earlier attempt. The
+    /// checks at the end find it if it is written twice.
+    async fn repeat_late(&mut self, place: &TopicPartition) -> Option<()> {
+        // A new topic of the name would rightly take it.
+        let line = self.lines.get(place).filter(|_| place.topic != REPLACED)?;
+        let batch = line.written.iter().choose(&mut self.rng)?;
+        let request = self.request(place, line.producer?, batch);
+        let (address, _) = self.client.leader(place).await?;
+        let answer = self.client.call(&address, PRODUCE, &request).await;
+        let answer: ProduceResponse = answer.ok()?;
+        let answer = &answer.responses[0].partition_responses[0];
+        self.recorder.sometimes(match error(answer.error_code) {
+            None if answer.base_offset >= 0 => "a late batch got its first offset",
+            None | Some(ErrorCode::DuplicateSequenceNumber) => {
+                "a late batch was too old for its offset"
+            }
+            Some(_) => "a late batch was refused",
+        });
+        Some(())
     }
 
     /// The producer's number for a partition; -1 if it is not idempotent.
@@ -181,8 +212,7 @@ impl Producer {
         line.waiting.push_back(Batch { sequence, ids });
     }
 
-    fn request(&self, place: &TopicPartition, producer: i64, at: usize) -> ProduceRequest {
-        let batch = &self.lines[place].waiting[at];
+    fn request(&self, place: &TopicPartition, producer: i64, batch: &Batch) -> ProduceRequest {
         let now_ms = i64::try_from(self.client.clock.wall_ms()).unwrap_or(i64::MAX);
         let records = batch.ids.iter();
         let records = records.map(|id| id.record(place, self.value_bytes, now_ms));
@@ -239,6 +269,10 @@ impl Producer {
                 let offset = (answer.base_offset >= 0).then_some(answer.base_offset + delta);
                 sent.offset = offset;
             }
+            if line.written.len() == LATE_MAX {
+                line.written.pop_front();
+            }
+            line.written.push_back(batch);
         }
         line.waiting = rest;
         if is_failed {

@@ -98,6 +98,10 @@ impl TransactionalProducer {
             4 | 5 => {
                 self.init().await?;
                 recorder.sometimes("a transactional producer was fenced");
+                // If the partition takes it, it stays open or joins a later transaction.
+                if self.write(epoch, partitions[0], id).await.is_none() {
+                    recorder.sometimes("a record of a fenced producer was refused");
+                }
             }
             6 => {
                 let pause =
