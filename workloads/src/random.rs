@@ -24,6 +24,10 @@ const FAULT_MAX_S: f64 = 24.0;
 const FAULT_MIN_S: f64 = 0.1;
 /// Length of a burst of faults, seconds.
 const BURST_S: f64 = 4.0;
+/// Share of the faults that return soon after their end, while the cluster recovers from them.
+const RELAPSES: f64 = 0.3;
+/// Longest time from the end of a fault to its return, seconds.
+const RELAPSE_S: f64 = 1.0;
 
 /// Draws the scenario of a seed. Returns `None` if `scenario` has a script.
 pub fn draw(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Option<Scenario> {
@@ -200,19 +204,30 @@ fn faults(families: &[Family], steps_max: u32, duration_s: f64, rng: &mut ChaCha
         .collect();
     let many = rng.random_range(1..=steps_max.max(1));
     let mut steps = Vec::new();
+    let mut relapse = None;
     for _ in 0..many {
+        if let Some((at, action)) = relapse.take() {
+            steps.push(step(at, action));
+            continue;
+        }
         let at = if rng.random_bool(0.8) {
             one_of(&bursts, rng) + rng.random_range(0.0..BURST_S)
         } else {
             rng.random_range(1.0..duration_s)
         };
-        steps.push(step(at, fault(one_of(&families, rng), rng)));
+        let for_s = fault_duration(rng);
+        let action = fault(one_of(&families, rng), for_s, rng);
+        // Most recoveries take a fraction of that time.
+        let again = at + for_s.high + RELAPSE_S * share(rng).powi(2);
+        if again < duration_s && rng.random_bool(RELAPSES) {
+            relapse = Some((again, action.clone()));
+        }
+        steps.push(step(at, action));
     }
     steps
 }
 
-fn fault(family: Family, rng: &mut ChaCha8Rng) -> Action {
-    let for_s = fault_duration(rng);
+fn fault(family: Family, for_s: Span, rng: &mut ChaCha8Rng) -> Action {
     let single = one_of(&[Target::Leader, Target::Follower, Target::Any], rng);
     let some = one_of(
         &[
