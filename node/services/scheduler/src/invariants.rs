@@ -6,7 +6,7 @@
 use super::change::Change;
 use super::model::{ClusterView, LeaderContext, Service, Status, Task, Worker};
 use super::slots::{Slot, is_job_done};
-use service::spec::{Amounts, Mode};
+use service::spec::Amounts;
 use service::status::Availability;
 use service::{Desired, State};
 use std::collections::BTreeSet;
@@ -63,7 +63,7 @@ pub(super) fn check_round(view: &ClusterView, context: &LeaderContext, changes: 
 }
 
 /// Panics if `slot` must not get a task of `version` now.
-fn check_creation(context: &LeaderContext, service: &Service, mut slot: Slot<'_>, version: u64) {
+fn check_creation(context: &LeaderContext, service: &Service, slot: Slot<'_>, version: u64) {
     let spec = &service.current.spec;
     if spec.schedule.is_none() {
         let is_done = |last: &Task| last.version == version && is_job_done(service, last);
@@ -71,10 +71,6 @@ fn check_creation(context: &LeaderContext, service: &Service, mut slot: Slot<'_>
             !slot.last().is_some_and(is_done),
             "a job that is done runs again"
         );
-    }
-    if spec.mode == Mode::Global {
-        // The slot of a worker can be wanted again while its removed task stops.
-        slot.tasks.retain(|task| task.desired != Desired::Remove);
     }
     assert!(slot.count_occupying() <= 1, "a slot gets a third task");
     if spec.is_always_stop_first() || spec.schedule.is_some() {

@@ -458,6 +458,23 @@ fn global_service_has_one_task_per_active_worker() {
     world.converge(20_000);
 }
 
+#[test]
+fn global_slot_waits_for_its_removed_task() {
+    let mut world = SimulatedCluster::new(5, 1);
+    let mut agent = spec("agent", 1);
+    (agent.mode, agent.lease) = (Mode::Global, true);
+    world.create(agent);
+    world.converge(20_000);
+    world.worker(WorkerId(1)).availability = Availability::Drain;
+    world.step(1);
+    world.worker(WorkerId(1)).availability = Availability::Active;
+    world.step(1);
+    let states = Vec::from_iter(world.view.tasks.values().map(|task| task.state));
+    assert_eq!(states, [State::Stopping]);
+    world.converge(20_000);
+    assert_eq!(homes(&world), [1]);
+}
+
 /// A running job in a cluster of `workers`, and the worker that runs it.
 fn job(workers: u64, mode: Mode) -> (SimulatedCluster, WorkerId) {
     let mut world = SimulatedCluster::new(5, workers);

@@ -202,7 +202,7 @@ pub(super) fn wanted<'a>(
             numbered(service, slots, in_use)
         }
         Mode::Replicated => replicated(service, slots, in_use),
-        Mode::Global => global(view, service, in_use),
+        Mode::Global => global(view, service, slots, in_use),
     };
     let spec = &service.current.spec;
     debug_assert!(spec.mode == Mode::Global || wanted.len() == spec.replicas as usize);
@@ -307,6 +307,7 @@ fn take_surplus<'a>(slots: &mut Vec<Slot<'a>>, count: usize) -> Vec<Slot<'a>> {
 fn global<'a>(
     view: &ClusterView,
     service: &Service,
+    slots: &BTreeMap<u64, Vec<&'a Task>>,
     in_use: Vec<Slot<'a>>,
 ) -> (Vec<Slot<'a>>, Vec<Slot<'a>>) {
     let need = super::filter::Requirements::new(service.id, &service.current.spec);
@@ -325,7 +326,8 @@ fn global<'a>(
         if !here && worker.status == Status::Ready && belongs(worker.id.0) {
             wanted.push(Slot {
                 number: worker.id.0,
-                tasks: Vec::new(),
+                // After a short drain, the slot waits until its removed task has ended.
+                tasks: slots.get(&worker.id.0).cloned().unwrap_or_default(),
             });
         }
     }
