@@ -170,7 +170,10 @@ async fn start_service(cluster: &Cluster, core: &[String]) -> bool {
     let condition = fleet::PutCondition::None;
     let command = Command::ServicePut { spec, condition };
     let runs = until(async || {
-        let Some(handle) = cluster.handle(&core[core.len() - 1]) else {
+        // A broken manager may lead with the votes of some, and never reach the others. Those say
+        // that they have no leader, and a client asks the next one.
+        let mut handles = core.iter().rev().filter_map(|name| cluster.handle(name));
+        let Some(handle) = handles.find(|handle| handle.leader_info().is_some()) else {
             return false;
         };
         let state = handle.cluster();
