@@ -35,7 +35,7 @@ impl Scenario {
 
     /// Whether all clients of a run can have credentials.
     fn supports_auth(&self) -> bool {
-        self.sites.is_none() && self.procedure.is_none() && !self.workload.streams
+        !self.has_operator_script() && !self.workload.streams
     }
 
     /// What does not fit the auth mode.

@@ -138,9 +138,9 @@ pub struct Scenario {
     /// If set, the run has two clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sites: Option<Sites>,
-    /// If set, an operator follows this procedure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub procedure: Option<Procedure>,
+    /// If there are any, an operator follows one of these procedures. The seed chooses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub procedure: Vec<Procedure>,
     /// Services that run from the start, written like users' specifications. Their commands say how
     /// their tasks behave.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -398,20 +398,40 @@ impl Scenario {
         if self.short { 4 } else { 1 }
     }
 
+    /// Whether an operator follows a script: a procedure, or the incidents of two sites.
+    pub fn has_operator_script(&self) -> bool {
+        self.sites.is_some() || !self.procedure.is_empty()
+    }
+
+    /// Checks that the rest of the scenario fits its procedure or its sites.
+    fn check_script(&self) -> Result<(), &'static str> {
+        if !self.has_operator_script() {
+            return Ok(());
+        }
+        if self.random.is_some() || self.workload != Workload::default() {
+            return Err("procedures and sites have their own clients: remove random and workload");
+        }
+        if !self.step.iter().all(|step| step.action.keeps_processes()) {
+            return Err(
+                "procedures and sites stop processes and cut links themselves: their steps may be \
+                 disk_stall, store_stall, disk_slow, clock_drift, clock_jump or clock_freeze",
+            );
+        }
+        let has_more = !self.procedure.is_empty() || self.cluster.workers.high > 0.0;
+        if self.sites.is_some() && has_more {
+            return Err("sites have incidents: remove procedure and cluster.workers");
+        }
+        let mut procedures = self.procedure.iter();
+        procedures.try_for_each(|procedure| procedure.check(self))
+    }
+
     /// Checks what the types cannot.
     fn check(&self) -> Result<(), Error> {
         let wrong = |message: String| Err(Error::whole(format!("{}: {message}", self.name)));
         if self.cluster.nodes.is_empty() || self.cluster.profiles.is_empty() {
             return wrong("cluster.nodes and cluster.profiles need at least one choice".to_owned());
         }
-        let has_script =
-            !self.step.is_empty() || self.random.is_some() || self.cluster.workers.high > 0.0;
-        if self.sites.is_some() && (has_script || self.workload != Workload::default()) {
-            return wrong(
-                "sites have incidents: remove step, random, workload and workers".to_owned(),
-            );
-        }
-        if let Some(Err(message)) = self.procedure.map(|procedure| procedure.check(self)) {
+        if let Err(message) = self.check_script() {
             return wrong(message.to_owned());
         }
         let mut actions = self.step.iter().map(|step| &step.action);

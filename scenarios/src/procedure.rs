@@ -1,10 +1,10 @@
 //! Scenarios in which an operator follows a procedure of several commands.
 
-use crate::{Scenario, Span, Workload};
+use crate::{Scenario, Span};
 use serde::{Deserialize, Serialize};
 
-/// A procedure replaces `step`, `workload` and `cluster.duration_s`. Each seed draws its times and
-/// its variants.
+/// A procedure replaces `workload` and `cluster.duration_s`. Each seed draws its times and its
+/// variants. Steps add faults of disks and clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Procedure {
@@ -40,11 +40,6 @@ pub enum Procedure {
 impl Procedure {
     /// Checks that the rest of the scenario fits.
     pub(crate) fn check(self, scenario: &Scenario) -> Result<(), &'static str> {
-        let has_script =
-            !scenario.step.is_empty() || scenario.random.is_some() || scenario.sites.is_some();
-        if has_script || scenario.workload != Workload::default() {
-            return Err("a procedure has its own steps: remove step, random, sites and workload");
-        }
         if scenario.cluster.nodes.iter().any(|nodes| *nodes < 3) {
             return Err("a procedure needs at least three managers: change cluster.nodes");
         }

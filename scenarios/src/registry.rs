@@ -158,6 +158,7 @@ const FILES: &[(&str, &str)] = files![
     "short-sites",
     "short-site-topics",
     "short-witness",
+    "short-procedures",
 ];
 
 /// Returns all scenarios, in the order of the handbook.

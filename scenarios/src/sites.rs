@@ -3,9 +3,9 @@
 use crate::Span;
 use serde::{Deserialize, Serialize};
 
-/// Two sites, each as `cluster` describes it. Incidents replace `step`, `workload` and
-/// `cluster.duration_s`. After each one, the faults end, an operator lets a fenced site rejoin, and
-/// both sites must become equal.
+/// Two sites, each as `cluster` describes it. Incidents replace `workload` and
+/// `cluster.duration_s`. After each one, its faults end, an operator lets a fenced site rejoin, and
+/// both sites must become equal. Steps add faults of disks and clocks, each at one of the sites.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sites {

@@ -351,6 +351,19 @@ impl Action {
         )
     }
 
+    /// Whether it is a fault of a disk or a clock through which all processes keep running.
+    pub(crate) fn keeps_processes(&self) -> bool {
+        matches!(
+            self,
+            Action::DiskStall { .. }
+                | Action::StoreStall { .. }
+                | Action::DiskSlow { .. }
+                | Action::ClockDrift { .. }
+                | Action::ClockJump { .. }
+                | Action::ClockFreeze { .. }
+        )
+    }
+
     /// Whether the managers must serve Kafka clients.
     pub fn needs_streams(&self) -> bool {
         matches!(

@@ -11,7 +11,8 @@
 //!   clients of topics, workers, faults and operators' commands.
 //! - `traffic`: callers, proxies, and tasks that answer requests.
 //! - `access`: runs with certificates and API keys.
-//! - `sites`: runs with two clusters. `procedure`: backups, restores, restarts and upgrades.
+//! - `script`: an operator's steps. `procedure` has backups, restores, restarts and upgrades, and
+//!   `sites` has failovers between two clusters.
 //! - `monitoring`: reads the nodes' metrics, as Prometheus does.
 //! - `trace`, `situations`, `key_history`, `leader_watch`, `polls`, `oracle`, `checks`, `health`,
 //!   `majority`: recording and checks.
@@ -68,6 +69,7 @@ pub mod report;
 pub mod run;
 pub mod runner;
 pub mod save;
+mod script;
 pub mod seccomp;
 pub mod shrink;
 mod sites;

@@ -173,7 +173,7 @@ async fn start_service(cluster: &Cluster, core: &[String]) -> bool {
         // A broken manager may lead with the votes of some, and never reach the others. Those say
         // that they have no leader, and a client asks the next one.
         let mut handles = core.iter().rev().filter_map(|name| cluster.handle(name));
-        let Some(handle) = handles.find(|handle| handle.leader_info().is_some()) else {
+        let Some(handle) = handles.find(|handle| handle.status().leader_info().is_some()) else {
             return false;
         };
         let state = handle.cluster();

@@ -91,6 +91,17 @@ pub struct EventLine {
 }
 
 impl Report {
+    /// The report of `plan` before its run.
+    pub(crate) fn of(plan: &crate::plan::Plan) -> Report {
+        Report {
+            scenario: plan.scenario.name.clone(),
+            seed: plan.seed,
+            nodes: plan.nodes,
+            profile: format!("{:?}", plan.profile).to_lowercase(),
+            ..Report::default()
+        }
+    }
+
     /// The report of a run that ended without one.
     pub fn without_result(scenario: &str, seed: u64, why: String) -> Self {
         Report {

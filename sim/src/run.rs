@@ -146,18 +146,12 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     if let Some(sites) = &scenario.sites {
         return crate::sites::simulate(&plan, sites, world, recorder, monitor).await;
     }
-    if let Some(procedure) = scenario.procedure {
-        return crate::procedure::simulate(&plan, procedure, world, recorder).await;
+    if !scenario.procedure.is_empty() {
+        return crate::procedure::simulate(&plan, world, recorder).await;
     }
     let cluster = Cluster::start(&plan, "n", world, recorder.clone());
-    let mut report = Report {
-        scenario: scenario.name.clone(),
-        seed,
-        nodes: plan.nodes,
-        profile,
-        ..Report::default()
-    };
-    if wait_for_leader(&cluster, &recorder).await {
+    let mut report = Report::of(&plan);
+    if wait_for_leader(&cluster).await {
         access::start(&cluster).await;
         set_limits(&cluster).await;
         if let Some(monitor) = monitor {
@@ -211,8 +205,8 @@ pub(crate) async fn set_limits(cluster: &Cluster) {
 }
 
 /// Waits for the first leader.
-pub(crate) async fn wait_for_leader(cluster: &Cluster, recorder: &Recorder) -> bool {
-    let names = cluster.manager_names();
+pub(crate) async fn wait_for_leader(cluster: &Cluster) -> bool {
+    let (names, recorder) = (cluster.manager_names(), &cluster.recorder);
     recorder.founded(founders(&names));
     for name in &names {
         if let Some(id) = founding_id(&names, name) {

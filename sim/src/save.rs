@@ -184,7 +184,7 @@ pub fn scenario_of(
         ..plan.scenario.clone()
     };
     // These have their own clients, and their files must have no workload.
-    if scenario.sites.is_some() || scenario.procedure.is_some() {
+    if scenario.has_operator_script() {
         scenario.workload = Workload::default();
     }
     scenario

@@ -117,7 +117,7 @@ fn plan(args: &Live) -> Result<Plan> {
         "{name} has two sites, and a live run only one"
     );
     anyhow::ensure!(
-        scenario.procedure.is_none(),
+        scenario.procedure.is_empty(),
         "{name} has a procedure, which only the simulator follows"
     );
     Ok(Plan::draw(&scenario, args.seed))

@@ -152,7 +152,7 @@ pub fn write_evidence(model: &Page) -> String {
     page.section(EVENTS, &figures.events);
     page.section(COMMANDS, &figures.commands);
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);
-    let checks = match (&scenario.sites, &scenario.procedure) {
+    let checks = match (&scenario.sites, scenario.procedure.first()) {
         (Some(sites), _) if sites.follower => {
             [&CHECKS[..RAFT_CHECKS], &SITE_CHECKS, &FOLLOWER_CHECKS].concat()
         }
@@ -286,7 +286,7 @@ fn picture(model: &PageData, run: &Report) -> String {
          is the highest. This is seed {}, in which {}.",
         run.seed,
         run.seed,
-        if model.scenario.procedure.is_some() {
+        if !model.scenario.procedure.is_empty() {
             "the most steps happened".to_owned()
         } else if run.labels.len() == labelled_steps(model) {
             "all events of the scenario happened".to_owned()

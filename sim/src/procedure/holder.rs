@@ -6,8 +6,8 @@ use super::checks::Promise;
 use crate::operator::NoJournal;
 use api_types::Call;
 use api_types::kv::PutAnswer;
-use api_types::operations::PutKey;
-use api_types::params::{KEY, LEASE, SEQ, SESSION};
+use api_types::operations::{PutKey, RevokeLease};
+use api_types::params::{KEY, LEASE, LEASE_ID, SEQ, SESSION};
 use base::error::{Code, Error};
 use base::types::{LeaseId, Revision, SessionId};
 use bytes::Bytes;
@@ -172,7 +172,9 @@ async fn use_again(
     }
     let kept = client.keep_lease(lease).await;
     kept.map_err(|error| format!("renewing the lease: {error}"))?;
-    let revoked = client.revoke_lease(lease).await;
+    let revoked = client
+        .call(Call::<RevokeLease>::new().with(&LEASE_ID, lease))
+        .await;
     revoked.map_err(|error| format!("revoking the lease: {error}"))?;
     match read().await? {
         Some(_) => Err("the key outlives its lease".to_owned()),

@@ -2,7 +2,6 @@
 
 use super::Run;
 use crate::operator::NoJournal;
-use crate::trace::micros;
 use client::{Client, Options, WriteOptions};
 use rt::TaskGroup;
 use scenarios::Failure;
@@ -101,30 +100,16 @@ async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<Stri
         let (key, sent) = (format!("w/{host}/{number}"), run.now());
         let put = client.put(key.as_bytes(), key.clone(), WriteOptions::default());
         let result = put.await;
-        let (now, mut state) = (run.now(), run.state());
-        state.report.operations += 1;
-        match result {
-            Ok(answer) => {
-                state.report.acknowledged += 1;
-                state.timeline.acknowledged_us.push(micros(now));
-                load.state().writes.push(Write {
-                    key,
-                    index: answer.place.index.0,
-                    revision: answer.place.revision.0,
-                    is_replayed: answer.place.replayed,
-                    sent,
-                    acknowledged: now,
-                });
-            }
-            Err(error) => {
-                let errors = &mut state.report.errors;
-                *errors.entry(format!("{:?}", error.code)).or_default() += 1;
-                if error.outcome_unknown {
-                    state.timeline.unknown_us.push(micros(sent));
-                } else {
-                    state.timeline.refused_us.push(micros(now));
-                }
-            }
+        run.record_write(sent, &result);
+        if let Ok(answer) = result {
+            load.state().writes.push(Write {
+                key,
+                index: answer.place.index.0,
+                revision: answer.place.revision.0,
+                is_replayed: answer.place.replayed,
+                sent,
+                acknowledged: run.now(),
+            });
         }
     }
     tasks.stop().await;

@@ -25,17 +25,15 @@ use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::planted::PlantedBug;
 use crate::report::Report;
-use crate::run::{finish_report, set_limits, wait_for_leader};
-use crate::timeline::Timeline;
-use crate::trace::{Level, Recorder, micros};
+use crate::run::finish_report;
+use crate::script::{Script, WAIT_MAX};
+use crate::trace::{Recorder, micros};
 use crate::world::SimWorld;
 use handle::Handle;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use scenarios::{Crash, Failure, Procedure, failure};
 use simdisk::CrashMode;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -54,26 +52,27 @@ pub(crate) const MEASURES: [&str; 11] = [
     "diagnosis_ms",
 ];
 pub(crate) const OTHER_CLUSTER_REFUSED: &str = "a member of another cluster was refused";
-/// Longest wait for something that must happen without faults.
-const WAIT_MAX: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One run. A clone is the same run.
 #[derive(Clone)]
 struct Run {
+    script: Script,
     cluster: Cluster,
-    recorder: Recorder,
-    storage: storage::MemoryStorage,
     bug: Option<bugs::ProcedureBug>,
     state: Arc<Mutex<RunState>>,
 }
 
+impl std::ops::Deref for Run {
+    type Target = Script;
+
+    fn deref(&self) -> &Script {
+        &self.script
+    }
+}
+
+#[derive(Default)]
 struct RunState {
-    rng: ChaCha8Rng,
-    /// Measures, commands, steps and the numbers of the clients, so far.
-    report: Report,
-    /// The start of the procedure, and the answers to clients.
-    timeline: Timeline,
     recovery_key: String,
     claims: Vec<holder::Claim>,
     /// Whether a command has begun to create a cluster.
@@ -82,12 +81,10 @@ struct RunState {
     copies: BTreeMap<String, Vec<files::File>>,
 }
 
-pub(crate) async fn simulate(
-    plan: &Plan,
-    procedure: Procedure,
-    world: SimWorld,
-    recorder: Recorder,
-) -> Report {
+pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -> Report {
+    let choices = &plan.scenario.procedure;
+    let mut rng = world.rngs().stream("procedure.kind");
+    let procedure = choices[rng.random_range(0..choices.len())];
     let plan = Plan {
         groups: false,
         streams: procedure == Procedure::RestoreTopics,
@@ -95,47 +92,25 @@ pub(crate) async fn simulate(
         two_versions: false,
         ..plan.clone()
     };
-    let bug = plan.planted_bug.and_then(PlantedBug::of_procedure);
-    let report = Report {
-        scenario: plan.scenario.name.clone(),
-        seed: plan.seed,
-        nodes: plan.nodes,
-        profile: format!("{:?}", plan.profile).to_lowercase(),
-        ..Report::default()
-    };
     let run = Run {
-        storage: storage::MemoryStorage::new(world.rngs().stream("procedure.storage")),
-        bug,
-        state: Arc::new(Mutex::new(RunState {
-            rng: world.rngs().stream("procedure"),
-            report,
-            timeline: Timeline::default(),
-            recovery_key: String::new(),
-            claims: Vec::new(),
-            has_new_cluster: false,
-            copies: BTreeMap::new(),
-        })),
-        cluster: Cluster::start(&plan, "n", world, recorder.clone()),
-        recorder,
+        script: Script::new("procedure", &plan, world.clone(), recorder.clone()),
+        cluster: Cluster::start(&plan, "n", world, recorder),
+        bug: plan.planted_bug.and_then(PlantedBug::of_procedure),
+        state: Arc::default(),
     };
-    if let Err(failure) = run.follow(procedure).await {
-        run.recorder.fail(failure);
-    }
-    let mut report = run.report();
+    let clusters = std::slice::from_ref(&run.cluster);
+    run.follow(clusters, run.carry_out(procedure)).await;
+    let mut report = run.report(clusters, run.now());
     run.cluster.stop_all().await;
     finish_report(&mut report, &run.recorder);
     report
 }
 
 impl Run {
-    async fn follow(&self, procedure: Procedure) -> Result<(), Failure> {
-        if !wait_for_leader(&self.cluster, &self.recorder).await {
-            return Err("no leader at the start".into());
-        }
-        set_limits(&self.cluster).await;
+    async fn carry_out(&self, procedure: Procedure) -> Result<(), Failure> {
         crate::workers::start(&self.cluster, &self.cluster.plan).await;
         operator::prepare()?;
-        self.state().timeline.start_us = micros(self.now());
+        self.progress().timeline.start_us = micros(self.now());
         let load = load::Load::start(self, "c", &self.cluster.manager_names());
         if !matches!(
             procedure,
@@ -151,7 +126,7 @@ impl Run {
             Procedure::RestoreArchive => restore::with_archive(self, &load).await,
             Procedure::RestoreBesideOld => restore::beside_old_cluster(self, &load).await,
             Procedure::RestoreWorkers { adopt_after_s } => {
-                let delay = crate::plan::seconds(&adopt_after_s, self.state().rng.random());
+                let delay = crate::plan::seconds(&adopt_after_s, self.progress().rng.random());
                 restore::with_workers(self, &load, delay).await
             }
             Procedure::LostLogs => restore::without_logs(self, &load).await,
@@ -163,24 +138,11 @@ impl Run {
         }
     }
 
-    /// Names the next step in the story of the run.
-    fn step(&self, text: &str) {
-        let at = micros(self.now());
-        self.state().report.labels.insert(text.to_owned(), (at, at));
-        let text = format!("— {text}");
-        self.recorder.log("storm", Level::Story, text);
-    }
-
     async fn wait_for<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> Result<T, Failure> {
-        let end = self.now() + WAIT_MAX;
-        while self.now() < end {
-            if let Some(found) = find() {
-                return Ok(found);
-            }
-            madsim::time::sleep(POLL_INTERVAL).await;
-        }
-        let nodes = crate::checks::describe_disagreement(&self.cluster);
-        Err(failure!("waited {WAIT_MAX:?} for {what}: {nodes}"))
+        self.poll(POLL_INTERVAL, find).await.ok_or_else(|| {
+            let nodes = crate::checks::describe_disagreement(&self.cluster);
+            failure!("waited {WAIT_MAX:?} for {what}: {nodes}")
+        })
     }
 
     async fn leader(&self) -> Result<(String, Handle), Failure> {
@@ -211,55 +173,7 @@ impl Run {
         }
     }
 
-    fn now(&self) -> Duration {
-        self.recorder.now()
-    }
-
-    fn draw(&self, range: Range<u64>) -> u64 {
-        self.state().rng.random_range(range)
-    }
-
-    fn pick<T: Clone>(&self, choices: &[T]) -> T {
-        choices[self.state().rng.random_range(0..choices.len())].clone()
-    }
-
-    async fn pause(&self, ms: Range<u64>) {
-        madsim::time::sleep(Duration::from_millis(self.draw(ms))).await;
-    }
-
-    /// Keeps the worst value of a measure.
-    fn measure(&self, name: &str, value: Duration) {
-        assert!(MEASURES.contains(&name), "unknown measure '{name}'");
-        let mut state = self.state();
-        let worst = state.report.measures.entry(name.to_owned()).or_default();
-        *worst = worst.max(value.as_secs_f64() * 1e3);
-    }
-
     fn state(&self) -> MutexGuard<'_, RunState> {
         self.state.lock().expect("no panic under this lock")
-    }
-
-    /// Compares the measures with their bounds, and returns what the run has collected.
-    fn report(&self) -> Report {
-        let state = self.state();
-        let mut report = state.report.clone();
-        for expectation in &self.cluster.plan.scenario.expect {
-            let profile = expectation.profile.as_ref();
-            let applies = profile.is_none_or(|profile| *profile == report.profile);
-            let value = report.measures.get(&expectation.key()).filter(|_| applies);
-            if let Some(broken) = value.and_then(|value| expectation.violation(*value)) {
-                self.recorder.fail(broken);
-            }
-        }
-        report.commands.sort_by_key(|command| command.at_ms);
-        let recorded = self.recorder.read(|recorded| recorded.timeline.cloned());
-        report.timeline = recorded.map(|recorded| Timeline {
-            calm_us: micros(self.now()),
-            end_us: micros(self.now()),
-            state_changes: recorded.state_changes,
-            fault_intervals: recorded.fault_intervals,
-            ..state.timeline.clone()
-        });
-        report
     }
 }

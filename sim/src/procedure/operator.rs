@@ -1,9 +1,8 @@
 //! The operator's commands: the production command line, with the files and the host that it needs.
 
 use super::{Run, bugs};
-use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
-use crate::trace::{Level, micros};
+use crate::trace::Level;
 use cli::backups::restore::{failed, recovered, recovery_options, restored};
 use cli::{CommandOutput, Error, Exit, HostCommand};
 use rt::{Env, TaskGroup};
@@ -119,18 +118,7 @@ impl Run {
         context.tasks.stop().await;
         let (mut text, mut json) = (terminal.text.text(), terminal.json().take());
         bugs::change_result(self, &mut text, &mut json);
-        for line in text.lines() {
-            self.recorder.log(host, Level::Detail, format!("  {line}"));
-        }
-        let mut state = self.state();
-        let at_ms = (micros(began) - state.timeline.start_us) / 1_000;
-        state.report.commands.push(CommandRun {
-            at_ms,
-            line: line.to_owned(),
-            exit,
-            took_ms: (self.now() - began).as_secs_f64() * 1e3,
-            output: text.clone(),
-        });
+        self.record_command(line, began, exit, &text);
         Printed { exit, text, json }
     }
 

@@ -19,7 +19,7 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     let (leader, _) = run.leader().await?;
     let last = run.pick(&[leader.clone(), run.pick(&run.others(&leader))]);
     let mut others = run.others(&last);
-    others.shuffle(&mut run.state().rng);
+    others.shuffle(&mut run.progress().rng);
 
     // Their writes are not repeated on the other side.
     let cut_load = Load::start(run, "cut", std::slice::from_ref(&last));

@@ -105,7 +105,7 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     clients
         .check_restored(at_backup..at_loss, &mut report)
         .await;
-    run.state().report.records = report.records;
+    run.progress().report.records = report.records;
     Ok(())
 }
 
@@ -153,7 +153,7 @@ pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> 
     new.finish(run, load, &old, promise).await?;
     if end.is_some() {
         // The operator has chosen this loss.
-        run.state().report.measures.remove("restore_loss_ms");
+        run.progress().report.measures.remove("restore_loss_ms");
     }
     Ok(())
 }

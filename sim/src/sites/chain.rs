@@ -61,7 +61,7 @@ impl Chain {
 
     /// Makes it follow the standby, and starts its checks.
     pub(super) async fn join(&self, pair: &Pair, delay: Duration) -> Result<(), Failure> {
-        if !wait_for_leader(&self.cluster, &self.cluster.recorder).await {
+        if !wait_for_leader(&self.cluster).await {
             return Err("the third site has no leader at the start".into());
         }
         set_limits(&self.cluster).await;

@@ -186,11 +186,13 @@ pub(super) fn check_writes(
     let is_lost =
         |write: &&Write| kept.get(&Bytes::from(write.key.clone())) != Some(&write.revision);
     let lost: Vec<&Write> = writes.iter().filter(is_lost).collect();
+    // The printed time is that of a manager's clock.
+    let clock_error_ms = pair.pair_state().clock_error_ms;
     for write in &lost {
         let is_printed = loss.is_some_and(|(revision, loss)| {
             write.site == former
                 && write.revision > revision
-                && write.acknowledged_ms >= loss.since_ms
+                && write.acknowledged_ms + clock_error_ms >= loss.since_ms
         });
         if !is_printed {
             return Err(failure!(

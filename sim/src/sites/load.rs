@@ -3,7 +3,6 @@
 use super::resume::Grant;
 use super::{NAMES, Pair};
 use crate::operator::NoJournal;
-use crate::trace::micros;
 use base::error::Error;
 use client::{Client, Options, Retry, WriteOptions};
 use fleet::{Command, PutCondition};
@@ -43,24 +42,12 @@ pub(super) fn start(pair: &Pair, site: usize) {
             }
             pair.pair_state().in_flight += 1;
             // Refusals are expected.
-            match write(&pair, site, &client, number).await {
-                Ok(()) => drop(change_others(&pair, site, &client, number).await),
-                Err(error) => note_failure(&pair, &error),
+            if write(&pair, site, &client, number).await.is_ok() {
+                change_others(&pair, site, &client, number).await.ok();
             }
             pair.pair_state().in_flight -= 1;
         }
     });
-}
-
-fn note_failure(pair: &Pair, error: &Error) {
-    let (mut state, at_us) = (pair.pair_state(), micros(pair.recorder.now()));
-    let code = json!(error.code).as_str().unwrap_or_default().to_owned();
-    *state.errors.entry(code).or_default() += 1;
-    if error.outcome_unknown {
-        state.timeline.unknown_us.push(at_us);
-    } else {
-        state.timeline.refused_us.push(at_us);
-    }
 }
 
 async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result<(), Error> {
@@ -75,16 +62,12 @@ async fn write(pair: &Pair, site: usize, client: &Client, number: u64) -> Result
         "success": with(json!({ "delete": { "key": "toggle" } })),
         "failure": with(put("toggle", "1")),
     });
-    let sent_ms = pair.wall_ms();
-    let done = client
-        .txn(&serde_json::from_value(txn).expect("a transaction"))
-        .await?;
-    let mut state = pair.pair_state();
-    state
-        .timeline
-        .acknowledged_us
-        .push(micros(pair.recorder.now()));
-    state.acknowledged.push(Write {
+    let (sent, sent_ms) = (pair.now(), pair.wall_ms());
+    let txn = serde_json::from_value(txn).expect("a transaction");
+    let result = client.txn(&txn).await;
+    pair.record_write(sent, &result);
+    let done = result?;
+    pair.pair_state().acknowledged.push(Write {
         site,
         key,
         has_deleted: done.succeeded,

@@ -20,20 +20,17 @@ mod witness;
 
 use crate::cluster::Cluster;
 use crate::monitoring::{Monitor, SCRAPE_INTERVAL};
-use crate::nemesis::CommandRun;
 use crate::plan::Plan;
-use crate::procedure::storage::MemoryStorage;
 use crate::report::Report;
-use crate::run::{finish_report, set_limits, wait_for_leader};
-use crate::timeline::{FaultKind, Timeline};
+use crate::run::finish_report;
+use crate::script::{Script, WAIT_MAX};
+use crate::timeline::FaultKind;
 use crate::trace::{Level, Recorder, micros};
 use crate::world::SimWorld;
 use cluster_types::site::{Site, SiteRole};
 use handle::Handle;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use scenarios::{Failure, Incident, Sites, failure};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -51,19 +48,15 @@ pub(crate) const MEASURES: [&str; 9] = [
 ];
 /// Names of the sites. Their managers are `east1`, `east2`, ...
 const NAMES: [&str; 2] = ["east", "west"];
-/// Longest wait for something that must happen without faults.
-const WAIT_MAX: Duration = Duration::from_secs(40);
 const LEASE: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Both sites. A clone is the same pair.
 #[derive(Clone)]
 struct Pair {
+    script: Script,
     sites: [Cluster; 2],
     chain: Option<chain::Chain>,
-    backups: MemoryStorage,
-    world: SimWorld,
-    recorder: Recorder,
     settings: Sites,
     has_lease: bool,
     witness: Option<madsim::task::NodeId>,
@@ -71,8 +64,16 @@ struct Pair {
     pair_state: Arc<Mutex<PairState>>,
 }
 
+impl std::ops::Deref for Pair {
+    type Target = Script;
+
+    fn deref(&self) -> &Script {
+        &self.script
+    }
+}
+
+#[derive(Default)]
 struct PairState {
-    rng: ChaCha8Rng,
     /// The site that was the primary after the last incident.
     primary: usize,
     /// Whether clients write.
@@ -83,15 +84,12 @@ struct PairState {
     acknowledged: Vec<load::Write>,
     grants: Vec<resume::Grant>,
     topics: topics::History,
-    /// The results of all requests of clients.
-    timeline: Timeline,
-    errors: BTreeMap<String, u64>,
-    commands: Vec<CommandRun>,
     /// Since when the link between the sites is cut.
     cut_at: Option<Duration>,
     /// The last file of `site rejoin`.
     export: String,
-    measures: BTreeMap<String, f64>,
+    /// The most that the wall clock of a manager has been wrong.
+    clock_error_ms: u64,
 }
 
 pub(crate) async fn simulate(
@@ -107,7 +105,8 @@ pub(crate) async fn simulate(
         two_versions: plan.two_versions || sites.incidents.concat().contains(&Incident::Upgrade),
         ..plan.clone()
     };
-    let mut rng = world.rngs().stream("sites");
+    let script = Script::new("sites", &plan, world.clone(), recorder.clone());
+    let has_lease = script.progress().rng.random::<f64>() < sites.lease_share || sites.witness;
     let recorders = [recorder.clone(), recorder.for_other_cluster()];
     let start = |at: usize| Cluster::start(&plan, NAMES[at], world.clone(), recorders[at].clone());
     let pair = Pair {
@@ -115,34 +114,19 @@ pub(crate) async fn simulate(
         chain: sites
             .follower
             .then(|| chain::Chain::start(&plan, &world, &recorder)),
-        backups: MemoryStorage::new(world.rngs().stream("sites.backups")),
         settings: sites.clone(),
-        has_lease: rng.random::<f64>() < sites.lease_share || sites.witness,
+        has_lease,
         witness: sites.witness.then(|| witness::start(&world, &recorder)),
         bug: plan
             .planted_bug
             .and_then(crate::planted::PlantedBug::of_sites),
-        world,
-        recorder,
+        script,
         pair_state: Arc::new(Mutex::new(PairState {
-            rng,
-            primary: 0,
             is_writing: true,
-            in_flight: 0,
-            acknowledged: Vec::new(),
-            grants: Vec::new(),
-            topics: topics::History::default(),
-            timeline: Timeline::default(),
-            errors: BTreeMap::new(),
-            commands: Vec::new(),
-            cut_at: None,
-            export: String::new(),
-            measures: BTreeMap::new(),
+            ..PairState::default()
         })),
     };
-    if let Err(failure) = pair.run(sites, monitor).await {
-        pair.recorder.fail(failure);
-    }
+    pair.follow(&pair.sites, pair.run(sites, monitor)).await;
     let end = pair.recorder.now();
     pair.pause(1..2).await;
     for site in 0..2 {
@@ -153,21 +137,12 @@ pub(crate) async fn simulate(
     }
     pair.power_off_witness().await;
     pair.sites[0].stop_all().await;
-    pair.report(&plan, micros(end))
+    pair.joint_report(end)
 }
 
 impl Pair {
     async fn run(&self, sites: &Sites, monitor: Option<Monitor>) -> Result<(), Failure> {
-        let [a, b] = &self.sites;
-        let formed = tokio::join!(
-            wait_for_leader(a, &a.recorder),
-            wait_for_leader(b, &b.recorder)
-        );
-        if formed != (true, true) {
-            return Err("a site has no leader at the start".into());
-        }
-        tokio::join!(set_limits(a), set_limits(b));
-        let delay = Duration::from_millis(sites.delay_ms.at(self.pair_state().rng.random()) as u64);
+        let delay = Duration::from_millis(sites.delay_ms.at(self.progress().rng.random()) as u64);
         let links = [0, 1].map(|site| [self.links(site), self.witness_links(site)].concat());
         for (from, to) in links.concat() {
             self.world
@@ -180,7 +155,7 @@ impl Pair {
         self.pair("").await?;
         load::start(self, 1);
         topics::start(self, 1);
-        madsim::task::spawn(self.clone().log_roles());
+        madsim::task::spawn(self.clone().watch_roles_and_clocks());
         madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
         if let Some(chain) = &self.chain {
@@ -195,7 +170,7 @@ impl Pair {
         }
         madsim::task::spawn(bugs::inject(self.clone()));
         for choices in sites.incidents.iter().filter(|choices| !choices.is_empty()) {
-            let incident = choices[self.pair_state().rng.random_range(0..choices.len())];
+            let incident = self.pick(choices);
             self.linger(1_000..2_500).await;
             self.recorder.log(
                 "storm",
@@ -274,9 +249,16 @@ impl Pair {
         Ok(state)
     }
 
-    async fn log_roles(self) {
+    async fn watch_roles_and_clocks(self) {
         let mut known = [None; 2];
+        let names = self.sites.iter().flat_map(Cluster::manager_names);
+        let clocks = Vec::from_iter(names.map(|name| rt::Clock::new(self.world.clocks.of(&name))));
         loop {
+            for clock in &clocks {
+                let error_ms = clock.wall_ms().abs_diff(self.wall_ms());
+                let mut state = self.pair_state();
+                state.clock_error_ms = state.clock_error_ms.max(error_ms);
+            }
             for (at, known) in known.iter_mut().enumerate() {
                 let role = self
                     .site(at)
@@ -300,7 +282,7 @@ impl Pair {
         let is_synced = || {
             self.site(standby)?
                 .all_synced_ms()
-                .filter(|ms| *ms > now_ms)
+                .filter(|ms| *ms + self.pair_state().clock_error_ms > now_ms)
         };
         self.wait_for(
             failure!(SitesEqual, "sites_differ: the standby does not catch up"),
@@ -315,16 +297,11 @@ impl Pair {
         failure: impl Into<Failure>,
         find: impl Fn() -> Option<T>,
     ) -> Result<T, Failure> {
-        let end = self.recorder.now() + WAIT_MAX;
-        while self.recorder.now() < end {
-            if let Some(found) = find() {
-                return Ok(found);
-            }
-            madsim::time::sleep(POLL_INTERVAL).await;
-        }
-        let mut failure = failure.into();
-        failure.text += &format!(": {:?}", [self.site(0), self.site(1)]);
-        Err(failure)
+        self.poll(POLL_INTERVAL, find).await.ok_or_else(|| {
+            let mut failure = failure.into();
+            failure.text += &format!(": {:?}", [self.site(0), self.site(1)]);
+            failure
+        })
     }
 
     fn leader(&self, site: usize) -> Option<Handle> {
@@ -367,18 +344,6 @@ impl Pair {
         names.iter().map(|name| format!("{name}:8080")).collect()
     }
 
-    fn wall_ms(&self) -> u64 {
-        rt::Clock::new(self.world.clocks.of(crate::operator::HOST)).wall_ms()
-    }
-
-    fn draw(&self, range: std::ops::Range<u64>) -> u64 {
-        self.pair_state().rng.random_range(range)
-    }
-
-    async fn pause(&self, ms: std::ops::Range<u64>) {
-        madsim::time::sleep(Duration::from_millis(self.draw(ms))).await;
-    }
-
     /// A pause between the stages of an incident. Short runs make it shorter.
     async fn linger(&self, ms: std::ops::Range<u64>) {
         madsim::time::sleep(Duration::from_millis(self.draw(ms)) / self.speedup()).await;
@@ -388,53 +353,13 @@ impl Pair {
         self.sites[0].plan.scenario.speedup()
     }
 
-    fn measure(&self, name: &str, value: Duration) {
-        let mut state = self.pair_state();
-        let worst = state.measures.entry(name.to_owned()).or_default();
-        *worst = worst.max(value.as_secs_f64() * 1e3);
-    }
-
     fn pair_state(&self) -> MutexGuard<'_, PairState> {
         self.pair_state.lock().expect("no panic under this lock")
     }
 
-    /// The timeline of both sites; none unless lines are recorded.
-    fn timeline(&self, clients: &Timeline, end_us: u64) -> Option<Timeline> {
-        let read = |site: &Cluster| site.recorder.read(|recorded| recorded.timeline.cloned());
-        let (first, second) = (read(&self.sites[0])?, read(&self.sites[1])?);
-        let mut state_changes = [first.state_changes, second.state_changes].concat();
-        state_changes.sort_by_key(|change| change.at_us);
-        Some(Timeline {
-            calm_us: end_us,
-            end_us,
-            state_changes,
-            fault_intervals: first.fault_intervals,
-            ..clients.clone()
-        })
-    }
-
-    fn report(&self, plan: &Plan, end_us: u64) -> Report {
-        let state = self.pair_state();
-        for expectation in &plan.scenario.expect {
-            let value = state.measures.get(&expectation.key());
-            if let Some(broken) = value.and_then(|value| expectation.violation(*value)) {
-                self.recorder.fail(broken);
-            }
-        }
-        let acknowledged = state.timeline.acknowledged_us.len() as u64;
-        let mut report = Report {
-            scenario: plan.scenario.name.clone(),
-            seed: plan.seed,
-            nodes: plan.nodes,
-            profile: format!("{:?}", plan.profile).to_lowercase(),
-            measures: state.measures.clone(),
-            acknowledged,
-            operations: acknowledged + state.errors.values().sum::<u64>(),
-            errors: state.errors.clone(),
-            commands: state.commands.clone(),
-            timeline: self.timeline(&state.timeline, end_us),
-            ..Report::default()
-        };
+    /// The report of all sites, up to `end`.
+    fn joint_report(&self, end: Duration) -> Report {
+        let mut report = self.report(&self.sites, end);
         let mut second = Report::default();
         finish_report(&mut second, &self.sites[1].recorder);
         self.recorder.log(NAMES[1], Level::All, second.hash);
@@ -443,6 +368,7 @@ impl Pair {
             .as_ref()
             .map(|chain| chain.report(&self.recorder));
         finish_report(&mut report, &self.recorder);
+        report.faults += second.faults;
         report.failures.extend(second.failures);
         report.lines.extend(second.lines);
         if let Some(third) = third {
@@ -452,7 +378,7 @@ impl Pair {
         // Not how the simulator switches the machines off.
         report
             .lines
-            .retain(|line| line.at_us <= end_us || line.place == "checker");
+            .retain(|line| line.at_us <= micros(end) || line.place == "checker");
         report.lines.sort_by_key(|line| line.at_us);
         report
     }

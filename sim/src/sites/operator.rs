@@ -2,9 +2,8 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, NAMES, Pair, topics, witness};
-use crate::nemesis::CommandRun;
 use crate::operator::{HOST, NoJournal, OutputBuffer};
-use crate::trace::{Level, micros};
+use crate::trace::Level;
 use cli::{Exit, HostCommand};
 use cluster_types::site::{Failover, SiteRole};
 use rt::TaskGroup;
@@ -25,7 +24,7 @@ impl Pair {
         };
         let third = self.chain.as_ref().map(|chain| chain.context());
         let contexts = ([0, 1].map(context).concat() + &third.unwrap_or_default()).into_bytes();
-        let storage = self.backups.open();
+        let storage = self.storage.open();
         let (env, tasks) = (self.world.env(HOST, NoJournal), TaskGroup::default());
         let (out, err, pair) = (
             OutputBuffer::default(),
@@ -75,14 +74,7 @@ impl Pair {
         } else {
             out.text() + &err.text()
         };
-        self.recorder.log(HOST, Level::Detail, output.clone());
-        self.pair_state().commands.push(CommandRun {
-            at_ms: micros(began) / 1_000,
-            line: line.to_owned(),
-            exit,
-            took_ms: (self.recorder.now() - began).as_secs_f64() * 1e3,
-            output: output.clone(),
-        });
+        self.record_command(line, began, exit, &output);
         match exit {
             0 => Ok(output),
             _ => Err(failure!("`{line}` failed: {}", output.trim())),

@@ -42,8 +42,10 @@ pub(super) async fn check(
         resume_watch(pair, &client, &write).await?;
     }
     let loss = printed.and_then(|failover| failover.loss);
+    let clock_error_ms = pair.pair_state().clock_error_ms;
     let is_promised = |grant: &&Grant| {
-        grant.site == former && loss.is_none_or(|loss| grant.acknowledged_ms < loss.since_ms)
+        let latest_ms = grant.acknowledged_ms + clock_error_ms;
+        grant.site == former && loss.is_none_or(|loss| latest_ms < loss.since_ms)
     };
     if let Some(grant) = grants.iter().rfind(is_promised) {
         match client.keep_lease(grant.id).await {
