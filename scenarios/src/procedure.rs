@@ -27,10 +27,14 @@ pub enum Procedure {
     LostLogs,
     /// `cluster recover` from the disks of a minority or of a majority.
     Recover,
+    /// `cluster recover` with topics, of which one manager has missed the last records.
+    RecoverTopics,
     /// The logs of all managers are damaged or deleted, and `cluster recover` uses what is intact.
     RecoverDamaged,
     /// A spare replaces a voter that is lost, but not one that is only cut off from the leader.
     Repair,
+    /// A spare replaces a voter that has replicas of topics, perhaps the only one of a partition.
+    RepairTopics,
     /// `cluster restart`, and the restarts of older runbooks.
     Restart,
     /// One manager after the other gets the next version. Then the feature level is raised.

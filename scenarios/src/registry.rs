@@ -98,6 +98,8 @@ const FILES: &[(&str, &str)] = files![
     "restore-old-cluster",
     "restore-workers",
     "restore-topics",
+    "recover-topics",
+    "repair-topics",
     "forced-recovery",
     "all-logs-damaged",
     "automatic-repair",

@@ -87,7 +87,10 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
     let procedure = choices[rng.random_range(0..choices.len())];
     let plan = Plan {
         groups: false,
-        streams: procedure == Procedure::RestoreTopics,
+        streams: matches!(
+            procedure,
+            Procedure::RestoreTopics | Procedure::RecoverTopics | Procedure::RepairTopics
+        ),
         etcd: false,
         two_versions: false,
         ..plan.clone()
@@ -114,7 +117,11 @@ impl Run {
         let load = load::Load::start(self, "c", &self.cluster.manager_names());
         if !matches!(
             procedure,
-            Procedure::LostLogs | Procedure::Repair | Procedure::Restart | Procedure::Upgrade
+            Procedure::LostLogs
+                | Procedure::Repair
+                | Procedure::RepairTopics
+                | Procedure::Restart
+                | Procedure::Upgrade
         ) {
             madsim::task::spawn(holder::claim_repeatedly(self.clone()));
         }
@@ -131,6 +138,8 @@ impl Run {
             }
             Procedure::LostLogs => restore::without_logs(self, &load).await,
             Procedure::Recover => recover::from_disks(self, &load).await,
+            Procedure::RecoverTopics => recover::with_topics(self, &load).await,
+            Procedure::RepairTopics => repair::with_topics(self, &load).await,
             Procedure::RecoverDamaged => recover::from_damaged_disks(self, &load).await,
             Procedure::Repair => repair::repair(self, &load).await,
             Procedure::Restart => restart::restart(self, &load).await,

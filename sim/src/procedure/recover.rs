@@ -4,11 +4,15 @@ use super::checks::{self, Promise};
 use super::load::Load;
 use super::restore::expect_no_cluster;
 use super::{Run, bugs};
+use crate::report::Report;
+use crate::streams::{CLIENT_TIMEOUT, StreamClients};
 use crate::timeline::FaultKind;
 use crate::trace::Level;
 use rand::seq::SliceRandom;
 use scenarios::{Crash, Failure, failure};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The manager that runs last has the newest files, and the worst log (U-5). If it was the leader,
@@ -132,6 +136,56 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
     }
 
     run.step("The operator recovers the cluster from what is intact.");
+    let (first, line) = command_for_all_disks(run)?;
+    run.expect_refusal(&format!("{line} --yes"), "--accept-loss")
+        .await?;
+    let line = format!("{line} --yes --accept-loss");
+    let (new, printed) = run.create_cluster(&first, &line).await?;
+    promise.printed_entry = printed.number_after("after entry ")?;
+    new.add_managers(run, load, None).await?;
+    new.finish(run, load, &old, promise).await
+}
+
+/// Each partition must come from its best replica: no acknowledged record is lost.
+pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
+    let done = Arc::new(AtomicBool::new(false));
+    let mut clients = StreamClients::start_for_restore(&run.cluster, &done).await;
+    checks::create_secret(run).await?;
+    run.pause(1_000..2_000).await;
+    run.step("A manager loses power, and later all others do.");
+    let names = run.cluster.manager_names();
+    run.end_process(&run.pick(&names), Crash::PowerLoss).await;
+    run.pause(500..2_500).await;
+    let old = run.end_cluster(load).await;
+    // A producer records its answers together, when the last one has timed out.
+    madsim::time::sleep(CLIENT_TIMEOUT).await;
+    let nothing = clients.knowledge()..clients.knowledge();
+
+    run.step("The operator recovers the cluster from all disks.");
+    names.iter().for_each(|name| simdisk::disk(name).power_on());
+    let (first, line) = command_for_all_disks(run)?;
+    run.recorder.clear_id(&first);
+    let (new, _) = run.create_cluster(&first, &format!("{line} --yes")).await?;
+    run.recorder.sometimes("topics were recovered from disks");
+    new.add_managers(run, load, None).await?;
+    let promise = Promise {
+        before: Duration::MAX,
+        ..Promise::default()
+    };
+    new.finish(run, load, &old, promise).await?;
+    done.store(true, Ordering::Relaxed);
+    clients.stop().await;
+    let mut report = Report::default();
+    clients.check_restored(nothing, &mut report).await;
+    run.progress().report.records = report.records;
+    Ok(())
+}
+
+/// Chooses the first manager of the new cluster, and moves its old data aside. Returns its name,
+/// and the command that reads the data of all managers.
+#[expect(clippy::disallowed_methods, reason = "the disks are simulated")]
+fn command_for_all_disks(run: &Run) -> Result<(String, String), Failure> {
+    let names = run.cluster.manager_names();
     let first = run.pick(&names);
     let old_dir = |name: &String| {
         if *name == first {
@@ -144,13 +198,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
     moved.map_err(|error| failure!("moving the directory of {first}: {error}"))?;
     let dirs: Vec<String> = names.iter().map(old_dir).collect();
     let line = format!("cluster recover {} --config {first}.toml", dirs.join(" "));
-    run.expect_refusal(&format!("{line} --yes"), "--accept-loss")
-        .await?;
-    let line = format!("{line} --yes --accept-loss");
-    let (new, printed) = run.create_cluster(&first, &line).await?;
-    promise.printed_entry = printed.number_after("after entry ")?;
-    new.add_managers(run, load, None).await?;
-    new.finish(run, load, &old, promise).await
+    Ok((first, line))
 }
 
 /// Flips a bit in the last batch of the control log of `name`, or in any batch.

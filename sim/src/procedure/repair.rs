@@ -4,9 +4,13 @@
 use super::bugs::ProcedureBug;
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, checks};
+use crate::report::Report;
+use crate::streams::StreamClients;
 use base::types::Role;
 use scenarios::{Crash, Failure, TokenKind, failure};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const DOWN_AFTER: Duration = Duration::from_secs(12);
@@ -43,6 +47,38 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), Failure> {
         succeed_soon(run, line).await?;
     }
     checks::final_state(run, load).await.map(drop)
+}
+
+/// A repair loses no record. So it must keep a manager that has the only replica of a partition.
+pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
+    let done = Arc::new(AtomicBool::new(false));
+    let mut clients = StreamClients::start_for_repair(&run.cluster, &done).await;
+    let victim = run.pick(&run.cluster.manager_names());
+    add_spare(run).await?;
+    run.step("A voter with replicas loses power.");
+    run.end_process(&victim, Crash::PowerLoss).await;
+    run.pause(0..1_000).await;
+    done.store(true, Ordering::Relaxed);
+    clients.stop().await;
+    let has = |kind: &str| has_event(run, kind, &victim).then_some(());
+    run.wait_for("a repair", || has("repair.started")).await?;
+    let began = run.now();
+    run.wait_for("its end", || has("repair.completed")).await?;
+    run.measure("repair_ms", run.now() - began);
+    let members = run.leader().await?.1.status().members;
+    if members.iter().any(|known| known.member.name == victim) {
+        run.step("It has stayed a learner, and is started again.");
+        run.recorder.sometimes("a repair kept the only replica");
+        run.cluster.start_process(&victim);
+    } else {
+        run.recorder.sometimes("a repair moved all replicas");
+        run.cluster.remove_machine(&victim).await;
+    }
+    checks::final_state(run, load).await?;
+    let mut report = Report::default();
+    clients.check(&mut report).await;
+    run.progress().report.records = report.records;
+    Ok(())
 }
 
 async fn add_spare(run: &Run) -> Result<String, Failure> {

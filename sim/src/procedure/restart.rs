@@ -32,8 +32,14 @@ pub(super) async fn restart(run: &Run, load: &Load) -> Result<(), Failure> {
             run.cluster.start_process(&lagging);
             run.now()
         };
-        let (restarted, began) = tokio::join!(run.succeed("cluster restart"), start_follower);
-        restarted?;
+        let (restarted, began) = tokio::join!(run.command("cluster restart"), start_follower);
+        // With another leader, it may begin with the follower that is down. It says so.
+        if restarted.text.contains(&format!("cannot reach {lagging}")) {
+            wait_until_spare(run, &lagging).await?;
+            run.succeed("cluster restart").await?;
+        } else if restarted.exit != 0 {
+            return Err(failure!("`cluster restart` fails: {}", restarted.text));
+        }
         run.measure("restart_ms", run.now() - began);
         Ok(())
     };

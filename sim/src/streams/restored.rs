@@ -24,15 +24,26 @@ pub struct Knowledge {
 impl StreamClients {
     /// Creates topics that stay and have no retention. Then starts the clients.
     pub async fn start_for_restore(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
+        Self::start_with_one_of(&[Topic::Single.name(), COMPACTED, TIERED], cluster, done).await
+    }
+
+    /// The same, and one of the topics always has a single replica.
+    pub async fn start_for_repair(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
+        Self::start_with_one_of(&[Topic::Single.name()], cluster, done).await
+    }
+
+    async fn start_with_one_of(
+        names: &[&'static str],
+        cluster: &Cluster,
+        done: &Arc<AtomicBool>,
+    ) -> Self {
         let mut clients = StreamClients::new(cluster, &cluster.manager_names());
         let (mut admin, replicas) = (clients.admin(), clients.replicas());
+        let second = names[clients.rng.random_range(0..names.len())];
+        let is_single = second == Topic::Single.name();
         let topics = [
             (Topic::Replicated.name(), 2, replicas),
-            [
-                (Topic::Single.name(), 1, 1),
-                (COMPACTED, 1, replicas),
-                (TIERED, 1, replicas),
-            ][clients.rng.random_range(0..3)],
+            (second, 1, if is_single { 1 } else { replicas }),
         ];
         for topic in topics {
             admin.create(topic, None, &|| false).await;
