@@ -462,7 +462,10 @@ fn compact(event: &Event) -> Vec<u8> {
 fn level_of(event: &Event) -> Level {
     match event {
         Event::Applied { .. } | Event::Proposed { .. } | Event::Persisted { .. } => Level::All,
-        Event::Committed { .. } | Event::Peer { .. } | Event::Refused { .. } => Level::Detail,
+        Event::Committed { .. }
+        | Event::Peer { .. }
+        | Event::Refused { .. }
+        | Event::InvalidMessage { .. } => Level::Detail,
         Event::Trimmed { .. } | Event::ClusterCreated { .. } => Level::Detail,
         _ => Level::Story,
     }
@@ -483,7 +486,9 @@ fn probe_of(event: &Event) -> Option<&'static str> {
         Event::ReadOnly { on: false, .. } => "a node accepted writes again",
         Event::Poisoned { .. } => "a node halted after a disk error",
         Event::MembershipChanged { .. } => "the membership changed",
-        Event::Refused { .. } => "a connection or request was refused",
+        Event::Refused { .. } | Event::InvalidMessage { .. } => {
+            "a connection or request was refused"
+        }
         Event::Stopping { .. } => "a node shut down cleanly",
         Event::MassFailureChecked { heard, .. } if *heard > 0 => {
             "other managers reached workers that the leader did not"
@@ -585,7 +590,9 @@ pub fn describe(event: &Event) -> String {
         }
         Event::Peer { peer, up: true, .. } => format!("is connected to node {peer}"),
         Event::Peer { peer, detail, .. } => format!("lost the connection to node {peer}: {detail}"),
-        Event::Refused { detail } => format!("refuses: {detail}"),
+        Event::Refused { detail } | Event::InvalidMessage { detail, .. } => {
+            format!("refuses: {detail}")
+        }
         Event::Poisoned { reason } => format!("HALTS: {reason}"),
         Event::Stopping { reason } => format!("shuts down: {reason}"),
     }

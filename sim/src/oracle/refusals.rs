@@ -14,13 +14,6 @@ use transport::wire::{Hello, Reason, Reject};
 /// Longest time after the start of two members in which they may refuse each other.
 pub const READY_MAX: Duration = Duration::from_secs(5);
 
-/// Part of an event about a refused message.
-const REFUSED_MESSAGE: &str = "invalid Raft message";
-/// Prefix of an event about a refused incoming connection; the caller's address follows.
-const REFUSED_CONNECTION: &str = "peer connection from ";
-/// Prefix of an event about a message that could not be sent.
-const UNSENT_MESSAGE: &str = "not sent to node ";
-
 /// Tracks members and refusals.
 #[derive(Debug, Default)]
 pub struct RefusalChecker {
@@ -66,26 +59,29 @@ impl RefusalChecker {
                 self.members = (*index, voters.iter().chain(learners).copied().collect());
                 self.since = at;
             }
-            Event::Refused { detail } => return self.check_refusal(name, detail),
+            Event::InvalidMessage { sender, detail } => {
+                return self.check_message(name, sender.as_deref(), detail);
+            }
             _ => {}
         }
         None
     }
 
-    /// Checks a refusal that a node has recorded.
-    fn check_refusal(&self, name: &str, detail: &str) -> Option<Failure> {
+    /// The node on `name` has refused a message from the address `sender`, or one of its own.
+    fn check_message(&self, name: &str, sender: Option<&str>, detail: &str) -> Option<Failure> {
         self.member_on(name)?;
-        if detail.starts_with(UNSENT_MESSAGE) {
+        let Some(sender) = sender else {
             return Some(failure!(
                 Refusal,
                 "{name} refuses its own message: {detail}"
             ));
-        }
-        let caller = detail.strip_prefix(REFUSED_CONNECTION)?.split(':').next()?;
+        };
+        let (caller, _port) = sender.split_once(':')?;
         self.member_on(caller)?;
-        detail
-            .contains(REFUSED_MESSAGE)
-            .then(|| failure!(Refusal, "{name} refuses a message from {caller}: {detail}"))
+        Some(failure!(
+            Refusal,
+            "{name} refuses a message from {caller}: {detail}"
+        ))
     }
 
     /// The member on `name`, and when it started.

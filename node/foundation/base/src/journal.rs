@@ -158,6 +158,13 @@ pub enum Event {
         /// What was refused, why, and what to do.
         detail: String,
     },
+    /// The node has refused a Raft message that no correct node makes.
+    InvalidMessage {
+        /// The address from which it came. None if this node made it, and did not send it.
+        sender: Option<String>,
+        /// Which message, and what is wrong with it.
+        detail: String,
+    },
     /// The node has failed permanently: its disk failed or an invariant was violated. It
     /// acknowledges nothing any more.
     Poisoned { reason: String },

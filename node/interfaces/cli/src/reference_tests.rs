@@ -22,7 +22,12 @@ The help of every command. The global options of the first one apply to all.
 
 /// Adds the help of a command and of its subcommands. `words` are what a user types for it.
 fn add(page: &mut String, command: &mut Command, words: &[&str]) {
-    let mut help = command.render_help().to_string();
+    // The whole description, with the options in their compact form.
+    let mut shown = match command.get_long_about() {
+        Some(whole) => command.clone().about(whole.clone()),
+        None => command.clone(),
+    };
+    let mut help = shown.render_help().to_string();
     if words.len() > 1 {
         help = without_common_options(&help);
     }

@@ -153,7 +153,11 @@ async fn connection(shared: Arc<Shared>, stream: Stream, counted: Counted) {
     if let Err(error) = ended
         && error.is_refusal()
     {
-        shared.log_refusal(&describe_caller(&address), &error.to_string());
+        let (whom, what) = (describe_caller(&address), error.to_string());
+        match error {
+            Error::Invalid(_) => shared.log_invalid(Some(address), &whom, &what),
+            _ => shared.log_refusal(&whom, &what),
+        }
     }
 }
 

@@ -206,11 +206,22 @@ impl Shared {
     /// Logs that `what` was refused, for the peer `whom`. The same refusal is not repeated within
     /// `Knobs::peer_idle_timeout`, even if it comes from another port.
     fn log_refusal(&self, whom: &str, what: &str) {
+        self.log_once(whom, what, |detail| Event::Refused { detail });
+    }
+
+    /// The same for a Raft message that came from the address `sender`, or from this node.
+    fn log_invalid(&self, sender: Option<String>, whom: &str, what: &str) {
+        self.log_once(whom, what, |detail| Event::InvalidMessage {
+            sender,
+            detail,
+        });
+    }
+
+    fn log_once(&self, whom: &str, what: &str, event: impl FnOnce(String) -> Event) {
         let now = self.env.clock.now();
         let span = self.knobs.peer_idle_timeout;
         if self.log_throttle.allow(what, now, span) {
-            let detail = format!("{whom}: {what}");
-            self.env.journal.record(Event::Refused { detail });
+            self.env.journal.record(event(format!("{whom}: {what}")));
         }
     }
 

@@ -240,7 +240,7 @@ fn push(
 ) {
     let read_only = shared.read_only.load(Ordering::Relaxed);
     if let Err(why) = buffer_message(connection, group, message, read_only) {
-        shared.log_refusal(&format!("not sent to node {id}"), &why);
+        shared.log_invalid(None, &format!("not sent to node {id}"), &why);
         shared.reports.unreachable(id);
     }
 }

@@ -402,7 +402,9 @@ impl JournalSink for Log {
             Event::Poisoned { reason } => {
                 tracing::error!(target: "node", node, %reason, "poisoned: this node does not acknowledge writes any more")
             }
-            Event::Refused { detail } => tracing::warn!(target: "node", node, %detail, "refused"),
+            Event::Refused { detail } | Event::InvalidMessage { detail, .. } => {
+                tracing::warn!(target: "node", node, %detail, "refused")
+            }
             Event::Peer { peer, up, detail } => {
                 tracing::info!(target: "node", node, %peer, up, %detail, "peer connection")
             }

@@ -200,8 +200,13 @@ impl Node {
     }
 
     async fn refusal(&self, part: &str) {
-        self.event(|event| matches!(event, Event::Refused { detail } if detail.contains(part)))
-            .await;
+        self.event(|event| match event {
+            Event::Refused { detail } | Event::InvalidMessage { detail, .. } => {
+                detail.contains(part)
+            }
+            _ => false,
+        })
+        .await;
     }
 
     fn deadline(&self, ms: u64) -> Instant {
