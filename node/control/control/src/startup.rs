@@ -266,16 +266,13 @@ fn open(
     let file = read_identity_file(dirs)?;
     let unusable_log = file.as_ref().and_then(|file| file.unusable_log);
     snapshot::prepare(&dirs.snapshots).map_err(|error| error.to_string())?;
-    let noted = file.as_ref().map(|file| file.name.as_str());
-    check_owner(dirs, name, noted)?;
+    check_owner(dirs, name, file.as_ref())?;
     let opened = Wal::open_with_tail(&dirs.wal, options, CONTROL_GROUP, tail_bytes);
     sync_dir(&dirs.root).map_err(|error| format!("syncing {}: {error}", dirs.root.display()))?;
     let loss = match opened {
         Ok((wal, recovered)) => match checked_genesis(dirs, &recovered)? {
             Some(genesis) if unusable_log != Some(genesis.incarnation) => {
-                if noted.is_none_or(str::is_empty) {
-                    check_owner(dirs, name, recorded_name(&genesis).as_deref())?;
-                }
+                check_log_owner(dirs, name, file.as_ref(), &genesis)?;
                 // A bootstrap that was interrupted left a log, but this file was not updated.
                 record_member(dirs, name, &genesis)?;
                 return Ok(OpenedDir::Existing(Box::new(MemberData {
@@ -325,6 +322,13 @@ pub fn checked_genesis(
     let Some(genesis) = recovered.genesis.clone() else {
         return Ok(None);
     };
+    if genesis.extra.is_empty() {
+        return Err(format!(
+            "{} has the log of partitions, which belongs in {}: check the mounts; nothing was changed",
+            dirs.wal.display(),
+            dirs.groups_log.display()
+        ));
+    }
     let record = BootstrapRecord::decode(genesis.extra.clone());
     check_format(dirs, record.map_err(|error| error.to_string())?.format)?;
     Ok(Some(genesis))
@@ -332,7 +336,8 @@ pub fn checked_genesis(
 
 /// Rejects a directory that belongs to a node with another name. A directory without a readable
 /// name is accepted.
-fn check_owner(dirs: &Dirs, name: &str, found: Option<&str>) -> Result<(), String> {
+fn check_owner(dirs: &Dirs, name: &str, file: Option<&IdentityFile>) -> Result<(), String> {
+    let found = file.map(|file| file.name.as_str());
     match found.filter(|found| !found.is_empty() && *found != name) {
         None => Ok(()),
         Some(other) => Err(format!(
@@ -340,6 +345,30 @@ fn check_owner(dirs: &Dirs, name: &str, found: Option<&str>) -> Result<(), Strin
             dirs.root.display()
         )),
     }
+}
+
+/// Rejects the log of another node or cluster. As its member, this node would replace the store
+/// and the partitions of its own.
+fn check_log_owner(
+    dirs: &Dirs,
+    name: &str,
+    file: Option<&IdentityFile>,
+    genesis: &wal::Genesis,
+) -> Result<(), String> {
+    // With the same incarnation, the node has joined and ended before it updated the file.
+    let former = file.filter(|file| file.incarnation != genesis.incarnation);
+    let cluster = former.and_then(IdentityFile::member).map(|own| own.cluster);
+    let owner = match (recorded_name(genesis), cluster) {
+        (Some(other), _) if other != name => format!("a node called '{other}', not '{name}'"),
+        (_, Some(own)) if own != genesis.cluster_id => {
+            format!("cluster {}, not {own}", genesis.cluster_id)
+        }
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "the log in {} belongs to {owner}: check name, data_dir and what is mounted there; nothing was changed",
+        dirs.wal.display()
+    ))
 }
 
 /// The name under which the member of `genesis` bootstrapped or joined.

@@ -81,6 +81,8 @@ pub enum Error {
     /// Another worker uses the directory.
     #[error("{} is in use by another worker: stop that worker first", .0.display())]
     InUse(PathBuf),
+    #[error("{} is the data directory of a manager: give the worker another --data-dir", .0.display())]
+    OfManager(PathBuf),
     /// The I/O thread has closed.
     #[error(transparent)]
     Closed(#[from] Closed),
@@ -301,6 +303,9 @@ fn old_tokens(path: &Path) -> Result<Vec<String>, Error> {
 
 /// Creates the directory and locks a file in it.
 fn lock_dir(dir: &Path) -> Result<DirLock, Error> {
+    if dir.join("identity.json").exists() {
+        return Err(Error::OfManager(dir.to_owned()));
+    }
     fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
     restrict_permissions(dir);
     let path = dir.join(LOCK);

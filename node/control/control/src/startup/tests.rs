@@ -254,7 +254,7 @@ fn any_trace_of_a_member_prevents_a_bootstrap() {
 #[test]
 fn data_directory_of_an_older_format_is_refused_unchanged() {
     let dir = TestDir::new();
-    let old = r#"{"name":"n1","incarnation":"00000000000000aa","member":true,"seat":{"cluster":"0000000000000007","id":1}}"#;
+    let old = r#"{"format":1,"name":"n1","incarnation":"00000000000000aa","member":true,"seat":{"cluster":"0000000000000007","id":1}}"#;
     fs::write(&dir.dirs.identity, old).unwrap();
     let error = dir.refused();
     assert!(
@@ -274,7 +274,7 @@ fn data_directory_of_an_older_format_is_refused_unchanged() {
 fn log_of_an_older_format_is_refused_without_its_identity_file() {
     let dir = TestDir::new();
     let record = BootstrapRecord {
-        joined: true,
+        format: 1,
         ..BootstrapRecord::default()
     };
     let genesis = wal::Genesis {
@@ -334,6 +334,53 @@ fn a_log_identifies_its_member_without_the_identity_file() {
     assert_eq!(dir.start_as_member(), Incarnation(1));
     dir.remove("wal");
     dir.start_without_data();
+}
+
+#[test]
+fn an_identity_file_without_a_format_is_damaged() {
+    let mut dir = TestDir::member();
+    fs::write(&dir.dirs.identity, "{}").unwrap();
+    assert_eq!(dir.start_as_member(), Incarnation(1));
+}
+
+/// The wrong volume is mounted at `wal` for one start.
+#[test]
+fn a_log_of_another_node_or_cluster_is_refused_and_changes_nothing() {
+    for (name, cluster, reason) in [
+        ("n2", CLUSTER, "belongs to a node called 'n2', not 'n1'"),
+        ("n1", ClusterId(8), "belongs to cluster 0000000000000008"),
+    ] {
+        let (mut dir, other) = (TestDir::member(), TestDir::new());
+        let identity = ClusterIdentity {
+            cluster,
+            id: NodeId(2),
+            members: vec![Member {
+                id: 2,
+                name: name.to_owned(),
+                ..Member::default()
+            }],
+            joined: false,
+            origin: ClusterOrigin::default(),
+        };
+        let (incarnation, first) = (Incarnation(5), BOOTSTRAP_POSITION);
+        persist_identity(&other.dirs, name, options(), incarnation, &identity, first).unwrap();
+        let (before, own) = (dir.note(), other.dir.path().join("own"));
+        fs::rename(&dir.dirs.wal, &own).unwrap();
+        fs::rename(&other.dirs.wal, &dir.dirs.wal).unwrap();
+        let error = dir.refused();
+        assert!(error.contains(reason), "{error}");
+        assert_eq!(dir.note(), before);
+        dir.remove("wal");
+        fs::rename(&own, &dir.dirs.wal).unwrap();
+        assert_eq!(dir.start_as_member(), Incarnation(1));
+    }
+}
+
+#[test]
+fn the_directory_of_a_worker_is_refused() {
+    let dir = TestDir::new();
+    fs::write(dir.dir.path().join("worker.state"), "").unwrap();
+    assert!(dir.refused().contains("belongs to a worker"));
 }
 
 #[test]

@@ -184,12 +184,12 @@ pub(super) fn update(
     }
 }
 
-/// Refuses a data directory with another format. Files of format 1 do not contain the number.
+/// Refuses a data directory with another format.
 pub fn check_format(dirs: &Dirs, found: u32) -> Result<(), String> {
     let data = format!("the data directory {}", dirs.root.display());
     match found {
         FORMAT => Ok(()),
-        found => Err(refusal(&data, found.max(1), FORMAT)),
+        found => Err(refusal(&data, found, FORMAT)),
     }
 }
 
@@ -213,7 +213,6 @@ fn has_wrong_checksum(bytes: &[u8]) -> bool {
 /// The field of `identity.json` that is read first.
 #[derive(serde::Deserialize)]
 struct FormatField {
-    #[serde(default)]
     format: u32,
 }
 

@@ -5,8 +5,15 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Refuses links, and volumes for anything but the logs. Blocks on the disk.
+/// Refuses the directory of a worker, links, and volumes for anything but the logs. Blocks on the
+/// disk.
 pub fn check_layout(dirs: &Dirs) -> Result<(), String> {
+    if dirs.root.join("worker.state").exists() {
+        return Err(format!(
+            "the data directory {} belongs to a worker: give the manager another data_dir",
+            dirs.root.display()
+        ));
+    }
     let parts = [&dirs.wal, &dirs.groups, &dirs.store, &dirs.snapshots];
     if let Some(link) = parts.iter().find(|part| part.is_symlink()) {
         return Err(format!(

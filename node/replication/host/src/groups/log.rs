@@ -300,11 +300,12 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
     };
     create_dir_durably(&dirs.groups).map_err(failed)?;
     let file = read_identity_file(dirs).map_err(|error| NotOpened::Failed(error.into()))?;
-    // Otherwise this member has promised nothing, and whatever is here is of a former one.
+    // Otherwise this member has promised nothing, and whatever is here is of a former one. That is
+    // moved aside: it may have the only copy of records.
     let may_have_voted = file.is_some_and(|file| file.may_have_had_groups(me.incarnation));
     let mut opened = Wal::open(path, *options);
     if !may_have_voted && matches!(opened, Err(wal::Error::Damaged(_))) {
-        remove_log(dirs).map_err(failed)?;
+        wal::quarantine(path).map_err(unusable)?;
         opened = Wal::open(path, *options);
     }
     let (mut wal, mut recovered) = opened.map_err(unusable)?;
@@ -319,7 +320,7 @@ fn open(place: &LogLocation) -> Result<OpenedLog, NotOpened> {
         if found.is_some() || !recovered.groups.is_empty() {
             // Of a former member, or its creation was interrupted.
             drop(wal);
-            remove_log(dirs).map_err(failed)?;
+            wal::quarantine(path).map_err(unusable)?;
             (wal, _) = Wal::open(path, *options).map_err(unusable)?;
         }
         // It completes the log.
@@ -355,17 +356,6 @@ pub fn open_as(
         written.map_err(|error| NotOpened::Failed(error.to_string()))?;
     }
     Ok(opened.groups)
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "runs on an I/O thread, inside the data directory"
-)]
-fn remove_log(dirs: &Dirs) -> std::io::Result<()> {
-    match std::fs::remove_dir_all(&dirs.groups_log) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => sync_dir(&dirs.groups),
-    }
 }
 
 #[cfg(test)]
