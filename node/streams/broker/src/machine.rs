@@ -10,7 +10,7 @@ use crate::local::{LocalPartition, SavedCompaction, State, lock};
 use crate::snapshot::Frozen;
 use crate::{fences, files, follow};
 use base::disk_error::is_shortage;
-use base::types::{ClusterId, Index, Revision, Term};
+use base::types::{ClusterId, GroupId, Index, Revision, Term};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::ConfState;
@@ -61,6 +61,9 @@ pub(crate) struct Saved {
     /// How far the records that belong to this state are compacted, at least.
     #[prost(message, required, tag = "8")]
     pub(crate) progress: Progress,
+    /// The group, so that a directory in the wrong place is noticed.
+    #[prost(uint64, tag = "9")]
+    pub(crate) group: u64,
 }
 
 impl Saved {
@@ -94,6 +97,7 @@ pub(crate) struct Sizes {
 
 pub(crate) struct Machine {
     cluster: ClusterId,
+    group: GroupId,
     dir: PathBuf,
     sizes: Sizes,
     local: Arc<LocalPartition>,
@@ -119,6 +123,7 @@ impl Machine {
     /// The machine of a new group after the entry `applied`, with the files in `group_dir`.
     pub(crate) fn new(
         cluster: ClusterId,
+        group: GroupId,
         group_dir: &Path,
         sizes: Sizes,
         (applied, conf): Position,
@@ -127,6 +132,7 @@ impl Machine {
     ) -> Self {
         Machine {
             cluster,
+            group,
             dir: group_dir.join(DIR),
             sizes,
             local,
@@ -317,6 +323,7 @@ impl Machine {
             offsets: state.offsets.save(),
             transactions: state.transactions.clone(),
             progress: state.progress.clone(),
+            group: self.group.0,
         }
     }
 
@@ -463,6 +470,12 @@ impl StateMachine for Machine {
         let saved: Option<Saved> =
             files::load(&self.dir).map_err(|error| broken(Failure::io(reading)(error)))?;
         let durable = match &saved {
+            Some(saved) if saved.group != self.group.0 => {
+                let (dir, other) = (self.dir.display(), saved.group);
+                return Err(NotLoaded::Lost(format!(
+                    "{dir} has the records of group {other}: move it back there"
+                )));
+            }
             Some(saved) => saved.partition.local_start()..saved.partition.end,
             None if is_log_whole => 0..0,
             None => {

@@ -344,6 +344,7 @@ impl Reconciler {
         let local = Arc::new(LocalPartition::default());
         let machine = Machine::new(
             status.cluster_id,
+            group,
             &self.shared.groups.dir(group),
             self.sizes.clone(),
             (BOOTSTRAP_POSITION, conf),

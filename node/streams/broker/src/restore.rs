@@ -273,6 +273,7 @@ impl Restorer {
             partition,
             offsets: checkpoint.offsets,
             progress: checkpoint.progress,
+            group: group.0,
             ..Saved::default()
         };
         files::save(&dir, &saved).map_err(Failure::io("saving its state"))?;

@@ -202,7 +202,15 @@ pub(crate) mod tests {
         let founded = (host::BOOTSTRAP_POSITION, ConfState::default());
         let local = Arc::new(LocalPartition::default());
         let shared = Arc::clone(&local);
-        let mut machine = Machine::new(ClusterId(7), dir, sizes, founded, shared, Arc::default());
+        let mut machine = Machine::new(
+            ClusterId(7),
+            base::types::GroupId(5),
+            dir,
+            sizes,
+            founded,
+            shared,
+            Arc::default(),
+        );
         machine.load_saved(true).unwrap();
         (machine, local)
     }

@@ -266,7 +266,7 @@ fn data_directory_of_an_older_format_is_refused_unchanged() {
     assert_eq!(fs::read_to_string(&dir.dirs.identity).unwrap(), old);
     assert_eq!(fs::read_dir(dir.dir.path()).unwrap().count(), 1);
 
-    fs::write(&dir.dirs.identity, r#"{"format":4,"made_by":"9.0"}"#).unwrap();
+    fs::write(&dir.dirs.identity, r#"{"format":99,"made_by":"9.0"}"#).unwrap();
     assert!(dir.refused().contains("run that version or a newer one"));
 }
 

@@ -13,7 +13,7 @@ use transport::Identity;
 
 /// Format of a data directory: of the commands in its log, of the records of its state, and of
 /// `identity.json`.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 
 /// The incarnation in the place of a file that cannot be read.
 const UNKNOWN: Incarnation = Incarnation(0);

@@ -75,13 +75,14 @@ pub(super) fn copy(
     let local = Arc::new(LocalPartition::default());
     let mut machine = Machine::new(
         ClusterId::default(), // It writes no snapshot.
+        group,
         group_dir,
         sizes,
         (BOOTSTRAP_POSITION, ConfState::default()),
         Arc::clone(&local),
         Arc::default(),
     );
-    let entries = match copy_saved(replica, &group_dir.join(machine::DIR), options) {
+    let entries = match copy_saved(replica, group, &group_dir.join(machine::DIR), options) {
         Ok(entries) => {
             machine.load_saved(false).map_err(|error| match error {
                 NotLoaded::Shortage(why) => Failure::Full(why),
@@ -134,6 +135,7 @@ fn entries_after(replica: &SurvivingReplica, index: u64, term: u64) -> Option<&[
 /// Copies the saved state and its records to `to`. Returns the entries after it.
 fn copy_saved<'a>(
     replica: &'a SurvivingReplica,
+    group: GroupId,
     to: &Path,
     options: Options,
 ) -> Result<&'a [Entry], Failure> {
@@ -142,6 +144,7 @@ fn copy_saved<'a>(
     let saved = saved.unwrap_or_else(|| Saved {
         index: BOOTSTRAP_POSITION.0.0,
         term: BOOTSTRAP_POSITION.1.0,
+        group: group.0,
         ..Saved::default()
     });
     let entries = entries_after(replica, saved.index, saved.term);
