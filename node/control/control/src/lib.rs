@@ -346,6 +346,7 @@ fn initial_status(config: &Config) -> Status {
         is_disk_stalled: false,
         cannot_call_leader: false,
         no_snapshot: None,
+        partitions_lost: None,
         older_cluster: None,
         elections: 0,
         state_hash: String::new(),

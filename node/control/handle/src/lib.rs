@@ -175,6 +175,9 @@ pub struct Status {
     /// Why the last snapshot could not be written or fetched from the leader; none if all is well.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_snapshot: Option<String>,
+    /// Why this node has lost the log of its partitions; all its replicas are closed then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partitions_lost: Option<String>,
     /// Why an older cluster may have this node as a member, if the callers that suggest it have
     /// proven nothing. Unlike [`Condition::Contested`], this stops no writes.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -61,6 +61,7 @@ pub fn status() -> Status {
         is_disk_stalled: false,
         cannot_call_leader: false,
         no_snapshot: None,
+        partitions_lost: None,
         older_cluster: None,
         elections: 1,
         state_hash: "00".to_owned(),

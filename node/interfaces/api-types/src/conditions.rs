@@ -133,6 +133,9 @@ kinds! {
     /// The manager refuses records, because of its disk or its size quota.
     BrokerFull "broker_full": Failure Storage "RecordsRefused", MANAGER,
         "free space, or keep less: seaworthy topic set TOPIC retention.ms=N";
+    /// The manager has lost the log of its partitions, and serves none of its replicas.
+    PartitionsLost "partitions_lost": Failure Storage "Degraded", MANAGER,
+        "check that its disks are mounted, and restart it; or start it with an empty data directory";
     /// An operator has made the cluster read-only.
     ReadOnly "read_only": Failure Storage "Degraded", MANAGER, "seaworthy cluster read-only off";
     /// This site is the primary, but has no lease; or it was fenced.

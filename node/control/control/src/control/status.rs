@@ -79,6 +79,7 @@ impl Control {
         );
         let no_snapshot = self.group.files.recent_error(now);
         let no_snapshot = no_snapshot.or_else(|| host.copy_problem(now));
+        let partitions_lost = host.groups_log.lost_reason();
         self.shared.status.send_if_modified(|status| {
             let before = (
                 status.role,
@@ -95,6 +96,7 @@ impl Control {
                 || (status.cannot_call_leader, status.is_disk_stalled)
                     != (cannot_call_leader, is_disk_stalled)
                 || status.no_snapshot.as_deref() != no_snapshot
+                || status.partitions_lost.as_deref() != partitions_lost
                 || status.id != host.identity.id
                 || members
                     .as_ref()
@@ -115,6 +117,7 @@ impl Control {
             (status.cannot_call_leader, status.is_disk_stalled) =
                 (cannot_call_leader, is_disk_stalled);
             status.no_snapshot = no_snapshot.map(str::to_owned);
+            status.partitions_lost = partitions_lost.map(str::to_owned);
             status.elections = self.status.elections;
             status.applied_index = applied;
             if has_new_hash {

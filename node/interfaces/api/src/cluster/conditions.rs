@@ -269,6 +269,11 @@ pub(crate) fn of_status(status: &Status) -> Vec<HealthCondition> {
         let message = format!("{lag} committed entries are not applied yet");
         add(Kind::DiskStalled, message);
     }
+    if let Some(reason) = &status.partitions_lost {
+        let message =
+            format!("its replicas are closed: the log of its partitions is lost ({reason})");
+        add(Kind::PartitionsLost, message);
+    }
     if let Some(reason) = &status.no_snapshot {
         add(Kind::NoSnapshot, reason.clone());
     }

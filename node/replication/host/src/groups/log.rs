@@ -123,6 +123,14 @@ impl GroupsLog {
         }
     }
 
+    /// Why the log is closed for good.
+    pub fn lost_reason(&self) -> Option<&str> {
+        match self.fault()? {
+            NotOpened::Lost(reason) => Some(reason),
+            NotOpened::Failed(_) => None,
+        }
+    }
+
     /// Waits for the running batch; never returns if there is none.
     pub async fn ended(&mut self) -> WriteResult {
         match self.writer_mut() {
