@@ -204,7 +204,7 @@ pub(crate) mod tests {
         let shared = Arc::clone(&local);
         let mut machine = Machine::new(
             ClusterId(7),
-            base::types::GroupId(5),
+            GroupId(5),
             dir,
             sizes,
             founded,
@@ -241,6 +241,22 @@ pub(crate) mod tests {
             time_ms: 0,
             spare: 0,
         }
+    }
+
+    #[test]
+    fn the_saved_state_of_another_group_is_not_used() {
+        let home = tempfile::tempdir().unwrap();
+        let mut machine = machine(home.path());
+        let saved = crate::machine::Saved {
+            group: 6,
+            ..Default::default()
+        };
+        crate::files::save(&home.path().join(crate::machine::DIR), &saved).unwrap();
+        let loaded = machine.load_saved(true);
+        assert!(matches!(
+            loaded,
+            Err(replica::state_machine::NotLoaded::Lost(why)) if why.contains("of group 6")
+        ));
     }
 
     #[test]

@@ -594,6 +594,7 @@ async fn a_damaged_log_of_groups_leaves_the_control_group_alone() {
         let mut nodes = start_three(home.path()).await;
         let refused = try_open(&nodes[0], GROUP).await.unwrap_err();
         assert!(refused.message.contains("cannot be used"), "{refused:?}");
+        wait_for_status(&nodes[0], |status| status.partitions_lost.is_some()).await;
         for node in &nodes[1..] {
             open(node, GROUP).await;
         }

@@ -119,13 +119,13 @@ pub(crate) async fn show(call: ApiRequest) -> Result<GroupAnswer, Error> {
             partition: place.partition.cast_unsigned(),
             offset,
             end_offset: end,
-            lag: offset.zip(end).map(|(offset, end)| (end - offset).max(0)),
+            lag: offset.zip(end).map(|(offset, end)| lag(end, offset)),
             member: readers.get(place).map(|id| (*id).to_owned()),
         }
     });
     let offsets: Vec<GroupOffset> = offsets.collect();
     let behind = offsets.iter().filter(|offset| offset.offset.is_some());
-    let lag = behind.map(|offset| offset.lag).sum();
+    let total_lag = behind.map(|offset| offset.lag).sum();
     let members = group.members.iter().map(|member| GroupMember {
         id: member.member_id.clone(),
         instance_id: member.instance_id.clone(),
@@ -138,8 +138,13 @@ pub(crate) async fn show(call: ApiRequest) -> Result<GroupAnswer, Error> {
         assignor: group.protocol.clone(),
         name,
         offsets,
-        lag,
+        lag: total_lag,
     })
+}
+
+/// Records from the `committed` offset to the `end` of a partition. Clients commit any number.
+pub(super) fn lag(end: i64, committed: i64) -> i64 {
+    end.saturating_sub(committed.max(0)).max(0)
 }
 
 fn unknown(broker: &dyn Broker, name: &str) -> Error {
@@ -269,5 +274,14 @@ fn changing_error(group: &str, code: ErrorCode) -> Error {
         error.with_unknown_outcome()
     } else {
         error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn any_committed_offset_has_a_lag_between_zero_and_the_end() {
+        let lags = [i64::MIN, -1, 4, 11, i64::MAX].map(|committed| super::lag(10, committed));
+        assert_eq!(lags, [10, 10, 6, 0, 0]);
     }
 }

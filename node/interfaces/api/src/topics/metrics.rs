@@ -53,7 +53,7 @@ pub(crate) fn report(broker: &dyn Broker, here: i32) -> StreamReport {
             let Some(position) = broker.known_position(&place) else {
                 continue;
             };
-            let lag = u64::try_from(position.end - committed.offset).unwrap_or(0);
+            let lag = super::groups::lag(position.end, committed.offset).cast_unsigned();
             *report.lags.entry((group.clone(), place.topic)).or_default() += lag;
         }
     }
