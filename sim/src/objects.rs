@@ -39,6 +39,7 @@ struct Content {
     hides_damage: bool,
 }
 
+#[derive(Clone)]
 struct Object {
     bytes: Bytes,
     /// What the manager has sent. The same as `bytes`, unless the upload was damaged.
@@ -75,6 +76,16 @@ impl SimObjects {
     /// From now on, the verification of an upload gets what was sent, without reading the object.
     pub(crate) fn hide_damage(&self) {
         self.content().hides_damage = true;
+    }
+
+    /// Copies the objects whose names begin with `from`, as an operator does with another tool.
+    pub(crate) fn copy_dir(&self, from: &str, to: &str) {
+        let objects = &mut self.content().objects;
+        let copies = objects.iter().filter_map(|(name, object)| {
+            Some((format!("{to}{}", name.strip_prefix(from)?), object.clone()))
+        });
+        let copies = Vec::from_iter(copies);
+        objects.extend(copies);
     }
 
     /// The offset up to which verified objects have all records of a partition from `start` on.

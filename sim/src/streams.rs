@@ -16,6 +16,7 @@ mod observer;
 mod restored;
 
 pub use observer::StreamObserver;
+pub(crate) use observer::is_moving;
 
 use crate::cluster::Cluster;
 use crate::operator::NoJournal;
@@ -557,7 +558,7 @@ fn describe_difference(names: &[&String], copies: &[BTreeMap<i64, Vec<u8>>]) -> 
 /// ones do not count: they depend on where the segments of a replica begin.
 fn batches_on_disk(name: &str, group: GroupId, start: i64) -> BTreeMap<i64, Vec<u8>> {
     let disk = simdisk::disk(name);
-    let dir = format!("/groups/{}/partition/", group.0);
+    let dir = format!("data/groups/{}/partition/", group.0);
     let mut batches = BTreeMap::new();
     for (path, _) in disk.list_files() {
         if !path.contains(&dir) || !path.ends_with(".log") {

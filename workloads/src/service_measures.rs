@@ -483,12 +483,15 @@ pub fn not_converged(
     let tasks = cluster.fleet.view.tasks.values();
     for task in tasks.filter(|task| task.is_available()) {
         let mine = || runs.iter().filter(|run| run.task == task.id);
-        let is_there = mine().any(|run| run.ended.is_none());
         let ended = mine().filter_map(|run| run.ended).max();
         let is_pausing = ended.is_some_and(|ended| now.saturating_sub(ended) < RESTART_DELAY_MAX);
         let service = cluster.fleet.view.services.get(&task.service);
         let name = service.map_or("", |service| service.current.spec.name.as_str());
-        if !(is_there || is_pausing && is_unstable(&cluster.fleet, name)) {
+        let is_unstable = is_unstable(&cluster.fleet, name);
+        // Its worker may be stopping it, and have had no chance to say so.
+        let stays = |run: &TaskProcess| run.stop_requested.is_none() || is_unstable;
+        let is_there = mine().any(|run| run.ended.is_none() && stays(run));
+        if !(is_there || is_pausing && is_unstable) {
             wrong.push(format!(
                 "task {} is reported as running but has no process",
                 task.id

@@ -165,7 +165,13 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     names.iter().for_each(|name| simdisk::disk(name).power_on());
     let (first, line) = command_for_all_disks(run)?;
     run.recorder.clear_id(&first);
-    let (new, _) = run.create_cluster(&first, &format!("{line} --yes")).await?;
+    let (new, printed) = run.create_cluster(&first, &format!("{line} --yes")).await?;
+    let advice = printed.text.split_once("Copy the directory ");
+    let advice = advice.and_then(|(_, rest)| rest.split_once('.')?.0.split_once(" there to "));
+    if let Some((from, to)) = advice {
+        run.step("The operator copies the records in remote storage.");
+        run.world.objects.copy_dir(from, to);
+    }
     run.recorder.sometimes("topics were recovered from disks");
     new.add_managers(run, load, None).await?;
     let promise = Promise {

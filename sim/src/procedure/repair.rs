@@ -5,7 +5,7 @@ use super::bugs::ProcedureBug;
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, checks};
 use crate::report::Report;
-use crate::streams::StreamClients;
+use crate::streams::{StreamClients, is_moving};
 use base::types::Role;
 use scenarios::{Crash, Failure, TokenKind, failure};
 use std::collections::BTreeSet;
@@ -67,13 +67,21 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     run.measure("repair_ms", run.now() - began);
     let members = run.leader().await?.1.status().members;
     if members.iter().any(|known| known.member.name == victim) {
-        run.step("It has stayed a learner, and is started again.");
+        run.step("It has stayed a learner, and is started and promoted again.");
         run.recorder.sometimes("a repair kept the only replica");
         run.cluster.start_process(&victim);
+        succeed_soon(run, &format!("cluster members promote {victim}")).await?;
     } else {
         run.recorder.sometimes("a repair moved all replicas");
         run.cluster.remove_machine(&victim).await;
     }
+    // The last replica of a manager that has returned moves now.
+    run.pause(2_000..3_000).await;
+    let have_moved = || {
+        let state = run.cluster.handle(&run.cluster.leader()?)?.cluster();
+        (!state.streams.partitions.values().any(is_moving)).then_some(())
+    };
+    run.wait_for("the moves of replicas", have_moved).await?;
     checks::final_state(run, load).await?;
     let mut report = Report::default();
     clients.check(&mut report).await;

@@ -235,7 +235,7 @@ impl StreamObserver {
     }
 }
 
-fn is_moving(partition: &Partition) -> bool {
+pub(crate) fn is_moving(partition: &Partition) -> bool {
     BTreeSet::from_iter(&partition.replicas) != BTreeSet::from_iter(&partition.voters)
 }
 
