@@ -159,7 +159,10 @@ proptest! {
                 },
                 6 => Input::Acknowledged { incarnation: Incarnation(small), number: u64::from(number) },
                 7 => Input::OrphanEnded { task, attempt },
-                8 if number % 16 == 0 => Input::Shutdown(Shutdown { all_tasks: small > 1, grace_max_ms: u64::from(number) }),
+                8 if number % 16 == 0 => Input::Shutdown(Shutdown {
+                    all_tasks: small > 1,
+                    grace_max_ms: u64::from(number),
+                }),
                 _ => Input::Task(task, input),
             };
             worker.step(input, u64::from(number) << (small * 16));
