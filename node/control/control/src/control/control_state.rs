@@ -564,6 +564,13 @@ mod tests {
         machine
     }
 
+    /// The jobs of an I/O thread run in order.
+    fn wait_for_flushes(machine: &ControlState) {
+        let (done, waiting) = std::sync::mpsc::sync_channel(1);
+        drop(machine.threads.flush.run(move || done.send(())));
+        waiting.recv().unwrap();
+    }
+
     fn fleet_entry(index: u64, command: &dyn base::records::JsonCommand) -> Committed {
         let json = command.to_json();
         entry(index, Op::Cluster(ClusterOp { json }))
@@ -654,8 +661,7 @@ mod tests {
         let frozen = machine.freeze().unwrap();
         assert_eq!((frozen.position.0, frozen.view.is_some()), (Index(1), true));
         machine.apply(vec![volume(2, "b")]).unwrap();
-        // Waits for the flush of the table before.
-        machine.store_or_error().unwrap().seal().unwrap();
+        wait_for_flushes(&machine);
         let applied = machine.answer(Question::Leases).unwrap();
         assert_eq!(
             (applied.position.0, applied.durable),
@@ -673,8 +679,7 @@ mod tests {
         let required = fleet_entry(2, &access::Command::AuthModeSet { mode });
         machine.apply(vec![required]).unwrap();
         machine.apply(vec![volume(3, "b")]).unwrap();
-        // Waits for the flush of the table before.
-        machine.store_or_error().unwrap().seal().unwrap();
+        wait_for_flushes(&machine);
         let applied = machine.answer(Question::Leases).unwrap();
         assert_eq!(applied.durable, Some(Index(2)));
     }
