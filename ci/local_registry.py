@@ -1,13 +1,14 @@
-"""A registry on loopback, with stand-ins for popular images. For `ci/containers`.
+"""A registry on loopback, with stand-ins for popular images.
 
 A stand-in has the real program, from a Debian package of this machine. It starts as the image of
 that name does: with the same user, variables, ports and paths, as far as the checks use them.
 """
-import base64, glob, hashlib, http.server, io, json, os, re, shutil, ssl, subprocess, tarfile
+import base64, glob, hashlib, http.server, io, json, os, re, shutil, ssl, subprocess, sys, tarfile
 import threading
 from pathlib import Path
 
 PACKAGES = "busybox-static nginx postgresql redis-server prometheus adminer php-cli php-pgsql"
+PACKAGES += " default-jre-headless"
 AUTH = base64.b64encode(b"ann:password").decode()
 USERS = dict(root=0, postgres=70, nginx=101, adminer=100, redis=999, nobody=65534)
 OCI = "application/vnd.oci.image"
@@ -62,7 +63,7 @@ class Layer:
             found = glob.glob(pattern, recursive=True)
             if not found:
                 raise SystemExit(f"{pattern} is missing: apt-get install {PACKAGES}")
-            for path in found:
+            for path in map(os.path.normpath, found):
                 if path in self.names or not os.path.isfile(path):
                     continue
                 self.names.add(path)
@@ -75,7 +76,8 @@ class Layer:
 
 
 def blob(kind, data):
-    data = data if isinstance(data, bytes) else json.dumps(data).encode()
+    if not isinstance(data, bytes):
+        data = json.dumps({"mediaType": f"{OCI}.{kind}", **data}).encode()
     digest = "sha256:" + hashlib.sha256(data).hexdigest()
     blobs[digest] = data
     return {"mediaType": f"{OCI}.{kind}", "digest": digest, "size": len(data)}
@@ -94,10 +96,12 @@ def push(names, layer, **config):
     for one in base, layer:
         one.tar.close()
         layers.append(blob("layer.v1.tar", one.bytes.getvalue()))
-    config = blob("config.v1+json", {"config": config})
-    manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": layers})
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
-    manifest["platform"] = {"os": "linux", "architecture": architecture}
+    platform = {"os": "linux", "architecture": architecture}
+    rootfs = {"type": "layers", "diff_ids": [layer["digest"] for layer in layers]}
+    config = blob("config.v1+json", {"config": config, "rootfs": rootfs, **platform})
+    manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": layers})
+    manifest["platform"] = platform
     index = blob("index.v1+json", {"schemaVersion": 2, "manifests": [manifest]})
     tags.update({name: index["digest"] for name in names.split()})
     return index["digest"]
@@ -120,6 +124,7 @@ def push_postgres():
     layer.dirs("var/lib/postgresql/data", uid=70, gid=70)
     variables = [f"PATH={home}/bin:/usr/bin:/bin", "PGDATA=/var/lib/postgresql/data"]
     config = dict(Env=variables, ExposedPorts={"5432/tcp": {}}, StopSignal="SIGINT")
+    config["Volumes"] = {"/var/lib/postgresql/data": {}}
     names = "library/postgres:17 library/postgres:alpine"
     push(names, layer, Entrypoint=["/entrypoint"], Cmd=["postgres"], **config)
 
@@ -135,7 +140,15 @@ def push_adminer():
 def push_redis():
     layer = Layer().copy("/usr/bin/redis-server", "/usr/bin/redis-cli").dirs("data", uid=999)
     config = dict(User="redis", WorkingDir="/data", ExposedPorts={"6379/tcp": {}})
+    config["Volumes"] = {"/data": {}}
     push("library/redis:alpine", layer, Cmd=["redis-server", "--protected-mode", "no"], **config)
+
+
+def push_java():
+    home = max(glob.glob("/usr/lib/jvm/java-*-openjdk-*"), default="/usr/lib/jvm/VERSION")
+    files = "bin/java lib/jvm.cfg lib/modules lib/server/libjvm.so lib/libj[ail][vmi]*.so"
+    layer = Layer().copy(*(f"{home}/{name}" for name in files.split()))
+    push("library/java:latest", layer, Env=[f"PATH={home}/bin:/bin"])
 
 
 def push_prometheus():
@@ -159,20 +172,37 @@ class Registry(http.server.BaseHTTPRequestHandler):
         self.send_response_only(status)
         if not is_allowed:
             self.send_header("WWW-Authenticate", 'Basic realm="test"')
+        if data and "/manifests/" in self.path:
+            self.send_header("Content-Type", json.loads(data)["mediaType"])
+            self.send_header("Docker-Content-Digest", tags.get(tag, name))
         self.send_header("Content-Length", len(data))
         self.end_headers()
-        self.wfile.write(data)
+        if self.command == "GET":
+            self.wfile.write(data)
+
+    do_HEAD = do_GET
+
+
+def enter_namespaces():
+    """Starts this script again, in network and mount namespaces of its own."""
+    if "IN_NAMESPACES" not in os.environ:
+        variables = {name: os.environ[name] for name in ["PATH", "TMPDIR"] if name in os.environ}
+        variables["IN_NAMESPACES"] = "1"
+        os.execvpe("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv], variables)
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    if os.path.ismount("/sys/fs/cgroup/unified"):  # crun refuses cgroups v1 and v2 together.
+        subprocess.run(["umount", "/sys/fs/cgroup/unified"], check=True)
 
 
 def serve(here):
     """Serves 127.0.0.1:5000, and Docker Hub. Needs network and mount namespaces of its own."""
     certificate, key, hosts = (f"{here}/{name}" for name in ["hub.pem", "hub.key", "hosts"])
     create = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=hub"
-    create += " -addext subjectAltName=DNS:index.docker.io -addext basicConstraints=CA:FALSE"
+    create += " -addext subjectAltName=DNS:*.docker.io -addext basicConstraints=CA:FALSE"
     words = [*create.split(), "-out", certificate, "-keyout", key]
     subprocess.run(words, check=True, capture_output=True)
     os.environ["SSL_CERT_FILE"] = certificate
-    Path(hosts).write_text("127.0.0.1 localhost index.docker.io\n")
+    Path(hosts).write_text("127.0.0.1 localhost index.docker.io registry-1.docker.io\n")
     subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
     private, hub = (http.server.ThreadingHTTPServer(("127.0.0.1", n), Registry) for n in [5000, 443])
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
