@@ -104,6 +104,17 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
     if spec.has_volumes_per_replica() {
         Arc::make_mut(&mut spec).volumes.clone_from(&task.volumes);
     }
+    if spec.container.templates
+        && let Some(worker) = task.worker
+    {
+        Arc::make_mut(&mut spec).expand_templates(service::template::Values {
+            service: task.service,
+            task: task.id,
+            slot: task.slot,
+            worker,
+            worker_name: &fleet.view.worker_name(worker),
+        });
+    }
     let volumes = &fleet.view.volumes;
     let first = |name: &String| volumes.get(name)?.first_task;
     let is_lost = |name: &String| volumes.get(name).is_some_and(|volume| volume.is_lost);

@@ -53,6 +53,13 @@ pub enum Reason {
         /// Why that worker accepts no tasks. May be empty.
         unavailable_reason: &'static str,
     },
+    /// A new volume must be placed with one that is on another worker.
+    #[error("volume {volume} belongs on {worker}, because services mount it together with {other}")]
+    VolumeGroup {
+        volume: String,
+        other: String,
+        worker: String,
+    },
     /// A volume is used by a task that does not share it.
     #[error("volume {volume} is in use by task {by}")]
     VolumeInUse {
@@ -211,6 +218,15 @@ impl<'a> Requirements<'a> {
         self.has_secrets(view)?;
         for mount in self.volumes.iter().filter(|mount| !mount.per_replica) {
             volume_fits(mount, view, usage, worker)?;
+        }
+        for Mount { volume, .. } in self.volumes.iter().filter(|mount| !mount.per_replica) {
+            if let Some((home, other)) = usage.volume_groups.elsewhere(volume, worker.id) {
+                return Err(Reason::VolumeGroup {
+                    volume: volume.clone(),
+                    other: other.clone(),
+                    worker: view.worker_name(*home),
+                });
+            }
         }
         for port in &self.ports {
             if let Some(&by) = usage.of(worker.id).and_then(|used| used.ports.get(port)) {

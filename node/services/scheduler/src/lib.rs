@@ -129,6 +129,7 @@ mod rollout;
 mod schedule;
 mod slots;
 pub mod usage;
+mod volume_groups;
 
 pub use change::{Change, Plan};
 pub use filter::{Explainer, Explanation, Reason};

@@ -73,7 +73,7 @@ fn spec(name: &str) -> Spec {
 fn slow_choice(view: &ClusterView, context: &LeaderContext, task: &Task) -> Option<WorkerId> {
     let spec = view.services[&task.service].spec_of(task.version)?;
     let need = Requirements::new(task.service, spec);
-    let usage = ClusterUsage::new(view, context);
+    let usage = ClusterUsage::for_placement(view, context);
     let counted: Vec<&Task> = view
         .tasks
         .values()
@@ -342,6 +342,19 @@ proptest! {
     }
 
     #[test]
+    fn no_service_waits_for_volumes_on_different_workers(
+        services in prop::collection::vec(prop::collection::btree_set(0..6u8, 1..3), 2..7),
+    ) {
+        let mut view = cluster(3);
+        for (volumes, id) in services.iter().zip(1..) {
+            add(&mut view, id, with_volumes(volumes.iter().copied()), 1);
+        }
+        let changes = place(&view, &context());
+        prop_assert_eq!(changes.len(), services.len());
+        prop_assert_eq!(changes, slow_place(&view, &context()));
+    }
+
+    #[test]
     fn copies_per_worker_differ_by_at_most_one(workers in 1..20u64, tasks in 1..100u64) {
         let mut view = cluster(workers);
         let mut web = spec("web");
@@ -481,5 +494,39 @@ fn images_and_constraints_exclude_workers() {
     );
     web.placement.constraints = vec!["node.labels.zone == z1".to_owned()];
     view.services.get_mut(&ServiceId(1)).unwrap().current.spec = web.into();
+    assert_eq!(place(&view, &context()).len(), 1);
+}
+
+fn with_volumes(numbers: impl IntoIterator<Item = u8>) -> Spec {
+    let mounts = numbers.into_iter().map(|number| Mount {
+        volume: format!("v{number}"),
+        target: format!("/{number}"),
+        shared: true,
+        ..Mount::default()
+    });
+    Spec {
+        volumes: mounts.collect(),
+        ..spec("s")
+    }
+}
+
+#[test]
+fn a_volume_that_will_be_joined_waits_for_the_worker_of_the_other_one() {
+    let mut view = cluster(2);
+    add(&mut view, 1, with_volumes([1]), 1);
+    view.apply(&place(&view, &context())[0], 10_000);
+    let mut app = with_volumes([2]);
+    app.placement.with_volumes = vec!["v1".to_owned()];
+    add(&mut view, 2, app, 1);
+    view.workers.get_mut(&WorkerId(1)).unwrap().status = Status::Down;
+    assert_eq!(place(&view, &context()), []);
+    assert!(
+        explain(&view, TaskId(2))
+            .summary
+            .contains("v2 belongs on w1")
+    );
+    view.workers.get_mut(&WorkerId(1)).unwrap().status = Status::Ready;
+    view.apply(&place(&view, &context())[0], 10_000);
+    add(&mut view, 3, with_volumes([1, 2]), 1);
     assert_eq!(place(&view, &context()).len(), 1);
 }

@@ -6,6 +6,7 @@
 
 use super::assignment_size::{ASSIGNMENT_BYTES_MAX, of_assigned_task};
 use super::model::{ClusterView, LeaderContext, Task, Worker};
+use super::volume_groups::VolumeGroups;
 use base::types::{ServiceId, TaskId, WorkerId};
 use service::spec::Amounts;
 use service::{Desired, State};
@@ -27,6 +28,8 @@ pub struct ClusterUsage {
     replaced: BTreeSet<(ServiceId, u64)>,
     /// Size of the assignments of each worker. Only the leader counts it.
     assignment_bytes: BTreeMap<WorkerId, u64>,
+    /// Only the leader knows them.
+    pub(super) volume_groups: VolumeGroups,
 }
 
 /// Usage of one worker.
@@ -57,9 +60,10 @@ impl ClusterUsage {
         usage
     }
 
-    /// Also counts the size of each worker's assignments.
+    /// Also counts the size of each worker's assignments, and groups the volumes.
     pub(super) fn for_placement(view: &ClusterView, context: &LeaderContext) -> Self {
         let mut usage = ClusterUsage::new(view, context);
+        usage.volume_groups = VolumeGroups::new(view);
         for task in view.tasks.values() {
             if let Some(worker) = task.worker {
                 usage.add_assignment_bytes(worker, of_assigned_task(view, task));
@@ -131,6 +135,7 @@ impl ClusterUsage {
         self.add_volumes(task);
         for mount in &task.volumes {
             self.volumes.entry(mount.volume.clone()).or_insert(worker);
+            self.volume_groups.place(&mount.volume, worker);
         }
     }
 

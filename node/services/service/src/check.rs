@@ -15,7 +15,7 @@ pub const REPLICAS_MAX: u32 = 10_000;
 /// Longest name of a service, volume or worker, characters.
 pub const NAME_LEN_MAX: usize = 63;
 /// Leaves room for a dash and any slot.
-const PER_REPLICA_NAME_LEN_MAX: usize = NAME_LEN_MAX - 21;
+pub const PER_REPLICA_NAME_LEN_MAX: usize = NAME_LEN_MAX - 21;
 /// Names of services and volumes, for the schema; [`name`] decides.
 pub const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
 /// Names of secrets, for the schema; [`secret_name`] decides.
@@ -182,6 +182,10 @@ impl Spec {
         let placement = &self.placement;
         not_too_many("constraints", placement.constraints.len(), faults);
         not_too_many("spread", placement.spread.len(), faults);
+        not_too_many("with_volumes", placement.with_volumes.len(), faults);
+        for volume in placement.with_volumes.iter().take(LIST_LEN_MAX) {
+            faults.extend(name("the volume's name", volume).err());
+        }
         for text in &placement.constraints {
             faults.extend(Constraint::parse(text).err());
         }

@@ -1,10 +1,13 @@
 //! Placement constraints: `node.labels.zone == north`, `node.name != w3`, `node.platform ==
 //! linux/amd64`.
 //!
-//! A worker without the label satisfies `!=` but not `==`.
+//! A worker without the label satisfies `!=` but not `==`. As in Swarm, values match in any case.
 
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// Has the value `manager` on a worker whose machine also runs a manager.
+pub const ROLE_LABEL: &str = "seaworthy.role";
 
 /// A parsed constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +22,9 @@ pub struct Constraint {
 enum Subject {
     Name,
     Platform,
+    Os,
+    Arch,
+    Role,
     Label(String),
 }
 
@@ -45,8 +51,22 @@ impl Constraint {
                 "constraint `{text}` needs one value without spaces"
             ));
         }
+        let subject = Subject::parse(subject.trim(), text)?;
+        let lower = value.to_ascii_lowercase();
+        let value = match (&subject, lower.as_str()) {
+            // Swarm has the kernel's names.
+            (Subject::Arch, "x86_64") => "amd64",
+            (Subject::Arch, "aarch64") => "arm64",
+            (Subject::Role, "manager" | "worker") | (Subject::Os | Subject::Arch, _) => &lower,
+            (Subject::Role, _) => {
+                return Err(format!(
+                    "constraint `{text}` needs the value manager or worker"
+                ));
+            }
+            _ => value,
+        };
         Ok(Constraint {
-            subject: Subject::parse(subject.trim(), text)?,
+            subject,
             equal,
             value: value.to_owned(),
         })
@@ -57,9 +77,15 @@ impl Constraint {
         let found = match &self.subject {
             Subject::Name => Some(name),
             Subject::Platform => Some(platform),
+            Subject::Os => platform.split('/').next(),
+            Subject::Arch => platform.split('/').nth(1),
+            Subject::Role => match labels.get(ROLE_LABEL) {
+                Some(role) if role == "manager" => Some("manager"),
+                _ => Some("worker"),
+            },
             Subject::Label(key) => labels.get(key).map(String::as_str),
         };
-        found.is_some_and(|found| found == self.value) == self.equal
+        found.is_some_and(|found| found.eq_ignore_ascii_case(&self.value)) == self.equal
     }
 }
 
@@ -72,10 +98,13 @@ impl Subject {
             Some(_) => Err(format!(
                 "constraint `{text}` has no label name after node.labels"
             )),
-            None if subject == "node.name" => Ok(Subject::Name),
+            None if subject == "node.name" || subject == "node.hostname" => Ok(Subject::Name),
             None if subject == "node.platform" => Ok(Subject::Platform),
+            None if subject == "node.platform.os" => Ok(Subject::Os),
+            None if subject == "node.platform.arch" => Ok(Subject::Arch),
+            None if subject == "node.role" => Ok(Subject::Role),
             None => Err(format!(
-                "constraint `{text}` has the unknown property `{subject}`: use node.name, node.platform or node.labels.KEY"
+                "constraint `{text}` has the unknown property `{subject}`: use node.name, node.role, node.platform, node.platform.os, node.platform.arch or node.labels.KEY"
             )),
         }
     }
@@ -86,6 +115,9 @@ impl fmt::Display for Constraint {
         match &self.subject {
             Subject::Name => out.write_str("node.name")?,
             Subject::Platform => out.write_str("node.platform")?,
+            Subject::Os => out.write_str("node.platform.os")?,
+            Subject::Arch => out.write_str("node.platform.arch")?,
+            Subject::Role => out.write_str("node.role")?,
             Subject::Label(key) => write!(out, "node.labels.{key}")?,
         }
         let sign = if self.equal { "==" } else { "!=" };
@@ -107,6 +139,12 @@ mod tests {
             ("node.labels.rack == a", false),
             ("node.name == w1", true),
             ("node.name != w1", false),
+            ("node.hostname == W1", true),
+            ("node.role == manager", false),
+            ("node.role == worker", true),
+            ("node.platform.os == linux", true),
+            ("node.platform.arch == x86_64", true),
+            ("node.platform.arch == aarch64", false),
             ("node.platform == linux/amd64", true),
         ] {
             let constraint = Constraint::parse(rule).unwrap();

@@ -53,6 +53,13 @@ pub struct Container {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub secret_dirs: Vec<String>,
+    /// Files that are too large or too many for `secrets`, or that a volume gets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub archives: Vec<crate::archive::Archive>,
+    /// Whether templates such as `{{.Task.Slot}}` in `env` and `hostname` are replaced.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub templates: bool,
     /// Capabilities to add, such as `NET_ADMIN`. Those that a container does not have by default
     /// need the right `host-commands`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -204,7 +211,9 @@ impl Spec {
         if let Some(name) = &container.registry_secret {
             faults.extend(check::secret_name(name).err());
         }
+        self.check_templates(faults);
         let before = faults.len();
+        self.check_archives(faults);
         not_too_many("container.tmpfs", container.tmpfs.len(), faults);
         not_too_many("container.binds", container.binds.len(), faults);
         not_too_many("container.secret_dirs", container.secret_dirs.len(), faults);
@@ -255,6 +264,11 @@ impl Spec {
             self.volumes.iter().map(|mount| &mount.target).collect();
         let own = container.tmpfs.iter().map(|mount| &mount.target);
         let own = own.chain(container.binds.iter().map(|mount| &mount.target));
+        let copies = container
+            .archives
+            .iter()
+            .filter(|archive| self.volume_for(archive).is_none());
+        let own = own.chain(copies.map(|archive| &archive.target));
         for target in own.chain(&container.secret_dirs).chain(files.clone()) {
             if !is_target(target) {
                 faults.push(format!("`container` has the target {target:?}: it must be an absolute path without `.`, `..` or a `/` at its end"));

@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`spec`], what an operator writes, with `spec_serde`; [`check`], validation that
 //! reports all errors; [`constraint`], placement constraints; [`ports`], [`routes`] and
-//! [`upstreams`]; [`traffic`], limits for connections; [`container`];
+//! [`upstreams`]; [`traffic`], limits for connections; [`container`], [`archive`] and [`template`];
 //! [`schedule`], times of jobs; [`units`], parsers for amounts; [`task`], the states of a task;
 //! [`status`], those of rollouts and workers.
 //!
@@ -16,6 +16,7 @@
 //! Pure: no clock, no disk, no network. Not here: files (crate `compose`), scheduling (crate
 //! `scheduler`) and running tasks (crate `worker`).
 
+pub mod archive;
 pub mod check;
 pub mod class;
 pub mod constraint;
@@ -36,6 +37,7 @@ mod spec_serde;
 mod standby;
 pub mod status;
 pub mod task;
+pub mod template;
 pub mod traffic;
 pub mod units;
 pub mod upstreams;

@@ -5,6 +5,7 @@ use crate::check::NAME_PATTERN;
 use crate::spec::Mode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A volume in a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -71,7 +72,41 @@ impl Spec {
         })
     }
 
+    /// The volumes that all its tasks have.
+    pub fn common_volumes(&self) -> impl Iterator<Item = &String> {
+        self.volumes
+            .iter()
+            .filter(|mount| !mount.per_replica)
+            .map(|mount| &mount.volume)
+    }
+
     pub fn has_volumes_per_replica(&self) -> bool {
         self.volumes.iter().any(|mount| mount.per_replica)
     }
+}
+
+/// The sets of volumes that services join, directly or through other volumes. Each set must be on
+/// one worker. A volume that is always mounted alone is in none.
+pub fn volume_groups<'a>(specs: impl IntoIterator<Item = &'a Spec>) -> Vec<BTreeSet<String>> {
+    let mut neighbours: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+    for spec in specs {
+        let mut names = spec.common_volumes().chain(&spec.placement.with_volumes);
+        let Some(first) = names.next() else { continue };
+        for name in names {
+            neighbours.entry(first).or_default().push(name);
+            neighbours.entry(name).or_default().push(first);
+        }
+    }
+    let mut groups = Vec::new();
+    while let Some((first, mut open)) = neighbours.pop_first() {
+        let mut group = BTreeSet::from([first.clone()]);
+        while let Some(name) = open.pop() {
+            if let Some(more) = neighbours.remove(name) {
+                group.insert(name.clone());
+                open.extend(more);
+            }
+        }
+        groups.push(group);
+    }
+    groups
 }

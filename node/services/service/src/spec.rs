@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::container::Container;
-pub use crate::mount::Mount;
+pub use crate::mount::{Mount, volume_groups};
 pub use crate::ports::{Port, PortMode, Protocol};
 pub use crate::resilience::{Outliers, Retry, Shed, Timeouts};
 pub use crate::routes::Route;
@@ -315,7 +315,7 @@ pub enum OnFailure {
 #[serde(deny_unknown_fields, default)]
 pub struct Placement {
     /// Constraints that must all match: `node.labels.KEY == VALUE`, `node.name != VALUE`,
-    /// `node.platform == linux/amd64`.
+    /// `node.platform == linux/amd64`, `node.role == manager`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub constraints: Vec<String>,
@@ -327,6 +327,11 @@ pub struct Placement {
     pub replicas_per_node_max: u32,
     /// When running tasks are moved for a better spread.
     pub rebalance: Rebalance,
+    /// Volumes that belong on the same worker as those of this service, because a service that may
+    /// not exist yet mounts them together. Changes start no rollout.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub with_volumes: Vec<String>,
 }
 
 /// When running tasks are moved for a better spread.
@@ -502,7 +507,9 @@ impl Spec {
     /// The secrets that a worker needs for a task: its files, and the registry's credentials.
     pub fn secret_names(&self) -> impl Iterator<Item = &String> {
         let files = self.secrets.iter().map(|mount| &mount.secret);
-        files.chain(&self.container.registry_secret)
+        files
+            .chain(self.archive_parts())
+            .chain(&self.container.registry_secret)
     }
 
     /// Whether it has a volume that only one task may use at a time.
@@ -532,6 +539,7 @@ impl Spec {
             slo: None,
             placement: Placement {
                 rebalance: Rebalance::default(),
+                with_volumes: Vec::new(),
                 ..spec.placement.clone()
             },
             standby: Standby::default(),

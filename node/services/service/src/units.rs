@@ -27,7 +27,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         _ => return Err(wrong()),
     };
     match number.trim().parse::<f64>() {
-        Ok(number) if (0.0..=1e9).contains(&number) => {
+        Ok(number) if (0.0..=1e18).contains(&(number * (1_u64 << shift) as f64)) => {
             Ok((number * (1_u64 << shift) as f64).round() as u64)
         }
         _ => Err(wrong()),

@@ -413,9 +413,6 @@ fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
     if spec.container.controls_host() {
         caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()))?;
     }
-    if let Some(name) = &spec.container.registry_secret {
-        caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
-    }
     // An alias takes the calls of the whole stack to that host, and anybody can name a stack.
     if let Some(stack) = &spec.stack
         && !spec.container.aliases.is_empty()
@@ -424,17 +421,16 @@ fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
         let services = Object::Named(Kind::Service, prefix.as_bytes());
         caller.check(&Needed::Role(rights::Role::Operate, services))?;
     }
-    for mount in &spec.volumes {
-        let volume = Object::Named(Kind::Volume, mount.volume.as_bytes());
+    let mounted = spec.volumes.iter().map(|mount| &mount.volume);
+    for name in mounted.chain(&spec.placement.with_volumes) {
+        let volume = Object::Named(Kind::Volume, name.as_bytes());
         caller.check(&Needed::Role(rights::Role::Operate, volume))?;
     }
     for name in spec.certificates() {
         caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
     }
-    let mut secrets = spec.secrets.iter();
-    secrets.try_for_each(|mount| {
-        caller.check(&Needed::Right(Right::SecretValues, mount.secret.as_bytes()))
-    })
+    spec.secret_names()
+        .try_for_each(|name| caller.check(&Needed::Right(Right::SecretValues, name.as_bytes())))
 }
 
 /// The path of an image that is read from the worker's disk: `rootfs:PATH` or `oci:PATH:TAG`.

@@ -48,6 +48,7 @@ mod exec;
 mod files;
 mod health;
 mod image;
+mod import;
 pub(crate) mod key;
 mod layers;
 mod locks;

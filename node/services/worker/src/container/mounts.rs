@@ -55,6 +55,12 @@ pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
     for target in files.chain(dirs) {
         add("bind", &path_of(secrets, target), target, &["bind", "ro"]);
     }
+    for (index, archive) in container.archives.iter().enumerate() {
+        if spec.volume_for(archive).is_none() {
+            let source = super::import::source(index, archive);
+            add("bind", &source, &archive.target, &["bind", "ro"]);
+        }
+    }
     // A mount hides earlier ones below it.
     mounts.sort_by_key(|mount| {
         mount["destination"]

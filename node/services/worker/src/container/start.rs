@@ -92,6 +92,7 @@ impl ContainerExecutor {
             Ok(command)
         });
         let command = command.await?;
+        let secrets = self.unpack_archives(&assignment, secrets, owner).await?;
         self.process.put_secrets(key.task, secrets, owner).await?;
         let started = self.processes.start(command).await;
         let process = match started {
@@ -108,6 +109,24 @@ impl ContainerExecutor {
             Ok(()) => Ok(handle(key, process)),
             Err(ended) => Err(self.failed(key, ended).await),
         }
+    }
+
+    /// Returns the secrets that are no parts of archives.
+    async fn unpack_archives(
+        &self,
+        assignment: &Arc<Assignment>,
+        mut secrets: Vec<SecretFile>,
+        owner: Option<(u32, u32)>,
+    ) -> Result<Vec<SecretFile>, ExecutorError> {
+        if !assignment.spec.container.archives.is_empty() {
+            let parts = secrets.split_off(assignment.spec.secrets.len());
+            let (volumes, bundle) = (self.dir.join("volumes"), self.bundle(assignment.task));
+            let assignment = Arc::clone(assignment);
+            let unpack =
+                move || super::import::unpack_all(&assignment, &parts, &volumes, &bundle, owner);
+            on_io_thread(&self.io_thread, unpack).await?;
+        }
+        Ok(secrets)
     }
 
     /// Waits until the container runs. If the runtime ends before that, returns its result.

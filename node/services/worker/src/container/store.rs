@@ -115,6 +115,10 @@ impl BundleOptions {
             .iter()
             .zip(crate::files::volumes::paths(dir, assignment)?);
         let volumes = volumes.filter(|(mount, _)| !mount.read_only);
+        // A directory of the project hides the files of the image.
+        let archives = &assignment.spec.container.archives;
+        let volumes =
+            volumes.filter(|(mount, _)| archives.iter().all(|own| own.target != mount.target));
         Ok(BundleOptions {
             user: assignment.spec.container.user.clone(),
             volumes: volumes

@@ -233,6 +233,10 @@ impl Dir {
         )?)
     }
 
+    pub(super) fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
+        Ok(fs::renameat(&self.fd, from, &self.fd, to)?)
+    }
+
     /// Opens the directory `name` for changes; `None` if it is not a directory.
     pub(super) fn open_dir(&self, name: &OsStr) -> io::Result<Option<File>> {
         match fs::openat(&self.fd, name, LIST, Mode::empty()) {

@@ -46,15 +46,16 @@ pub struct SecretFile {
     pub value: Plaintext,
 }
 
-/// Decrypts the secrets of a task.
+/// Decrypts the secrets of a task: its files, then the parts of its archives.
 pub fn open(
     pair: &KeyPair,
     worker: WorkerId,
     assignment: &Assignment,
 ) -> Result<Vec<SecretFile>, ExecutorError> {
-    let mounts = assignment.spec.secrets.iter();
+    let mounts = assignment.spec.secrets.iter().cloned();
     mounts
-        .map(|mount| open_one(pair, worker, assignment, mount))
+        .chain(assignment.spec.archive_parts().map(SecretMount::new))
+        .map(|mount| open_one(pair, worker, assignment, &mount))
         .collect()
 }
 
