@@ -126,11 +126,18 @@ impl LogReader<'_> {
             }
             tasks.retain(|task| task.slot == slot);
         }
-        tasks.retain(|task| task.node.is_some() && (self.options.all || !task.state.is_end()));
+        tasks.retain(|task| task.node.is_some());
+        if !self.options.follow && tasks.iter().all(|task| task.state.is_end()) {
+            // The last run of a job.
+            tasks = super::visible_tasks(tasks, self.options.all);
+        } else {
+            tasks.retain(|task| self.options.all || !task.state.is_end());
+        }
         tasks.sort_by_key(|task| task.id);
         if tasks.is_empty() && !self.options.follow {
             let message = format!("{name} has no running tasks");
-            return Err(Error::local(message, "use --all to include ended tasks"));
+            let hint = format!("for the reason run: seaworthy service explain {service}");
+            return Err(Error::local(message, hint));
         }
         Ok(tasks)
     }
