@@ -14,6 +14,7 @@ secrets: {password: {file: password}}
 volumes: {data: {x-per-replica: true}}
 services:
   web:
+    x-process: true
     command: sh -c 'test -e $HERE/done && exec sleep 1000'
     restart: 'no'
     environment: [GREETING]
@@ -22,10 +23,11 @@ services:
     deploy: {<<: *fast, replicas: 2}
     depends_on: {set_up: {condition: service_completed_successfully}}
   set_up:
+    x-process: true
     command: sh -c 'sleep 0.5; test -e $HERE/allowed && touch $HERE/done'
     deploy: *fast
 "#;
-const EXTRA: &str = "  extra: {command: date, x-schedule: '0 0 29 2 *'}\n";
+const EXTRA: &str = "  extra: {command: date, x-process: true, x-schedule: '0 0 29 2 *'}\n";
 
 /// The command line, in the directory of the project.
 struct Shell {

@@ -6,7 +6,7 @@ use crate::exit::Exit;
 use backup::fetched::FetchedBackup;
 use base::config::{Config, TokenText};
 use base::sync::lock;
-pub use compose::project::Entry;
+pub use compose::project::{Access, Entry};
 use compose::project::{Files, Project};
 use rt::net::BoxFuture;
 use rt::storage::Storage;

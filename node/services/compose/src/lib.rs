@@ -11,6 +11,8 @@ pub mod project;
 mod warren;
 mod yaml;
 
+pub use keys::{default_files, override_of};
+
 use crate::project::{Project, Stack};
 use base::tolerant::UnknownFields;
 use serde::Deserialize;
@@ -69,7 +71,7 @@ pub fn read_in(name: &str, text: &str, project: &Project<'_>) -> Result<ParsedFi
             .map_err(|error| named(error.to_string())),
         Format::Yaml => {
             let root = yaml::parse(text).map_err(|fault| named(fault.to_string()))?;
-            if keys::is_compose(&root) {
+            if keys::is_compose(&root) || !project.overrides.is_empty() {
                 return keys::read(name, root, project);
             }
             warren::read(root)

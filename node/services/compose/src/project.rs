@@ -20,8 +20,12 @@ pub struct Project<'a> {
     pub name: Option<&'a str>,
     /// Variables of the shell. They override those of the file `.env`.
     pub variables: BTreeMap<String, String>,
-    /// Is read instead of `.env`.
-    pub env_file: Option<&'a str>,
+    /// Are read instead of `.env`.
+    pub env_files: &'a [String],
+    /// More Compose files. Each one overrides those before it.
+    pub overrides: &'a [String],
+    /// The chosen profiles. Empty: those of `COMPOSE_PROFILES`.
+    pub profiles: &'a [String],
     pub files: Option<&'a dyn Files>,
 }
 
@@ -38,15 +42,24 @@ pub enum Entry {
     Missing,
     File {
         bytes: u64,
-        is_executable: bool,
+        access: Access,
     },
     /// A directory, with its absolute path.
     Dir {
         path: String,
         entries: Vec<String>,
+        access: Access,
     },
     /// A symbolic link, a socket or a device.
     Special,
+}
+
+/// The permissions and the owner of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
 }
 
 /// What a stack needs besides the specifications of its services.
@@ -58,6 +71,8 @@ pub struct Stack {
     pub origin: Option<String>,
     /// Values that must be stored as secrets, by the provisional names in the specifications.
     pub uploads: BTreeMap<String, Upload>,
+    /// Services whose profiles are not chosen. They are neither applied nor removed.
+    pub inactive: Vec<String>,
     pub dependencies: Vec<Dependency>,
     /// Volumes that must exist already.
     pub external_volumes: Vec<String>,
@@ -83,8 +98,11 @@ pub struct Dependency {
     pub service: String,
     pub needs: String,
     pub condition: Condition,
-    /// Line in the file.
-    pub line: usize,
+    /// Otherwise `service` is also applied if the condition is not met.
+    pub is_required: bool,
+    /// Whether a change of `needs` restarts `service`.
+    pub restarts: bool,
+    pub(crate) line: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

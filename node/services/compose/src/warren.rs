@@ -2,7 +2,7 @@
 //! `resources.cpu_limit` and `resources.memory_limit`.
 
 use crate::SpecInFile;
-use crate::yaml::{self, Node, ParseError, Value, error};
+use crate::yaml::{self, Node, ParseError, error};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use service::spec::{Health, HealthCheck, Spec};
@@ -10,8 +10,11 @@ use service::units;
 
 /// Reads a specification that may have these keys.
 pub(crate) fn read(mut root: Node) -> Result<Spec, ParseError> {
+    if let Some(line) = root.tagged_line() {
+        return Err(error(line, "only a Compose file can have this tag"));
+    }
     let health = take(&mut root, "health_check", "health")?;
-    let (cpu, memory) = match field(&mut root, "resources") {
+    let (cpu, memory) = match root.field_mut("resources") {
         Some(resources) => (
             take(resources, "cpu_limit", "limits")?,
             take(resources, "memory_limit", "limits")?,
@@ -32,26 +35,14 @@ pub(crate) fn read(mut root: Node) -> Result<Spec, ParseError> {
     Ok(spec)
 }
 
-fn field<'a>(map: &'a mut Node, name: &str) -> Option<&'a mut Node> {
-    let Value::Map(fields) = &mut map.value else {
-        return None;
-    };
-    let found = fields.iter_mut().find(|(key, _)| key.name == name);
-    found.map(|(_, node)| node)
-}
-
 /// Removes the key `name` from a map. It must not also have `ours`, which means the same.
 fn take(map: &mut Node, name: &str, ours: &str) -> Result<Option<Node>, ParseError> {
-    let has_ours = field(map, ours).is_some();
-    let Value::Map(fields) = &mut map.value else {
-        return Ok(None);
-    };
-    match fields.extract_if(.., |(key, _)| key.name == name).next() {
-        Some((_, node)) if has_ours => {
+    match map.remove(name) {
+        Some(node) if map.field_mut(ours).is_some() => {
             let message = format!("use either `{name}` or `{ours}`");
             Err(error(node.line, message))
         }
-        taken => Ok(taken.map(|(_, node)| node)),
+        taken => Ok(taken),
     }
 }
 

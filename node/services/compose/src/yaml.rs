@@ -1,8 +1,8 @@
 //! YAML as a tree with line numbers, and as a serde deserializer.
 //!
 //! Scalars stay text until the reader asks for a type: `80` may be a port or a string. Anchors,
-//! aliases and `<<` are resolved within limits. Duplicate keys, custom tags and a second document
-//! are errors.
+//! aliases and `<<` are resolved within limits. Duplicate keys, a second document and other
+//! custom tags than those of Compose are errors.
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
@@ -15,6 +15,8 @@ const DEPTH_MAX: usize = 64;
 /// Maximum number of nodes per file. Each use of an alias counts again, so that a few lines cannot
 /// expand to gigabytes.
 const NODES_MAX: usize = 100_000;
+/// Maximum number of lines whose indentation is repaired. Each one parses the file again.
+const REPAIRS_MAX: usize = 256;
 
 /// A value with its position.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +24,16 @@ pub(crate) struct Node {
     /// Counted from 1.
     pub(crate) line: usize,
     pub(crate) value: Value,
+    pub(crate) tag: Option<Tag>,
+}
+
+/// What a value of a Compose file does to that of an earlier file, instead of being merged with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tag {
+    /// Removes it.
+    Reset,
+    /// Replaces it.
+    Override,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +65,56 @@ pub(crate) struct ParseError {
 }
 
 impl Node {
+    pub(crate) fn new(line: usize, value: Value) -> Self {
+        let tag = None;
+        Node { line, value, tag }
+    }
+
+    pub(crate) fn string(line: usize, text: &str) -> Self {
+        let (text, plain) = (text.to_owned(), false);
+        Node::new(line, Value::Scalar { text, plain })
+    }
+
+    pub(crate) fn null(line: usize) -> Self {
+        let (text, plain) = (String::new(), true);
+        Node::new(line, Value::Scalar { text, plain })
+    }
+
+    /// Empty unless it is a map.
+    pub(crate) fn fields_mut(&mut self) -> &mut [(Key, Node)] {
+        match &mut self.value {
+            Value::Map(fields) => fields,
+            _ => &mut [],
+        }
+    }
+
+    pub(crate) fn field_mut(&mut self, name: &str) -> Option<&mut Node> {
+        let found = self
+            .fields_mut()
+            .iter_mut()
+            .find(|(key, _)| key.name == name);
+        found.map(|(_, node)| node)
+    }
+
+    /// Takes a field out of a map.
+    pub(crate) fn remove(&mut self, name: &str) -> Option<Node> {
+        let Value::Map(fields) = &mut self.value else {
+            return None;
+        };
+        let at = fields.iter().position(|(key, _)| key.name == name)?;
+        Some(fields.remove(at).1)
+    }
+
+    /// The line of its first value with a tag.
+    pub(crate) fn tagged_line(&self) -> Option<usize> {
+        match &self.value {
+            _ if self.tag.is_some() => Some(self.line),
+            Value::Scalar { .. } => None,
+            Value::List(items) => items.iter().find_map(Node::tagged_line),
+            Value::Map(fields) => fields.iter().find_map(|(_, node)| node.tagged_line()),
+        }
+    }
+
     /// The text of a scalar that is not null.
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
@@ -98,7 +160,30 @@ struct Open {
 }
 
 /// Parses `text`, which must be a single document.
+///
+/// Unlike the standard, Compose accepts any indentation between brackets. The parser has no such
+/// mode and no codes for its errors, so a line that it refuses for this reason is indented.
 pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
+    let reasons = [
+        "invalid indentation",
+        "invalid indentation in flow construct",
+    ];
+    let mut text = text.trim_start_matches('\u{feff}').to_owned();
+    let mut repaired = 0;
+    for _ in 0..REPAIRS_MAX {
+        match parse_strictly(&text) {
+            Err(fault) if fault.line > repaired && reasons.contains(&&*fault.message) => {
+                repaired = fault.line;
+                let before = text.split_inclusive('\n').take(fault.line - 1);
+                text.insert_str(before.map(str::len).sum(), &" ".repeat(DEPTH_MAX));
+            }
+            parsed => return parsed,
+        }
+    }
+    parse_strictly(&text)
+}
+
+fn parse_strictly(text: &str) -> Result<Node, ParseError> {
     let mut reader = Reader::default();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|fault| error(fault.marker().line(), fault.info()))?;
@@ -135,12 +220,12 @@ impl Reader {
             )),
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = tag.as_ref().is_some_and(|tag| tag.suffix == "str");
-                check_tag(tag.as_deref(), line)?;
+                let tag = read_tag(tag.as_deref(), line)?;
                 let value = Value::Scalar {
                     text: text.into_owned(),
                     plain: style == ScalarStyle::Plain && !is_text,
                 };
-                self.put(Node { line, value }, anchor)
+                self.put(Node { line, value, tag }, anchor)
             }
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
@@ -150,12 +235,12 @@ impl Reader {
                 self.put(node, 0)
             }
             Event::SequenceStart(anchor, tag) => {
-                check_tag(tag.as_deref(), line)?;
-                self.enter(Value::List(Vec::new()), anchor, line)
+                let tag = read_tag(tag.as_deref(), line)?;
+                self.enter(Value::List(Vec::new()), tag, anchor, line)
             }
             Event::MappingStart(anchor, tag) => {
-                check_tag(tag.as_deref(), line)?;
-                self.enter(Value::Map(Vec::new()), anchor, line)
+                let tag = read_tag(tag.as_deref(), line)?;
+                self.enter(Value::Map(Vec::new()), tag, anchor, line)
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
                 Some(open) => self.put(open.node, open.anchor),
@@ -165,11 +250,17 @@ impl Reader {
         }
     }
 
-    fn enter(&mut self, value: Value, anchor: usize, line: usize) -> Result<(), ParseError> {
+    fn enter(
+        &mut self,
+        value: Value,
+        tag: Option<Tag>,
+        anchor: usize,
+        line: usize,
+    ) -> Result<(), ParseError> {
         if self.open.len() >= DEPTH_MAX {
             return Err(error(line, format!("nested deeper than {DEPTH_MAX}")));
         }
-        let (node, key) = (Node { line, value }, None);
+        let (node, key) = (Node { line, value, tag }, None);
         self.open.push(Open { node, anchor, key });
         Ok(())
     }
@@ -199,7 +290,7 @@ impl Reader {
 }
 
 /// Number of nodes in `node`, including itself.
-fn weight(node: &Node) -> usize {
+pub(crate) fn weight(node: &Node) -> usize {
     match &node.value {
         Value::Scalar { .. } => 1,
         Value::List(items) => 1 + items.iter().map(weight).sum::<usize>(),
@@ -207,13 +298,15 @@ fn weight(node: &Node) -> usize {
     }
 }
 
-fn check_tag(tag: Option<&saphyr_parser::Tag>, line: usize) -> Result<(), ParseError> {
+fn read_tag(tag: Option<&saphyr_parser::Tag>, line: usize) -> Result<Option<Tag>, ParseError> {
     match tag {
+        Some(tag) if tag.handle == "!" && tag.suffix == "reset" => Ok(Some(Tag::Reset)),
+        Some(tag) if tag.handle == "!" && tag.suffix == "override" => Ok(Some(Tag::Override)),
         Some(tag) if !tag.is_yaml_core_schema() => {
             let message = format!("the tag {}{} is not supported", tag.handle, tag.suffix);
             Err(error(line, message))
         }
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }
 

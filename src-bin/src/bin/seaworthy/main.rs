@@ -212,10 +212,15 @@ fn read(name: &str) -> io::Result<Vec<u8>> {
 
 fn inspect(path: &str) -> io::Result<Entry> {
     let found = std::fs::symlink_metadata(path)?;
+    let access = cli::context::Access {
+        mode: found.mode() & 0o777,
+        uid: found.uid(),
+        gid: found.gid(),
+    };
     if found.is_file() {
         return Ok(Entry::File {
             bytes: found.len(),
-            is_executable: found.mode() & 0o100 != 0,
+            access,
         });
     }
     if !found.is_dir() {
@@ -226,6 +231,7 @@ fn inspect(path: &str) -> io::Result<Entry> {
     Ok(Entry::Dir {
         path: std::fs::canonicalize(path)?.display().to_string(),
         entries: entries.collect::<io::Result<_>>()?,
+        access,
     })
 }
 

@@ -82,19 +82,42 @@ pub(crate) async fn run(
 }
 
 fn read(options: &ApplyStack, context: &Context) -> Result<(Stack, Vec<Spec>), Error> {
-    let project = Project {
+    let mut project = Project {
         is_stack: true,
         name: options.name.as_deref(),
-        env_file: options.env_file.as_deref(),
+        env_files: &options.env_file,
+        profiles: &options.profile,
         ..context.project(options.ignore_unsupported)
     };
-    let file = read_file(&options.file, &project, context)?;
-    if file.stack.is_none() && project.name.or(project.env_file).is_some() {
-        let message = format!("{} is not a Compose file", options.file);
-        return Err(Error::usage(message, "remove --name and --env-file"));
+    let mut names = options.file.clone();
+    if names.is_empty() {
+        names = compose::default_files(&project);
+    } else if let [name] = &names[..]
+        && let Some(other) = compose::override_of(name, &project)
+    {
+        context.note(&format!(
+            "note: with -f, {other} is not read, as in Compose: add -f {other}"
+        ));
+    }
+    let Some((name, overrides)) = names.split_first() else {
+        return Err(Error::usage(
+            "this directory has no compose.yaml",
+            "name a file with -f",
+        ));
+    };
+    project.overrides = overrides;
+    let file = read_file(name, &project, context)?;
+    let lists = [overrides, project.env_files, project.profiles];
+    if file.stack.is_none() && (project.name.is_some() || lists.iter().any(|list| !list.is_empty()))
+    {
+        let message = format!("{name} is not a Compose file");
+        return Err(Error::usage(
+            message,
+            "remove --name, --env-file, --profile and further files",
+        ));
     }
     for (at, spec) in file.specs.iter().enumerate() {
-        check(spec, Some(&options.file))?;
+        check(spec, Some(name))?;
         for other in &file.specs[..at] {
             if let Some(port) = spec.port_conflict(other) {
                 let message = format!("{} and {} both use port {port}", other.name, spec.name);
@@ -174,6 +197,15 @@ impl Run<'_> {
                     if !self.stack.name.is_empty() {
                         keep_settings_without_keys(spec, &old.spec);
                     }
+                    self.existing.push(old);
+                }
+                None if old.spec.stack.as_ref() == Some(&self.stack.name)
+                    && self.stack.inactive.contains(&old.name) =>
+                {
+                    self.context.note(&format!(
+                        "note: {} stays as it is: its profile is not chosen",
+                        old.name
+                    ));
                     self.existing.push(old);
                 }
                 None if old.spec.stack.as_ref() == Some(&self.stack.name) => self.surplus.push(old),
@@ -270,7 +302,11 @@ impl Run<'_> {
         let old = self.existing.iter().find(|old| old.name == *name);
         let mut diff = String::new();
         let (action, version) = match old {
-            Some(old) if old.spec == *spec && !self.is_failed_dependency(old).await? => {
+            Some(old)
+                if old.spec == *spec
+                    && !self.follows_change(name)
+                    && !self.is_failed_dependency(old).await? =>
+            {
                 ("unchanged", old.version)
             }
             Some(old) if old.spec == *spec && self.options.dry_run => ("restarted", old.version),
@@ -301,6 +337,21 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Whether this run has changed a service on which `name` depends with `restart: true`.
+    fn follows_change(&self, name: &str) -> bool {
+        let is_changed = |old: &&ServiceInfo| {
+            self.versions
+                .get(&old.name)
+                .is_some_and(|version| *version != old.version)
+        };
+        self.stack.dependencies.iter().any(|dependency| {
+            let mut changed = self.existing.iter().filter(is_changed);
+            dependency.restarts
+                && dependency.service == name
+                && changed.any(|old| old.name == dependency.needs)
+        })
+    }
+
     /// Whether `job` has failed, and another service needs its success.
     async fn is_failed_dependency(&self, job: &ServiceInfo) -> Result<bool, Error> {
         let mut all = self.stack.dependencies.iter();
@@ -324,7 +375,13 @@ impl Run<'_> {
     async fn wait_for_dependencies(&self, name: &str) -> Result<(), Error> {
         for dependency in &self.stack.dependencies {
             if dependency.service == name {
-                self.wait_for(dependency).await?;
+                match self.wait_for(dependency).await {
+                    Err(_) if !dependency.is_required => self.context.note(&format!(
+                        "note: {name} goes on without {}, which is not required",
+                        dependency.needs
+                    )),
+                    waited => waited?,
+                }
             }
         }
         Ok(())

@@ -14,15 +14,19 @@ Examples:
 The service `db` of the stack `shop` is called shop-db. Services of the stack that are no longer in
 the file are removed; volumes never are. After an interruption, run the command again.")]
 pub struct ApplyStack {
-    /// Compose file, or the specification of one service; - for standard input
+    /// Compose file, or the specification of one service; - for standard input. Further files
+    /// override the first [default: compose.yaml and compose.override.yaml]
     #[arg(long, short, value_name = "FILE")]
-    pub file: String,
+    pub file: Vec<String>,
+    /// Also apply the services of this profile [default: those of COMPOSE_PROFILES]
+    #[arg(long, value_name = "NAME")]
+    pub profile: Vec<String>,
     /// Name of the stack [default: `name` in the file, or the name of its directory]
     #[arg(long, short = 'p', value_name = "NAME")]
     pub name: Option<String>,
     /// File with the values of variables [default: .env beside the Compose file]
     #[arg(long, value_name = "FILE")]
-    pub env_file: Option<String>,
+    pub env_file: Vec<String>,
     /// Show what would change, and change nothing
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,

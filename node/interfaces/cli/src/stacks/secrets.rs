@@ -37,7 +37,14 @@ pub(crate) async fn resolve(
     for (provisional, upload) in &stack.uploads {
         let uses = specs.iter_mut().flat_map(|spec| {
             let files = spec.secrets.iter_mut().map(|mount| &mut mount.secret);
-            files.chain(&mut spec.container.registry_secret)
+            let parts = spec
+                .container
+                .archives
+                .iter_mut()
+                .flat_map(|archive| &mut archive.parts);
+            files
+                .chain(parts)
+                .chain(&mut spec.container.registry_secret)
         });
         let uses = Vec::from_iter(uses.filter(|secret| *secret == provisional));
         if uses.is_empty() {

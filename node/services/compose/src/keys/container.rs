@@ -99,7 +99,7 @@ pub(super) fn build_advice(service: &str, node: &Node, report: &Report) -> Strin
     let context = if context.contains("://") {
         context.to_owned()
     } else {
-        super::local::resolve(context, report)
+        super::local::resolve(&super::local::rebased(context, node.line, report), report)
     };
     let image = format!("REGISTRY/{service}:1");
     let mut options = String::new();

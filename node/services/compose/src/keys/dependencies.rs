@@ -9,27 +9,46 @@ use std::collections::BTreeSet;
 
 /// Adds the dependencies of `service` to the stack.
 pub(super) fn read(path: &str, node: &Node, service: &str, report: &mut Report) {
+    let new = |name: &str, line: usize, report: &Report| Dependency {
+        service: service.to_owned(),
+        needs: report.full_name(name),
+        condition: Condition::Started,
+        is_required: true,
+        restarts: false,
+        line,
+    };
     let mut found = Vec::new();
     if let Value::List(items) = &node.value {
         for item in items {
-            found.push((report.text(path, item), Condition::Started, item.line));
+            let text = report.text(path, item);
+            // `links` can give the other service a name.
+            let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
+            if name != alias {
+                let why = format!("add {alias} to the `aliases` in the `networks` of {name}");
+                report.unsupported(item.line, path, &why);
+            }
+            found.push(new(name, item.line, report));
         }
     } else {
         for (key, node, path) in report.fields(path, node) {
-            found.push((key.name.clone(), condition(&path, node, report), key.line));
+            let mut dependency = new(&key.name, key.line, report);
+            read_options(&path, node, &mut dependency, report);
+            found.push(dependency);
         }
     }
-    for (name, condition, line) in found {
-        let (service, needs) = (service.to_owned(), report.full_name(&name));
+    for dependency in found {
+        let Dependency { needs, line, .. } = &dependency;
         match &mut report.stack {
-            Some(stack) => stack.dependencies.push(Dependency {
-                service,
-                needs,
-                condition,
-                line,
-            }),
+            Some(stack) if !stack.inactive.contains(needs) => stack.dependencies.push(dependency),
+            Some(_) if !dependency.is_required => {}
+            Some(_) => {
+                let why = format!(
+                    "no profile of {needs} is chosen: use --profile, or set `required: false`"
+                );
+                report.error(*line, path, &why);
+            }
             None => report.unsupported(
-                line,
+                *line,
                 path,
                 "only `seaworthy apply` waits for other services",
             ),
@@ -37,24 +56,22 @@ pub(super) fn read(path: &str, node: &Node, service: &str, report: &mut Report) 
     }
 }
 
-fn condition(path: &str, node: &Node, report: &mut Report) -> Condition {
-    let mut condition = Condition::Started;
+fn read_options(path: &str, node: &Node, to: &mut Dependency, report: &mut Report) {
     for (key, node, path) in report.fields(path, node) {
         match (key.name.as_str(), node.text().unwrap_or_default()) {
-            ("condition", "service_healthy") => condition = Condition::Healthy,
-            ("condition", "service_completed_successfully") => condition = Condition::Completed,
-            ("condition", "service_started") | ("required", "true") | ("restart", "false") => {}
+            ("condition", "service_healthy") => to.condition = Condition::Healthy,
+            ("condition", "service_completed_successfully") => to.condition = Condition::Completed,
+            ("condition", "service_started") => {}
             ("condition", _) => {
                 let why =
                     "must be service_started, service_healthy or service_completed_successfully";
                 report.error(key.line, &path, why);
             }
-            ("required", _) => report.unsupported(key.line, &path, "each dependency is required"),
-            ("restart", _) => report.unsupported(key.line, &path, "use `service restart`"),
+            ("required", _) => to.is_required = report.switch(&path, node),
+            ("restart", _) => to.restarts = report.switch(&path, node),
             _ => report.unknown(key, &path),
         }
     }
-    condition
 }
 
 /// Checks the dependencies, and puts each service after those that it needs. `nodes` are the
@@ -108,11 +125,11 @@ fn check(
         Condition::Healthy if spec.health.is_none() => {
             return Err("has no `healthcheck` in this file: add one");
         }
+        Condition::Completed if policy.is_none() => {
+            spec.restart.condition = RestartCondition::Never
+        }
         Condition::Completed if spec.restart.condition == RestartCondition::Always => {
-            match policy {
-                Some(_) => return Err("is always restarted, so it never completes"),
-                None => spec.restart.condition = RestartCondition::Never,
-            }
+            return Err("is always restarted, so it never completes");
         }
         _ => {}
     }

@@ -16,12 +16,12 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
             "resources" => resources(&path, node, spec, report),
             "restart_policy" => restart(&path, node, spec, report),
             "placement" => placement(&path, node, spec, report),
-            "update_config" => {} // See below.
-            "rollback_config" => {
-                let why = "rollbacks use update_config";
+            "update_config" | "rollback_config" => {} // See below.
+            "endpoint_mode" if node.text() == Some("vip") => {}
+            "endpoint_mode" => {
+                let why = "the name of a service has one address: remove this key";
                 report.unsupported(key.line, &path, why);
             }
-            "endpoint_mode" => report.unsupported(key.line, &path, "ingress does not exist yet"),
             other if other.starts_with("x-") => {}
             _ => report.unknown(key, &path),
         }
@@ -37,6 +37,26 @@ pub(super) fn read(path: &str, node: &Node, spec: &mut Spec, report: &mut Report
     if let Some(node) = super::field(node, "update_config") {
         update(&format!("{path}.update_config"), node, spec, report);
     }
+    if let Some(node) = super::field(node, "rollback_config") {
+        let (path, mut back) = (format!("{path}.rollback_config"), spec.clone());
+        update(&path, node, &mut back, report);
+        if back.update != spec.update {
+            report.note(node.line, &path, "ignored: rollbacks use update_config");
+        }
+    }
+}
+
+/// Whether `deploy` has a key that shows that the file is written for Swarm.
+pub(super) fn is_for_swarm(deploy: &Node) -> bool {
+    let keys = [
+        "mode",
+        "placement",
+        "labels",
+        "restart_policy",
+        "update_config",
+        "endpoint_mode",
+    ];
+    keys.iter().any(|key| super::field(deploy, key).is_some())
 }
 
 fn mode(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
@@ -127,26 +147,16 @@ fn placement(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
 /// Converts a constraint to our notation.
 fn constraint(path: &str, node: &Node, report: &mut Report) -> Option<String> {
     let text = report.text(path, node);
-    let rule = text.replace("node.hostname", "node.name");
-    let bare: String = rule.split_whitespace().collect();
-    if matches!(bare.as_str(), "node.role==worker" | "node.role!=manager") {
-        report.note(node.line, path, "ignored: tasks always run on workers");
-        return None;
-    }
-    let foreign = [
-        "node.role",
-        "node.id",
-        "node.ip",
-        "node.platform.",
-        "engine.labels",
-    ];
-    if foreign.iter().any(|word| bare.starts_with(word)) {
-        let why =
-            format!("`{text}`: constraints can use node.name, node.platform and node.labels only");
+    let foreign = ["node.id", "node.ip", "engine.labels"];
+    if foreign
+        .iter()
+        .any(|word| text.trim_start().starts_with(word))
+    {
+        let why = format!("`{text}`: use node.hostname or node.labels");
         report.unsupported(node.line, path, &why);
         return None;
     }
-    let rule = Constraint::parse(&rule);
+    let rule = Constraint::parse(&text);
     rule.map(|rule| rule.to_string())
         .map_err(|why| report.error(node.line, path, &why))
         .ok()

@@ -6,13 +6,15 @@
 //! errors are reported at once.
 //!
 //! Map: this module has the top level of the file; `services`, the keys of a service; `deploy`,
-//! those of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`, ports
-//! and shared volumes; `volumes`; `secrets`, also configs; `local`, files beside the Compose file;
-//! `variables`; `container`; `networks`; `dependencies`.
+//! those of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`,
+//! ports; `volumes`; `secrets`, also configs; `local`, files beside the Compose file;
+//! `variables`; `container`; `networks`; `dependencies`; `templates`. Before all of them, `load`
+//! makes one document of several files.
 
 mod container;
 mod dependencies;
 mod deploy;
+mod load;
 mod local;
 mod mounts;
 mod networks;
@@ -20,6 +22,7 @@ mod secrets;
 mod services;
 #[cfg(test)]
 mod stack_tests;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -32,32 +35,73 @@ use crate::yaml::{Key, Node, Value};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// Whether the document is a Compose file: it has the key `services`.
+/// The names that Compose looks for, in this order.
+const DEFAULT_FILES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+];
+/// Number of items that a note names.
+const LISTED_MAX: usize = 8;
+
+/// The files that Compose reads in the current directory if none is named.
+pub fn default_files(project: &Project<'_>) -> Vec<String> {
+    let mut report = Report::new("-", project);
+    variables::load(&mut report); // Its errors are reported when the files are read.
+    let variable = |name: &str| {
+        report
+            .project
+            .variables
+            .get(name)
+            .filter(|value| !value.is_empty())
+    };
+    if let Some(files) = variable("COMPOSE_FILE") {
+        let separator = variable("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+        return files.split(separator).map(str::to_owned).collect();
+    }
+    let first = DEFAULT_FILES
+        .into_iter()
+        .find(|name| local::exists(name, &report));
+    let second = first.and_then(|file| override_of(file, project));
+    first.map(str::to_owned).into_iter().chain(second).collect()
+}
+
+/// The override file that Compose reads with `file` if no file is named.
+pub fn override_of(file: &str, project: &Project<'_>) -> Option<String> {
+    let name = file
+        .rsplit('/')
+        .next()
+        .filter(|name| DEFAULT_FILES.contains(name))?;
+    let report = Report::new(file, project);
+    let mut names = DEFAULT_FILES
+        .iter()
+        .map(|name| name.replace('.', ".override."));
+    let found = names.find(|name| local::exists(name, &report))?;
+    Some(format!("{}{found}", file.strip_suffix(name)?))
+}
+
 pub(crate) fn is_compose(root: &Node) -> bool {
-    field(root, "services").is_some()
+    field(root, "services").or(field(root, "include")).is_some()
 }
 
 /// Converts a Compose file, or returns all errors.
 pub(crate) fn read(
     name: &str,
-    mut root: Node,
+    root: Node,
     project: &Project<'_>,
 ) -> Result<ParsedFile, Vec<String>> {
-    let mut report = Report {
-        file: name.to_owned(),
-        project: project.clone(),
-        stack: None,
-        expansion_bytes_left: variables::EXPANSION_BYTES_MAX,
-        data_dirs: BTreeMap::new(),
-        errors: Vec::new(),
-        notes: Vec::new(),
-    };
+    let mut report = Report::new(name, project);
     variables::load(&mut report);
-    variables::interpolate(&mut root, &mut report);
+    let documents = load::documents(root, &mut report).map_err(|why| vec![why])?;
     if project.is_stack {
-        let stack = named_stack(&root, &report).map_err(|why| vec![format!("{name}: {why}")])?;
+        let stack =
+            named_stack(&documents, &mut report).map_err(|why| vec![format!("{name}: {why}")])?;
         report.stack = Some(stack);
     }
+    let mut root = load::combine(documents, 0, &mut report)
+        .map_err(|why| [&report.errors[..], &[why]].concat())?;
+    let inactive = load::profiles::take_inactive(&mut root, &mut report);
     let defined = Defined {
         volumes: volumes::top_level(&root, &mut report),
         secrets: secrets::top_level(&root, secrets::Kind::Secret, &mut report),
@@ -71,6 +115,7 @@ pub(crate) fn read(
             "services" => {
                 let services = report.map(path, node);
                 report.check_distinct(path, services);
+                volumes::find_data_dirs(services, &mut report);
                 let read =
                     |(key, node): &(Key, Node)| services::read(key, node, &defined, &mut report);
                 let members: Vec<_>;
@@ -86,20 +131,30 @@ pub(crate) fn read(
                 report.note(key.line, path, why);
             }
             "networks" => networks::top_level(key, node, &mut report),
-            "include" | "models" => {
-                report.unsupported(key.line, path, "put everything into one file")
-            }
+            "models" => report.unsupported(key.line, path, "run the model as a service"),
             name if name.starts_with("x-") => {}
             _ => report.unknown(key, path),
         }
     }
-    mounts::share_volumes(&mut specs, &mut report);
+    volumes::share(&mut specs, &inactive, &defined.volumes, &mut report);
     if specs.is_empty() && report.errors.is_empty() {
-        let fault = format!("{name}: the file has no services");
+        let hint = if inactive.is_empty() {
+            ""
+        } else {
+            " without a profile: use --profile"
+        };
+        let fault = format!("{name}: the file has no services{hint}");
         report.errors.push(fault);
     }
     if !report.errors.is_empty() {
         return Err(report.errors);
+    }
+    for (what, mut items) in report.listed {
+        if items.len() > LISTED_MAX {
+            let more = items.drain(LISTED_MAX..).count();
+            items.push(format!("and {more} more"));
+        }
+        report.notes.push(format!("{what}: {}", items.join(", ")));
     }
     Ok(ParsedFile {
         specs,
@@ -109,7 +164,15 @@ pub(crate) fn read(
 }
 
 /// An empty stack, with its name from the same sources as in Compose.
-fn named_stack(root: &Node, report: &Report) -> Result<Stack, String> {
+fn named_stack(documents: &[Node], report: &mut Report) -> Result<Stack, String> {
+    let mut written = documents
+        .iter()
+        .rev()
+        .find_map(|root| field(root, "name"))
+        .cloned();
+    if let Some(node) = &mut written {
+        variables::interpolate(node, report);
+    }
     let project = &report.project;
     let variable = project
         .variables
@@ -117,17 +180,20 @@ fn named_stack(root: &Node, report: &Report) -> Result<Stack, String> {
         .map(String::as_str);
     let given = project
         .name
-        .or(variable)
-        .or_else(|| field(root, "name")?.text());
+        .or(variable.filter(|name| !name.is_empty()))
+        .or_else(|| written.as_ref()?.text().filter(|name| !name.is_empty()));
     let (name, origin) = match (given, local::inspect(".", report)) {
-        (Some(name), _) => (dashed(name), None),
+        (Some(name), _) => (name.to_ascii_lowercase(), None),
         (None, Ok(Entry::Dir { path, .. })) if report.file != "-" => {
             let [dir, file] =
                 [&path, &report.file].map(|path| path.rsplit('/').next().unwrap_or_default());
-            (dashed(dir), Some(format!("{path}/{file}")))
+            (dir.to_ascii_lowercase(), Some(format!("{path}/{file}")))
         }
         _ => return Err("the stack has no name: set `name` in the file, or use --name".to_owned()),
     };
+    let variables = &mut report.project.variables;
+    variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+    let name = dashed(&name);
     service::check::name("the stack's name", &name).map_err(|why| why + "; use --name")?;
     if name.len() <= STACK_NAME_LEN_MAX {
         Ok(Stack {
@@ -173,14 +239,42 @@ struct Report<'p> {
     stack: Option<Stack>,
     /// What the values of variables may still add to the file.
     expansion_bytes_left: usize,
-    /// The local directories that have become volumes, by volume.
-    data_dirs: BTreeMap<String, String>,
+    sources: Vec<load::Source>,
+    /// What other files and `extends` may still add.
+    nodes_left: usize,
+    /// The local directories to which a service can write. They become volumes.
+    data_dirs: Vec<String>,
+    /// Notes that apply to many items, with these.
+    listed: BTreeMap<&'static str, Vec<String>>,
     errors: Vec<String>,
     /// Settings that were interpreted differently or ignored.
     notes: Vec<String>,
 }
 
-impl Report<'_> {
+impl<'p> Report<'p> {
+    fn new(file: &str, project: &Project<'p>) -> Self {
+        Report {
+            file: file.to_owned(),
+            project: project.clone(),
+            stack: None,
+            expansion_bytes_left: variables::EXPANSION_BYTES_MAX,
+            sources: vec![load::Source::main(file)],
+            nodes_left: load::NODES_MAX,
+            data_dirs: Vec::new(),
+            listed: BTreeMap::new(),
+            errors: Vec::new(),
+            notes: Vec::new(),
+        }
+    }
+
+    /// Adds `item` to the one note that begins with `what`.
+    fn note_item(&mut self, what: &'static str, item: &str) {
+        let items = self.listed.entry(what).or_default();
+        if !items.iter().any(|known| known == item) {
+            items.push(item.to_owned());
+        }
+    }
+
     /// The name of a service or volume in the cluster.
     fn full_name(&self, name: &str) -> String {
         match &self.stack {
@@ -203,14 +297,14 @@ impl Report<'_> {
 
     /// Adds an error.
     fn error(&mut self, line: usize, path: &str, why: &str) {
-        let file = &self.file;
-        self.errors.push(format!("{file}:{line}: {path}: {why}"));
+        let place = self.place(line);
+        self.errors.push(format!("{place}: {path}: {why}"));
     }
 
     /// Adds a note about a setting that is interpreted differently.
     fn note(&mut self, line: usize, path: &str, why: &str) {
-        let file = &self.file;
-        self.notes.push(format!("{file}:{line}: {path}: {why}"));
+        let place = self.place(line);
+        self.notes.push(format!("{place}: {path}: {why}"));
     }
 
     /// Reports a Compose setting that is not supported here.
@@ -296,9 +390,10 @@ impl Report<'_> {
 
     /// A boolean. False after an error.
     fn switch(&mut self, path: &str, node: &Node) -> bool {
-        let parse = |text: &str| {
-            let parsed = text.to_ascii_lowercase().parse();
-            parsed.map_err(|_| format!("\"{text}\" is not true or false"))
+        let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "y" | "on" => Ok(true),
+            "false" | "no" | "n" | "off" => Ok(false),
+            _ => Err(format!("\"{text}\" is not true or false")),
         };
         self.parsed(path, node, parse).unwrap_or(false)
     }

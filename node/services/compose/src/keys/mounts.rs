@@ -1,10 +1,8 @@
-//! The ports of a service, and the volumes that services share.
+//! The ports of a service.
 
 use super::Report;
 use crate::yaml::{Node, Value};
-use service::Spec;
-use service::spec::{Mode, Port, PortMode, Protocol};
-use std::collections::BTreeMap;
+use service::spec::{Port, PortMode, Protocol};
 
 const PROTOCOLS: &str = "only TCP and UDP ports are supported";
 
@@ -106,35 +104,4 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
         return None;
     }
     Some(Port { mode, ..port })
-}
-
-/// Containers of a Compose file may always share a volume. Here a volume is shared only if more
-/// than one task uses it. A volume with one task keeps a single writer, so that an update never
-/// runs two.
-pub(super) fn share_volumes(specs: &mut [Spec], report: &mut Report) {
-    let mut users: BTreeMap<String, usize> = BTreeMap::new();
-    for spec in specs.iter() {
-        let tasks = match spec.mode {
-            Mode::Global => 2,
-            Mode::Replicated => spec.replicas as usize,
-        };
-        for mount in &spec.volumes {
-            let tasks = if mount.per_replica { 1 } else { tasks };
-            *users.entry(mount.volume.clone()).or_default() += tasks;
-        }
-    }
-    for mount in specs.iter_mut().flat_map(|spec| &mut spec.volumes) {
-        mount.shared = users.get(&mount.volume).is_some_and(|count| *count > 1);
-    }
-    for (volume, count) in users {
-        let file = &report.file;
-        let what = match count {
-            0 | 1 => {
-                "has a single writer: its task always runs on the worker that holds the volume"
-            }
-            _ => "is shared: all its tasks run on the worker that holds the volume",
-        };
-        let note = format!("{file}: volume {volume} {what}");
-        report.notes.push(note);
-    }
 }

@@ -45,13 +45,16 @@ fn define(path: &str, name: &str, node: &Node, report: &mut Report) -> Result<St
     for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
             "name" => name = report.text(&path, node),
-            "external" => is_external = report.switch(&path, node),
+            "external" => match field(node, "name") {
+                Some(node) => (name, is_external) = (report.text(&path, node), true),
+                None => is_external = report.switch(&path, node),
+            },
             "labels" => report.note(key.line, &path, "ignored: secrets have no labels"),
-            "file" => values.push(local::contents(&report.text(&path, node), report)?),
+            "file" => values.push(local::contents(&local::path(&path, node, report), report)?),
             "content" => values.push(report.text(&path, node).into_bytes()),
             "environment" => {
                 let variable = report.text(&path, node);
-                let value = report.project.variables.get(&variable);
+                let value = report.variable(&variable, node.line);
                 let value = value.ok_or_else(|| format!("variable {variable} is not set"))?;
                 values.push(value.clone().into_bytes());
             }

@@ -14,7 +14,6 @@ use service::units::{bytes, cpu, time_ms};
 /// Compose keys of a service that are not supported here, with the reason or the alternative.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("annotations", "use labels"),
-    ("attach", "read the output with `service logs`"),
     ("blkio_config", "only CPU and memory can be limited"),
     ("cgroup", "every task has its own cgroup"),
     ("cgroup_parent", "every task has its own cgroup"),
@@ -27,14 +26,12 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("cpu_shares", "use deploy.resources"),
     ("cpuset", "tasks cannot be bound to CPUs"),
     ("credential_spec", "there are no such credentials here"),
-    ("develop", "only for local development"),
     ("device_cgroup_rules", "tasks cannot use devices"),
     ("devices", "tasks cannot use devices"),
     ("dns", "the worker sets up the network of tasks"),
     ("dns_opt", "the worker sets up the network of tasks"),
     ("dns_search", "the worker sets up the network of tasks"),
     ("domainname", "the worker sets up the network of tasks"),
-    ("extends", "copy the settings, or use a YAML anchor"),
     ("external_links", "use the name of the service"),
     ("extra_hosts", "the worker sets up the network of tasks"),
     ("gpus", "tasks cannot use devices"),
@@ -42,8 +39,6 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("init", "the worker ends remaining processes of a task"),
     ("ipc", "the worker sets up the namespaces of tasks"),
     ("isolation", "the worker sets up the namespaces of tasks"),
-    ("label_file", "put the labels under `labels`"),
-    ("links", "use the name of the service"),
     ("logging", "the worker stores the output, up to a limit"),
     ("mac_address", "the worker sets up the network of tasks"),
     ("mem_swappiness", "only CPU and memory can be limited"),
@@ -60,16 +55,14 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     ("pid", "the worker sets up the namespaces of tasks"),
     ("pids_limit", "only CPU and memory can be limited"),
-    ("platform", "use a constraint: node.platform == linux/amd64"),
     ("post_start", "do it in the command"),
     (
         "pre_stop",
         "do it in the command when it gets the stop signal",
     ),
     ("privileged", "name the capabilities under `cap_add`"),
-    ("profiles", "use one file per profile"),
     ("provider", "there are no providers here"),
-    ("pull_policy", "an image is pulled if it is missing"),
+    ("pull_policy", "workers pull images: push it to a registry"),
     ("runtime", "the worker chooses the runtime"),
     ("stdin_open", "tasks have no standard input"),
     ("storage_opt", "only CPU and memory can be limited"),
@@ -108,8 +101,24 @@ pub(super) fn read(
     let fields = reading.report.map(&reading.path, node);
     if field(node, "x-schedule").is_some() {
         reading.spec.restart.condition = RestartCondition::Never;
+    } else if !deploy.is_some_and(deploy::is_for_swarm) {
+        // Compose restarts nothing. But it does not stop an unhealthy container either.
+        reading.spec.restart.condition = RestartCondition::OnFailure;
     }
-    for (key, node) in fields.iter().filter(|(key, _)| key.name != "deploy") {
+    let Spec { env, labels, .. } = &mut reading.spec;
+    for (key, to) in [("env_file", env), ("label_file", labels)] {
+        if let Some(files) = field(node, key) {
+            *to = variables::env_files(&format!("{}.{key}", reading.path), files, reading.report);
+        }
+    }
+    // Compose, too, builds only if it cannot pull the image.
+    let is_pulled = field(node, "image").and(field(node, "build")).is_some();
+    if is_pulled {
+        let what = "nothing is built, so a registry must have the images of these services";
+        reading.report.note_item(what, &name.name);
+    }
+    let is_read = |key: &Key| key.name != "deploy" && !(is_pulled && key.name == "build");
+    for (key, node) in fields.iter().filter(|(key, _)| is_read(key)) {
         reading.key(key, node);
     }
     // `deploy` overrides the keys next to it, so it comes last.
@@ -117,18 +126,8 @@ pub(super) fn read(
         let path = format!("{}.deploy", reading.path);
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
-    // The error about `build` already asks for an image.
-    let is_reported = field(node, "build").is_some() && !reading.report.project.ignore_unsupported;
-    let needs_image = field(node, "build").is_some() || field(node, "extends").is_some();
-    let has_command = reading.entrypoint.is_some() || !reading.spec.command.is_empty();
-    if reading.spec.image.is_none() && !is_reported && (needs_image || !has_command) {
-        let why = if needs_image {
-            "`image` is required"
-        } else {
-            "`image` or `command` is required"
-        };
-        reading.report.error(name.line, &reading.path, why);
-    }
+    reading.check_program(name.line, node);
+    super::templates::read(name.line, &reading.path, &mut reading.spec, reading.report);
     reading.finish(name.line)
 }
 
@@ -152,21 +151,29 @@ impl ServiceReader<'_, '_> {
         let path = format!("{}.{}", self.path, key.name);
         let (spec, report) = (&mut self.spec, &mut *self.report);
         match key.name.as_str() {
+            // As after `${VARIABLE:-}`.
+            "image" | "user" | "working_dir" | "hostname" | "stop_signal" | "restart"
+                if node.text() == Some("") => {}
             "image" => spec.image = Some(report.text(&path, node)),
             "command" => spec.command = value::command(&path, node, report),
             "entrypoint" if node.is_null() => {}
             "entrypoint" => self.entrypoint = Some(value::command(&path, node, report)),
-            "environment" => spec.env.extend(value::environment(&path, node, report)),
-            "env_file" => {
-                for (name, value) in variables::env_files(&path, node, report) {
-                    spec.env.entry(name).or_insert(value); // `environment` overrides it.
-                }
-            }
+            "environment" => value::environment(&path, node, &mut spec.env, report),
+            "env_file" | "label_file" => {} // Read before the keys that override them.
             "build" => {
                 let why = container::build_advice(&spec.name, node, report);
                 report.unsupported(key.line, &path, &why);
             }
-            "depends_on" => dependencies::read(&path, node, &spec.name, report),
+            "platform" => {
+                let platform = report.text(&path, node);
+                for (part, value) in ["os", "arch"].iter().zip(platform.split_terminator('/')) {
+                    let rule = format!("node.platform.{part} == {value}");
+                    spec.placement.constraints.push(rule);
+                }
+            }
+            "pull_policy" if node.text().is_some_and(is_pull) => {}
+            "attach" | "develop" => {} // No effect on `docker compose up -d`.
+            "depends_on" | "links" => dependencies::read(&path, node, &spec.name, report),
             "networks" => self
                 .member
                 .join(&path, node, &self.defined.networks, report),
@@ -179,6 +186,7 @@ impl ServiceReader<'_, '_> {
             "hostname" => {
                 spec.container.hostname = Some(report.text(&path, node));
                 match (&report.stack, node.text()) {
+                    (_, Some(name)) if name.contains("{{") => {}
                     (Some(_), Some(_)) => self.member.add_alias(&path, node, report),
                     _ => report.note(key.line, &path, "only the container itself knows this name"),
                 }
@@ -255,6 +263,25 @@ impl ServiceReader<'_, '_> {
         }
     }
 
+    /// A forgotten `image` must not run the command on the worker's machine.
+    fn check_program(&mut self, line: usize, node: &Node) {
+        let path = format!("{}.x-process", self.path);
+        let is_process =
+            field(node, "x-process").is_some_and(|node| self.report.switch(&path, node));
+        let has_command = self.entrypoint.is_some() || !self.spec.command.is_empty();
+        // The error about `build` already asks for an image.
+        let is_reported = field(node, "build").is_some() && !self.report.project.ignore_unsupported;
+        let why = match (&self.spec.image, is_process) {
+            (Some(_), true) => "use either `image` or `x-process`",
+            (None, true) if !has_command => "`x-process` needs a `command`",
+            (None, false) if !is_reported => {
+                "`image` is required; to run `command` directly on the worker's machine, set `x-process: true`"
+            }
+            _ => return,
+        };
+        self.report.error(line, &self.path, why);
+    }
+
     /// Joins entrypoint and command. Without an entrypoint, the command goes to that of the image.
     fn finish(self, line: usize) -> (Spec, Member) {
         let mut spec = self.spec;
@@ -271,16 +298,18 @@ impl ServiceReader<'_, '_> {
     }
 }
 
+/// Whether a `pull_policy` takes the image from its registry.
+fn is_pull(policy: &str) -> bool {
+    ["always", "missing", "if_not_present", "daily", "weekly"].contains(&policy)
+        || policy.starts_with("every_")
+}
+
 fn restart(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     let text = report.text(path, node);
     let (word, count) = text.split_once(':').unwrap_or((&text, ""));
     spec.restart.condition = match word {
         "no" => RestartCondition::Never,
-        "always" => RestartCondition::Always,
-        "unless-stopped" => {
-            report.note(node.line, path, "interpreted as always");
-            RestartCondition::Always
-        }
+        "always" | "unless-stopped" => RestartCondition::Always,
         "on-failure" => RestartCondition::OnFailure,
         _ => {
             let why = "must be no, always, on-failure[:N] or unless-stopped";

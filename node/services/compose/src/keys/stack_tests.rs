@@ -1,6 +1,6 @@
 //! Compose files as stacks: with their variables, files and dependencies.
 
-use crate::project::{Entry, Files, Project};
+use crate::project::{Access, Entry, Files, Project};
 use crate::{ParsedFile, read_in};
 use service::spec::RestartCondition;
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ impl Files for Memory<'_> {
         if let Some(bytes) = self.read(path)? {
             return Ok(Entry::File {
                 bytes: bytes.len() as u64,
-                is_executable: path.ends_with(".sh"),
+                access: access(if path.ends_with(".sh") { 0o755 } else { 0o644 }),
             });
         }
         let dir = format!("{}/", path.strip_prefix("My_Shop/").unwrap());
@@ -36,13 +36,25 @@ impl Files for Memory<'_> {
             Entry::Dir {
                 path: "/a/My_Shop".to_owned(),
                 entries,
+                access: access(0o755),
             }
         })
     }
 }
 
-fn stack(text: &str, files: &[(&str, &str)]) -> Result<ParsedFile, String> {
+fn access(mode: u32) -> Access {
+    Access {
+        mode,
+        ..Access::default()
+    }
+}
+
+/// The file `over.yaml` overrides `text`.
+pub(super) fn stack(text: &str, files: &[(&str, &str)]) -> Result<ParsedFile, String> {
+    let overrides = files.iter().filter(|(name, _)| *name == "over.yaml");
+    let overrides = Vec::from_iter(overrides.map(|(name, _)| format!("My_Shop/{name}")));
     let project = Project {
+        overrides: &overrides,
         is_stack: true,
         variables: [("SHELL".to_owned(), "shell".to_owned())].into(),
         files: Some(&Memory(files)),
@@ -60,6 +72,7 @@ fn variables_have_the_values_that_compose_gives_them() {
         ("$SHELL/${A}x", "shell/ax"),
         ("$$A $1 $", "$A $1 $"),
         ("${NO}", ""),
+        ("$COMPOSE_PROJECT_NAME", "my_shop"),
         ("${EMPTY:-x},${EMPTY-x},${NO-x}", "x,,x"),
         ("${EMPTY:+x},${EMPTY+x},${NO+x}", ",x,"),
         ("${NO:-${NO:-$A}}${A:-${NO:?}}", "aa"),
@@ -120,7 +133,7 @@ volumes: {db_data: , old: {external: true}}";
 
 #[test]
 fn local_files_become_uploads() {
-    let text = "services: {a: {image: a, secrets: [s], configs: [c], volumes: ['./d:/etc/d']}}
+    let text = "services: {a: {image: a, secrets: [s], configs: [c], volumes: ['./d:/etc/d:ro']}}
 secrets: {s: {file: s.txt}}
 configs: {c: {content: $SHELL}}";
     let file = stack(text, &[("s.txt", "1"), ("d/x/a.sh", "2"), ("d/b", "3")]).unwrap();
@@ -232,9 +245,10 @@ fn impossible_stacks_are_refused() {
         ),
         ("a: {image: a, env_file: x}", "My_Shop/x does not exist"),
         (
-            "a: {image: a, volumes: ['./data:/data:ro']}",
-            "./data does not exist",
+            "a: {image: a, volumes: ['./a.db:/a.db:rw']}",
+            "cannot write",
         ),
+        ("a: {command: id}", "`x-process: true`"),
         (
             "a: {image: a, volumes: ['./a.conf:/a.conf']}",
             "./a.conf does not exist",
@@ -268,4 +282,71 @@ fn impossible_stacks_are_refused() {
 fn ignoring_build_never_runs_the_command_on_the_worker() {
     let read = crate::tests::read("c.yaml", "services: {a: {build: ., command: x}}", true);
     assert!(read.unwrap_err()[0].contains("`image` is required"));
+}
+
+#[test]
+fn a_writable_directory_is_imported_and_a_large_file_is_an_archive() {
+    let text = "services: {a: {image: a, volumes: ['./d:/d:ro', './big:/big', /own]}, b: {image: a, volumes: ['./d/:/e']}}";
+    let specs = stack(text, &[("d/db", "1"), ("big", &"x".repeat(70_000))])
+        .unwrap()
+        .specs;
+    for spec in &specs {
+        let mount = spec.volume_for(&spec.container.archives[0]).unwrap();
+        assert_eq!(mount.volume, "my-shop-dir-d");
+    }
+    assert!(specs[0].container.archives[1].is_file && specs[0].volumes[1].per_replica);
+}
+
+#[test]
+fn volumes_that_a_later_service_joins_are_placed_together() {
+    let text = "services:
+  a: {image: a, volumes: ['x:/x']}
+  b: {image: a, volumes: ['y:/y'], deploy: {placement: {constraints: [node.role==manager]}}}
+  save: {image: a, volumes: ['x:/x', 'y:/y'], profiles: [backup]}
+volumes: {x: , y: }";
+    let a = &stack(text, &[]).unwrap().specs[0];
+    assert_eq!(a.placement.with_volumes, ["my-shop-y"]);
+    assert_eq!(a.placement.constraints, ["node.role == manager"]);
+    assert!(a.volumes[0].shared);
+}
+
+#[test]
+fn only_the_templates_of_swarm_are_replaced() {
+    use base::types::{ServiceId, TaskId, WorkerId};
+    let text = "services: {a: {image: a, hostname: '{{ .Node.Hostname }}', environment: {A: '{{.Task.Slot}} {{ .Title }}'}}}";
+    let spec = &mut stack(text, &[]).unwrap().specs[0];
+    assert!(spec.container.templates);
+    spec.expand_templates(service::template::Values {
+        service: ServiceId(1),
+        task: TaskId(2),
+        slot: 3,
+        worker: WorkerId(4),
+        worker_name: "w",
+    });
+    assert_eq!(spec.env["A"], "3 {{ .Title }}");
+    assert_eq!(spec.container.hostname.as_deref(), Some("w"));
+}
+
+#[test]
+fn lines_between_brackets_may_have_any_indentation() {
+    let text = "services:\n  a:\n    command: [\n    'x',\n    y,\n    ]\n    cap_drop: [\n      'ALL',\n    ]\n    image: a\n";
+    assert_eq!(
+        stack(text, &[]).unwrap().specs[0].container.args,
+        ["x", "y"]
+    );
+}
+
+#[test]
+fn words_and_unquoted_values_are_those_of_compose() {
+    let text = r#"services:
+  a:
+    image: a
+    user: ''
+    command: x "a\d\t" 'c\n' && y
+    environment: {A: True, B: 1.10, C: 022, D: '022', E: 0-7, UNSET: }
+    env_file: e"#;
+    let a = &stack(text, &[("e", "UNSET=1")]).unwrap().specs[0];
+    assert_eq!(a.container.args, ["x", "ad\t", "c\\n"]);
+    assert!(a.env.values().eq(["true", "1.1", "18", "022", "0-7"]));
+    assert_eq!(a.restart.condition, RestartCondition::OnFailure);
 }

@@ -53,6 +53,7 @@ services:
         max_replicas_per_node: 1
   db:
     command: [./db]
+    x-process: true
     restart: 'no'
     volumes: ['own:/db']
 volumes:
@@ -118,7 +119,11 @@ fn supported_keys_are_converted() {
     assert_eq!((update.order, update.surge_max), (Order::StartFirst, 2));
     assert_eq!(update.on_failure, OnFailure::Rollback);
     assert_eq!(update.failures_max_percent, 25);
-    let rules = ["node.labels.zone == north", "node.name != w3"];
+    let rules = [
+        "node.labels.zone == north",
+        "node.name != w3",
+        "node.role == worker",
+    ];
     assert_eq!(web.placement.constraints, rules);
     assert_eq!(web.placement.spread, ["rack"]);
     assert_eq!(web.placement.replicas_per_node_max, 1);
@@ -129,11 +134,7 @@ fn supported_keys_are_converted() {
         "{file:?}"
     );
     let notes = file.notes.join("\n");
-    assert!(notes.contains("volume own has a single writer"), "{notes}");
-    assert!(
-        notes.contains("constraints: ignored: tasks always run on workers"),
-        "{notes}"
-    );
+    assert!(notes.contains("run on one worker"), "{notes}");
 }
 
 #[test]
@@ -159,6 +160,7 @@ fn unsupported_keys_are_refused_with_their_line() {
         let ignored = read("compose.yaml", &text, true).unwrap();
         let mut spec = Spec::new("web", &[]);
         spec.image = Some("a".to_owned());
+        spec.restart.condition = RestartCondition::OnFailure;
         spec.update = super::deploy::default_update();
         assert_eq!(ignored.specs, [spec], "{key}");
         let note = format!("compose.yaml:4: services.web.{key}: ignored: {why}");
@@ -197,8 +199,8 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "`published` and `target` are required",
     ),
-    ("    volumes: ['./src:/src']\n", 4, "use a named volume"),
-    ("    volumes: ['/cache']\n", 4, "anonymous volumes"),
+    ("    volumes: ['./src:/src']\n", 4, "`seaworthy apply`"),
+    ("    volumes: [':/cache']\n", 4, "source is empty"),
     (
         "    volumes: ['lost:/data']\n",
         4,
@@ -234,16 +236,8 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "is not a whole number",
     ),
-    (
-        "    deploy: {endpoint_mode: vip}\n",
-        4,
-        "ingress does not exist",
-    ),
-    (
-        "    deploy:\n      rollback_config: {parallelism: 1}\n",
-        5,
-        "rollbacks use update_config",
-    ),
+    ("    deploy: {endpoint_mode: dnsrr}\n", 4, "has one address"),
+    ("    hostname: '{{.Node.Other}}'\n", 2, "the template"),
     (
         "    deploy: {resources: {limits: {pids: 5}}}\n",
         4,
@@ -255,9 +249,9 @@ const WRONG: &[(&str, usize, &str)] = &[
         "is not a size",
     ),
     (
-        "    deploy: {placement: {constraints: [node.role == manager]}}\n",
+        "    deploy: {placement: {constraints: [node.id == a]}}\n",
         4,
-        "constraints can use",
+        "use node.hostname",
     ),
     (
         "    deploy: {placement: {constraints: [north]}}\n",

@@ -9,12 +9,20 @@ pub(super) fn command(path: &str, node: &Node, report: &mut Report) -> Vec<Strin
     match &node.value {
         Value::List(items) => items.iter().map(|item| report.text(path, item)).collect(),
         _ if node.is_null() => Vec::new(),
-        _ => report.parsed(path, node, words).unwrap_or_default(),
+        _ => {
+            let (words, operator) = report.parsed(path, node, words).unwrap_or_default();
+            if let Some(operator) = operator {
+                let why =
+                    format!("ends before `{operator}`, as in Compose: for a shell, use `sh -c`");
+                report.note(node.line, path, &why);
+            }
+            words
+        }
     }
 }
 
-/// Splits a line at unquoted white space.
-fn words(line: &str) -> Result<Vec<String>, String> {
+/// Splits a line at unquoted white space, up to an operator of the shell, which is also returned.
+fn words(line: &str) -> Result<(Vec<String>, Option<char>), String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut letters = line.chars();
@@ -23,12 +31,24 @@ fn words(line: &str) -> Result<Vec<String>, String> {
             ' ' | '\t' | '\n' => words.extend(word.take()),
             '\'' => quoted(&mut letters, '\'', word.get_or_insert_default())?,
             '"' => quoted(&mut letters, '"', word.get_or_insert_default())?,
-            '\\' => word.get_or_insert_default().extend(letters.next()),
+            '\\' => word
+                .get_or_insert_default()
+                .extend(letters.next().map(escaped)),
+            ';' | '&' | '|' | '<' | '>' if word.is_none() => return Ok((words, Some(letter))),
             other => word.get_or_insert_default().push(other),
         }
     }
     words.extend(word);
-    Ok(words)
+    Ok((words, None))
+}
+
+/// What a letter means after a backslash.
+fn escaped(letter: char) -> char {
+    match letter {
+        'n' => '\n',
+        't' => '\t',
+        other => other,
+    }
 }
 
 /// Reads up to the closing `quote`.
@@ -36,11 +56,7 @@ fn quoted(letters: &mut std::str::Chars<'_>, quote: char, word: &mut String) -> 
     while let Some(letter) = letters.next() {
         match letter {
             letter if letter == quote => return Ok(()),
-            '\\' if quote == '"' => match letters.next() {
-                Some(letter @ ('"' | '\\' | '$' | '`')) => word.push(letter),
-                Some(letter) => word.extend(['\\', letter]),
-                None => break,
-            },
+            '\\' if quote == '"' => word.extend(letters.next().map(escaped)),
             letter => word.push(letter),
         }
     }
@@ -55,24 +71,43 @@ pub(super) fn pairs(path: &str, node: &Node, report: &mut Report) -> BTreeMap<St
         .collect()
 }
 
-/// As [`pairs`], but a key without a value has that of the variable with its name.
+/// Sets variables. A key without a value has that of the variable with its name, or is unset.
 pub(super) fn environment(
     path: &str,
     node: &Node,
+    to: &mut BTreeMap<String, String>,
     report: &mut Report,
-) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+) {
     for (key, value, line) in entries(path, node, report) {
-        match value.or_else(|| report.project.variables.get(&key).cloned()) {
-            Some(value) => drop(found.insert(key, value)),
-            None => report.note(
-                line,
-                path,
-                &format!("variable {key} is not set, and left out"),
-            ),
-        }
+        match value.or_else(|| report.variable(&key, line).cloned()) {
+            Some(value) => to.insert(key, value),
+            None => to.remove(&key),
+        };
     }
-    found
+}
+
+/// An unquoted boolean or number as Compose prints it: `true` for `True`, and `1.1` for `1.10`.
+fn printed(node: &Node) -> Option<String> {
+    let Value::Scalar { text, plain: true } = &node.value else {
+        return None;
+    };
+    if !text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
+        return node.switch().map(|switch| switch.to_string());
+    }
+    let text = text.replace('_', "");
+    let mut notations = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)].into_iter();
+    let other_base = notations.find_map(|(prefix, base)| {
+        let digits = text
+            .strip_prefix(prefix)
+            .filter(|rest| !rest.starts_with(['+', '-']))?;
+        i64::from_str_radix(digits, base).ok()
+    });
+    if let Some(number) = other_base.or(text.parse().ok()) {
+        return Some(number.to_string());
+    }
+    // Compose prints other fractions with an exponent. They stay as they are written.
+    let number = text.parse::<f64>().ok()?;
+    (number == 0.0 || (1e-4..1e6).contains(&number.abs())).then(|| number.to_string())
 }
 
 /// Keys with their values and lines.
@@ -90,7 +125,7 @@ fn entries(path: &str, node: &Node, report: &mut Report) -> Vec<(String, Option<
     } else {
         for (key, node, path) in report.fields(path, node) {
             let value = (!node.is_null()).then(|| report.text(&path, node));
-            given.push((key.name.clone(), value, node.line));
+            given.push((key.name.clone(), printed(node).or(value), node.line));
         }
     }
     given

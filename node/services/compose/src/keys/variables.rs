@@ -1,6 +1,7 @@
 //! Variables: `${NAME}` in values, the file `.env`, and `env_file`.
 
 use super::{Report, local};
+use crate::project::Entry;
 use crate::yaml::{Node, Value};
 use std::collections::BTreeMap;
 
@@ -9,44 +10,70 @@ pub(super) const EXPANSION_BYTES_MAX: usize = 16 << 20;
 /// Maximum nesting of `${A:-${B}}`.
 const DEPTH_MAX: usize = 16;
 
-type Variables = BTreeMap<String, String>;
+pub(super) type Variables = BTreeMap<String, String>;
 
 /// Adds the variables of `.env` to those of the shell.
 pub(super) fn load(report: &mut Report) {
-    let given = report.project.env_file;
-    let file = given.map_or_else(|| local::resolve(".env", report), str::to_owned);
-    let mut found = Variables::new();
-    // Python's virtual environments are often directories of this name.
-    let is_dir = matches!(
-        local::inspect(".env", report),
-        Ok(crate::project::Entry::Dir { .. })
-    );
-    if (given.is_some() || !is_dir)
-        && let Err(why) = read(&file, given.is_some(), &mut found, report)
-    {
-        report.errors.push(why);
-    }
+    let mut found = of_project(".", report.project.env_files, report);
     found.append(&mut report.project.variables);
     report.project.variables = found;
+}
+
+/// The variables of the `given` files, or else those of `.env` in `dir`.
+pub(super) fn of_project(dir: &str, given: &[String], report: &mut Report) -> Variables {
+    let (mut found, mut files) = (Variables::new(), given.to_vec());
+    let default = format!("{dir}/.env");
+    // Python's virtual environments are often directories of this name.
+    if given.is_empty() && !matches!(local::inspect(&default, report), Ok(Entry::Dir { .. })) {
+        files.push(local::resolve(&default, report));
+    }
+    for file in files {
+        let options = EnvFile {
+            is_required: !given.is_empty(),
+            is_raw: false,
+            line: 0,
+        };
+        if let Err(why) = read(&file, options, &mut found, report) {
+            report.errors.push(why);
+        }
+    }
+    found
+}
+
+/// How a file of variables is read.
+#[derive(Clone, Copy)]
+struct EnvFile {
+    is_required: bool,
+    /// Whether quotes and dollar signs are part of the values.
+    is_raw: bool,
+    /// The line that names it.
+    line: usize,
 }
 
 /// The variables of a service's `env_file`. Later files override earlier ones.
 pub(super) fn env_files(path: &str, node: &Node, report: &mut Report) -> Variables {
     let mut found = Variables::new();
     for item in report.items(path, node) {
-        let (mut file, mut required) = (item.text().map(str::to_owned), true);
+        let mut file = item.text().map(str::to_owned);
+        let mut options = EnvFile {
+            is_required: true,
+            is_raw: false,
+            line: item.line,
+        };
         if file.is_none() {
             for (key, node, path) in report.fields(path, item) {
                 match key.name.as_str() {
                     "path" => file = Some(report.text(&path, node)),
-                    "required" => required = report.switch(&path, node),
+                    "required" => options.is_required = report.switch(&path, node),
+                    "format" if node.text() == Some("raw") => options.is_raw = true,
                     _ => report.unknown(key, &path),
                 }
             }
         }
         let file = file.ok_or_else(|| "`path` is required".to_owned());
-        let file = file.map(|file| local::resolve(&file, report));
-        if let Err(why) = file.and_then(|file| read(&file, required, &mut found, report)) {
+        let file =
+            file.map(|file| local::resolve(&local::rebased(&file, item.line, report), report));
+        if let Err(why) = file.and_then(|file| read(&file, options, &mut found, report)) {
             report.error(item.line, path, &why);
         }
     }
@@ -61,10 +88,10 @@ pub(super) fn interpolate(node: &mut Node, report: &mut Report) {
             .iter_mut()
             .for_each(|(_, node)| interpolate(node, report)),
         Value::Scalar { text, plain } if text.contains('$') => {
-            let place = format!("{}:{}", report.file, node.line);
+            let place = report.place(node.line);
             let own = &Variables::new();
             match (Expander {
-                place: &place,
+                line: node.line,
                 own,
                 report,
             })
@@ -82,12 +109,12 @@ pub(super) fn interpolate(node: &mut Node, report: &mut Report) {
 /// Adds the lines `NAME=VALUE` of a file to `found`. An error never contains a value.
 fn read(
     file: &str,
-    required: bool,
+    options: EnvFile,
     found: &mut Variables,
     report: &mut Report,
 ) -> Result<(), String> {
     let bytes = match local::read(file, report)? {
-        None if required => return Err(format!("{file} does not exist")),
+        None if options.is_required => return Err(format!("{file} does not exist")),
         bytes => bytes.unwrap_or_default(),
     };
     let text = String::from_utf8(bytes).map_err(|_| format!("{file} is not text in UTF-8"))?;
@@ -104,10 +131,11 @@ fn read(
             return Err(format!("{place}: write NAME=VALUE"));
         }
         let value = match parts {
-            None => report.project.variables.get(name).cloned(),
+            None => report.variable(name, options.line).cloned(),
+            Some((_, rest)) if options.is_raw => Some(rest.to_owned()),
             Some((_, rest)) => {
                 let mut expander = Expander {
-                    place: &place,
+                    line: options.line,
                     own: found,
                     report,
                 };
@@ -160,8 +188,8 @@ fn unquote<'a>(first: &'a str, more: impl Iterator<Item = &'a str>) -> Result<St
 
 /// Replaces the variables in one value.
 struct Expander<'a, 'p> {
-    /// File and line, for notes.
-    place: &'a str,
+    /// Tells the project whose variables are used.
+    line: usize,
     /// Variables of earlier lines. Those of the project override them.
     own: &'a Variables,
     report: &'a mut Report<'p>,
@@ -195,25 +223,22 @@ impl Expander<'_, '_> {
     fn value(&mut self, inner: &str, depth: usize) -> Result<String, String> {
         let (name, rest) = split_name(inner);
         let report = &mut *self.report;
-        let value = report.project.variables.get(name).or(self.own.get(name));
+        let value = report
+            .variable(name, self.line)
+            .or(self.own.get(name))
+            .cloned();
         let left = report
             .expansion_bytes_left
-            .checked_sub(value.map_or(0, String::len));
+            .checked_sub(value.as_ref().map_or(0, String::len));
         report.expansion_bytes_left = left.ok_or("the values of the variables are too long")?;
-        let value = value
-            .filter(|value| !value.is_empty() || !rest.starts_with(':'))
-            .cloned();
+        let value = value.filter(|value| !value.is_empty() || !rest.starts_with(':'));
         let operation = rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1);
         let invalid =
             "invalid variable: write ${NAME} or ${NAME:-DEFAULT}, or $$ for a dollar sign";
         match (operation, value) {
             _ if name.is_empty() => Err(invalid.to_owned()),
             (None, value) if rest.is_empty() => Ok(value.unwrap_or_else(|| {
-                let note = format!(
-                    "{}: variable {name} is not set: its value is empty",
-                    self.place
-                );
-                report.notes.push(note);
+                report.note_item("these variables are not set, so they are empty", name);
                 String::new()
             })),
             (Some(("-" | "?", _)), Some(value)) => Ok(value),

@@ -2,13 +2,13 @@
 
 use super::{Report, dashed, field, local};
 use crate::project::Entry;
-use crate::yaml::{Node, Value};
+use crate::yaml::{Key, Node, Value};
 use service::Spec;
+use service::check::{LIST_LEN_MAX, NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
 use service::container::{Bind, Tmpfs, is_below, normal_path};
-use service::spec::Mount;
+use service::spec::{Mode, Mount, volume_groups};
 use service::units::bytes;
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Files that keep an empty directory in Git.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
@@ -19,6 +19,8 @@ struct Item {
     /// `volume`, `bind` or `tmpfs`.
     kind: String,
     source: String,
+    /// Whether the file says `rw`, which is also the default.
+    must_write: bool,
     target: String,
     read_only: bool,
     size_bytes: u64,
@@ -35,7 +37,10 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
         for (key, node, path) in report.fields(&path, node) {
             match key.name.as_str() {
                 "name" => name = Some(report.text(&path, node)),
-                "external" => is_external = report.switch(&path, node),
+                "external" => match field(node, "name") {
+                    Some(node) => (name, is_external) = (Some(report.text(&path, node)), true),
+                    None => is_external = report.switch(&path, node),
+                },
                 "x-per-replica" => mount.per_replica = report.switch(&path, node),
                 "driver" if node.text() == Some("local") => {}
                 "labels" => report.note(key.line, &path, "ignored: volumes have no labels"),
@@ -45,6 +50,10 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
                     report.unsupported(key.line, &path, why);
                 }
             }
+        }
+        if name.as_ref().is_some_and(|name| name.contains("{{")) {
+            let why = "the name cannot have a template: use `x-per-replica: true`";
+            report.error(volume.line, &path, why);
         }
         mount.volume = match name {
             Some(name) => dashed(&name),
@@ -70,13 +79,11 @@ pub(super) fn mount(
     let Item {
         kind,
         source,
+        must_write,
         target,
         read_only,
         size_bytes,
-    } = match node.value {
-        Value::Map(_) => long(path, node, report),
-        _ => short(path, node, report),
-    };
+    } = item(path, node, report);
     let (line, target) = (node.line, normal_path(&target));
     match kind.as_str() {
         _ if !target.starts_with('/') => {
@@ -86,19 +93,21 @@ pub(super) fn mount(
             report.error(line, path, "a tmpfs has neither `source` nor `read_only`")
         }
         "tmpfs" => spec.container.tmpfs.push(Tmpfs { target, size_bytes }),
-        _ if source.is_empty() => report.unsupported(
-            line,
-            path,
-            "anonymous volumes do not exist here: write NAME:TARGET",
-        ),
+        "volume" if source.is_empty() => spec.volumes.push(Mount {
+            volume: with_hash(&spec.name, &target, PER_REPLICA_NAME_LEN_MAX),
+            target,
+            read_only,
+            per_replica: true,
+            ..Mount::default()
+        }),
+        "bind" if source.is_empty() => report.error(line, path, "the source is empty: set it"),
         "bind" if source.ends_with("/docker.sock") => report.unsupported(
             line,
             path,
             "tasks do not run in Docker, so its socket shows none of them",
         ),
         "bind" if source.starts_with('/') => {
-            let why = format!("{source} must exist on each worker that may run the service");
-            report.note(line, path, &why);
+            report.note_item("these paths must exist on the workers", &source);
             let source = normal_path(&source);
             spec.container.binds.push(Bind {
                 source,
@@ -106,39 +115,33 @@ pub(super) fn mount(
                 read_only,
             });
         }
-        "bind" if !read_only && is_for_data(&source, report) => {
-            match data_volume(&source, volumes, report) {
-                Ok(volume) => {
-                    let why =
-                        format!("{source} has no files: tasks get the volume {volume} instead");
-                    report.note(line, path, &why);
-                    spec.volumes.push(Mount {
-                        volume,
-                        target,
-                        ..Mount::default()
-                    });
+        "bind" => {
+            let source = local::rebased(&source, line, report);
+            let mounted = if report.data_dirs.contains(&source) {
+                let mount = Mount {
+                    volume: data_volume(&source, report),
+                    target,
+                    read_only,
+                    ..Mount::default()
+                };
+                mount_data_dir(&source, mount, volumes, spec, report)
+            } else if must_write {
+                Err(format!(
+                    "tasks cannot write to a copy of {source}: write `ro`, or mount a directory with `seaworthy apply`"
+                ))
+            } else {
+                if !read_only {
+                    report.note_item("tasks get read-only copies of these files", &source);
+                } else if report.data_dirs.iter().any(|dir| is_nested(dir, &source)) {
+                    report.note_item("these copies do not show what tasks write", &source);
                 }
-                Err(why) => report.error(line, path, &why),
+                local::mount(&source, &target, spec, report)
+            };
+            // Never ignored: without the mount, a task would lose what it writes.
+            if let Err(why) = mounted {
+                report.error(line, path, &why);
             }
         }
-        "bind" => match local::mount(&source, &target, spec, report) {
-            Ok(empty) => {
-                report.note(
-                    line,
-                    path,
-                    &format!("tasks get a read-only copy of {source}"),
-                );
-                for file in empty {
-                    report.note(line, path, &format!("{file} is empty, and left out"));
-                }
-            }
-            Err(why) => {
-                let why = format!(
-                    "{why}; tasks get only small read-only copies of local files: for data, use a named volume"
-                );
-                report.unsupported(line, path, &why);
-            }
-        },
         "volume" => match volumes.get(&source) {
             Some(volume) => spec.volumes.push(Mount {
                 target,
@@ -158,48 +161,183 @@ pub(super) fn mount(
     }
 }
 
-/// Whether a local path is a place for data: a directory that is empty, or that Docker would
-/// create. A missing `nginx.conf` is more likely a mistake.
-fn is_for_data(source: &str, report: &Report) -> bool {
-    report.stack.is_some()
-        && match local::inspect(source, report) {
-            Ok(Entry::Missing) => Path::new(source).extension().is_none(),
-            Ok(Entry::Dir { entries, .. }) => {
-                entries.iter().all(|name| PLACEHOLDERS.contains(&&**name))
-            }
-            _ => false,
+/// Finds the local directories to which a service can write. Those that only read them must get the
+/// same volume.
+pub(super) fn find_data_dirs(services: &[(Key, Node)], report: &mut Report) {
+    for (_, service) in services {
+        for (item, path) in items(service, report) {
+            let is_data = |path: &String| {
+                !item.read_only && report.stack.is_some() && local::is_dir(path, report)
+            };
+            let path = path.filter(is_data);
+            report.data_dirs.extend(path);
         }
+    }
+}
+
+/// Containers of a Compose file may always share a volume. Here a volume is shared only if more
+/// than one task uses it. A volume with one task keeps a single writer, so that an update never
+/// runs two. The `inactive` services count too: a backup that is started later must find its
+/// volumes free, and on one worker.
+pub(super) fn share(
+    specs: &mut [Spec],
+    inactive: &[(Key, Node)],
+    volumes: &BTreeMap<String, Mount>,
+    report: &mut Report,
+) {
+    let mut later = Vec::new();
+    for (key, service) in inactive {
+        let mounts = items(service, report)
+            .into_iter()
+            .filter_map(|(item, path)| match path {
+                Some(path) => report.data_dirs.contains(&path).then(|| Mount {
+                    volume: data_volume(&path, report),
+                    ..Mount::default()
+                }),
+                None => volumes.get(&item.source).cloned(),
+            });
+        later.push(Spec {
+            volumes: mounts.collect(),
+            ..Spec::new(&key.name, &[])
+        });
+    }
+    let mut users: BTreeMap<String, usize> = BTreeMap::new();
+    for spec in specs.iter().chain(&later) {
+        let tasks = match spec.mode {
+            Mode::Global => 2,
+            Mode::Replicated => spec.replicas as usize,
+        };
+        for mount in &spec.volumes {
+            let tasks = if mount.per_replica { 1 } else { tasks };
+            *users.entry(mount.volume.clone()).or_default() += tasks;
+        }
+        if tasks > 1 && spec.common_volumes().next().is_some() {
+            report.note_item(
+                "these services have volumes, so their tasks run on one worker (see x-per-replica)",
+                &spec.name,
+            );
+        }
+    }
+    for mount in specs.iter_mut().flat_map(|spec| &mut spec.volumes) {
+        mount.shared = users.get(&mount.volume).is_some_and(|count| *count > 1);
+    }
+    let groups = volume_groups(specs.iter().chain(&later));
+    let alone = users.into_keys().map(|name| BTreeSet::from([name]));
+    for group in alone.chain(groups) {
+        keep_together(&group, specs);
+    }
+}
+
+/// The service that starts first chooses the worker for all that use a volume of `group`. So it
+/// needs their volumes and their constraints.
+fn keep_together(group: &BTreeSet<String>, specs: &mut [Spec]) {
+    let users = specs
+        .iter_mut()
+        .filter(|spec| spec.common_volumes().any(|name| group.contains(name)));
+    let users = Vec::from_iter(users);
+    let rules = BTreeSet::from_iter(
+        users
+            .iter()
+            .flat_map(|spec| spec.placement.constraints.clone()),
+    );
+    for spec in users {
+        let others = group
+            .iter()
+            .filter(|name| !spec.common_volumes().any(|own| own == *name));
+        spec.placement.with_volumes = others.take(LIST_LEN_MAX).cloned().collect();
+        for rule in rules.iter().take(LIST_LEN_MAX) {
+            if !spec.placement.constraints.contains(rule) {
+                spec.placement.constraints.push(rule.clone());
+            }
+        }
+    }
+}
+
+fn mount_data_dir(
+    source: &str,
+    mount: Mount,
+    volumes: &BTreeMap<String, Mount>,
+    spec: &mut Spec,
+    report: &mut Report,
+) -> Result<(), String> {
+    let volume = &mount.volume;
+    // Of two directories, only the second one is refused.
+    let mut earlier = report.data_dirs.iter().take_while(|dir| *dir != source);
+    if earlier.any(|dir| is_nested(dir, source) || data_volume(dir, report) == *volume)
+        || volumes.values().any(|other| other.volume == *volume)
+    {
+        return Err(format!(
+            "{source} cannot become the volume {volume}, because its name or path overlaps with another one: add `:ro`, or use a named volume"
+        ));
+    }
+    if let Entry::Dir { entries, .. } = local::inspect(source, report)?
+        && !entries.iter().all(|name| PLACEHOLDERS.contains(&&**name))
+    {
+        local::import(source, &mount.target, spec, report)?;
+    }
+    report.note_item("these directories become volumes on a worker, and what tasks write stays there (with `:ro`, tasks can run anywhere)", source);
+    spec.volumes.push(mount);
+    Ok(())
+}
+
+fn is_nested(one: &str, other: &str) -> bool {
+    is_below(one, other) || is_below(other, one)
 }
 
 /// The volume that stands for a local directory: `STACK-dir-db-data` for `./db/data`.
-fn data_volume(
-    source: &str,
-    volumes: &BTreeMap<String, Mount>,
-    report: &mut Report,
-) -> Result<String, String> {
+fn data_volume(source: &str, report: &Report) -> String {
     let words = source.split(|c: char| !c.is_ascii_alphanumeric());
-    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
-    let volume = report.full_name(&format!("dir-{}", words.join("-")));
-    let dir = normal_path(&format!("/{source}"));
-    let overlaps = |(name, other): (&String, &String)| {
-        (*name == volume) != (*other == dir) || is_below(&dir, other) || is_below(other, &dir)
-    };
-    if report.data_dirs.iter().any(overlaps) || volumes.values().any(|mount| mount.volume == volume)
-    {
-        return Err(format!(
-            "{source} cannot become the volume {volume}, because its name or path overlaps with another one: use a named volume"
-        ));
+    let words = Vec::from_iter(
+        ["dir"]
+            .into_iter()
+            .chain(words)
+            .filter(|word| !word.is_empty()),
+    );
+    let name = report.full_name(&words.join("-"));
+    if name.len() <= NAME_LEN_MAX {
+        name
+    } else {
+        with_hash(&name, "", NAME_LEN_MAX)
     }
-    report.data_dirs.insert(volume.clone(), dir);
-    Ok(volume)
+}
+
+/// As much of `name` as fits, and a hash of it and of `more`.
+fn with_hash(name: &str, more: &str, len_max: usize) -> String {
+    let hash = format!("-{:08x}", crc32c::crc32c([name, more].concat().as_bytes()));
+    name.chars()
+        .take(len_max - hash.len())
+        .chain(hash.chars())
+        .collect()
+}
+
+/// The `volumes` of a service, each with its local path if it has one. Reports nothing.
+fn items(service: &Node, report: &mut Report) -> Vec<(Item, Option<String>)> {
+    let (errors, notes) = (report.errors.len(), report.notes.len());
+    let mut found = Vec::new();
+    for node in field(service, "volumes").map_or(&[][..], |node| report.list("", node)) {
+        let item = item("", node, report);
+        let is_local = item.kind == "bind" && item.source.starts_with(|first| first != '/');
+        let path = is_local.then(|| local::rebased(&item.source, node.line, report));
+        found.push((item, path));
+    }
+    report.errors.truncate(errors);
+    report.notes.truncate(notes);
+    found
+}
+
+fn item(path: &str, node: &Node, report: &mut Report) -> Item {
+    match node.value {
+        Value::Map(_) => long(path, node, report),
+        _ => short(path, node, report),
+    }
 }
 
 /// `SOURCE:TARGET:OPTIONS`.
 fn short(path: &str, node: &Node, report: &mut Report) -> Item {
     let text = report.text(path, node);
     let (source, rest) = text.split_once(':').unwrap_or(("", &text));
-    let (target, options) = rest.split_once(':').unwrap_or((rest, "rw"));
-    let kind = if source.starts_with(['/', '.', '~']) {
+    let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
+    let kind = if source.starts_with(['/', '.', '~']) || text.starts_with(':') {
         "bind"
     } else {
         "volume"
@@ -213,13 +351,9 @@ fn short(path: &str, node: &Node, report: &mut Report) -> Item {
     for option in options.split(',') {
         match option {
             "ro" => item.read_only = true,
-            // The last three have no effect in Docker on Linux either.
-            "rw" | "cached" | "delegated" | "consistent" => {}
-            "z" | "Z" => report.note(
-                node.line,
-                path,
-                "z is ignored: containers have no SELinux labels",
-            ),
+            "rw" => item.must_write = true,
+            // They have no effect in Docker on Linux without SELinux either.
+            "" | "cached" | "delegated" | "consistent" | "rprivate" | "z" | "Z" => {}
             _ => report.unsupported(
                 node.line,
                 path,
@@ -238,7 +372,7 @@ fn long(path: &str, node: &Node, report: &mut Report) -> Item {
     };
     for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
-            "type" => {}
+            "type" | "consistency" => {}
             "source" => item.source = report.text(&path, node),
             "target" => item.target = report.text(&path, node),
             "read_only" => item.read_only = report.switch(&path, node),
@@ -250,7 +384,18 @@ fn long(path: &str, node: &Node, report: &mut Report) -> Item {
                     }
                 }
             }
-            "volume" | "consistency" | "bind" | "tmpfs" | "image" => {
+            "volume" | "bind" => {
+                for (key, node, path) in report.fields(&path, node) {
+                    match (key.name.as_str(), node.text()) {
+                        ("selinux", _)
+                        | ("create_host_path", Some("true"))
+                        | ("propagation", Some("rprivate"))
+                        | ("nocopy", Some("false")) => {}
+                        _ => report.unsupported(key.line, &path, "the only option is `read_only`"),
+                    }
+                }
+            }
+            "tmpfs" | "image" => {
                 report.unsupported(key.line, &path, "the only option is `read_only`");
             }
             name if name.starts_with("x-") => {}
