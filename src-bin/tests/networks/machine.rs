@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Timeout of every wait.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Process 1 of a machine. crun refuses cgroups v1 and v2 together, so v2 is hidden then.
 const BOOT: &str = "
     mount -t tmpfs none /run
@@ -162,11 +162,10 @@ impl Drop for Machine {
 }
 
 /// Builds an image from busybox in `dir`, and returns its reference. Its web server listens on the
-/// exposed port 80 and on port 81. `/` has the host name, and `/cgi-bin/sh` runs what it is sent.
+/// ports 80 and 81. `/` has the host name, and `/cgi-bin/sh` runs what it is sent.
 pub(crate) fn web_image(machine: &Machine) -> String {
     let config = serde_json::json!({ "config": {
         "Cmd": ["sh", "-c", "hostname > /www/index.html; httpd -p 81 -h /www; exec httpd -f -h /www"],
-        "ExposedPorts": { "80/tcp": {}, "53/udp": {} },
         "StopSignal": "SIGKILL",
     }});
     fs::write(machine.dir.join("config"), config.to_string()).unwrap();

@@ -1,6 +1,7 @@
 //! Networks, names and routes with real containers, on machines that are network namespaces.
 
 mod machine;
+mod stacks;
 
 use machine::{Machine, web_image};
 use serde_json::{Value, json};
@@ -137,9 +138,11 @@ fn create_services(one: &Machine) {
     let health = json!({ "check": { "http": { "port": 80, "path": "/" } } });
     for spec in [
         json!({ "name": "web", "image": image, "replicas": 2, "placement": on("w2"), "health": health,
-            "ports": [{ "host": 80 }], "expose": [81], "restart": { "delay_ms": 10 },
+            "ports": [{ "host": 80 }, { "host": 82, "target": 80, "mode": "loopback" }],
+            "container": { "networks": ["default", "edge"] }, "restart": { "delay_ms": 10 },
             "routes": [{ "host": "web.test", "target": 80, "certificate": "pem" }] }),
         json!({ "name": "shop-app", "stack": "shop", "image": image, "placement": on("w1"),
+            "container": { "networks": ["shop_default", "edge"] },
             "ports": [{ "host": 8080, "target": 80 }, { "host": 81, "mode": "host" }] }),
         json!({ "name": "shop-my-db", "stack": "shop", "image": image, "placement": on("w2") }),
         json!({ "name": "my-db", "placement": on("w1"), "expose": [80], "upstreams": ["2.web:81"],
@@ -168,10 +171,11 @@ fn names_lead_to_tasks(one: &Machine) {
             .contains("bad address")
     );
     assert!(
-        one.run(&app_gets("web")).contains("bad address"),
-        "not of its stack"
+        one.run(&app_gets("my-db.seaworthy.internal"))
+            .contains("bad address"),
+        "not in its networks"
     );
-    // Only the image names this port. Outside of the stack, the name is that of the command task.
+    // Nothing declares this port. Outside of the stack, the name is that of the command task.
     one.wait(&app_gets("my_db"), "shop-my-db-1");
     let upstream = inside("192.0.2.2", "wget -qO- http://my-db");
     one.wait(&upstream, "127.0.0.1:");
@@ -221,14 +225,9 @@ fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {
     one.run("$S service create ssh --image oci:$PWD/image --publish 8001/host --constraint node.name==w1");
     two.wait("$S service ps ssh", "cannot use host port 8001");
     one.run("$S service rm ssh");
-    // Task ports are for workers only.
-    two.run("ip address add 192.0.2.9/24 dev lan");
-    let port = one.run("nft list ruleset | awk '/dport 2.*:80$/ { print $(NF - 3) }'");
-    assert_eq!(two.run(&format!("{CURL} 192.0.2.1:{port}")), "shop-app-1");
-    two.refuses(
-        &format!("{CURL} --interface 192.0.2.9 192.0.2.1:{port}"),
-        "(7)",
-    );
+    one.wait(&format!("{CURL} 127.0.0.1:82"), "web-");
+    two.refuses(&format!("{CURL} 192.0.2.1:82"), "(7)");
+    tunnels_are_for_workers_only(two);
     // A container cannot take the address of another one.
     let enter = "nsenter -n -t $(cat w1/tasks/*/bundle/pid)";
     let ping = |from: &str| format!("{enter} busybox ping -c 1 -W 1 {from} 10.9.0.1");
@@ -241,6 +240,26 @@ fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {
         &format!("ip route add {address} via 192.0.2.1; {CURL} -m 0.3 {address}"),
         "(28)",
     );
+}
+
+/// Asks for port 80 of `shop-app` as the second worker does, with and without its certificate.
+fn tunnels_are_for_workers_only(two: &Machine) {
+    let app = crate::common::until(machine::WAIT_TIMEOUT, "w2 has saved shop-app", || {
+        let known: Value = serde_json::from_str(&two.try_run("cat w2/endpoints.json").1).ok()?;
+        let mut services = known["services"].as_object()?.values();
+        let app = services.find(|service| service["name"] == "shop-app")?;
+        app["tasks"].get(0).cloned()
+    });
+    let (task, port) = (app["task"].as_u64().unwrap(), &app["tunnel"]);
+    let request = format!(r"printf '\6\0\0\0\0\0\0\0\{task:o}\0\120GET / HTTP/1.0\r\n\r\n'");
+    let tls = format!("{request} | openssl s_client -quiet -connect 192.0.2.1:{port}");
+    two.wait(
+        &format!("{tls} -cert w2/credentials.pem || true"),
+        "shop-app-1",
+    );
+    for stranger in [tls, format!("{request} | busybox nc 192.0.2.1 {port}")] {
+        assert!(!two.try_run(&stranger).1.contains("HTTP/"), "{stranger}");
+    }
 }
 
 fn routes_use_the_newest_certificate(one: &Machine, two: &Machine) {
@@ -284,7 +303,7 @@ fn udp_reaches_published_ports_and_names(one: &Machine, two: &Machine) {
     let to = format!("{first}:7,{second}:7,{first}:7,192.0.2.1:80");
     let enter = "nsenter -n -t $(cat w1/tasks/*/bundle/pid)";
     one.wait(&format!("UDP_TO={to} {enter} {client}"), "responses: 121");
-    // To a container on the other machine, on a port that only its image names.
+    // To a container on the other machine, on a port that nothing declares.
     let server = format!(
         "PORT=53 SEAWORTHY_SLOT=db nsenter -n -t $pid {} --exact networks::udp_server",
         tests.display()
@@ -359,8 +378,8 @@ fn restarts_without_managers_change_nothing(one: &Machine, two: &Machine) {
     assert_eq!(one.run(&app_gets("my-db")), "shop-my-db-1");
     assert!(one.run(&app_gets("outside.test")).starts_with("web-"));
     assert!(one.run(&https()).starts_with("web-"));
-    let unknown = inside("192.0.2.2", "wget -qO- http://1.shop-my-db");
-    assert_eq!(two.run(&unknown), "shop-my-db-1");
+    let unknown = inside("192.0.2.2", "wget -qO- http://1.shop-app");
+    assert_eq!(two.run(&unknown), "shop-app-1");
     // With another option the first worker replaces its proxy, as after an upgrade.
     one.start("w1", &format!("{} --log info,node=info", worker(1)));
     two.start("w2", &worker(2));

@@ -5,7 +5,6 @@
 //! it. So a worker can continue with any manager: it gets everything that changed after the index
 //! of its last answer, and perhaps something twice.
 
-use base::config::is_loopback_address;
 use base::types::{ServiceId, WorkerId};
 use fleet::Fleet;
 use scheduler::model::{Service, Task};
@@ -23,7 +22,7 @@ const TASKS_MAX: usize = 256;
 pub struct Endpoints {
     services: BTreeMap<ServiceId, (u64, ServiceEndpoints)>,
     /// The hosts of the workers, and the entry at which they were seen to change.
-    workers: (u64, BTreeSet<String>),
+    workers: (u64, BTreeMap<WorkerId, String>),
     /// The newest entry that it contains.
     index: u64,
     /// The last entry at which a service changed or disappeared.
@@ -57,11 +56,10 @@ impl Endpoints {
             self.changed = cluster.index;
         }
         let hosts = worker_hosts(&cluster.fleet);
-        if self.index == 0 || !self.workers.1.iter().eq(hosts.iter().copied()) {
-            self.workers = (
-                cluster.index,
-                hosts.into_iter().map(str::to_owned).collect(),
-            );
+        let known = self.workers.1.iter().map(|(id, host)| (*id, host.as_str()));
+        if self.index == 0 || !known.eq(hosts.iter().copied()) {
+            let hosts = hosts.into_iter().map(|(id, host)| (id, host.to_owned()));
+            self.workers = (cluster.index, hosts.collect());
             self.changed = cluster.index;
         }
         self.index = cluster.index;
@@ -83,13 +81,13 @@ impl Endpoints {
 }
 
 /// The hosts that may connect to containers. Without containers, a new worker wakes no other one.
-fn worker_hosts(fleet: &Fleet) -> BTreeSet<&str> {
+fn worker_hosts(fleet: &Fleet) -> Vec<(WorkerId, &str)> {
     if fleet.specs.values().all(|spec| spec.image.is_none()) {
-        return BTreeSet::new();
+        return Vec::new();
     }
-    let workers = fleet.worker_details.values();
+    let workers = fleet.worker_details.iter();
     workers
-        .filter_map(|details| Some(details.address.rsplit_once(':')?.0))
+        .filter_map(|(id, details)| Some((*id, details.address.rsplit_once(':')?.0)))
         .collect()
 }
 
@@ -116,6 +114,9 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         stack: service.stack.clone(),
         ports: service.ports.clone(),
         udp_ports: service.udp_ports.clone(),
+        loopback_ports: service.loopback_ports.clone(),
+        networks: service.networks.clone(),
+        starting: service.starting.clone(),
         routes: service.routes.clone(),
         policy: service.policy.clone(),
         certificates: service.certificates.clone(),
@@ -125,8 +126,19 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
 
 fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
     let spec = &service.current.spec;
-    let tasks = cluster.fleet.view.tasks.of_service(service.id);
-    let healthy = tasks.filter(|task| task.is_available());
+    let tasks = || cluster.fleet.view.tasks.of_service(service.id);
+    let healthy = tasks().filter(|task| task.is_available());
+    let starting = tasks()
+        .filter(|task| task.is_live() && !task.is_available())
+        .filter_map(|task| endpoint(&cluster.fleet, task))
+        .filter(|endpoint| endpoint.tunnel.is_some());
+    // A rollout that changes networks leaves the old ones with its last old task.
+    let running = tasks().filter(|task| task.is_live());
+    let mut networks = spec.networks();
+    for version in BTreeSet::from_iter(running.map(|task| task.version)) {
+        let earlier = cluster.fleet.specs.get(&(service.id, version));
+        networks.extend(earlier.into_iter().flat_map(|spec| spec.networks()));
+    }
     // Sealed for each worker when the answer is sent.
     let certificate = |name: &str| {
         let secret = SealedSecret {
@@ -143,6 +155,9 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
         stack: spec.stack.clone(),
         ports: spec.published_ports().collect(),
         udp_ports: spec.published_udp_ports().collect(),
+        loopback_ports: spec.loopback_ports(),
+        networks,
+        starting: starting.take(TASKS_MAX).collect(),
         traffic: Traffic {
             current_percent: service.current_percent(),
             ..spec.traffic
@@ -169,22 +184,17 @@ fn endpoint(fleet: &Fleet, task: &Task) -> Option<Endpoint> {
     let worker = task.worker?;
     let address = &fleet.worker_details.get(&worker)?.address;
     let (host, _) = address.rsplit_once(':')?;
-    let mut ports = port_map(spec, &details.ports, details.container.as_ref());
-    let host = match &details.container {
-        // The kernel forwards nothing from a loopback address to a container.
-        Some(container) if is_loopback_address(address) => {
-            ports.iter_mut().for_each(|(target, port)| *port = *target);
-            container.address.to_string()
-        }
-        _ => host.to_owned(),
-    };
-    (!ports.is_empty()).then_some(Endpoint {
+    let container = details.container.as_ref();
+    let ports = port_map(spec, &details.ports, container);
+    let tunnel = container.and(details.ports.first().copied());
+    (tunnel.is_some() || !ports.is_empty()).then_some(Endpoint {
         task: task.id,
         slot: task.slot,
         version: task.version,
         worker,
         worker_address: address.clone(),
-        host,
+        host: host.to_owned(),
+        tunnel,
         ports,
     })
 }

@@ -14,7 +14,8 @@
 use crate::sessions::Destination;
 use crate::sockets::{Role, gateway_names};
 use api_types::traffic::WorkerTraffic;
-use base::types::ServiceId;
+use base::types::{ServiceId, TaskId};
+use proxy::tunnel::Auth;
 use proxy::{Named, Table};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -22,6 +23,7 @@ use rustix::net::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use service::networks::Networks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -48,7 +50,7 @@ pub(crate) enum Request {
         name: String,
     },
     Configure {
-        setup: Setup,
+        setup: Box<Setup>,
         table: Box<Table>,
         /// PEM, by secret.
         certificates: BTreeMap<String, String>,
@@ -81,8 +83,8 @@ pub(crate) enum Response {
     Done {},
 }
 
-/// What a proxy does besides following its table.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What a proxy does besides following its table. Not `Debug`: it contains a private key.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setup {
     /// The addresses of the table that the worker could bind.
     pub(crate) ports: BTreeSet<String>,
@@ -90,6 +92,9 @@ pub(crate) struct Setup {
     pub(crate) udp_ports: BTreeMap<String, Destination>,
     /// Where the host ports of containers lead, by `host:port`.
     pub(crate) host_ports: BTreeMap<String, Named>,
+    /// The addresses for tunnels that the worker could bind.
+    pub(crate) tunnels: BTreeSet<String>,
+    pub(crate) auth: Auth,
     pub(crate) gateway: Option<Ipv4Addr>,
     /// The containers, by address.
     pub(crate) callers: BTreeMap<Ipv4Addr, Caller>,
@@ -108,18 +113,27 @@ impl Setup {
             .map(|address| Role::PortUdp.name(address));
         ports
             .chain(udp_ports)
+            .chain(
+                self.tunnels
+                    .iter()
+                    .map(|address| Role::Tunnel.name(address)),
+            )
             .chain(self.host_ports.keys().flat_map(both))
             .chain(self.gateway.into_iter().flat_map(gateway_names))
             .collect()
     }
 }
 
-/// What the name server must know about a container.
+/// What the proxy must know about a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Caller {
+    pub(crate) task: TaskId,
     pub(crate) service: ServiceId,
     pub(crate) slot: u64,
     pub(crate) stack: Option<String>,
+    pub(crate) networks: Networks,
+    /// Whether it reaches nothing but its networks.
+    pub(crate) is_internal: bool,
 }
 
 /// One end of a connection. It is unusable after an error, or if a send or receive was cancelled.

@@ -11,6 +11,10 @@ const TTL_S: u32 = 5;
 const SERVERS_MAX: usize = 3;
 /// Longer queries are not parsed.
 pub(crate) const QUERY_BYTES_MAX: usize = 1_500;
+/// The longest response that every client takes over UDP.
+const DATAGRAM_BYTES_MAX: usize = 512;
+/// An address in a response, with its compressed name.
+const ANSWER_BYTES: usize = 16;
 /// Between a stack and [`DOMAIN`], in the search domain of a task without an image.
 const STACKS: &str = ".stack";
 
@@ -47,18 +51,18 @@ impl Query {
             .join(".")
     }
 
-    /// The response for a name that has this address and no other records; a failure without one.
-    pub fn respond(&self, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
+    /// The response for a name that has these addresses and no other records; a failure without
+    /// any.
+    pub fn respond(&self, addresses: impl IntoIterator<Item = Ipv4Addr>) -> Option<Vec<u8>> {
         let (question, mut response) = (&self.question, self.reply());
-        match (address, question.qtype) {
-            (None, _) => *response.rcode_mut() = RCODE::ServerFailure,
-            (Some(address), QTYPE::TYPE(TYPE::A) | QTYPE::ANY) => {
-                let (name, data) = (question.qname.clone(), RData::A(address.into()));
-                response
-                    .answers
-                    .push(ResourceRecord::new(name, CLASS::IN, TTL_S, data));
-            }
-            (Some(_), _) => {}
+        let answers = Vec::from_iter(addresses.into_iter().map(|address| {
+            let (name, data) = (question.qname.clone(), RData::A(address.into()));
+            ResourceRecord::new(name, CLASS::IN, TTL_S, data)
+        }));
+        if answers.is_empty() {
+            *response.rcode_mut() = RCODE::ServerFailure;
+        } else if matches!(question.qtype, QTYPE::TYPE(TYPE::A) | QTYPE::ANY) {
+            response.answers = answers;
         }
         response.build_bytes_vec_compressed().ok()
     }
@@ -79,6 +83,22 @@ impl Query {
         response.questions.push(self.question.clone());
         response
     }
+}
+
+/// Shortens a result of [`Query::respond`] for UDP. The client then asks again with TCP.
+pub(crate) fn truncate(response: Vec<u8>) -> Vec<u8> {
+    let shorten = || {
+        let excess = response.len().checked_sub(DATAGRAM_BYTES_MAX + 1)? + 1;
+        let mut packet = Packet::parse(&response).ok()?;
+        let kept = packet
+            .answers
+            .len()
+            .saturating_sub(excess.div_ceil(ANSWER_BYTES));
+        packet.answers.truncate(kept);
+        packet.set_flags(PacketFlag::TRUNCATION);
+        packet.build_bytes_vec_compressed().ok()
+    };
+    shorten().unwrap_or(response)
 }
 
 /// Whether the next server should be asked: this one has failed or refused.
@@ -169,6 +189,17 @@ mod tests {
                 (7, RCODE::NoError, answers)
             );
             assert!(Query::parse(&response).is_none());
+        }
+    }
+
+    #[test]
+    fn many_addresses_are_truncated_for_udp() {
+        for (count, kept) in [(3, 3), (30, 30), (31, 30), (256, 30)] {
+            let addresses = (0..count).map(Ipv4Addr::from_bits);
+            let response = truncate(Query::parse(QUERY).unwrap().respond(addresses).unwrap());
+            let packet = Packet::parse(&response).unwrap();
+            assert_eq!(packet.answers.len(), kept as usize);
+            assert_eq!(packet.has_flags(PacketFlag::TRUNCATION), kept < count);
         }
     }
 

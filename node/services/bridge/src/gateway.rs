@@ -11,9 +11,12 @@ use crate::relay::Relay;
 use crate::sessions::Destination;
 use crate::sockets::{self, InUse, PROXY_PORT, Sockets};
 use crate::subnet::Subnet;
+use crate::tunnels;
 use base::sync::lock;
-use proxy::{Named, Proxy, Service, Table};
+use base::types::ServiceId;
+use proxy::{Named, Proxy, Table};
 use rt::{Clock, TaskGroup};
+use service::networks::may_reach;
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,7 +24,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -128,18 +131,19 @@ impl Gateway {
 
     async fn serve_names(&self, listener: &TcpListener) {
         while let Some((client, from)) = self.accept(listener).await {
-            if let Some(named) = self.destination(&client) {
+            if let Some(named) = self.destination(&client, from) {
                 adopt(&self.context.proxy, named, from, client);
             }
         }
     }
 
     /// What a container has connected to, before the address was translated.
-    fn destination(&self, client: &TcpStream) -> Option<Named> {
+    fn destination(&self, client: &TcpStream, from: IpAddr) -> Option<Named> {
         let to = SockRef::from(client)
             .original_dst_v4()
             .ok()?
             .as_socket_ipv4()?;
+        self.service_at(to, from)?;
         Some(Named {
             name: lock(&self.names)
                 .get(self.subnet.name_number(*to.ip())?)?
@@ -167,21 +171,26 @@ impl Gateway {
                     tracing::warn!(%client, %error, "cannot tell to which name a datagram was sent");
                 }
             });
-            self.service_at(found.ok()?)
+            self.service_at(found.ok()?, from.ip())
         };
         let relay = Arc::clone(&self.context.relay);
         relay.serve(socket, self.stop.clone(), destination).await;
     }
 
-    fn service_at(&self, to: SocketAddrV4) -> Option<Destination> {
+    /// None if `from` may not call it: a container can guess the address of a name.
+    fn service_at(&self, to: SocketAddrV4, from: IpAddr) -> Option<Destination> {
         let (names, table) = (lock(&self.names), self.context.proxy.table());
         let name = names.get(self.subnet.name_number(*to.ip())?)?;
         let (service, slot) = table.resolve(name, None)?;
-        let port = to.port();
-        Some(Destination {
+        let IpAddr::V4(from) = from else { return None };
+        let networks = &table.services[&service].networks;
+        let is_allowed = from == self.subnet.gateway()
+            || may_reach(&lock(&self.context.callers).get(&from)?.networks, networks);
+        is_allowed.then_some(Destination {
             service,
             slot,
-            port,
+            port: to.port(),
+            allows_starting: true,
         })
     }
 
@@ -220,9 +229,9 @@ impl Gateway {
             }
             let (this, query) = (Arc::clone(self), buffer[..length].to_vec());
             match self.answer(&query, from.ip()).await {
-                Some(response) => drop(self.dns_udp.send_to(&response, from).await),
+                Some(response) => drop(self.dns_udp.send_to(&dns::truncate(response), from).await),
                 None => self.spawn_for(from.ip(), async move {
-                    if let Some(response) = this.forward(&query, Transport::Udp).await {
+                    if let Some(response) = this.forward(&query, from.ip(), Transport::Udp).await {
                         this.dns_udp.send_to(&response, from).await.ok();
                     }
                 }),
@@ -249,9 +258,9 @@ impl Gateway {
             let query = read_message(&mut client).await.ok()?;
             let response = match self.answer(&query, from).await {
                 Some(response) => response,
-                None => self.forward(&query, Transport::Tcp).await?,
+                None => self.forward(&query, from, Transport::Tcp).await?,
             };
-            write_message(&mut client, &response).await.ok()?;
+            tunnels::send(&mut client, &response).await.ok()?;
         }
     }
 
@@ -279,13 +288,16 @@ impl Gateway {
         }
         // The stack of an unknown container is unknown, too: it must not get a foreign service.
         let caller = lock(&self.context.callers).get(&from).cloned()?;
-        let (id, slot) = table.resolve(&query.name(), caller.stack.as_deref())?;
+        let resolve =
+            |name: &str| table.resolve_in(name, caller.stack.as_deref(), &caller.networks);
+        let (id, slots) = find(&table, &query.name().to_ascii_lowercase(), resolve)?;
         let service = &table.services[&id];
         // Programs listen on their own name, and call it before they are healthy.
-        if caller.service == id && slot.map_or(service.replicas == 1, |slot| slot == caller.slot) {
-            return query.respond(Some(from));
-        }
-        self.respond(&query, service, slot).await
+        let own = |slot: Option<u64>| {
+            let is_own = slot.map_or(service.replicas == 1, |slot| slot == caller.slot);
+            (caller.service == id && is_own).then_some(from)
+        };
+        self.respond(&query, &service.name, slots, own).await
     }
 
     /// Tasks without an image share the address of the machine. Their search domain tells their
@@ -293,27 +305,36 @@ impl Gateway {
     async fn answer_machine(&self, query: &Query, table: &Table) -> Option<Vec<u8>> {
         let full = query.name().to_ascii_lowercase();
         let (name, stack) = dns::name_and_stack(&full)?;
-        match table.resolve(name, stack) {
-            Some((id, slot)) => self.respond(query, &table.services[&id], slot).await,
-            None => query.deny(),
-        }
+        let Some((id, slots)) = find(table, name, |name| table.resolve(name, stack)) else {
+            return query.deny();
+        };
+        self.respond(query, &table.services[&id].name, slots, |_| None)
+            .await
     }
 
+    /// Responds with an address for each slot. `own` gives that of the caller itself.
     async fn respond(
         &self,
         query: &Query,
-        service: &Service,
-        slot: Option<u64>,
+        service: &str,
+        slots: Slots,
+        own: impl Fn(Option<u64>) -> Option<Ipv4Addr>,
     ) -> Option<Vec<u8>> {
-        let name = match slot {
-            Some(slot) => format!("{slot}.{}", service.name),
-            None => service.name.clone(),
-        };
-        query.respond(
-            self.number(name)
-                .await
-                .map(|number| self.subnet.name(number)),
-        )
+        if slots.is_empty() {
+            return query.deny();
+        }
+        let mut addresses = Vec::new();
+        for slot in slots {
+            let name = slot.map_or(service.to_owned(), |slot| format!("{slot}.{service}"));
+            addresses.extend(match own(slot) {
+                Some(own) => Some(own),
+                None => self
+                    .number(name)
+                    .await
+                    .map(|number| self.subnet.name(number)),
+            });
+        }
+        query.respond(addresses)
     }
 
     /// The number of a name. A new one is written before a container learns it.
@@ -351,7 +372,15 @@ impl Gateway {
     }
 
     /// Asks the name servers of the machine, one after the other.
-    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    async fn forward(&self, query: &[u8], from: IpAddr, transport: Transport) -> Option<Vec<u8>> {
+        // Queries would be a way out of an internal network.
+        if let IpAddr::V4(from) = from
+            && lock(&self.context.callers)
+                .get(&from)
+                .is_some_and(|caller| caller.is_internal)
+        {
+            return Query::parse(query)?.deny();
+        }
         let servers = lock(&self.servers).clone();
         for server in servers {
             let asking = exchange((server, 53).into(), query, transport);
@@ -365,20 +394,43 @@ impl Gateway {
     }
 }
 
+/// What gets an address in a response. None stands for the whole service.
+type Slots = BTreeSet<Option<u64>>;
+
+/// What a name in lower case means. `tasks.NAME` lists the slots that have a task, as in Swarm.
+fn find(
+    table: &Table,
+    name: &str,
+    resolve: impl Fn(&str) -> Option<(ServiceId, Option<u64>)>,
+) -> Option<(ServiceId, Slots)> {
+    if let Some((id, slot)) = resolve(name) {
+        return Some((id, [slot].into()));
+    }
+    // With the alias `example.com`, `tasks.example.com` is still a host on the internet.
+    let name = name.strip_prefix("tasks.")?;
+    let is_short = !name.trim_end_matches(proxy::table::DOMAIN).contains('.');
+    let (id, _) = resolve(name).filter(|_| is_short)?;
+    Some((id, table.services[&id].slots().map(Some).collect()))
+}
+
 /// Passes a connection to the proxy.
 pub(crate) fn adopt(proxy: &Proxy, named: Named, from: IpAddr, client: TcpStream) {
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
-    let is_ready = SockRef::from(&client).set_tcp_keepalive(&keepalive).is_ok();
-    if is_ready && client.set_nodelay(true).is_ok() {
+    if set_options(&client).is_ok() {
         proxy.adopt(named, from, Box::new(client));
     }
+}
+
+/// For a forwarded connection: it delays nothing, and ends if its peer is lost.
+pub(crate) fn set_options(stream: &TcpStream) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+    stream.set_nodelay(true)
 }
 
 /// Each query has its own socket, and so a source port that is hard to guess.
 async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
     if let Transport::Tcp = transport {
         let mut stream = TcpStream::connect(server).await?;
-        write_message(&mut stream, query).await?;
+        tunnels::send(&mut stream, query).await?;
         return read_message(&mut stream).await;
     }
     let socket = datagrams::connect(server).await?;
@@ -393,11 +445,4 @@ async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut message = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut message).await?;
     Ok(message)
-}
-
-async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream
-        .write_all(&[&length.to_be_bytes(), message].concat())
-        .await
 }

@@ -274,6 +274,10 @@ route add default via {gateway}"
         );
         self.run(&format!("ip -netns {name} -batch -"), &inside)
             .await?;
+        let nft = format!("ip netns exec {name} nft -f -");
+        if let Err(why) = self.run(&nft, &rules::docker_resolver(address)).await {
+            tracing::warn!(%task, why, "a container has no name server at 127.0.0.11");
+        }
         Ok(Path::new(NAMESPACES).join(name))
     }
 

@@ -2,7 +2,7 @@
 //! Implements [`worker::network::Network`] and [`worker::ProxyHandle`].
 //!
 //! ```text
-//!   other workers --> task port --DNAT--+
+//!   other workers --TLS--> proxy -------+
 //!   own proxy, health checks -----------+--> bridge --veth--> container
 //!
 //!   container --> gateway:53 ----------DNAT--> name server
@@ -10,7 +10,7 @@
 //!             --> anything else -------masquerade--> outside
 //! ```
 //!
-//! Addresses have a meaning on one machine only, so workers need no agreement and no tunnels
+//! Addresses have a meaning on one machine only, so workers need no agreement on them
 //! (`docs/internals/decisions/container-networks.md`). A worker changes nothing on its machine
 //! before its first container, or task with `cluster_dns`.
 //!
@@ -19,7 +19,7 @@
 //! `host_ports`. The proxy's process (`docs/internals/decisions/proxy-process.md`): `control`, its
 //! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
 //! `proxy_process`, with `gateway`, `names` and `dns`, the servers for containers, and `relay` for
-//! UDP, with `sessions`, `resolver`, `datagrams` and `conntrack`.
+//! UDP, with `sessions`, `resolver`, `datagrams` and `conntrack`; `tunnels`, for other workers.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6.
@@ -42,6 +42,7 @@ mod sessions;
 mod sockets;
 mod subnet;
 mod supervisor;
+mod tunnels;
 
 pub use proxy_process::{ProxyOptions, RUN_PROXY, run_proxy};
 pub use supervisor::Supervisor;

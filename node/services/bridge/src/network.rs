@@ -8,13 +8,10 @@ use crate::supervisor::{HostPort, Supervisor};
 use crate::{dns, host_ports, sockets};
 use base::sync::lock;
 use base::types::TaskId;
-use futures::{StreamExt, stream};
-use ipnet::Ipv4Net;
 use rt::net::BoxFuture;
 use rt::{Clock, Env, TaskGroup};
-use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,10 +21,6 @@ use worker_protocol::assignment::Assignment;
 
 /// Pause between two checks whether the rules still exist: reloading a firewall removes them.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
-/// Time after which the host names of workers are resolved again.
-const RESOLVE_PAUSE: Duration = Duration::from_secs(60);
-/// Host names that are resolved at the same time.
-const LOOKUPS_MAX: usize = 16;
 
 /// Clones share everything.
 #[derive(Clone)]
@@ -49,8 +42,6 @@ struct State {
     containers: BTreeMap<TaskId, Container>,
     /// The attempts of tasks without an image that use the name server.
     commands: BTreeSet<(TaskId, u32)>,
-    /// The last known addresses of each worker's host.
-    peers: BTreeMap<String, Vec<Ipv4Net>>,
     /// That of the machine.
     resolv_conf: String,
     problem: Option<String>,
@@ -58,8 +49,8 @@ struct State {
 
 struct Container {
     address: Ipv4Addr,
-    /// Its reserved ports of the machine.
-    ports: Vec<[Socket; 2]>,
+    /// The port of the machine through which other workers reach it.
+    tunnel_port: Option<u16>,
     /// Set while the worker has the host ports of the attempt.
     host_ports: Option<Vec<HostPort>>,
     /// The attempt that has a namespace.
@@ -97,14 +88,17 @@ impl Bridge {
         }
     }
 
-    /// Tells the name server which containers may ask it.
+    /// Tells the proxy which containers there are.
     fn name_callers(&self) {
         let caller = |container: &Container| {
             let (_, own) = container.attached.as_ref()?;
             let caller = Caller {
+                task: own.task,
                 service: own.service,
                 slot: own.slot,
                 stack: own.spec.stack.clone(),
+                networks: own.spec.networks(),
+                is_internal: own.spec.container.internal,
             };
             Some((container.address, caller))
         };
@@ -112,6 +106,8 @@ impl Bridge {
         let callers = state.containers.values().filter_map(caller);
         self.proxy
             .set_callers(callers.collect(), !state.commands.is_empty());
+        let ports = state.containers.values().filter_map(|own| own.tunnel_port);
+        self.proxy.set_tunnel_ports(ports.collect());
     }
 
     /// The `resolv.conf` of the machine.
@@ -171,12 +167,6 @@ impl Bridge {
             .await?;
         tracing::info!(bridge = subnet.bridge(), subnet = %subnet.0, "containers have their own network");
         self.read_resolv_conf().await;
-        // After a restart, the first rules must not lock the other workers out.
-        self.clock
-            .timeout(CHECK_PAUSE, self.resolve(&self.proxy.table().peers))
-            .await
-            .ok();
-        self.tasks.spawn(self.clone().follow_peers());
         self.host.warn_of_firewall().await;
         Ok(Device {
             subnet,
@@ -190,15 +180,9 @@ impl Bridge {
         let state = lock(&self.state);
         let mut rules = Rules {
             subnet,
-            peers: state
-                .peers
-                .values()
-                .flatten()
-                .chain(&self.config.trusted)
-                .copied()
-                .collect(),
+            networks: BTreeMap::new(),
+            internal: Vec::new(),
             containers: Vec::new(),
-            task_ports: Vec::new(),
             publish: self.publish_host.parse().ok(),
             host_ports: Vec::new(),
         };
@@ -208,12 +192,16 @@ impl Bridge {
                 continue;
             };
             rules.containers.push(address);
-            for (target, port) in assignment.port_map() {
-                if assignment.ports.contains(&port) {
-                    rules.task_ports.push((port, address, target));
-                } else if container.host_ports.is_some() {
-                    rules.host_ports.push((port, address, target));
-                }
+            let spec = &assignment.spec;
+            for network in spec.networks() {
+                rules.networks.entry(network).or_default().push(address);
+            }
+            if spec.container.internal {
+                rules.internal.push(address);
+            }
+            if container.host_ports.is_some() {
+                let ports = spec.host_ports().into_iter();
+                rules.host_ports.extend(ports.map(|port| (port, address)));
             }
         }
         rules
@@ -243,46 +231,6 @@ impl Bridge {
         lock(&self.state).resolv_conf = text;
     }
 
-    /// Lets new workers in, and keeps removed ones out.
-    fn follow_peers(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let mut tables = self.proxy.tables();
-            loop {
-                let hosts = self.proxy.table().peers.clone();
-                self.resolve(&hosts).await;
-                self.sync().await.ok();
-                let changed = async {
-                    // The tables end when the worker stops.
-                    if tables.wait_for(|table| table.peers != hosts).await.is_err() {
-                        std::future::pending::<()>().await;
-                    }
-                };
-                self.clock.timeout(RESOLVE_PAUSE, changed).await.ok();
-            }
-        })
-    }
-
-    /// A host that cannot be resolved keeps its last addresses.
-    async fn resolve(&self, hosts: &BTreeSet<String>) {
-        lock(&self.state)
-            .peers
-            .retain(|host, _| hosts.contains(host));
-        let resolve = |host: String| async move {
-            let lookup = tokio::net::lookup_host(format!("{host}:0"));
-            let Ok(Ok(found)) = self.clock.timeout(CHECK_PAUSE, lookup).await else {
-                return tracing::warn!(host, "cannot resolve the address of a worker");
-            };
-            let found = found.filter_map(|found| match found.ip() {
-                IpAddr::V4(address) => Some(address.into()),
-                IpAddr::V6(_) => None,
-            });
-            lock(&self.state).peers.insert(host, found.collect());
-        };
-        stream::iter(hosts.clone())
-            .for_each_concurrent(LOOKUPS_MAX, resolve)
-            .await;
-    }
-
     /// Takes the host ports of a container that an earlier run of the worker has started.
     async fn resume_host_ports(&self, own: &Assignment) {
         let held = host_ports::hold(self, own).await;
@@ -310,12 +258,7 @@ impl Network for Bridge {
         let container = |(assignment, attempt): (Arc<Assignment>, Option<u32>)| {
             let container = Container {
                 address: assignment.container.as_ref()?.address,
-                ports: assignment
-                    .ports
-                    .iter()
-                    .copied()
-                    .flat_map(sockets::reserve)
-                    .collect(),
+                tunnel_port: assignment.ports.first().copied(),
                 host_ports: None,
                 attached: attempt.map(|attempt| (attempt, Arc::clone(&assignment))),
             };
@@ -371,7 +314,7 @@ impl Network for Bridge {
                 })?;
             let container = Container {
                 address,
-                ports: Vec::new(),
+                tunnel_port: None,
                 host_ports: None,
                 attached: None,
             };
@@ -381,13 +324,12 @@ impl Network for Bridge {
     }
 
     fn reserve_port(&self, task: TaskId, port: u16) -> bool {
-        let mut state = lock(&self.state);
-        let both = state
-            .containers
-            .get_mut(&task)
-            .zip(sockets::reserve(port).ok());
-        both.map(|(container, socket)| container.ports.push(socket))
-            .is_some()
+        match lock(&self.state).containers.get_mut(&task) {
+            Some(container) if sockets::is_free(port) => container.tunnel_port = Some(port),
+            _ => return false,
+        }
+        self.name_callers();
+        true
     }
 
     fn attach(

@@ -127,7 +127,7 @@ impl ProxyClient {
         }
         let certificates = wanted.1.certificates.iter();
         let request = Request::Configure {
-            setup: wanted.0.clone(),
+            setup: Box::new(wanted.0.clone()),
             table: Box::new(Table::clone(&wanted.1)),
             certificates: certificates
                 .map(|(name, certificate)| (name.clone(), certificate.pem().to_owned()))

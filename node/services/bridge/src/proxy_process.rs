@@ -15,12 +15,13 @@ use crate::relay::Relay;
 use crate::sessions::Destination;
 use crate::sockets::{self, InUse, Role, Sockets};
 use crate::subnet::Subnet;
+use crate::tunnels::TunnelServer;
 use base::sync::lock;
 use proxy::{Certificate, Limits, Named, Proxy, Table};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Env, IoThread, Net, Stream, real};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
@@ -136,6 +137,8 @@ struct Process {
     gateway: Option<(Ipv4Addr, DropGuard)>,
     host_ports: BTreeMap<String, (Named, DropGuard)>,
     udp_ports: BTreeMap<String, (Destination, DropGuard)>,
+    tunnels: BTreeMap<String, DropGuard>,
+    tunnel_server: TunnelServer,
     /// For `udp_ports`. Clients outside must not end the sessions of tasks, so those have another.
     relay: Arc<Relay>,
     /// See [`Setup::has_commands`].
@@ -182,16 +185,19 @@ impl Process {
         let (relay, names_relay) = (relay(), relay());
         let (tables, followed) = watch::channel(Arc::default());
         tasks.spawn(proxy.clone().run(followed));
+        let context = Context {
+            clock: env.clock.clone(),
+            tasks,
+            host: Host::new(env, &options.dir),
+            dir: options.dir,
+            proxy,
+            callers: Arc::default(),
+            relay: names_relay,
+        };
         Process {
-            context: Context {
-                clock: env.clock.clone(),
-                tasks,
-                host: Host::new(env, &options.dir),
-                dir: options.dir,
-                proxy,
-                callers: Arc::default(),
-                relay: names_relay,
-            },
+            tunnels: BTreeMap::new(),
+            tunnel_server: TunnelServer::new(context.clone(), open_files),
+            context,
             io_thread: env.io_threads.open("proxy"),
             arguments: arguments.to_vec(),
             ends_with_worker: options.ends_with_worker,
@@ -287,7 +293,7 @@ impl Process {
                     setup,
                     table,
                     certificates,
-                } => self.configure(setup, *table, certificates).await?,
+                } => self.configure(*setup, *table, certificates).await?,
                 Request::Ping {} => {}
                 Request::Traffic {} => {
                     let traffic = self.context.proxy.traffic().await.map_err(invalid)?;
@@ -341,6 +347,7 @@ impl Process {
         let (wanted, table) = (setup.sockets(), Arc::new(table));
         *lock(&self.context.callers) = setup.callers;
         self.has_commands = setup.has_commands;
+        self.context.proxy.tunnels().install(setup.auth)?;
         if let Some(tables) = &self.tables {
             tables.send_replace(Arc::clone(&table));
         }
@@ -351,6 +358,7 @@ impl Process {
         let sockets = lock(&self.sockets).clone();
         self.serve_host_ports(setup.host_ports, &sockets)?;
         self.serve_udp_ports(setup.udp_ports, &sockets)?;
+        self.serve_tunnels(setup.tunnels, &sockets)?;
         self.gateway.take_if(|(own, _)| Some(*own) != setup.gateway);
         if let (None, Some(address)) = (&self.gateway, setup.gateway) {
             let servers = Gateway::start(self.context.clone(), Subnet::of(address), &sockets);
@@ -415,12 +423,25 @@ impl Process {
         Ok(())
     }
 
+    fn serve_tunnels(&mut self, mut wanted: BTreeSet<String>, sockets: &Sockets) -> io::Result<()> {
+        self.tunnels.retain(|address, _| wanted.remove(address));
+        for address in wanted {
+            let listener = sockets::use_tcp(sockets, &Role::Tunnel.name(&address))?;
+            let stop = CancellationToken::new();
+            self.tunnels.insert(address, stop.clone().drop_guard());
+            let serving = self.tunnel_server.clone().serve(listener, stop);
+            self.context.tasks.spawn_unfinished(serving);
+        }
+        Ok(())
+    }
+
     /// Returns when it accepts nothing more.
     async fn drain(&mut self) {
         self.draining.cancel();
         (self.tables, self.gateway, self.listener) = (None, None, None);
         self.host_ports.clear();
         self.udp_ports.clear();
+        self.tunnels.clear();
         self.close_sockets(|_| true).await;
     }
 

@@ -1,25 +1,26 @@
 //! Forwards UDP: from published ports, and from the addresses of names.
 //!
-//! Each client has a session: a socket that is connected to one task. As in any network, a datagram
+//! Each client has a session: a socket or a tunnel to one task. As in any network, a datagram
 //! that finds no task or no room is dropped.
 
 use crate::datagrams::{self, BYTES_MAX, Client};
-use crate::gateway::ERROR_PAUSE;
+use crate::gateway::{self, ERROR_PAUSE};
 use crate::resolver::Resolver;
 use crate::sessions::{Balancer, Destination, Sessions};
 use crate::sockets::InUse;
+use crate::tunnels::{self, Framed};
 use base::sync::lock;
 use base::types::TaskId;
-use proxy::{Proxy, Table, allowed_ips};
-use rt::net::IpFilter;
-use rt::{Clock, TaskGroup};
+use proxy::tunnel::{Access, Request};
+use proxy::{Backend, Proxy, Table, allowed_ips};
+use rt::{Clock, Stream, TaskGroup};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::Interest;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -31,8 +32,8 @@ const SESSIONS_MAX: u64 = 8_192;
 /// Datagrams that wait in one session, and their bytes in all sessions.
 const QUEUE_LEN_MAX: usize = 256;
 const QUEUED_BYTES_MAX: usize = 8 << 20;
-/// Timeout of resolving the host name of a worker.
-const RESOLVE_MAX: Duration = Duration::from_secs(5);
+/// Timeout of reaching a task, and of sending a datagram to it.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A datagram with its share of [`QUEUED_BYTES_MAX`].
 type Queued = (Vec<u8>, OwnedSemaphorePermit);
@@ -73,6 +74,7 @@ pub(crate) fn published(table: &Table) -> BTreeMap<u16, Destination> {
                 service,
                 slot,
                 port,
+                allows_starting: false,
             });
         }
     }
@@ -137,7 +139,7 @@ impl Relay {
             let service = table.services.get(&to.service);
             (known.client, known.to) == (client, to)
                 && !known.queue.is_closed()
-                && service.is_some_and(|service| service.tasks.contains_key(&known.task))
+                && service.is_some_and(|service| to.tasks(service).contains_key(&known.task))
         };
         let mut sessions = lock(&self.sessions);
         let known = sessions.take(key).filter(is_valid);
@@ -160,21 +162,18 @@ impl Relay {
         to: Destination,
     ) -> Option<Session> {
         let (task, backend) = lock(&self.balancer).choose(table, to, self.clock.now())?;
-        let (host, port) = (backend.host.clone(), *backend.ports.get(&to.port)?);
-        let is_allowed = allowed_ips(backend.is_local, self.allows_loopback);
+        let backend = backend.clone();
         let (queue, mut queued) = mpsc::channel(QUEUE_LEN_MAX);
         let (this, front) = (Arc::clone(self), Arc::clone(front));
         self.tasks.spawn_unfinished(async move {
             let running = async {
-                let resolving = this
-                    .clock
-                    .timeout(RESOLVE_MAX, this.resolver.resolve(&host));
-                let found = resolving.await.map_err(io::Error::other)??;
-                let server = connect(found, port, is_allowed).await?;
-                this.exchange(&front, client, &server, &mut queued).await
+                let connecting = Box::pin(this.connect(task, &backend, to.port));
+                let connected = this.clock.timeout(WAIT_MAX, connecting).await;
+                let server = connected.map_err(io::Error::other)??;
+                this.exchange(&front, client, server, &mut queued).await
             };
             if let Some(Err(error)) = front.stop.run_until_cancelled(running).await {
-                tracing::debug!(%task, host, port, %error, "a task takes no datagrams");
+                tracing::debug!(%task, backend.host, to.port, %error, "a task takes no datagrams");
                 lock(&this.balancer).refused(task, to.port, this.clock.now());
             }
         });
@@ -186,12 +185,38 @@ impl Relay {
         })
     }
 
+    async fn connect(&self, task: TaskId, backend: &Backend, port: u16) -> io::Result<Server> {
+        let is_allowed = allowed_ips(backend.is_local, self.allows_loopback);
+        let found = self.resolver.resolve(&backend.host).await?;
+        let found = found.into_iter().filter(|address| is_allowed(address.ip()));
+        // Nothing tells which address of a host answers, and containers have only IPv4.
+        let Some(mut address) = found.min_by_key(SocketAddr::is_ipv6) else {
+            return Err(io::Error::other("a task must not have this address"));
+        };
+        address.set_port(backend.port(port).ok_or(io::ErrorKind::ConnectionRefused)?);
+        let Access::Tunnel { worker, .. } = backend.access else {
+            return datagrams::connect(address).await.map(Server::Socket);
+        };
+        let dial = || async move {
+            let stream = TcpStream::connect(address).await?;
+            gateway::set_options(&stream)?;
+            Ok(Box::new(stream) as Stream)
+        };
+        let request = Request {
+            task,
+            port,
+            is_udp: true,
+        };
+        let opening = self.proxy.tunnels().open(dial, worker, request);
+        Ok(Server::Tunnel(Framed::new(opening.await?)))
+    }
+
     /// Forwards in both directions, until the session is idle or dropped.
     async fn exchange(
         &self,
         front: &Frontend,
         client: Client,
-        server: &UdpSocket,
+        mut server: Server,
         queued: &mut mpsc::Receiver<Queued>,
     ) -> io::Result<()> {
         let mut used = self.clock.now();
@@ -199,12 +224,15 @@ impl Relay {
         loop {
             tokio::select! {
                 biased; // Responses first: a client that sends without pause must get them, too.
-                response = receive(server) => match response {
+                response = server.receive() => match response {
                     Ok(response) => drop(datagrams::respond(&front.socket, &client, &response)),
                     Err(error) => check(error)?,
                 },
                 next = queued.recv() => match next {
-                    Some((datagram, _)) => server.send(&datagram).await.map(drop).or_else(check)?,
+                    Some((datagram, _)) => {
+                        let sent = self.clock.timeout(WAIT_MAX, server.send(&datagram)).await;
+                        sent.map_err(io::Error::other)??;
+                    }
                     None => return Ok(()),
                 },
                 () = &mut idle => {
@@ -220,17 +248,30 @@ impl Relay {
     }
 }
 
-async fn connect(found: Vec<SocketAddr>, port: u16, is_allowed: IpFilter) -> io::Result<UdpSocket> {
-    let found = found.into_iter().filter(|address| is_allowed(address.ip()));
-    // Nothing tells which address of a host answers, and containers have only IPv4.
-    let server = found.min_by_key(SocketAddr::is_ipv6);
-    let mut server = server.ok_or_else(|| io::Error::other("a task must not have this address"))?;
-    server.set_port(port);
-    datagrams::connect(server).await
+/// The way of a session to its task.
+enum Server {
+    Socket(UdpSocket),
+    Tunnel(Framed<Stream>),
+}
+
+impl Server {
+    async fn send(&mut self, datagram: &[u8]) -> io::Result<()> {
+        match self {
+            Server::Socket(socket) => socket.send(datagram).await.map(drop).or_else(check),
+            Server::Tunnel(tunnel) => tunnels::send(&mut tunnel.stream, datagram).await,
+        }
+    }
+
+    async fn receive(&mut self) -> io::Result<Vec<u8>> {
+        match self {
+            Server::Socket(socket) => receive(socket).await,
+            Server::Tunnel(tunnel) => tunnel.receive().await,
+        }
+    }
 }
 
 /// The next datagram, or what ICMP has reported. A session that waits has no buffer.
-async fn receive(server: &UdpSocket) -> io::Result<Vec<u8>> {
+pub(crate) async fn receive(server: &UdpSocket) -> io::Result<Vec<u8>> {
     let receive = || {
         let mut datagram = Vec::with_capacity(BYTES_MAX);
         let spare = rustix::buffer::spare_capacity(&mut datagram);
@@ -244,7 +285,7 @@ async fn receive(server: &UdpSocket) -> io::Result<Vec<u8>> {
 
 /// Passes on an error unless it concerns one datagram. A client must not be able to make a task
 /// look dead with one that is too large.
-fn check(error: io::Error) -> io::Result<()> {
+pub(crate) fn check(error: io::Error) -> io::Result<()> {
     use rustix::io::Errno;
     match Errno::from_io_error(&error) {
         Some(Errno::MSGSIZE | Errno::NOBUFS) => Ok(()),
@@ -261,7 +302,7 @@ mod tests {
     use super::*;
     use crate::sockets::{self, Role, Sockets};
     use base::types::ServiceId;
-    use proxy::{Backend, Limits, Service};
+    use proxy::{Limits, Service};
     use rt::{Env, real};
     use tokio::sync::watch;
 
@@ -295,6 +336,7 @@ mod tests {
                 service: ServiceId(1),
                 slot: None,
                 port: 53,
+                allows_starting: false,
             };
             let stop = CancellationToken::new();
             tasks.spawn(Arc::clone(&relay).serve(socket, stop, move |_| Some(to)));

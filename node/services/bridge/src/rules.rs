@@ -3,19 +3,20 @@
 
 use crate::sockets::{DNS_PORT, PROXY_PORT};
 use crate::subnet::{Subnet, mac, veth};
-use ipnet::Ipv4Net;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// A port of the machine, with the address and the port of its container.
-pub(crate) type Forward = (u16, Ipv4Addr, u16);
+/// A port of the machine, with the address of its container.
+pub(crate) type Forward = (u16, Ipv4Addr);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
     pub(crate) subnet: Subnet,
     pub(crate) containers: Vec<Ipv4Addr>,
-    /// Who may connect to `task_ports`, besides this machine.
-    pub(crate) peers: Vec<Ipv4Net>,
-    pub(crate) task_ports: Vec<Forward>,
+    /// The containers of each network.
+    pub(crate) networks: BTreeMap<String, Vec<Ipv4Addr>>,
+    /// The containers that reach nothing but their networks.
+    pub(crate) internal: Vec<Ipv4Addr>,
     /// Where `host_ports` answer. None: only through the proxy.
     pub(crate) publish: Option<Ipv4Addr>,
     pub(crate) host_ports: Vec<Forward>,
@@ -28,6 +29,7 @@ impl Rules {
     }
 
     /// Containers have raw sockets. Each one may send only IPv4 and ARP, from its own addresses.
+    /// Frames pass only within a network, and never to the loopback addresses of a neighbour.
     fn bridge_table(&self) -> String {
         let set = |element: fn(Ipv4Addr) -> String| {
             Vec::from_iter(self.containers.iter().copied().map(element)).join(", ")
@@ -38,11 +40,17 @@ impl Rules {
             String::new()
         } else {
             format!(
-                "iifname . ether saddr . ip saddr {{ {sources} }} accept
+                "iifname {{ {ports} }} ip daddr 127.0.0.0/8 drop
+    iifname . ether saddr . ip saddr {{ {sources} }} accept
     iifname . ether saddr . arp saddr ip {{ {sources} }} accept
     iifname {{ {ports} }} drop"
             )
         };
+        let mut neighbours =
+            self.within_networks("iifname", "oifname", |own| format!("{:?}", veth(own)));
+        if !self.containers.is_empty() {
+            neighbours += &format!("    iifname {{ {ports} }} drop");
+        }
         let table = self.subnet.table();
         format!(
             "add table bridge {table}
@@ -52,29 +60,37 @@ table bridge {table} {{
     type filter hook prerouting priority -300;
     {rules}
   }}
+  chain neighbours {{
+    type filter hook forward priority 0;
+{neighbours}
+  }}
 }}
 "
         )
     }
 
+    /// For each network, a rule that accepts what passes between its containers.
+    fn within_networks(&self, from: &str, to: &str, element: fn(Ipv4Addr) -> String) -> String {
+        let rule = |members: &Vec<Ipv4Addr>| {
+            let set = Vec::from_iter(members.iter().copied().map(element)).join(", ");
+            format!("    {from} {{ {set} }} {to} {{ {set} }} accept\n")
+        };
+        self.networks.values().map(rule).collect()
+    }
+
+    /// Networks are checked here, too: a container can send to a neighbour through the gateway.
     fn ip_table(&self) -> String {
         let subnet = self.subnet;
         let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
         let (own, names) = (subnet.0, subnet.names());
-        let peers: Vec<String> = Ipv4Net::aggregate(&self.peers)
-            .iter()
-            .map(Ipv4Net::to_string)
-            .collect();
-        let from_peers = if peers.is_empty() {
+        let neighbours = self.within_networks("ip saddr", "ip daddr", |own| own.to_string());
+        let internal = Vec::from_iter(self.internal.iter().map(Ipv4Addr::to_string)).join(", ");
+        let internal = if internal.is_empty() {
             String::new()
         } else {
-            format!(
-                "ip saddr {{ {} }} fib daddr type local jump task_ports",
-                peers.join(", ")
-            )
+            format!("ip saddr {{ {internal} }} jump internal")
         };
         let both = "meta l4proto { tcp, udp } th";
-        let task_ports = dnat(both, &self.task_ports);
         let host_ports = match self.publish {
             Some(Ipv4Addr::UNSPECIFIED) => dnat(both, &self.host_ports),
             Some(address) => dnat(&format!("ip daddr {address} {both}"), &self.host_ports),
@@ -84,8 +100,11 @@ table bridge {table} {{
             r#"add table ip {table}
 flush table ip {table}
 table ip {table} {{
-  chain task_ports {{
-{task_ports}
+  chain internal {{
+    ct direction reply accept
+    ip daddr {gateway} {both} dport {{ {DNS_PORT}, {PROXY_PORT} }} accept
+    ip daddr {gateway} meta l4proto icmp accept
+    reject
   }}
   chain host_ports {{
 {host_ports}
@@ -107,18 +126,23 @@ table ip {table} {{
     iifname "{bridge}" return
     ip daddr 127.0.0.0/8 return
     fib daddr type local jump host_ports
-    {from_peers}
   }}
   chain output {{
     type nat hook output priority -100;
     jump names
     ip daddr 127.0.0.0/8 return
     fib daddr type local jump host_ports
-    fib daddr type local jump task_ports
   }}
   chain forward {{
     type filter hook forward priority 0;
     ip daddr {names} reject
+{neighbours}
+    iifname "{bridge}" oifname "{bridge}" drop
+    {internal}
+  }}
+  chain input {{
+    type filter hook input priority 0;
+    {internal}
   }}
   chain postrouting {{
     type nat hook postrouting priority 100;
@@ -131,10 +155,29 @@ table ip {table} {{
 }
 
 fn dnat(matching: &str, forwards: &[Forward]) -> String {
-    let rule = |(port, address, target): &Forward| {
-        format!("    {matching} dport {port} dnat to {address}:{target}\n")
+    let rule = |(port, address): &Forward| {
+        format!("    {matching} dport {port} dnat to {address}:{port}\n")
     };
     forwards.iter().map(rule).collect()
+}
+
+/// The table in the namespace of a container. Configurations of nginx and HAProxy name Docker's
+/// name server, 127.0.0.11.
+pub(crate) fn docker_resolver(own: Ipv4Addr) -> String {
+    let gateway = Subnet::of(own).gateway();
+    format!(
+        "table ip seaworthy {{
+  chain output {{
+    type nat hook output priority -100;
+    ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority 100;
+    ip saddr 127.0.0.0/8 ip daddr {gateway} snat to {own}
+  }}
+}}
+"
+    )
 }
 
 /// Containers need IP forwarding. This table keeps a machine that had none from routing between

@@ -2,7 +2,7 @@
 
 use base::types::{ServiceId, TaskId};
 use proxy::share::Share;
-use proxy::{Backend, Table};
+use proxy::{Backend, Service, Table};
 use rt::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,23 @@ pub(crate) struct Destination {
     pub(crate) service: ServiceId,
     pub(crate) slot: Option<u64>,
     pub(crate) port: u16,
+    /// Whether a starting task will do if none is healthy.
+    pub(crate) allows_starting: bool,
+}
+
+impl Destination {
+    /// The tasks of its service that may get datagrams.
+    pub(crate) fn tasks(self, service: &Service) -> &BTreeMap<TaskId, Backend> {
+        if self.allows_starting && !service.tasks.values().any(|backend| self.fits(backend)) {
+            &service.starting
+        } else {
+            &service.tasks
+        }
+    }
+
+    fn fits(self, backend: &Backend) -> bool {
+        backend.port(self.port).is_some() && self.slot.is_none_or(|slot| slot == backend.slot)
+    }
 }
 
 /// Chooses the tasks for new clients.
@@ -42,9 +59,10 @@ impl Balancer {
     ) -> Option<(TaskId, &'a Backend)> {
         self.refused.retain(|_, at| now.since(*at) < REFUSED_PAUSE);
         let service = table.services.get(&to.service)?;
-        let fitting = service.tasks.iter().filter(|(_, backend)| {
-            backend.ports.contains_key(&to.port) && to.slot.is_none_or(|slot| slot == backend.slot)
-        });
+        let fitting = to
+            .tasks(service)
+            .iter()
+            .filter(|(_, backend)| to.fits(backend));
         let last = self.last.get(&to.service);
         let (task, backend) = fitting.min_by_key(|(task, backend)| {
             (
@@ -134,7 +152,6 @@ impl<V> Sessions<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proxy::Service;
 
     fn table(admitted_percent: Option<u32>) -> Table {
         let task = |id| {
@@ -163,6 +180,7 @@ mod tests {
             service: ServiceId(1),
             slot: None,
             port: 53,
+            allows_starting: false,
         };
         let (mut balancer, now) = (Balancer::default(), Instant::default());
         for (percent, expected) in [(0, [0; 4]), (50, [0, 2, 0, 3]), (100, [2, 3, 2, 3])] {
@@ -185,6 +203,7 @@ mod tests {
                 service,
                 slot,
                 port,
+                allows_starting: false,
             };
             [(); 3].map(|()| {
                 balancer

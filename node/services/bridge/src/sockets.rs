@@ -39,6 +39,8 @@ pub(crate) enum Role {
     /// Gets the connections to the addresses of names.
     Names,
     NamesUdp,
+    /// Gets the connections of other workers to a container.
+    Tunnel,
 }
 
 impl Role {
@@ -53,6 +55,7 @@ impl Role {
             Role::DnsTcp => "dns-tcp",
             Role::Names => "names",
             Role::NamesUdp => "names-udp",
+            Role::Tunnel => "tunnel",
         };
         format!("{role}/{address}")
     }
@@ -136,29 +139,8 @@ pub(crate) fn bind_gateway(subnet: Subnet) -> io::Result<Sockets> {
     ]))
 }
 
-/// Binds a port with TCP and UDP: others cannot have it, and connections and datagrams are refused.
-pub(crate) fn reserve(port: u16) -> io::Result<[Socket; 2]> {
-    let bind = |kind| -> io::Result<Socket> {
-        let socket = Socket::new(Domain::IPV4, kind, None)?;
-        socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into())?;
-        Ok(socket)
-    };
-    let (tcp, udp) = (bind(Type::STREAM)?, bind(Type::DGRAM)?);
-    // It then takes datagrams only from itself. Without a loopback it drops those of others.
-    let own = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
-    udp.connect(&own.into()).ok();
-    Ok([tcp, udp])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reserved_port_is_also_held_for_udp() {
-        let mut ports = (30_000..31_000).filter_map(|port| Some((port, reserve(port).ok()?)));
-        let (port, [tcp, _udp]) = ports.next().unwrap();
-        drop(tcp);
-        assert_eq!(reserve(port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-    }
+/// Whether no program has this TCP port, on any address.
+pub(crate) fn is_free(port: u16) -> bool {
+    let address = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into();
+    Socket::new(Domain::IPV4, Type::STREAM, None).is_ok_and(|socket| socket.bind(&address).is_ok())
 }

@@ -14,6 +14,7 @@ use crate::subnet::Subnet;
 use api_types::traffic::WorkerTraffic;
 use base::sync::lock;
 use futures::future::OptionFuture;
+use proxy::tunnel::Auth;
 use proxy::{Named, Table, WorkerState};
 use rt::net::BoxFuture;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};
@@ -62,6 +63,8 @@ struct State {
     asks: Option<mpsc::Receiver<Ask>>,
     tables: watch::Receiver<Arc<Table>>,
     setup: Setup,
+    /// The ports for tunnels, bound or not.
+    tunnel_ports: Vec<u16>,
     /// Also those that the proxy has not closed yet, although the setup lacks them.
     sockets: Sockets,
     /// Why ports cannot be bound, by the name of the socket.
@@ -106,6 +109,7 @@ impl Supervisor {
                 asks: Some(queue),
                 tables: watch::Sender::default().subscribe(),
                 setup: Setup::default(),
+                tunnel_ports: Vec::new(),
                 sockets: Sockets::new(),
                 unbound: BTreeMap::new(),
                 failure: None,
@@ -121,8 +125,9 @@ impl Supervisor {
         Arc::clone(&lock(&self.0.state).tables.borrow())
     }
 
-    pub(crate) fn tables(&self) -> watch::Receiver<Arc<Table>> {
-        lock(&self.0.state).tables.clone()
+    pub(crate) fn set_tunnel_ports(&self, ports: Vec<u16>) {
+        lock(&self.0.state).tunnel_ports = ports;
+        self.0.changed.notify_one();
     }
 
     pub(crate) fn set_callers(&self, callers: BTreeMap<Ipv4Addr, Caller>, has_commands: bool) {
@@ -212,6 +217,16 @@ impl ProxyHandle for Supervisor {
         };
         self.0.tasks.spawn(supervision.run(asks));
         Box::pin(async {})
+    }
+
+    fn follow_auth(&self, mut auth: watch::Receiver<Auth>) {
+        self.change(|setup| setup.auth = auth.borrow_and_update().clone());
+        let this = self.clone();
+        self.0.tasks.spawn(async move {
+            while auth.changed().await.is_ok() {
+                this.change(|setup| setup.auth = auth.borrow_and_update().clone());
+            }
+        });
     }
 
     fn problems(&self) -> Vec<String> {
@@ -362,12 +377,15 @@ impl Loop {
             }
         }
         for (port, to) in relay::published(table) {
+            let host = table.services[&to.service].publish_host(port, host);
             let address = format!("{host}:{port}");
             if self.bind_port(Role::PortUdp, &address, &mut unbound).await {
                 udp_ports.insert(address, to);
             }
         }
+        let tunnels = self.bind_tunnels(&mut unbound).await;
         let mut state = lock(&self.shared.state);
+        state.setup.tunnels = tunnels;
         for (name, problem) in &unbound {
             if state.unbound.get(name) != Some(problem) {
                 tracing::warn!("{problem}");
@@ -377,6 +395,20 @@ impl Loop {
         let (wanted, mut sockets) = (state.setup.sockets(), state.sockets.clone());
         sockets.retain(|name, _| wanted.contains(name));
         (state.setup.clone(), sockets)
+    }
+
+    /// Tunnels end where the worker itself listens: other workers reach that address.
+    async fn bind_tunnels(&self, unbound: &mut BTreeMap<String, String>) -> BTreeSet<String> {
+        let (host, _) = self.shared.listen.rsplit_once(':').unwrap_or_default();
+        let ports = lock(&self.shared.state).tunnel_ports.clone();
+        let mut bound = BTreeSet::new();
+        for port in ports {
+            let address = format!("{host}:{port}");
+            if self.bind_port(Role::Tunnel, &address, unbound).await {
+                bound.insert(address);
+            }
+        }
+        bound
     }
 
     /// Returns whether there is a socket for the address. If not, `unbound` gets the reason.
@@ -398,8 +430,13 @@ impl Loop {
             Err(error) => {
                 let (_, port) = address.rsplit_once(':').unwrap_or_default();
                 let udp = if role == Role::PortUdp { "/udp" } else { "" };
+                let kind = if role == Role::Tunnel {
+                    "task"
+                } else {
+                    "published"
+                };
                 let problem = format!(
-                    "the published port {port}{udp} does not answer here: cannot listen on {address}: {error}"
+                    "the {kind} port {port}{udp} does not answer here: cannot listen on {address}: {error}"
                 );
                 unbound.insert(name, problem);
                 false

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 
 /// Clones share the counts.
 #[derive(Clone, Default)]
-pub(crate) struct Addresses(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+pub struct Addresses(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 /// Counts for its address until it is dropped.
-pub(crate) struct Counted(Addresses, IpAddr);
+pub struct Counted(Addresses, IpAddr);
 
 /// What the client at `host:port` counts as. A machine with IPv6 can choose the last 64 bits.
 pub(crate) fn client_of(peer: &str) -> Option<IpAddr> {
@@ -22,7 +22,7 @@ pub(crate) fn client_of(peer: &str) -> Option<IpAddr> {
 
 impl Addresses {
     /// None if `address` has `most` already.
-    pub(crate) fn add(&self, address: IpAddr, most: usize) -> Option<Counted> {
+    pub fn add(&self, address: IpAddr, most: usize) -> Option<Counted> {
         let mut counts = lock(&self.0);
         let count = counts.get(&address).map_or(1, |count| count + 1);
         (count <= most).then(|| {

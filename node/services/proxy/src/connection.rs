@@ -7,6 +7,7 @@ use crate::measured::Measured;
 use crate::outlier::Sample;
 use crate::pool::{Choice, Nobody, Target};
 use crate::response_time::ResponseTime;
+use crate::tunnel::{Access, Request};
 use base::config::is_forbidden_ip;
 use base::sync::lock;
 use base::types::TaskId;
@@ -284,7 +285,7 @@ fn attempt(
     place: ConnectionGuard,
 ) -> BoxFuture<'static, Option<(ConnectionGuard, Stream)>> {
     let connect_max = proxy.limits.connect_max;
-    let (began, opening) = (proxy.clock.now(), dial(proxy, &place.choice));
+    let (began, opening) = (proxy.clock.now(), open(proxy, &place.choice));
     Box::pin(async move {
         let (task, address) = (place.choice.task, &place.choice.address);
         let error = match place.clock.timeout(connect_max, opening).await {
@@ -299,6 +300,12 @@ fn attempt(
             Ok(Err(error)) => {
                 if is_own_fault(&error) {
                     place.judge(Outcome::Unknown);
+                } else if !place.choice.must_listen
+                    && error.kind() == io::ErrorKind::ConnectionRefused
+                {
+                    // Calls to a wrong port must not open the breaker for all ports.
+                    place.judge(Outcome::Unknown);
+                    place.shared.pool().dropped(task, place.clock.now());
                 }
                 error.to_string()
             }
@@ -318,6 +325,23 @@ pub(crate) fn is_own_fault(error: &io::Error) -> bool {
 }
 
 /// Opens a connection to a task. This may take any time.
+fn open(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>> {
+    let Access::Tunnel { worker, .. } = choice.access else {
+        return Box::pin(dial(proxy, choice));
+    };
+    let request = Request {
+        task: choice.task,
+        port: choice.target,
+        is_udp: false,
+    };
+    let (proxy, choice) = (proxy.clone(), choice.clone());
+    Box::pin(async move {
+        let dial = || dial(&proxy, &choice);
+        proxy.tunnels().open(dial, worker, request).await
+    })
+}
+
+/// Connects to a task, or to the worker in front of it. This may take any time.
 pub(crate) fn dial(
     proxy: &Proxy,
     choice: &Choice,
@@ -420,6 +444,7 @@ async fn copy(
         each();
         to.write_all(&buffer[..length]).await?;
         moved.fetch_add(length as u64, Ordering::Relaxed);
+        to.flush().await?; // TLS keeps what the socket has not taken.
     }
 }
 

@@ -22,7 +22,7 @@
 //! the limits of a service. [`callers`] counts who calls a service. Then `listener`, the ports;
 //! [`admission`], the wait for a place; `connection`, the life of one connection, with
 //! `response_time`. For HTTP: `http_routes` and `http2_routes`, with `http_headers`, `metered` and
-//! `tls`.
+//! `tls`. [`tunnel`] leads to the containers of other workers.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
 //! latency, and the error budget, with `sliding`.
@@ -57,7 +57,9 @@ pub mod shed;
 mod sliding;
 pub mod table;
 mod tls;
+pub mod tunnel;
 
+pub use addresses::{Addresses, Counted};
 pub use connection::allowed_ips;
 pub use listener::{Limits, Proxy};
 pub use table::{Backend, Named, Service, Table, WorkerState};

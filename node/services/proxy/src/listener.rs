@@ -8,6 +8,7 @@ use crate::outcomes::Outcomes;
 use crate::pool::{Pool, Target};
 use crate::probe::Verdict;
 use crate::table::{Frontend, Named, Service, Table};
+use crate::tunnel::Tunnels;
 use crate::{connection, http_routes};
 use api_types::traffic::ServiceTraffic;
 use base::sync::lock;
@@ -107,7 +108,10 @@ impl Shared {
         self.pool().follow_resets(service.resets, now);
         self.outcomes().update(service, now);
         self.admission.set_limits(service.limits);
-        self.pool().update(service);
+        let mut pool = self.pool();
+        pool.update_starting(service, now);
+        pool.update(service);
+        drop(pool);
         self.changed.send_replace(());
     }
 
@@ -165,6 +169,7 @@ pub struct Proxy {
     pub(crate) net: Net,
     /// The network on which it listens.
     listeners: Net,
+    tunnels: Tunnels,
     pub(crate) tasks: TaskGroup,
     /// The table that is in effect.
     table: watch::Sender<Arc<Table>>,
@@ -192,6 +197,7 @@ impl Proxy {
             clock: env.clock.clone(),
             net: env.net.clone(),
             listeners: env.net.clone(),
+            tunnels: Tunnels::new(env.clock.clone()),
             tasks: tasks.clone(),
             table: watch::Sender::default(),
             host,
@@ -263,6 +269,10 @@ impl Proxy {
     /// The table that is in effect.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.table.borrow())
+    }
+
+    pub fn tunnels(&self) -> &Tunnels {
+        &self.tunnels
     }
 
     /// Each table that takes effect.
@@ -409,7 +419,7 @@ impl Proxy {
             return tracing::debug!(name, "a task has called a service that does not exist");
         };
         let tasks = &table.services[&id].tasks;
-        if !tasks.is_empty() && !tasks.values().any(|task| task.ports.contains_key(&port)) {
+        if !tasks.is_empty() && !tasks.values().any(|task| task.port(port).is_some()) {
             if let Ok(call) = Measured::begin(&shared, &self.clock, caller, None) {
                 call.end(true);
             }
@@ -425,7 +435,11 @@ impl Proxy {
         }
         drop(table);
         self.limits.idle_max = NAMED_IDLE_MAX;
-        let target = Target { port, slot };
+        let target = Target {
+            port,
+            slot,
+            allows_starting: true,
+        };
         connection::forward(self, shared, caller, None, target, client).await;
     }
 

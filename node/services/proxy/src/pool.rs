@@ -9,6 +9,7 @@ use crate::outlier::{Outliers, Reason, Sample};
 use crate::retry::Budget;
 use crate::share::Share;
 use crate::table::{Backend, Service};
+use crate::tunnel::Access;
 use api_types::traffic::{Reachable, TaskTraffic};
 use base::types::TaskId;
 use rt::Instant;
@@ -31,6 +32,10 @@ const AVOID_TIME: Duration = Duration::from_millis(250);
 /// A task whose machine has not answered is tried last for this time, or until it answers.
 const SILENT_TIME: Duration = Duration::from_secs(5);
 
+/// After a healthy task was taken out, connections wait this long for its replacement to become
+/// healthy before they go to one that is starting. Shorter than their wait for any task.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(8);
+
 /// Ended tasks whose counts are kept.
 const ENDED_MAX: usize = 32;
 
@@ -38,6 +43,10 @@ const ENDED_MAX: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub struct Pool {
     members: BTreeMap<TaskId, Member>,
+    /// See [`Service::starting`].
+    starting: BTreeMap<TaskId, Backend>,
+    /// The end of the last [`REPLACEMENT_TIME`].
+    replaced_at: Instant,
     limits: Traffic,
     /// The version whose template new tasks have.
     version: u64,
@@ -90,17 +99,23 @@ pub struct Target {
     pub port: u16,
     /// None: any slot.
     pub slot: Option<u64>,
+    /// Whether a starting task will do if none is healthy.
+    pub allows_starting: bool,
 }
 
 impl Target {
-    /// This port of any task.
+    /// This port of any healthy task.
     pub fn any(port: u16) -> Self {
-        Target { port, slot: None }
+        Target {
+            port,
+            slot: None,
+            allows_starting: false,
+        }
     }
 
-    fn real_port(self, backend: &Backend) -> Option<&u16> {
+    fn real_port(self, backend: &Backend) -> Option<u16> {
         let fits = self.slot.is_none_or(|slot| slot == backend.slot);
-        backend.ports.get(&self.port).filter(|_| fits)
+        backend.port(self.port).filter(|_| fits)
     }
 }
 
@@ -112,8 +127,27 @@ pub struct Choice {
     pub address: String,
     /// See [`Backend::is_local`].
     pub is_local: bool,
+    pub access: Access,
+    /// The port that the client has asked for.
+    pub target: u16,
+    /// Whether the task is healthy and declares the port. Only then is a refusal its fault.
+    pub must_listen: bool,
     /// For [`Pool::judge`].
     pub epoch: u64,
+}
+
+impl Choice {
+    fn new(task: TaskId, backend: &Backend, target: Target, real_port: u16) -> Self {
+        Choice {
+            task,
+            address: format!("{}:{real_port}", backend.host),
+            is_local: backend.is_local,
+            access: backend.access,
+            target: target.port,
+            must_listen: backend.ports.contains_key(&target.port),
+            epoch: 0,
+        }
+    }
 }
 
 /// Why there is no task for a connection.
@@ -143,6 +177,18 @@ impl Pool {
         let tasks = service.tasks.keys().copied();
         self.outliers.update(service.limits.outliers, tasks);
         self.forget_ended();
+    }
+
+    /// Replaces the starting tasks. Called before [`Pool::update`].
+    pub fn update_starting(&mut self, service: &Service, now: Instant) {
+        for (task, member) in &mut self.members {
+            if self.starting.contains_key(task) {
+                member.breaker = Breaker::default();
+            } else if member.backend.is_some() && !service.tasks.contains_key(task) {
+                self.replaced_at = now.plus(REPLACEMENT_TIME);
+            }
+        }
+        self.starting.clone_from(&service.starting);
     }
 
     /// If [`Service::resets`] has changed, makes open breakers half-open and ends ejections.
@@ -178,7 +224,7 @@ impl Pool {
         let is_strict = self.limits.breaker.is_some();
         let rules = self.limits.breaker.unwrap_or(LAST_CHOICE);
         let turn = self.turn_of_current(target, tried);
-        let mut best: Option<(_, TaskId, String)> = None;
+        let mut best: Option<(_, Choice)> = None;
         let (mut has_stopped, mut has_tried) = (false, false);
         for (task, member) in &self.members {
             let Some(backend) = member.backend.as_ref() else {
@@ -208,28 +254,46 @@ impl Pool {
                 member.chosen,
             );
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
-                best = Some((order, *task, format!("{}:{port}", backend.host)));
+                best = Some((order, Choice::new(*task, backend, target, port)));
             }
         }
-        let (_, task, address) = best.ok_or(if has_stopped && !has_tried {
+        let mut best = best.map(|(_, choice)| choice);
+        if best.is_none() && !has_stopped && !has_tried {
+            best = self.choose_starting(target, tried, now);
+        }
+        let choice = best.ok_or(if has_stopped && !has_tried {
             Nobody::Broken
         } else {
             Nobody::Wait
         })?;
         self.turn += 1;
-        let member = self.members.entry(task).or_default();
+        let member = self.members.entry(choice.task).or_default();
         member.chosen = self.turn;
         member.counts.open += 1;
         let epoch = member.breaker.begin(&rules, now);
-        Ok(Choice {
-            task,
-            address,
-            is_local: member
-                .backend
-                .as_ref()
-                .is_some_and(|backend| backend.is_local),
-            epoch,
-        })
+        Ok(Choice { epoch, ..choice })
+    }
+
+    fn choose_starting(
+        &self,
+        target: Target,
+        tried: &BTreeSet<TaskId>,
+        now: Instant,
+    ) -> Option<Choice> {
+        if !target.allows_starting || now < self.replaced_at {
+            return None;
+        }
+        let untried = self
+            .starting
+            .iter()
+            .filter(|(task, _)| !tried.contains(task));
+        let choices = untried.filter_map(|(task, backend)| {
+            Some(Choice {
+                must_listen: false,
+                ..Choice::new(*task, backend, target, target.real_port(backend)?)
+            })
+        });
+        choices.min_by_key(|choice| self.members.get(&choice.task).map(|member| member.chosen))
     }
 
     /// Whether this connection belongs to the current version. None if the service does not divide
@@ -283,6 +347,7 @@ impl Pool {
         self.members
             .get(&task)
             .is_none_or(|member| member.backend.is_none())
+            && !self.starting.contains_key(&task)
     }
 
     /// The task has ended a connection without a response.
@@ -421,6 +486,7 @@ impl Pool {
         listed.map(move |(&task, member)| TaskTraffic {
             task,
             reachable: match member.breaker.state() {
+                _ if self.starting.contains_key(&task) => Reachable::Probing,
                 _ if member.backend.is_none() => Reachable::Draining,
                 State::Closed { .. } if self.outliers.is_ejected(task, now) => Reachable::Ejected,
                 State::Closed { .. } => Reachable::Yes,
@@ -448,6 +514,7 @@ mod tests {
                 is_local,
                 version,
                 ports: BTreeMap::from([(80, 1_000 + id as u16)]),
+                access: Access::Declared,
             };
             (TaskId(id), backend)
         };
@@ -484,6 +551,31 @@ mod tests {
         assert_eq!(next(&mut pool, &[1, 2, 3]), Err(Nobody::Wait));
         let other_port = pool.choose(Target::any(81), &BTreeSet::new(), NOW);
         assert_eq!(other_port, Err(Nobody::Wait));
+    }
+
+    #[test]
+    fn a_name_leads_to_a_starting_task_only_if_no_healthy_one_is_there_or_expected() {
+        let (mut pool, mut web) = (Pool::default(), service(&[]));
+        web.starting = service(&[(2, true, 2)]).tasks;
+        let mut choose = |healthy: &[_], allows_starting, now| {
+            web.tasks = service(healthy).tasks;
+            pool.update_starting(&web, now);
+            pool.update(&web);
+            let target = Target {
+                allows_starting,
+                ..Target::any(80)
+            };
+            let choice = pool.choose(target, &BTreeSet::new(), now).ok()?;
+            Some((choice.task.0, choice.must_listen))
+        };
+        assert_eq!(choose(&[], false, NOW), None);
+        assert_eq!(choose(&[], true, NOW), Some((2, false)));
+        assert_eq!(choose(&[(1, false, 1)], true, NOW), Some((1, true)));
+        assert_eq!(choose(&[], true, NOW), None, "a rollout that stops first");
+        assert_eq!(
+            choose(&[], true, NOW.plus(REPLACEMENT_TIME)),
+            Some((2, false))
+        );
     }
 
     #[test]

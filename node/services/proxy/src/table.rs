@@ -2,13 +2,15 @@
 
 use crate::callers::Caller;
 use crate::tls::Certificate;
-use base::types::{ServiceId, TaskId};
+use crate::tunnel::Access;
+use base::types::{ServiceId, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use service::class::Class;
+use service::networks::{Networks, may_reach};
 use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// Follows the full name of a service, with the same meaning for all callers.
 pub const DOMAIN: &str = ".seaworthy.internal";
@@ -30,8 +32,8 @@ pub struct Table {
     pub certificates: BTreeMap<String, Certificate>,
     /// Why ports are missing, or certificates are missing or outdated, one sentence each.
     pub problems: BTreeSet<String>,
-    /// The hosts of all proxies.
-    pub peers: BTreeSet<String>,
+    /// The workers that may open tunnels to containers, with their hosts.
+    pub peers: BTreeMap<WorkerId, String>,
 }
 
 /// The state of the worker that made a table. It matters to a proxy that outlives its worker.
@@ -84,12 +86,48 @@ pub struct Service {
     pub ports: Vec<(u16, u16)>,
     /// The same for UDP, which the crate `bridge` forwards.
     pub udp_ports: Vec<(u16, u16)>,
+    /// The published ports that answer only on the loopback address.
+    pub loopback_ports: BTreeSet<u16>,
+    /// Containers in these networks may call it.
+    pub networks: Networks,
     pub routes: Vec<Route>,
     pub policy: service::policy::CallPolicy,
     /// Number of slots of a replicated service.
     pub replicas: u32,
     /// Tasks that accept new connections.
     pub tasks: BTreeMap<TaskId, Backend>,
+    /// Containers that are not healthy yet. Names lead to them if no task is healthy: members of
+    /// a cluster may need each other to become so.
+    pub starting: BTreeMap<TaskId, Backend>,
+}
+
+impl Service {
+    /// The slots that have a healthy or a starting task.
+    pub fn slots(&self) -> impl Iterator<Item = u64> {
+        let all = self.tasks.values().chain(self.starting.values());
+        all.map(|backend| backend.slot)
+    }
+
+    /// Where one of its published ports answers, if others answer on `host`. Workers that share a
+    /// machine have a loopback address each.
+    pub fn publish_host<'a>(&self, port: u16, host: &'a str) -> &'a str {
+        let is_loopback = host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback());
+        if self.loopback_ports.contains(&port) && !is_loopback {
+            "127.0.0.1"
+        } else {
+            host
+        }
+    }
+
+    /// Whether it has this name, with or without its stack.
+    fn is_named(&self, name: &str) -> bool {
+        let short = |stack| self.name.strip_prefix(stack)?.strip_prefix('-');
+        self.name == name || self.stack.as_deref().and_then(short) == Some(name)
+    }
+
+    fn has_slot(&self, slot: u64) -> bool {
+        slot <= u64::from(self.replicas) || self.slots().any(|own| own == slot)
+    }
 }
 
 /// Where a task listens.
@@ -101,8 +139,20 @@ pub struct Backend {
     pub is_local: bool,
     /// The version whose template it has.
     pub version: u64,
-    /// Its real ports, by target.
+    /// The real ports of the targets that its service declares.
     pub ports: BTreeMap<u16, u16>,
+    pub access: Access,
+}
+
+impl Backend {
+    /// The port of `host` that leads to `target`.
+    pub fn port(&self, target: u16) -> Option<u16> {
+        match self.access {
+            Access::Declared => self.ports.get(&target).copied(),
+            Access::Direct => Some(target),
+            Access::Tunnel { port, .. } => Some(port),
+        }
+    }
 }
 
 impl Table {
@@ -120,6 +170,37 @@ impl Table {
         self.resolve_service(&name, stack).or_else(alias)
     }
 
+    /// As [`Table::resolve`], for a container. It knows only the services in its `networks`, but
+    /// those of other stacks also by their short names and aliases. Its own stack comes first.
+    pub fn resolve_in(
+        &self,
+        name: &str,
+        stack: Option<&str>,
+        networks: &Networks,
+    ) -> Option<(ServiceId, Option<u64>)> {
+        let is_visible = |service: &Service| may_reach(networks, &service.networks);
+        let visible = || {
+            self.services
+                .iter()
+                .filter(|(_, service)| is_visible(service))
+        };
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        let by_name = || {
+            let (slot, name) = slot_and_service(&name)?;
+            let (id, service) = visible().find(|(_, service)| service.is_named(name))?;
+            slot.is_none_or(|slot| service.has_slot(slot))
+                .then_some((*id, slot))
+        };
+        let by_alias = || {
+            let (id, _) = visible().find(|(_, service)| service.aliases.contains(&name))?;
+            Some((*id, None))
+        };
+        self.resolve(&name, stack)
+            .filter(|(id, _)| is_visible(&self.services[id]))
+            .or_else(by_name)
+            .or_else(by_alias)
+    }
+
     fn resolve_service(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
         let full = name.strip_suffix(DOMAIN);
         let stack = stack.filter(|_| full.is_none());
@@ -132,11 +213,8 @@ impl Table {
         };
         let own = stack.and_then(|stack| find(&format!("{stack}-{name}")));
         let (id, service) = own.or_else(|| find(name))?;
-        let exists = |slot| {
-            slot <= u64::from(service.replicas)
-                || service.tasks.values().any(|backend| backend.slot == slot)
-        };
-        slot.is_none_or(exists).then_some((*id, slot))
+        slot.is_none_or(|slot| service.has_slot(slot))
+            .then_some((*id, slot))
     }
 
     /// Removes the published ports and routes that use one of `reserved`, and notes each problem.
@@ -215,6 +293,7 @@ impl Table {
         };
         for (id, service) in &self.services {
             for (port, target) in &service.ports {
+                let host = service.publish_host(*port, host);
                 add(host, *port, Frontend::Published(*id, *target));
             }
             for route in &service.routes {
@@ -259,6 +338,40 @@ mod tests {
         assert_eq!(table.addresses("h"), ["h:8080"]);
         assert!(table.services[&ServiceId(0)].udp_ports.is_empty());
         assert_eq!(table.problems.len(), 1);
+    }
+
+    #[test]
+    fn a_loopback_port_answers_on_no_other_address() {
+        let mut table = table(&[("web", "")]);
+        let web = table.services.get_mut(&ServiceId(0)).unwrap();
+        (web.ports, web.loopback_ports) = (vec![(80, 1), (81, 1)], [81].into());
+        assert_eq!(table.addresses("0.0.0.0"), ["0.0.0.0:80", "127.0.0.1:81"]);
+        assert_eq!(table.addresses("127.0.0.2")[1], "127.0.0.2:81");
+    }
+
+    #[test]
+    fn a_container_knows_only_the_names_in_its_networks() {
+        let mut table = table(&[
+            ("web", ""),
+            ("shop-web", ""),
+            ("shop-db", ""),
+            ("shop-api", ""),
+        ]);
+        for (service, network) in table.services.values_mut().zip(["a", "a", "b", "a"]) {
+            service.networks = [network.to_owned()].into();
+            service.aliases = [format!("{}.test", service.name)].into();
+        }
+        let resolve = |name, stack| {
+            let found = table.resolve_in(name, Some(stack), &["a".to_owned()].into());
+            found.map(|(id, _)| id.0)
+        };
+        assert_eq!(resolve("web", "shop"), Some(1));
+        for shared in ["api", "2.api", "shop-api", "shop-api.test"] {
+            assert_eq!(resolve(shared, "blog"), Some(3), "{shared}");
+        }
+        for apart in ["db", "1.db", "shop-db.test", "shop-db.seaworthy.internal"] {
+            assert_eq!(resolve(apart, "shop"), None, "{apart}");
+        }
     }
 
     #[test]

@@ -115,6 +115,7 @@ impl World {
                 is_local: at == 0,
                 version: 1,
                 ports: BTreeMap::from([(80, *port)]),
+                ..Backend::default()
             };
             (TaskId(u64::from(*port)), backend)
         };

@@ -40,6 +40,14 @@ pub struct Container {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub aliases: BTreeSet<String>,
+    /// It reaches only services that share one of these networks. Default: `STACK_default`, or
+    /// `default` without a stack.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub networks: BTreeSet<String>,
+    /// Whether it reaches nothing but its networks: neither its machine nor the internet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
     /// Whether the image's files are read-only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
@@ -208,6 +216,7 @@ impl Spec {
         }
         container.check_process(faults);
         self.check_network(faults);
+        self.check_network_names(faults);
         if let Some(name) = &container.registry_secret {
             faults.extend(check::secret_name(name).err());
         }

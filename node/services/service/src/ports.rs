@@ -65,6 +65,8 @@ pub enum PortMode {
     /// All workers. Each one forwards connections to healthy tasks, to its own ones first.
     #[default]
     Ingress,
+    /// As `ingress`, but only on 127.0.0.1: for programs on the machines of the workers.
+    Loopback,
     /// Only the workers of the tasks. Each task listens on this port number, and no other task of
     /// its worker can use it.
     Host,
@@ -87,7 +89,7 @@ impl Port {
 
     /// Whether it takes this port of a worker.
     pub(crate) fn takes(self, host: u16, protocol: Protocol) -> bool {
-        self.host == host && (self.protocol == protocol || !self.mode.is_ingress())
+        self.host == host && (self.protocol == protocol || self.mode == PortMode::Host)
     }
 
     /// Whether one service cannot have both.
@@ -109,13 +111,22 @@ impl Spec {
         ports.map(|port| (port.host, port.target()))
     }
 
+    /// The published ports that answer only on the loopback address.
+    pub fn loopback_ports(&self) -> BTreeSet<u16> {
+        let ports = self
+            .ports
+            .iter()
+            .filter(|port| port.mode == PortMode::Loopback);
+        ports.map(|port| port.host).collect()
+    }
+
     fn ingress_ports(&self) -> impl Iterator<Item = &Port> {
-        self.ports.iter().filter(|port| port.mode.is_ingress())
+        self.ports.iter().filter(|port| port.mode != PortMode::Host)
     }
 
     /// Ports of its worker that a task uses exclusively.
     pub fn host_ports(&self) -> Vec<u16> {
-        let kept = self.ports.iter().filter(|port| !port.mode.is_ingress());
+        let kept = self.ports.iter().filter(|port| port.mode == PortMode::Host);
         let mut seen = BTreeSet::new();
         let numbers = kept.map(|port| port.host);
         numbers.filter(|port| seen.insert(*port)).collect()
@@ -137,7 +148,7 @@ impl Spec {
         targets
     }
 
-    /// Whether its tasks may have ports. Only workers know which ports an image exposes.
+    /// Whether its tasks may have ports. A container may listen on any.
     pub fn is_reachable(&self) -> bool {
         self.image.is_some() || !self.ports.is_empty() || !self.port_targets().is_empty()
     }
@@ -149,7 +160,7 @@ impl Spec {
             ..Port::default()
         });
         let kept = self.ports.iter().copied();
-        kept.filter(|port| !port.mode.is_ingress())
+        kept.filter(|port| port.mode == PortMode::Host)
             .chain(targets)
             .collect()
     }

@@ -45,8 +45,9 @@ pub struct Assignment {
     /// Volumes whose data was on an earlier disk of this worker.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost_volumes: BTreeSet<String>,
-    /// Ports of the worker: one for each of [`Spec::port_targets`], then one for each further port
-    /// of the image or for each upstream. Chosen by the worker: managers send none.
+    /// Ports of the worker: one for each of [`Spec::port_targets`], then one for each upstream. A
+    /// container with its own network has only one, for tunnels from other workers. Chosen by the
+    /// worker: managers send none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
     /// Chosen with `ports`, for a container with its own network.
@@ -58,21 +59,18 @@ pub struct Assignment {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ContainerAddress {
     pub address: Ipv4Addr,
-    /// Ports that the image exposes and the specification does not name.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub exposed: Vec<u16>,
 }
 
-/// Each target of a task with the port of its worker that leads to it.
+/// Each target of a task with the port on which it listens instead.
 pub fn port_map(
     spec: &Spec,
     ports: &[u16],
     container: Option<&ContainerAddress>,
 ) -> Vec<(u16, u16)> {
-    let mut targets = spec.port_targets();
-    targets.extend(container.iter().flat_map(|container| &container.exposed));
+    let targets = spec.port_targets();
+    let ports = container.map_or(ports, |_| &targets);
     let kept = spec.host_ports().into_iter().map(|port| (port, port));
-    kept.chain(targets.into_iter().zip(ports.iter().copied()))
+    kept.chain(targets.iter().copied().zip(ports.iter().copied()))
         .collect()
 }
 

@@ -219,7 +219,7 @@ pub struct EndpointsAnswer {
     pub services: Vec<ServiceId>,
     /// The hosts of all workers, which may connect to containers. None: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub workers: Option<BTreeSet<String>>,
+    pub workers: Option<BTreeMap<WorkerId, String>>,
 }
 
 /// The published ports of a service, and its healthy tasks.
@@ -235,6 +235,12 @@ pub struct ServiceEndpoints {
     /// The same for UDP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub udp_ports: Vec<(u16, u16)>,
+    /// The published ports that answer only on the loopback address.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub loopback_ports: BTreeSet<u16>,
+    /// Containers in these networks may call it.
+    #[serde(default)]
+    pub networks: BTreeSet<String>,
     #[serde(default)]
     pub traffic: Traffic,
     /// Changes when an operator resets its breakers.
@@ -244,6 +250,9 @@ pub struct ServiceEndpoints {
     #[serde(default)]
     pub version: u64,
     pub tasks: Vec<Endpoint>,
+    /// Containers with their own network that run, but are not healthy yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starting: Vec<Endpoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
     /// Number of slots of a replicated service.
@@ -258,7 +267,7 @@ pub struct ServiceEndpoints {
     pub certificates: BTreeMap<String, SealedSecret>,
 }
 
-/// A healthy task behind published ports.
+/// Where a task listens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
     pub task: TaskId,
@@ -271,9 +280,11 @@ pub struct Endpoint {
     /// Where other workers ask that one about its tasks while managers are away, `host:port`.
     #[serde(default)]
     pub worker_address: String,
-    /// Host name or IP address of its worker. If that is a loopback address, all workers share a
-    /// machine, and a container has its own address here.
+    /// Host name or IP address of its worker.
     pub host: String,
+    /// The port of its worker through which other workers reach every port of a container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<u16>,
     /// Each target with the port on which the task listens instead.
     pub ports: Vec<(u16, u16)>,
 }

@@ -140,16 +140,12 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// Most ports of a task, and most that its image exposes besides.
+    /// Most ports of a task.
     pub const PORTS_MAX: usize = 512;
 
     /// Whether it is within the limits. No worker of this program exceeds them.
     pub fn is_within_limits(&self) -> bool {
-        let exposed = self
-            .container
-            .as_ref()
-            .map_or(0, |container| container.exposed.len());
-        self.ports.len().max(exposed) <= Self::PORTS_MAX
+        self.ports.len() <= Self::PORTS_MAX
     }
 }
 

@@ -58,11 +58,6 @@ pub trait Executor: Send + Sync {
         Networking::default()
     }
 
-    /// The TCP ports that the image of a prepared task exposes.
-    fn exposed_ports(&self, _task: TaskId) -> BoxFuture<'static, Result<Vec<u16>, ExecutorError>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-
     /// Starts an attempt. Returns as soon as the process exists; after an error there is no
     /// process.
     ///

@@ -2,7 +2,7 @@
 //! it for Linux.
 
 use base::types::TaskId;
-pub use ipnet::Ipv4Net;
+use ipnet::Ipv4Net;
 use rt::net::BoxFuture;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,8 +16,6 @@ pub const SUBNET_PREFIX_LEN: u8 = 20;
 #[derive(Clone, Debug, Default)]
 pub struct NetworkConfig {
     pub mode: NetworkMode,
-    /// Who may connect to the task ports of containers, besides workers.
-    pub trusted: Vec<Ipv4Net>,
 }
 
 /// Which network the operator wants for containers.
@@ -107,7 +105,7 @@ pub trait Network: Send + Sync {
     /// Chooses the address that a task has until `release`.
     fn allocate(&self, task: TaskId) -> BoxFuture<'_, Result<Ipv4Addr, String>>;
 
-    /// Keeps other programs from using a port of the machine until `release`. False if it is used.
+    /// Takes a port of the machine for tunnels to the task, until `release`. False if it is used.
     fn reserve_port(&self, task: TaskId, port: u16) -> bool;
 
     /// Creates the namespace of an attempt, and forwards the ports of the task to it.

@@ -250,6 +250,7 @@ fn begin(
         tables,
     ));
     tasks.spawn(proxy.run(followed));
+    proxy.follow_auth(opening.security.tunnel_auth());
     let (pulls, wanted) = watch::channel(crate::manager_client::pulls::Wanted::default());
     let (results_of_pulls, pulled) = watch::channel(Default::default());
     tasks.spawn(crate::manager_client::pulls::run(

@@ -51,7 +51,6 @@ pub(crate) async fn start(
         log: log.to_owned(),
         network: NetworkConfig {
             mode: NetworkMode::BridgeOrHost,
-            ..NetworkConfig::default()
         },
         ..ExecutorOptions::default()
     };

@@ -421,6 +421,12 @@ fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
         let services = Object::Named(Kind::Service, prefix.as_bytes());
         caller.check(&Needed::Role(rights::Role::Operate, services))?;
     }
+    // A key for the services `shop-` may join the networks `shop_`.
+    for network in spec.foreign_networks() {
+        let name = network.to_ascii_lowercase().replace(['_', '.'], "-");
+        let service = Object::Named(Kind::Service, name.as_bytes());
+        caller.check(&Needed::Role(rights::Role::Operate, service))?;
+    }
     let mounted = spec.volumes.iter().map(|mount| &mount.volume);
     for name in mounted.chain(&spec.placement.with_volumes) {
         let volume = Object::Named(Kind::Volume, name.as_bytes());

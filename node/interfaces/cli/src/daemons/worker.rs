@@ -8,7 +8,7 @@ use service::spec::Amounts;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use worker::WorkerConfig;
-use worker::network::{Ipv4Net, NetworkConfig, NetworkMode};
+use worker::network::{NetworkConfig, NetworkMode};
 use worker_protocol::report::MachineInfo;
 
 /// Environment variable with a join token.
@@ -74,10 +74,6 @@ pub struct Start {
     /// they are free
     #[arg(long, value_delimiter = ',', value_name = "PORT,...")]
     pub reserved_ports: Vec<u16>,
-    /// Networks that may connect to the task ports of containers, besides the advertised addresses
-    /// of workers
-    #[arg(long, value_delimiter = ',', value_name = "CIDR,...")]
-    pub task_ports_from: Vec<Ipv4Net>,
     /// Addresses for containers; needs root, ip and nft. host: containers share the network of the
     /// machine. auto: 10.212.0.0/15 if possible; otherwise root refuses containers, and other users
     /// get host
@@ -212,7 +208,6 @@ fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, 
         stop_tasks: start.stop_tasks,
         network: NetworkConfig {
             mode: start.container_network,
-            trusted: start.task_ports_from,
         },
         runtime: start.runtime,
         registry_credentials: start.registry_credentials,

@@ -47,7 +47,8 @@ pub struct SpecFlags {
     #[arg(long, value_name = "KEY", help_heading = SERVICE_HEADING)]
     pub label_rm: Vec<String>,
     /// Publish a port on every worker; tasks without an image listen on $PORT. With /host, only the
-    /// workers of the tasks answer, and the task listens on the port itself
+    /// workers of the tasks answer, and the task listens on the port itself. After 127.0.0.1:, only
+    /// programs on the machines of the workers reach it
     #[arg(long, short, value_name = "PORT[:TARGET][/udp|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
     pub publish: Vec<Port>,
     /// Forward HTTP requests from every worker to the port TARGET; HTTPS with a SECRET that has
@@ -335,7 +336,8 @@ fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Parses `PORT/host`, or `PORT` or `PORT:TARGET` with an optional `/tcp` or `/udp`.
+/// Parses `PORT/host`, or `PORT` or `PORT:TARGET` with an optional `/tcp` or `/udp`. These may
+/// follow `127.0.0.1:`.
 fn port(text: &str) -> Result<Port, String> {
     let number = |text: &str| match text.parse::<u16>() {
         Ok(0) | Err(_) => Err(format!("\"{text}\" is not a port: 1 to 65535")),
@@ -351,12 +353,16 @@ fn port(text: &str) -> Result<Port, String> {
     let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let unknown = || format!("\"/{protocol}\" is unknown: use /tcp, /udp or /host");
     let protocol = Protocol::parse(protocol).ok_or_else(unknown)?;
+    let (text, mode) = match text.strip_prefix("127.0.0.1:") {
+        Some(rest) => (rest, PortMode::Loopback),
+        None => (text, PortMode::Ingress),
+    };
     let (host, target) = text.split_once(':').unwrap_or((text, text));
     let (host, target) = (number(host)?, number(target)?);
     Ok(Port {
         host,
         target: if target == host { 0 } else { target },
-        mode: PortMode::Ingress,
+        mode,
         protocol,
     })
 }
@@ -436,6 +442,7 @@ mod tests {
             (53, 5353, Protocol::Udp)
         );
         assert!(port("53/sctp").is_err() && port("53/udp/host").is_err());
+        assert_eq!(port("127.0.0.1:81:80"), given(81, 80, PortMode::Loopback));
         assert_eq!(port("80"), given(80, 0, PortMode::Ingress));
         assert_eq!(port("8080:80"), given(8080, 80, PortMode::Ingress));
         assert_eq!(port("80/host"), given(80, 0, PortMode::Host));

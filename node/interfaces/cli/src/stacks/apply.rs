@@ -477,7 +477,6 @@ impl Run<'_> {
 
 /// Keeps what operators have set with `service update`, and what a Compose file cannot say.
 fn keep_settings_without_keys(new: &mut Spec, old: &Spec) {
-    new.routes.clone_from(&old.routes);
     if new.image.is_none() {
         new.upstreams.clone_from(&old.upstreams);
         new.cluster_dns = old.cluster_dns;

@@ -37,6 +37,7 @@ pub(crate) async fn resolve(
     for (provisional, upload) in &stack.uploads {
         let uses = specs.iter_mut().flat_map(|spec| {
             let files = spec.secrets.iter_mut().map(|mount| &mut mount.secret);
+            let routes = spec.routes.iter_mut();
             let parts = spec
                 .container
                 .archives
@@ -45,6 +46,7 @@ pub(crate) async fn resolve(
             files
                 .chain(parts)
                 .chain(&mut spec.container.registry_secret)
+                .chain(routes.flat_map(|route| &mut route.certificate))
         });
         let uses = Vec::from_iter(uses.filter(|secret| *secret == provisional));
         if uses.is_empty() {

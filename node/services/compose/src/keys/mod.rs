@@ -8,8 +8,8 @@
 //! Map: this module has the top level of the file; `services`, the keys of a service; `deploy`,
 //! those of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`,
 //! ports; `volumes`; `secrets`, also configs; `local`, files beside the Compose file;
-//! `variables`; `container`; `networks`; `dependencies`; `templates`. Before all of them, `load`
-//! makes one document of several files.
+//! `variables`; `container`; `networks`; `routes`; `dependencies`; `templates`. Before all of them,
+//! `load` makes one document of several files.
 
 mod container;
 mod dependencies;
@@ -18,6 +18,7 @@ mod load;
 mod local;
 mod mounts;
 mod networks;
+mod routes;
 mod secrets;
 mod services;
 #[cfg(test)]
@@ -106,7 +107,7 @@ pub(crate) fn read(
         volumes: volumes::top_level(&root, &mut report),
         secrets: secrets::top_level(&root, secrets::Kind::Secret, &mut report),
         configs: secrets::top_level(&root, secrets::Kind::Config, &mut report),
-        networks: networks::names(&root),
+        networks: networks::top_level(&root, &mut report),
     };
     let mut specs = Vec::new();
     for (key, node) in report.map("the file", &root) {
@@ -120,7 +121,7 @@ pub(crate) fn read(
                     |(key, node): &(Key, Node)| services::read(key, node, &defined, &mut report);
                 let members: Vec<_>;
                 (specs, members) = services.iter().map(read).unzip();
-                networks::connect(&mut specs, &members, &mut report);
+                networks::connect(&mut specs, &members, &defined.networks, &mut report);
                 dependencies::order(&mut specs, services, &mut report);
             }
             // These were read above. `version` has no effect in Compose either.
@@ -130,7 +131,7 @@ pub(crate) fn read(
                 let why = "ignored: only `seaworthy apply` gives names a prefix";
                 report.note(key.line, path, why);
             }
-            "networks" => networks::top_level(key, node, &mut report),
+            "networks" => {} // Read above.
             "models" => report.unsupported(key.line, path, "run the model as a service"),
             name if name.starts_with("x-") => {}
             _ => report.unknown(key, path),
@@ -229,7 +230,7 @@ struct Defined {
     /// Names in the cluster.
     secrets: BTreeMap<String, String>,
     configs: BTreeMap<String, String>,
-    networks: Vec<String>,
+    networks: BTreeMap<String, networks::Network>,
 }
 
 /// What is collected while reading: errors, notes, and the parts of the stack.

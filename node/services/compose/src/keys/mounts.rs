@@ -2,41 +2,73 @@
 
 use super::Report;
 use crate::yaml::{Node, Value};
+use service::check::LIST_LEN_MAX;
 use service::spec::{Port, PortMode, Protocol};
+use std::ops::RangeInclusive;
 
 const PROTOCOLS: &str = "only TCP and UDP ports are supported";
 
 /// Parses one entry of `ports`.
-pub(super) fn port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
-    if let Value::Map(_) = node.value {
-        return long_port(path, node, report);
+pub(super) fn ports(path: &str, node: &Node, report: &mut Report) -> Vec<Port> {
+    match node.value {
+        Value::Map(_) => Vec::from_iter(long_port(path, node, report)),
+        _ => short_ports(path, node, report).unwrap_or_default(),
     }
+}
+
+/// Parses `[ADDRESS:]HOST:TARGET[/PROTOCOL]`, also with two ranges.
+fn short_ports(path: &str, node: &Node, report: &mut Report) -> Option<Vec<Port>> {
     let text = report.text(path, node);
     let (text, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
     let Some(protocol) = Protocol::parse(protocol) else {
         report.unsupported(node.line, path, PROTOCOLS);
         return None;
     };
-    let parts: Vec<&str> = text.split(':').collect();
-    let [host, target] = parts[..] else {
-        let why = match parts.len() {
-            1 => "random host ports are not supported: write HOST:TARGET",
-            _ => "a port cannot be published on one address: use `expose`",
-        };
+    let (rest, targets) = text.rsplit_once(':').unwrap_or(("", text));
+    let (address, hosts) = rest.rsplit_once(':').unwrap_or(("", rest));
+    if hosts.is_empty() {
+        let why = "random host ports are not supported: write HOST:TARGET, or remove it if only services call this port";
         report.unsupported(node.line, path, why);
         return None;
-    };
-    if host.contains('-') || target.contains('-') {
-        report.unsupported(
-            node.line,
-            path,
-            "port ranges are not supported: list each port",
-        );
+    }
+    let mode = mode_of_address(path, node.line, address, report)?;
+    let hosts = range(path, node.line, hosts, report)?;
+    let targets = range(path, node.line, targets, report)?;
+    if hosts.len() != targets.len() || !(1..=LIST_LEN_MAX).contains(&hosts.len()) {
+        let why =
+            format!("port ranges must have the same length on both sides, 1 to {LIST_LEN_MAX}");
+        report.unsupported(node.line, path, &why);
         return None;
     }
-    let host = number(path, node.line, host, report)?;
-    let target = number(path, node.line, target, report)?;
-    Some(published(host, target, protocol))
+    let port = |(host, target)| Port {
+        mode,
+        ..published(host, target, protocol)
+    };
+    Some(hosts.zip(targets).map(port).collect())
+}
+
+fn mode_of_address(
+    path: &str,
+    line: usize,
+    address: &str,
+    report: &mut Report,
+) -> Option<PortMode> {
+    match address {
+        "" | "0.0.0.0" => Some(PortMode::Ingress),
+        "127.0.0.1" => Some(PortMode::Loopback),
+        _ => {
+            let why = format!(
+                "every worker publishes this port, so it cannot have the address {address}: use 127.0.0.1, or none and `worker start --publish-address`"
+            );
+            report.unsupported(line, path, &why);
+            None
+        }
+    }
+}
+
+fn range(path: &str, line: usize, text: &str, report: &mut Report) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(number(path, line, first, report)?..=number(path, line, last, report)?)
 }
 
 /// A port on which every worker answers.
@@ -63,6 +95,7 @@ fn number(path: &str, line: usize, text: &str, report: &mut Report) -> Option<u1
 fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
     let (mut host, mut target, mut named) = (None, None, 0);
     let (mut mode, mut protocol) = (PortMode::Ingress, Protocol::Tcp);
+    let mut of_address = Some(PortMode::Ingress);
     for (key, node, path) in report.fields(path, node) {
         let text = report.text(&path, node);
         match (key.name.as_str(), text.as_str()) {
@@ -84,13 +117,7 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
                 report.error(key.line, &path, "must be ingress or host");
             }
             ("protocol", _) => report.unsupported(key.line, &path, PROTOCOLS),
-            ("host_ip", _) => {
-                report.unsupported(
-                    key.line,
-                    &path,
-                    "a port cannot be published on one address: use `expose`",
-                );
-            }
+            ("host_ip", text) => of_address = mode_of_address(&path, key.line, text, report),
             _ => report.unknown(key, &path),
         }
     }
@@ -98,6 +125,9 @@ fn long_port(path: &str, node: &Node, report: &mut Report) -> Option<Port> {
         report.error(node.line, path, "`published` and `target` are required");
     }
     let port = published(host?, target?, protocol);
+    if of_address? == PortMode::Loopback {
+        mode = PortMode::Loopback;
+    }
     if mode == PortMode::Host && port.target != 0 {
         let why = "mode host forwards nothing: use the same port twice, or mode ingress";
         report.unsupported(node.line, path, why);

@@ -1,17 +1,20 @@
 //! `networks`, other names of a service, and `expose`.
-//!
-//! The cluster has one network for all services. So the networks of a file are accepted only if
-//! they keep no two of its services apart.
 
 use super::Report;
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
 use service::container::is_host_name;
+use service::networks::{DEFAULT, check_name, full_name};
 use std::collections::{BTreeMap, BTreeSet};
 
-const ONE_NETWORK: &str = "all services share one network, and are found by their names";
-/// The network of a service that names none.
-const DEFAULT: &str = "default";
+const NO_ADDRESSES: &str = "a network only says who reaches whom, and workers choose the addresses: remove this key, and call services by their names";
+
+/// A network of the file.
+pub(super) struct Network {
+    /// Its name in the cluster.
+    name: String,
+    is_internal: bool,
+}
 
 /// The keys of a service that concern other services, too.
 pub(super) struct Member {
@@ -46,7 +49,7 @@ impl Member {
         &mut self,
         path: &str,
         node: &Node,
-        defined: &[String],
+        defined: &BTreeMap<String, Network>,
         report: &mut Report,
     ) {
         let mut names = Vec::new();
@@ -59,7 +62,7 @@ impl Member {
             }
         }
         for name in names {
-            if name == DEFAULT || defined.contains(&name) {
+            if defined.contains_key(&name) {
                 self.networks.insert(name);
             } else {
                 let why =
@@ -77,32 +80,49 @@ impl Member {
                         self.add_alias(&path, item, report);
                     }
                 }
-                _ => report.unsupported(key.line, &path, ONE_NETWORK),
+                _ => report.unsupported(key.line, &path, NO_ADDRESSES),
             }
         }
     }
 
-    fn is_in(&self, network: &str) -> bool {
-        self.networks.contains(network) || self.networks.is_empty() && network == DEFAULT
-    }
-
-    fn reaches(&self, other: &Member) -> bool {
-        let mut networks = self.networks.iter().map(String::as_str).chain([DEFAULT]);
-        networks.any(|network| self.is_in(network) && other.is_in(network))
+    fn set_networks(
+        &self,
+        spec: &mut Spec,
+        defined: &BTreeMap<String, Network>,
+        report: &mut Report,
+    ) {
+        let mut joined = Vec::from_iter(self.networks.iter().map(|name| &defined[name]));
+        if joined.is_empty() {
+            joined.push(&defined[DEFAULT]);
+        }
+        let names = joined.iter().map(|network| network.name.clone()).collect();
+        let is_internal = joined.iter().all(|network| network.is_internal);
+        if spec.networks() == names && !is_internal {
+            return;
+        }
+        let (line, path) = (self.key.line, format!("services.{}", self.key.name));
+        if spec.image.is_none() {
+            let why = "only containers can join networks: set `image`, or remove `networks`";
+            return report.unsupported(line, &path, why);
+        }
+        (spec.container.networks, spec.container.internal) = (names, is_internal);
+        if is_internal && !std::mem::take(&mut spec.ports).is_empty() {
+            let why =
+                "`ports` are not published, as under Docker: add a network that is not internal";
+            report.note(line, &path, why);
+        }
     }
 }
 
-/// Refuses networks that keep services apart, and gives each specification its aliases. `members`
-/// has the order of `specs`.
-pub(super) fn connect(specs: &mut [Spec], members: &[Member], report: &mut Report) {
-    for (at, member) in members.iter().enumerate() {
-        if let Some(other) = members[..at].iter().find(|other| !other.reaches(member)) {
-            let (name, other) = (&member.key.name, &other.key.name);
-            let why = format!(
-                "{name} and {other} share no network, but here they could reach each other: put them into one, or accept that with --ignore-unsupported"
-            );
-            report.unsupported(member.key.line, &format!("services.{name}"), &why);
-        }
+/// Gives each specification its networks and its aliases. `members` has the order of `specs`.
+pub(super) fn connect(
+    specs: &mut [Spec],
+    members: &[Member],
+    defined: &BTreeMap<String, Network>,
+    report: &mut Report,
+) {
+    for (spec, member) in specs.iter_mut().zip(members) {
+        member.set_networks(spec, defined, report);
     }
     let mut owners = BTreeMap::new();
     for (spec, Member { key, .. }) in specs.iter().zip(members) {
@@ -130,25 +150,63 @@ pub(super) fn connect(specs: &mut [Spec], members: &[Member], report: &mut Repor
     }
 }
 
-pub(super) fn top_level(key: &Key, node: &Node, report: &mut Report) {
-    let why = "other services of the cluster can reach these services, too";
-    report.note(key.line, "networks", why);
-    for (_, node, path) in report.fields("networks", node) {
-        for (key, node, path) in report.fields(&path, node) {
-            match (key.name.as_str(), node.text()) {
-                ("driver", Some("bridge" | "overlay")) | ("name" | "attachable", _) => {}
-                (other, _) if other.starts_with("x-") => {}
-                _ => report.unsupported(key.line, &path, ONE_NETWORK),
-            }
+/// The networks by their names in the file. [`DEFAULT`] is always one of them.
+pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Network> {
+    let mut all = BTreeMap::from([(DEFAULT.to_owned(), Network::of_stack(DEFAULT, report))]);
+    if let Some(node) = super::field(root, "networks") {
+        for (key, node, path) in report.fields("networks", node) {
+            all.insert(key.name.clone(), Network::read(key, &path, node, report));
         }
     }
+    all
 }
 
-/// The names of the file's networks.
-pub(super) fn names(root: &Node) -> Vec<String> {
-    match super::field(root, "networks").map(|node| &node.value) {
-        Some(Value::Map(fields)) => fields.iter().map(|(key, _)| key.name.clone()).collect(),
-        _ => Vec::new(),
+impl Network {
+    fn of_stack(name: &str, report: &Report) -> Self {
+        let stack = report.stack.as_ref().map(|stack| stack.name.as_str());
+        Network {
+            name: full_name(stack, name),
+            is_internal: false,
+        }
+    }
+
+    fn read(name: &Key, path: &str, node: &Node, report: &mut Report) -> Self {
+        let (mut network, mut given) = (Network::of_stack(&name.name, report), None);
+        for (key, node, path) in report.fields(path, node) {
+            match (key.name.as_str(), node.text()) {
+                ("name", _) => given = Some(report.text(&path, node)),
+                ("external", _) => {
+                    if let Some(node) = super::field(node, "name") {
+                        given = Some(report.text(&path, node));
+                    } else if report.switch(&path, node) {
+                        network.name.clone_from(&name.name);
+                    }
+                }
+                ("internal", _) => network.is_internal = report.switch(&path, node),
+                ("driver", Some("bridge" | "overlay"))
+                | ("enable_ipv4", Some("true"))
+                | ("enable_ipv6", Some("false"))
+                | ("attachable" | "labels", _) => {}
+                ("driver_opts", _) => {
+                    for (key, _, path) in report.fields(&path, node) {
+                        // Workers with certificates encrypt all networks.
+                        if key.name != "encrypted" {
+                            report.unsupported(key.line, &path, NO_ADDRESSES);
+                        }
+                    }
+                }
+                ("driver" | "enable_ipv4" | "enable_ipv6" | "ipam", _) => {
+                    report.unsupported(key.line, &path, NO_ADDRESSES);
+                }
+                (other, _) if other.starts_with("x-") => {}
+                _ => report.unknown(key, &path),
+            }
+        }
+        network.name = given.unwrap_or(network.name);
+        if let Err(why) = check_name(&network.name) {
+            report.error(name.line, path, &why);
+        }
+        network
     }
 }
 

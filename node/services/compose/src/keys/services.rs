@@ -182,6 +182,7 @@ impl ServiceReader<'_, '_> {
                     spec.expose.extend(networks::exposed(&path, item, report));
                 }
             }
+            "x-routes" => spec.routes = super::routes::read(&path, node, self.defined, report),
             "container_name" => self.member.add_alias(&path, node, report),
             "hostname" => {
                 spec.container.hostname = Some(report.text(&path, node));
@@ -201,7 +202,7 @@ impl ServiceReader<'_, '_> {
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),
             "ports" => {
                 for item in report.list(&path, node) {
-                    spec.ports.extend(mounts::port(&path, item, report));
+                    spec.ports.extend(mounts::ports(&path, item, report));
                 }
             }
             "volumes" => {

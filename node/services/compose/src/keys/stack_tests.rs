@@ -176,26 +176,50 @@ networks: {n: }";
 }
 
 #[test]
-fn networks_that_keep_services_apart_are_refused() {
-    let read = |[a, b, c]: [&str; 3]| {
-        let services = format!(
-            "a: {{image: a, networks: [{a}]}}, b: {{image: a, networks: [{b}]}}, c: {{image: a, networks: [{c}]}}"
-        );
+fn networks_belong_to_their_stack_unless_they_are_external_or_named() {
+    let text = "services:
+  a: {image: a}
+  b: {image: a, networks: [default, back, edge, named]}
+  c: {image: a, networks: [back], ports: ['80:80']}
+networks: {back: {internal: true}, edge: {external: true}, named: {name: other}}";
+    let specs = stack(text, &[]).unwrap().specs;
+    let networks = |at: usize| Vec::from_iter(specs[at].networks()).join(" ");
+    assert_eq!(networks(0), "my-shop_default");
+    assert_eq!(networks(1), "edge my-shop_back my-shop_default other");
+    assert_eq!(networks(2), "my-shop_back");
+    let internal = specs.iter().map(|spec| spec.container.internal);
+    assert!(internal.eq([false, false, true]) && specs[2].ports.is_empty());
+}
+
+#[test]
+fn a_port_is_never_published_more_widely_than_its_address_says() {
+    let read = |ports| {
         stack(
-            &format!("services: {{{services}}}\nnetworks: {{x: , y: , z: }}"),
+            &format!("services: {{a: {{image: a, ports: [{ports}]}}}}"),
             &[],
         )
     };
-    for connected in [
-        ["x", "x", "x"],
-        ["x, y", "y, z", "z, x"],
-        ["", "default, x", ""],
-    ] {
-        read(connected).unwrap();
+    let ports = "'127.0.0.1:1-2:5-6', '0.0.0.0:3:7', {host_ip: 127.0.0.1, published: 4, target: 8}";
+    let spec = read(ports).unwrap().specs.remove(0);
+    assert!(spec.published_ports().eq([(1, 5), (2, 6), (3, 7), (4, 8)]));
+    assert_eq!(spec.loopback_ports(), [1, 2, 4].into());
+    for wrong in ["'10.0.0.1:1:1'", "'[::1]:1:1'", "'1-2:1'", "'2-1:2-1'"] {
+        assert!(read(wrong).is_err(), "{wrong}");
     }
-    for apart in [["x, y", "x", "y"], ["default, x", "", "x"]] {
-        let error = read(apart).unwrap_err();
-        assert!(error.contains("c and b share no network"), "{error}");
+}
+
+#[test]
+fn routes_are_strings_or_maps_and_can_use_a_secret_of_the_file() {
+    let read = |route| {
+        let services = format!("services: {{a: {{image: a, x-routes: [{route}]}}}}");
+        let text = format!("{services}\nsecrets: {{tls: {{file: tls.pem}}}}");
+        stack(&text, &[("tls.pem", "key")]).map(|file| file.specs[0].routes[0].clone())
+    };
+    let long = read("{host: a.test, path: /b, target: 81, class: low, certificate: tls}").unwrap();
+    assert_eq!(long, read("'a.test/b=81:low,tls'").unwrap());
+    assert_ne!(long.certificate.unwrap(), "tls", "the name of the upload");
+    for wrong in ["a.test", "{host: a}", "{host: a, target: 1, cert: tls}"] {
+        assert!(read(wrong).unwrap_err().contains("x-routes"), "{wrong}");
     }
 }
 

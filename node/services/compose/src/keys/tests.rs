@@ -177,12 +177,12 @@ const WRONG: &[(&str, usize, &str)] = &[
     ("    depends_on: [web]\n", 4, "`seaworthy apply`"),
     ("    ports: ['80']\n", 4, "random host ports"),
     (
-        "    ports: ['127.0.0.1:80:80']\n",
+        "    ports: ['10.0.0.1:80:80']\n",
         4,
-        "cannot be published on one address",
+        "cannot have the address 10.0.0.1",
     ),
     ("    ports: ['53:53/sctp']\n", 4, "only TCP and UDP"),
-    ("    ports: ['3000-3005:3000-3005']\n", 4, "port ranges"),
+    ("    ports: ['3000-3005:3000']\n", 4, "port ranges"),
     ("    ports: ['80:http']\n", 4, "is not a port"),
     (
         "    ports: [{target: 80, published: 8080, mode: host}]\n",
@@ -268,7 +268,7 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "is not a ratio",
     ),
-    ("networks: {a: {internal: true}}\n", 4, "share one network"),
+    ("networks: {a: {ipam: {}}}\n", 4, "choose the addresses"),
     ("secrets: {a: {}}\n", 4, "`external: true`"),
     (
         "secrets:\n  a: {file: ./a.txt}\n",

@@ -304,8 +304,6 @@ pub(super) struct ImageConfig {
     /// Second part of the command.
     pub(super) cmd: Option<Vec<String>>,
     pub(super) working_dir: Option<String>,
-    /// The keys are ports, such as `80/tcp`.
-    pub(super) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
     /// Signal for a graceful stop.
     pub(super) stop_signal: Option<String>,
 }

@@ -462,13 +462,6 @@ impl Executor for ContainerExecutor {
         self.process.networking()
     }
 
-    fn exposed_ports(&self, task: TaskId) -> BoxFuture<'static, Result<Vec<u16>, ExecutorError>> {
-        let (io_thread, bundle) = (self.io_thread.clone(), self.bundle(task));
-        Box::pin(
-            async move { on_io_thread(&io_thread, move || network::exposed_ports(&bundle)).await },
-        )
-    }
-
     fn start(
         &self,
         assignment: Arc<Assignment>,

@@ -3,12 +3,10 @@
 use super::bundle::host_name;
 use super::files::disk_error;
 use super::key::Key;
-use super::store::{self, RECORD_FILE, TaskImage};
 use super::{ContainerExecutor, permanent_error, temporary_error};
 use crate::network::{Attachment, Networking};
 use crate::task::types::ExecutorError;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -49,20 +47,6 @@ impl ContainerExecutor {
     }
 }
 
-/// The TCP ports that the image in a bundle exposes.
-pub(super) fn exposed_ports(bundle: &Path) -> Result<Vec<u16>, ExecutorError> {
-    let TaskImage { config, .. } = store::read_record(&bundle.join(RECORD_FILE))?;
-    let keys = config.exposed_ports.unwrap_or_default().into_keys();
-    let ports = keys.filter_map(|key| {
-        key.trim_end_matches("/tcp")
-            .trim_end_matches("/udp")
-            .parse()
-            .ok()
-    });
-    let ports: BTreeSet<u16> = ports.filter(|port| *port > 0).collect();
-    Ok(ports.into_iter().collect())
-}
-
 /// The files that are mounted, with their paths in the container.
 pub(super) fn files(bundle: &Path, assignment: &Assignment) -> Vec<(PathBuf, &'static str)> {
     let mut files = vec![(bundle.join("hosts"), HOSTS)];
@@ -101,6 +85,8 @@ pub(super) fn configure(
     // As with Docker, every user may listen on port 80 and send pings.
     linux["sysctl"]["net.ipv4.ip_unprivileged_port_start"] = json!("0");
     linux["sysctl"]["net.ipv4.ping_group_range"] = json!("0 2147483647");
+    // Queries to 127.0.0.11 leave the namespace, for the name server of the worker.
+    linux["sysctl"]["net.ipv4.conf.all.route_localnet"] = json!("1");
     for (name, value) in sysctls {
         linux["sysctl"][name] = json!(value);
     }

@@ -19,12 +19,14 @@ use identity::{
     Credentials, Fingerprint, Identity, JoinToken, Peer, PrivateKey, Rejection, SigningRequest,
     Subject, TrustBundle, request,
 };
+use proxy::tunnel::Auth;
 use rand_chacha::ChaCha8Rng;
 use rt::connection::Connection;
 use rt::{Clock, Env, Instant, Net, Stream, TaskGroup};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tls::{AcceptPolicy, Callers, Expected, Tls};
+use tokio::sync::watch;
 use worker_protocol::AssignmentsAnswer;
 
 /// Minimum time between two registrations that end for a new certificate: managers may be unable to
@@ -39,6 +41,7 @@ struct Shared {
     clock: Clock,
     disk: Disk,
     tls: Tls,
+    tunnel_auth: watch::Sender<Auth>,
     token: Option<TokenAuthority>,
     state: Mutex<State>,
 }
@@ -95,6 +98,10 @@ impl Security {
         let security = Security(Arc::new(Shared {
             clock: env.clock.clone(),
             tls: Tls::new(env.clock.clone(), Arc::new(|_: &Peer| false)),
+            tunnel_auth: watch::Sender::new(Auth {
+                credentials: None,
+                allows_plaintext: token.is_none(),
+            }),
             token,
             state: Mutex::new(State {
                 rng: env.rngs.stream("worker.certificate"),
@@ -128,6 +135,15 @@ impl Security {
         let trust = credentials.trust();
         state.authority.get_or_insert_with(|| trust.version());
         state.trust = Some(trust.clone());
+        self.0.tunnel_auth.send_replace(Auth {
+            credentials: Some(credentials.to_pem().to_string()),
+            allows_plaintext: state.mode.is_some_and(|mode| mode != AuthMode::Required),
+        });
+    }
+
+    /// Until a manager has told the auth mode, a worker that knows an authority insists on TLS.
+    pub(crate) fn tunnel_auth(&self) -> watch::Receiver<Auth> {
+        self.0.tunnel_auth.subscribe()
     }
 
     /// Connects to a manager: with TLS if the worker can verify it.
@@ -194,6 +210,10 @@ impl Security {
     pub(crate) fn hear(&self, answer: &AssignmentsAnswer) {
         let mut state = lock(&self.0.state);
         state.mode = Some(answer.auth);
+        let is_open = answer.auth != AuthMode::Required;
+        let update =
+            |auth: &mut Auth| std::mem::replace(&mut auth.allows_plaintext, is_open) != is_open;
+        self.0.tunnel_auth.send_if_modified(update);
         if answer.authority.is_some() && answer.authority != state.authority {
             state.authority.clone_from(&answer.authority);
             state.next_renewal = Instant::default();

@@ -208,6 +208,11 @@ impl Task {
         runs && !self.is_restarting && self.assignment.spec.is_reachable()
     }
 
+    /// Whether its process runs and is not being stopped, healthy or not.
+    pub(crate) fn is_up(&self) -> bool {
+        matches!(self.phase, Phase::Running { .. })
+    }
+
     /// The handle of the process, if known.
     pub fn handle(&self) -> Option<&ProcessHandle> {
         self.phase.handle()

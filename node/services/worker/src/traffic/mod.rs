@@ -14,6 +14,7 @@ use crate::disk::Disk;
 use crate::task::Task;
 use crate::traffic::certificates::Certificates;
 use base::types::{ClusterId, ServiceId, TaskId, WorkerId};
+use proxy::tunnel::Access;
 use proxy::{Backend, Named, Service, Table, WorkerState};
 use rt::Clock;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,8 @@ pub(crate) struct Local {
     worker: WorkerState,
     /// The healthy tasks.
     serving: Vec<(ServiceId, TaskId, Backend)>,
+    /// See [`Service::starting`].
+    starting: Vec<(ServiceId, TaskId, Backend)>,
     /// See [`Table::upstreams`].
     upstreams: BTreeMap<u16, (ServiceId, Named)>,
     /// See [`Table::containers`].
@@ -61,6 +64,10 @@ impl Local {
             if task.is_serving() {
                 local
                     .serving
+                    .push((own.service, own.task, local_backend(own)));
+            } else if task.is_up() && own.container.is_some() {
+                local
+                    .starting
                     .push((own.service, own.task, local_backend(own)));
             }
             local.add_ports(own);
@@ -104,8 +111,8 @@ pub(crate) struct Catalog {
     /// Index of the last answer.
     index: u64,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
-    /// The hosts of all workers.
-    workers: BTreeSet<String>,
+    /// See [`Table::peers`].
+    workers: BTreeMap<WorkerId, String>,
     /// Whether certificates must be fetched again, with an answer that has everything.
     #[serde(skip)]
     pub(crate) needs_certificates: bool,
@@ -171,13 +178,12 @@ impl Catalog {
     /// The table for the proxy. The worker knows its own tasks better than managers do.
     fn table(&self, local: &Local) -> Table {
         let service = |(id, known): (&ServiceId, &ServiceEndpoints)| {
-            let others = known
-                .tasks
-                .iter()
-                .filter(|endpoint| endpoint.worker != self.worker);
-            let own = local.serving.iter().filter(|(service, ..)| service == id);
-            let own = own.map(|(_, task, backend)| (*task, backend.clone()));
-            let tasks = others.map(remote_backend).chain(own);
+            let backends = |all: &[Endpoint], own: &[(ServiceId, TaskId, Backend)]| {
+                let others = all.iter().filter(|endpoint| endpoint.worker != self.worker);
+                let own = own.iter().filter(|(service, ..)| service == id);
+                let own = own.map(|(_, task, backend)| (*task, backend.clone()));
+                others.map(remote_backend).chain(own).collect()
+            };
             let [ports, udp_ports] = [&known.ports, &known.udp_ports].map(|ports| {
                 let is_free = |(port, _): &(u16, u16)| !local.occupied.contains(&(*id, *port));
                 ports.iter().copied().filter(is_free).collect()
@@ -194,7 +200,10 @@ impl Catalog {
                 routes: known.routes.clone(),
                 policy: known.policy.clone(),
                 replicas: known.replicas,
-                tasks: tasks.collect(),
+                loopback_ports: known.loopback_ports.clone(),
+                networks: known.networks.clone(),
+                tasks: backends(&known.tasks, &local.serving),
+                starting: backends(&known.starting, &local.starting),
             };
             (*id, service)
         };
@@ -211,31 +220,31 @@ impl Catalog {
 }
 
 fn remote_backend(endpoint: &Endpoint) -> (TaskId, Backend) {
+    let worker = endpoint.worker;
+    let tunnel = endpoint.tunnel.map(|port| Access::Tunnel { worker, port });
     let backend = Backend {
         host: endpoint.host.clone(),
         slot: endpoint.slot,
         is_local: false,
         version: endpoint.version,
         ports: endpoint.ports.iter().copied().collect(),
+        access: tunnel.unwrap_or(Access::Declared),
     };
     (endpoint.task, backend)
 }
 
 fn local_backend(own: &Assignment) -> Backend {
-    let ports = own.port_map().into_iter();
-    let (host, ports) = match &own.container {
-        Some(container) => (
-            container.address.to_string(),
-            ports.map(|(target, _)| (target, target)).collect(),
-        ),
-        None => (LOCAL.to_owned(), ports.collect()),
+    let (host, access) = match &own.container {
+        Some(container) => (container.address.to_string(), Access::Direct),
+        None => (LOCAL.to_owned(), Access::Declared),
     };
     Backend {
         host,
         slot: own.slot,
         is_local: true,
         version: own.version,
-        ports,
+        ports: own.port_map().into_iter().collect(),
+        access,
     }
 }
 
@@ -299,6 +308,7 @@ mod tests {
             worker: WorkerId(worker),
             worker_address: format!("h{worker}:8200"),
             host: format!("h{worker}"),
+            tunnel: None,
             ports: vec![(80, 20_000)],
         };
         EndpointsAnswer {

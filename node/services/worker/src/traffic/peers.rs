@@ -216,6 +216,7 @@ mod tests {
             worker: OTHER,
             worker_address: "other:8200".to_owned(),
             host: "other".to_owned(),
+            tunnel: None,
             ports: vec![(80, 20_000)],
         };
         let answer = EndpointsAnswer {

@@ -11,7 +11,6 @@ use crate::task::types::{ExecutorError, Listening};
 use base::sync::lock;
 use base::types::TaskId;
 use rt::Net;
-use service::check::LIST_LEN_MAX;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
@@ -115,30 +114,32 @@ impl TaskPorts {
                 "port {port} is reserved on this worker"
             )));
         }
-        let (network, container) = match (&spec.image, &self.networking) {
-            (None, _) => (None, None),
-            (Some(_), Networking::Refused(why)) => return Err(temporary_error(why.clone())),
-            (Some(_), Networking::Host(why)) => return self.take_targets(assignment, why).await,
-            (Some(_), Networking::Own(network)) => {
-                let named = [spec.port_targets(), spec.host_ports()].concat();
-                let mut exposed = self.executor.exposed_ports(task).await?;
-                exposed.retain(|port| !named.contains(port));
-                exposed.truncate(LIST_LEN_MAX);
-                let address = network.allocate(task).await.map_err(temporary_error)?;
-                (
-                    Some(&**network),
-                    Some(ContainerAddress { address, exposed }),
-                )
+        match (&spec.image, &self.networking) {
+            (None, _) => {
+                let mut ports = Vec::new();
+                for _ in 0..spec.port_targets().len() + spec.upstreams.len() {
+                    ports.push(self.choose_one(task, None).await?);
+                }
+                Ok(Listening {
+                    ports,
+                    container: None,
+                })
             }
-        };
-        let exposed = container
-            .as_ref()
-            .map_or(0, |container| container.exposed.len());
-        let mut ports = Vec::new();
-        for _ in 0..spec.port_targets().len() + exposed + spec.upstreams.len() {
-            ports.push(self.choose_one(task, network).await?);
+            (Some(_), Networking::Refused(why)) => Err(temporary_error(why.clone())),
+            (Some(_), Networking::Host(why)) if spec.container.internal => {
+                Err(temporary_error(format!(
+                    "an internal network cannot be closed here, because containers share the network of this worker: {why}"
+                )))
+            }
+            (Some(_), Networking::Host(why)) => self.take_targets(assignment, why).await,
+            (Some(_), Networking::Own(network)) => {
+                let address = network.allocate(task).await.map_err(temporary_error)?;
+                Ok(Listening {
+                    ports: vec![self.choose_one(task, Some(&**network)).await?],
+                    container: Some(ContainerAddress { address }),
+                })
+            }
         }
-        Ok(Listening { ports, container })
     }
 
     /// A container in the network of its worker listens on the targets themselves.

@@ -4,6 +4,7 @@
 //! unit tests it is a part of the worker.
 
 use api_types::traffic::WorkerTraffic;
+use proxy::tunnel::Auth;
 use proxy::{Proxy, Table};
 use rt::net::BoxFuture;
 use std::sync::Arc;
@@ -14,6 +15,9 @@ pub trait ProxyHandle: Send + Sync {
     /// Called once, before all other methods, when the worker has locked its directory. The proxy
     /// follows `tables` while the result is polled.
     fn run(&self, tables: watch::Receiver<Arc<Table>>) -> BoxFuture<'static, ()>;
+
+    /// For tunnels. A proxy inside its worker serves no containers, and has none.
+    fn follow_auth(&self, _auth: watch::Receiver<Auth>) {}
 
     /// Ports and routes that do not work.
     fn problems(&self) -> Vec<String>;

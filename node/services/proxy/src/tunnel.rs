@@ -1,0 +1,175 @@
+//! Connections to containers of other workers, through the proxy there.
+//!
+//! A tunnel is one TLS connection, with the certificates of both workers. The caller sends a
+//! [`Request`]. The other proxy (crate `bridge`) connects to the container, and responds with one
+//! byte. So the caller learns of a refusal before it sends data, and can try another task.
+//!
+//! Certificates may be out of date: only managers renew them, and calls must go on without those.
+
+use ::tls::{AcceptPolicy, Callers, Expected, Tls};
+use base::sync::lock;
+use base::types::{ClusterId, TaskId, WorkerId};
+use identity::{Credentials, Peer, Subject};
+use rt::{Clock, Stream};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::sync::{Arc, Mutex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use zeroize::Zeroize;
+
+/// The first byte of a request: the number of the protocol in IP.
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+/// The responses.
+const OPEN: u8 = 0;
+const REFUSED: u8 = 1;
+
+/// What a tunnel leads to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub task: TaskId,
+    pub port: u16,
+    /// Then the tunnel carries datagrams, each after its length in two bytes.
+    pub is_udp: bool,
+}
+
+/// How a proxy gets to the ports of a task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Access {
+    /// The task shares the network of its machine, so only the declared ports are its own.
+    #[default]
+    Declared,
+    /// Every port, at the address of a container of this worker.
+    Direct,
+    /// Every port, through this port of another worker.
+    Tunnel { worker: WorkerId, port: u16 },
+}
+
+/// How a worker proves who it is, and what it asks of others. Not `Debug`: it has a private key.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Auth {
+    /// As PEM.
+    pub credentials: Option<String>,
+    /// Whether tunnels may lack TLS: unless auth is `required`, workers may have no certificates.
+    pub allows_plaintext: bool,
+}
+
+impl Drop for Auth {
+    fn drop(&mut self) {
+        self.credentials.zeroize();
+    }
+}
+
+/// Both ends of tunnels. Clones share their credentials.
+#[derive(Clone)]
+pub struct Tunnels {
+    tls: Tls,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    auth: Auth,
+    /// That of the credentials.
+    cluster: Option<ClusterId>,
+}
+
+/// A tunnel whose caller waits for [`respond`].
+pub struct Incoming {
+    pub stream: Stream,
+    pub request: Request,
+    /// A worker of this cluster, which may have been removed. None: a caller without TLS.
+    pub worker: Option<WorkerId>,
+}
+
+impl Tunnels {
+    /// Opens and accepts nothing before [`Tunnels::install`].
+    pub(crate) fn new(clock: Clock) -> Self {
+        Tunnels {
+            tls: Tls::new(clock, Arc::new(|_: &Peer| false)),
+            state: Arc::default(),
+        }
+    }
+
+    pub fn install(&self, auth: Auth) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        if let Some(pem) = auth.credentials.as_ref().filter(|_| state.auth != auth) {
+            let credentials = Credentials::from_pem(pem.as_bytes()).map_err(io::Error::other)?;
+            self.tls.install(&credentials).map_err(io::Error::other)?;
+            state.cluster = Some(credentials.identity().cluster);
+        }
+        state.auth = auth;
+        Ok(())
+    }
+
+    /// Opens a tunnel on a connection to `worker` that `dial` makes. This may take any time.
+    pub async fn open<F: Future<Output = io::Result<Stream>>>(
+        &self,
+        dial: impl Fn() -> F,
+        worker: WorkerId,
+        request: Request,
+    ) -> io::Result<Stream> {
+        let mut stream = dial().await?;
+        if self.tls.has_certificate() || !self.allows_plaintext() {
+            stream = match self.tls.connect(stream, Expected::Worker(worker)).await {
+                Ok((stream, _)) => stream,
+                // While a cluster moves to TLS, the other worker may get its certificate later.
+                Err(_) if self.allows_plaintext() => dial().await?,
+                Err(error) => return Err(io::Error::other(error)),
+            };
+        }
+        let mut bytes = vec![if request.is_udp { UDP } else { TCP }];
+        bytes.extend(request.task.0.to_be_bytes());
+        bytes.extend(request.port.to_be_bytes());
+        stream.write_all(&bytes).await?;
+        stream.flush().await?;
+        match stream.read_u8().await? {
+            OPEN => Ok(stream),
+            _ => Err(io::ErrorKind::ConnectionRefused.into()),
+        }
+    }
+
+    /// Verifies a caller, and reads its request. This may take any time.
+    pub async fn accept(&self, stream: Stream) -> io::Result<Incoming> {
+        let policy = AcceptPolicy {
+            callers: Callers::Anyone,
+            allow_plaintext: self.allows_plaintext(),
+        };
+        let accepted = self.tls.accept(stream, policy).await;
+        let accepted = accepted.map_err(io::Error::other)?;
+        let cluster = lock(&self.state).cluster;
+        let worker = accepted.peer.and_then(|peer| match peer.identity.subject {
+            Subject::Worker(id) if Some(peer.identity.cluster) == cluster => Some(id),
+            _ => None,
+        });
+        if accepted.encrypted && worker.is_none() {
+            return Err(io::Error::other("the caller is no worker of this cluster"));
+        }
+        let mut stream = accepted.stream;
+        let is_udp = match stream.read_u8().await? {
+            TCP => false,
+            UDP => true,
+            _ => return Err(io::Error::other("the request has an unknown protocol")),
+        };
+        let task = TaskId(stream.read_u64().await?);
+        let port = stream.read_u16().await?;
+        let request = Request { task, port, is_udp };
+        Ok(Incoming {
+            stream,
+            request,
+            worker,
+        })
+    }
+
+    fn allows_plaintext(&self) -> bool {
+        lock(&self.state).auth.allows_plaintext
+    }
+}
+
+/// Tells the caller whether the container was reached.
+pub async fn respond(tunnel: &mut Stream, is_open: bool) -> io::Result<()> {
+    tunnel
+        .write_u8(if is_open { OPEN } else { REFUSED })
+        .await?;
+    tunnel.flush().await
+}
