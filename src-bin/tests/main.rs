@@ -23,6 +23,7 @@ mod networks;
 mod open_files;
 mod orderly;
 mod program;
+mod shim;
 mod sites;
 mod stacks;
 mod traffic;

@@ -280,6 +280,7 @@ impl Churn {
                 timeout_ms: 1_000,
                 retries: 5,
                 start_period_ms: 5_000,
+                start_interval_ms: 0,
             });
         }
         spec

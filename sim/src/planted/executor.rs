@@ -241,10 +241,10 @@ impl Executor for FaultyExecutor {
         });
     }
 
-    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> BoxFuture<'static, bool> {
+    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> worker::executor::CheckFuture {
         let checked = self.inner.check(assignment, attempt);
         let well = self.bug == ExecutorBug::AlwaysWell;
-        Box::pin(async move { checked.await || well })
+        Box::pin(async move { checked.await.or_else(|why| well.then_some(()).ok_or(why)) })
     }
 
     fn recorded_exit(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, Option<Exit>> {

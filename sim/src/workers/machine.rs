@@ -584,7 +584,7 @@ impl Executor for SimExecutor {
         }
     }
 
-    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> BoxFuture<'static, bool> {
+    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> worker::executor::CheckFuture {
         let this = self.clone();
         Box::pin(async move {
             this.pause(None).await;
@@ -605,7 +605,8 @@ impl Executor for SimExecutor {
                     _ => 1.0,
                 }
             };
-            flaky < 1.0 && !this.machine.random_bool(flaky)
+            let is_healthy = flaky < 1.0 && !this.machine.random_bool(flaky);
+            is_healthy.then_some(()).ok_or_else(String::new)
         })
     }
 

@@ -11,7 +11,7 @@ pub const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Starts a program in a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(example = ExecRequest { command: vec!["date".to_owned()], stdin: false })]
+#[schemars(example = ExecRequest { command: vec!["date".to_owned()], stdin: false, terminal: None })]
 pub struct ExecRequest {
     /// Program and arguments.
     #[schemars(length(min = 1))]
@@ -19,6 +19,17 @@ pub struct ExecRequest {
     /// Whether the program waits for input. Otherwise its standard input is empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stdin: bool,
+    /// Gives the program a terminal of this size. All output is then stdout. Needs a container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<TerminalSize>,
+}
+
+/// The size of a terminal, characters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TerminalSize {
+    pub rows: u16,
+    pub columns: u16,
 }
 
 /// A part of a program's standard input.

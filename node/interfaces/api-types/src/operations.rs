@@ -240,7 +240,7 @@ operations! {
         Read, Read(Service), [TASK], [NotFound];
     /// Returns a part of a task's output, read from its worker.
     ShowTaskLogs: GET "/v1/tasks/{id}/logs" -> Json<LogsAnswer>,
-        Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO], [NotFound, Unreachable];
+        Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO, TIMESTAMPS], [NotFound, Unreachable];
     /// Starts a program in a running task. It is killed if nobody asks for its output for 30 s.
     StartExec: POST "/v1/tasks/{id}/exec" (Json<ExecRequest>) -> Json<ExecStarted>,
         Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];

@@ -450,6 +450,8 @@ params! {
     /// Start with output written this many milliseconds ago, by the clock of the task's node. May
     /// include up to 5 s of older output.
     SINCE_MS_AGO: u64 = Query "since_ms_ago";
+    /// Begin each line with its time (RFC 3339) and a space. Offsets do not count these bytes.
+    TIMESTAMPS: bool = Query "timestamps";
     /// Bytes of standard output that were already received.
     STDOUT_OFFSET: u64 = Query "stdout_offset";
     /// Bytes of standard error that were already received.

@@ -31,6 +31,14 @@ pub type FileReader = Box<dyn Fn(&str) -> io::Result<Vec<u8>> + Send + Sync>;
 /// Tells what is at a path, without following a symbolic link there.
 pub type FileInspector = fn(&str) -> io::Result<Entry>;
 
+/// The terminal of standard input, while it passes each key on.
+pub struct Terminal {
+    pub rows: u16,
+    pub columns: u16,
+    /// Dropping it restores the earlier settings.
+    pub restore: Box<dyn Send>,
+}
+
 /// Opens the storage at a location, with the environment variables; creates it if the flag is set.
 pub type StorageOpener =
     Box<dyn Fn(&str, &BTreeMap<String, String>, bool) -> Result<Storage, String> + Send + Sync>;
@@ -97,6 +105,7 @@ pub struct Context {
     input: Mutex<InputStream>,
     reader: FileReader,
     inspector: FileInspector,
+    pub(crate) raw_terminal: fn() -> io::Result<Terminal>,
     /// None: tags of images are submitted as they are.
     registries: Option<Images>,
     storage: StorageOpener,
@@ -137,6 +146,7 @@ impl Context {
             input: Mutex::new(Box::new(io::empty())),
             reader: Box::new(|_| Err(io::ErrorKind::NotFound.into())),
             inspector: |_| Ok(Entry::Missing),
+            raw_terminal: || Err(io::ErrorKind::Unsupported.into()),
             registries: None,
             storage: Box::new(|_, _, _| Err("this program has no storage for backups".to_owned())),
             host: Box::new(|_| Box::pin(async { Err(no_host()) })),
@@ -158,6 +168,11 @@ impl Context {
     /// Sets the file reader.
     pub fn reader(mut self, reader: FileReader) -> Self {
         self.reader = reader;
+        self
+    }
+
+    pub fn with_terminal(mut self, raw: fn() -> io::Result<Terminal>) -> Self {
+        self.raw_terminal = raw;
         self
     }
 

@@ -364,6 +364,7 @@ impl Network for Bridge {
             // The name server must know the container before its first query.
             self.proxy.flush().await;
             Ok(Attachment {
+                gateway: subnet.gateway(),
                 namespace: created
                     .map_err(|why| format!("cannot create a network namespace: {why}"))?,
                 resolv_conf: dns::resolv_conf(&self.resolv_conf(), subnet.gateway()),

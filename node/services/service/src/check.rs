@@ -300,20 +300,27 @@ impl Spec {
     }
 }
 
-fn check_health(health: &Health, faults: &mut Vec<String>) {
-    for (what, ms) in [
-        ("health.interval_ms", health.interval_ms),
-        ("health.timeout_ms", health.timeout_ms),
+/// `table` is the path of the settings, for messages.
+pub(crate) fn health_times(table: &str, health: &Health, faults: &mut Vec<String>) {
+    for (key, ms, may_be_zero) in [
+        ("interval_ms", health.interval_ms, false),
+        ("timeout_ms", health.timeout_ms, false),
+        ("start_period_ms", health.start_period_ms, true),
+        ("start_interval_ms", health.start_interval_ms, true),
     ] {
-        if ms == 0 {
+        let what = format!("{table}.{key}");
+        if ms == 0 && !may_be_zero {
             faults.push(format!("`{what}` is 0: it must be 1 to {TIME_MS_MAX}"));
         }
-        not_too_long(what, ms, faults);
+        not_too_long(&what, ms, faults);
     }
-    not_too_long("health.start_period_ms", health.start_period_ms, faults);
     if health.retries == 0 {
-        faults.push("`health.retries` is 0: it must be 1 or more".to_owned());
+        faults.push(format!("`{table}.retries` is 0: it must be 1 or more"));
     }
+}
+
+fn check_health(health: &Health, faults: &mut Vec<String>) {
+    health_times("health", health, faults);
     let fault = match &health.check {
         HealthCheck::Http { port: 0, .. } => {
             "`health.check.http.port` is 0: it must be 1 to 65535".to_owned()

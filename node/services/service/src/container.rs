@@ -2,9 +2,11 @@
 
 use crate::Spec;
 use crate::check::{self, LIST_LEN_MAX, SECRET_NAME_PATTERN, not_too_many};
+use crate::spec::{Health, HealthCheck};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// The capabilities that container engines give by default.
 const DEFAULT_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD \
@@ -16,11 +18,19 @@ const HOST_CAPABILITIES: &str = "AUDIT_CONTROL AUDIT_READ BLOCK_SUSPEND BPF CHEC
     SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM";
 /// In `cap_drop`: all default capabilities.
 const ALL: &str = "ALL";
+const TMPFS_FLAGS: &str = "rw ro exec noexec suid nosuid nodev noatime nodiratime relatime";
 const ULIMITS: [&str; 5] = ["core", "memlock", "nofile", "nproc", "stack"];
 /// Longest host name, and longest name or value of a sysctl, bytes.
 const TEXT_BYTES_MAX: usize = 253;
 /// Longest path in a container, bytes.
 const PATH_BYTES_MAX: usize = 1024;
+/// In `extra_hosts`: the address under which a container reaches its worker's machine.
+pub const HOST_GATEWAY: &str = "host-gateway";
+/// Default start period of checks that were written for Docker. It never stops an unhealthy
+/// container, so they do not allow for the first start of a database. The first success ends it.
+pub const START_PERIOD_MS: u64 = 300_000;
+const LOG_FILE_BYTES_MIN: u64 = 1 << 10;
+const LOG_FILES_MAX: u32 = 1_000;
 
 /// Settings that need an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -89,6 +99,86 @@ pub struct Container {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(SECRET_NAME_PATTERN))]
     pub registry_secret: Option<String>,
+    /// More groups of the user: numbers, or names in the image.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub group_add: Vec<String>,
+    /// Setuid programs and file capabilities have no effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_new_privileges: bool,
+    /// Process 1 is a program that passes signals on and reaps orphans.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub init: bool,
+    /// Maximum number of processes and threads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pids_max: Option<u32>,
+    /// Standard input stays open, instead of being empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stdin_open: bool,
+    /// The standard streams are a terminal. All output counts as stdout.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tty: bool,
+    /// Size at which the log of a stream continues in a new file. Default: 10 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_file_bytes: Option<u64>,
+    /// Files that are kept of each stream. Default: 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_files: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub extra_hosts: Vec<ExtraHost>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub image_health: ImageHealth,
+    /// All capabilities and devices, and no filters. Needs the right `host-commands`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub privileged: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub devices: Vec<Device>,
+    /// Uses the network of the worker's machine. Needs the right `host-commands`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub host_network: bool,
+}
+
+/// Changes to the image's `HEALTHCHECK`, which applies to a service without `health`. The times and
+/// `retries` mean the same as there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ImageHealth {
+    /// The image's check is not used.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interval_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retries: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_period_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_interval_ms: Option<u64>,
+}
+
+/// A line of the container's `/etc/hosts`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExtraHost {
+    pub name: String,
+    /// An IP address, or `host-gateway` for the worker's machine.
+    pub address: String,
+}
+
+/// A device of the worker, or a directory of devices. Needs the right `host-commands`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Device {
+    #[schemars(pattern("^/"))]
+    pub source: String,
+    #[schemars(pattern("^/"))]
+    pub target: String,
+    /// Some of `r` (read), `w` (write) and `m` (create a node).
+    pub permissions: String,
 }
 
 /// A directory in memory. It is empty at each start.
@@ -100,6 +190,11 @@ pub struct Tmpfs {
     /// Zero: half of the worker's memory. The contents count against the task's memory limit.
     #[serde(default)]
     pub size_bytes: u64,
+    /// Options of the mount, such as `exec`, `mode=770` or `uid=70`. They override `noexec`,
+    /// `nosuid` and `mode=1777`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = LIST_LEN_MAX))]
+    pub options: Vec<String>,
 }
 
 /// A file or directory of the worker. Needs the right `host-paths`, and for writing also
@@ -137,6 +232,9 @@ impl Container {
     /// can leave setuid programs and symbolic links.
     pub fn controls_host(&self) -> bool {
         self.unconfined
+            || self.privileged
+            || self.host_network
+            || !self.devices.is_empty()
             || self.binds.iter().any(|bind| !bind.read_only)
             || self
                 .cap_add
@@ -144,11 +242,74 @@ impl Container {
                 .any(|name| !is_in(DEFAULT_CAPABILITIES, name))
     }
 
+    fn check_limits(&self, faults: &mut Vec<String>) {
+        if self.pids_max == Some(0) {
+            faults.push("`container.pids_max` is 0: for no limit, remove it".to_owned());
+        }
+        if let Some(bytes) = self
+            .log_file_bytes
+            .filter(|bytes| *bytes < LOG_FILE_BYTES_MIN)
+        {
+            faults.push(format!(
+                "`container.log_file_bytes` is {bytes}: at least {LOG_FILE_BYTES_MIN}"
+            ));
+        }
+        if let Some(files) = self
+            .log_files
+            .filter(|files| !(1..=LOG_FILES_MAX).contains(files))
+        {
+            faults.push(format!(
+                "`container.log_files` is {files}: it must be 1 to {LOG_FILES_MAX}"
+            ));
+        }
+        let any = Health::new(HealthCheck::Tcp { port: 1 });
+        check::health_times(
+            "container.image_health",
+            &self.image_health.apply(any),
+            faults,
+        );
+    }
+
+    fn check_lists(&self, faults: &mut Vec<String>) {
+        fn each<T>(
+            what: &str,
+            list: &[T],
+            check: fn(&T) -> Result<(), String>,
+            faults: &mut Vec<String>,
+        ) {
+            not_too_many(what, list.len(), faults);
+            let errors = list
+                .iter()
+                .take(LIST_LEN_MAX)
+                .filter_map(|item| check(item).err());
+            faults.extend(errors.map(|why| format!("`{what}`: {why}")));
+        }
+        let group = |name: &String| {
+            let error = || format!("{name:?} is not the name or number of a group");
+            is_word(name).then_some(()).ok_or_else(error)
+        };
+        each("container.group_add", &self.group_add, group, faults);
+        each(
+            "container.extra_hosts",
+            &self.extra_hosts,
+            ExtraHost::check,
+            faults,
+        );
+        each("container.devices", &self.devices, Device::check, faults);
+        for tmpfs in self.tmpfs.iter().take(LIST_LEN_MAX) {
+            each(
+                "container.tmpfs.options",
+                &tmpfs.options,
+                |option| check_tmpfs_option(option),
+                faults,
+            );
+        }
+    }
+
     fn check_process(&self, faults: &mut Vec<String>) {
         if self.args.iter().any(|word| word.contains('\0')) {
             faults.push("`container.args` contains a zero byte: remove it".to_owned());
         }
-        let is_word = |part: &str| !part.is_empty() && part.bytes().all(|c| c.is_ascii_graphic());
         if let Some(user) = &self.user
             && (user.split(':').count() > 2 || !user.split(':').all(is_word))
         {
@@ -186,24 +347,100 @@ impl Container {
     }
 }
 
-impl Tmpfs {
-    /// Parses `TARGET` or `TARGET:size=64m`.
+impl ImageHealth {
+    /// `health` with the values that are set here.
+    pub fn apply(&self, health: Health) -> Health {
+        Health {
+            interval_ms: self.interval_ms.unwrap_or(health.interval_ms),
+            timeout_ms: self.timeout_ms.unwrap_or(health.timeout_ms),
+            retries: self.retries.unwrap_or(health.retries),
+            start_period_ms: self.start_period_ms.unwrap_or(health.start_period_ms),
+            start_interval_ms: self.start_interval_ms.unwrap_or(health.start_interval_ms),
+            check: health.check,
+        }
+    }
+}
+
+impl ExtraHost {
+    /// Parses `NAME=ADDRESS` or `NAME:ADDRESS`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (target, options) = text.split_once(':').unwrap_or((text, "rw"));
-        let mut size_bytes = 0;
-        for option in options.split(',') {
-            match option.strip_prefix("size=") {
-                Some(size) => size_bytes = crate::units::bytes(size)?,
-                None if is_in("rw noexec nosuid nodev mode=1777", option) => {} // Always set.
-                None => {
-                    return Err(format!(
-                        "the option {option:?} is not supported: write TARGET or TARGET:size=64m"
-                    ));
-                }
+        let (name, address) = text.split_once(['=', ':']).unwrap_or((text, ""));
+        let host = ExtraHost {
+            name: name.to_owned(),
+            address: address.trim_matches(['[', ']']).to_owned(),
+        };
+        host.check().map(|()| host)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let ExtraHost { name, address } = self;
+        if !is_word(name) || name.len() > TEXT_BYTES_MAX {
+            return Err(format!("{name:?} is not a host name"));
+        }
+        if address != HOST_GATEWAY && address.parse::<IpAddr>().is_err() {
+            return Err(format!(
+                "{name} has the address {address:?}: use an IP address or {HOST_GATEWAY}"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Device {
+    /// Parses `SOURCE[:TARGET][:PERMISSIONS]`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (source, rest) = text.split_once(':').unwrap_or((text, "rwm"));
+        let (target, permissions) = match rest.split_once(':') {
+            Some(both) => both,
+            None if rest.starts_with('/') => (rest, "rwm"),
+            None => (source, rest),
+        };
+        let device = Device {
+            source: normal_path(source),
+            target: normal_path(target),
+            permissions: permissions.to_owned(),
+        };
+        device.check().map(|()| device)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let permissions = &self.permissions;
+        if let Some(path) = [&self.source, &self.target]
+            .iter()
+            .find(|path| !is_target(path))
+        {
+            return Err(format!(
+                "{path:?} is not the absolute path of a device, such as /dev/fuse"
+            ));
+        }
+        if !(1..=3).contains(&permissions.len()) || permissions.contains(|c| !"rwm".contains(c)) {
+            return Err(format!(
+                "the permissions are {permissions:?}: use some of r, w and m"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Tmpfs {
+    /// Parses `TARGET` or `TARGET:size=64m,mode=770`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (target, given) = text.split_once(':').unwrap_or((text, ""));
+        let (mut size_bytes, mut options) = (0, Vec::new());
+        for option in given.split_terminator(',') {
+            if let Some(size) = option.strip_prefix("size=") {
+                size_bytes = crate::units::bytes(size)?;
+            } else {
+                check_tmpfs_option(option)?;
+                options.push(option.to_owned());
             }
         }
         let target = normal_path(target);
-        Ok(Tmpfs { target, size_bytes })
+        Ok(Tmpfs {
+            target,
+            size_bytes,
+            options,
+        })
     }
 }
 
@@ -215,6 +452,8 @@ impl Spec {
             faults.push("the settings of `container` and read-only volumes need an image: set `image`, or remove them".to_owned());
         }
         container.check_process(faults);
+        container.check_limits(faults);
+        container.check_lists(faults);
         self.check_network(faults);
         self.check_network_names(faults);
         if let Some(name) = &container.registry_secret {
@@ -235,6 +474,12 @@ impl Spec {
         let (aliases, sysctls) = (&self.container.aliases, &self.container.sysctls);
         not_too_many("container.aliases", aliases.len(), faults);
         not_too_many("container.sysctls", sysctls.len(), faults);
+        if self.container.host_network && self.container.internal {
+            faults.push("a container in the network of its machine cannot be `internal`: remove one of the two settings".to_owned());
+        }
+        if self.container.host_network && !sysctls.is_empty() {
+            faults.push("`container.sysctls` would change the network of the machine: remove them, or `container.host_network`".to_owned());
+        }
         // Otherwise any service could take the calls of all others to a host on the internet.
         if self.stack.is_none() && !aliases.is_empty() {
             faults.push(
@@ -344,6 +589,22 @@ pub fn is_below(path: &str, dir: &str) -> bool {
         .is_some_and(|rest| rest.starts_with('/'))
 }
 
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Runtimes act on other options: `bind` would mount a path of the worker.
+fn check_tmpfs_option(option: &str) -> Result<(), String> {
+    let is_valid = match option.split_once('=') {
+        Some(("mode", mode)) => u32::from_str_radix(mode, 8).is_ok_and(|mode| mode <= 0o7777),
+        Some(("uid" | "gid" | "nr_inodes", number)) => number.parse::<u32>().is_ok(),
+        _ => is_in(TMPFS_FLAGS, option),
+    };
+    is_valid.then_some(()).ok_or_else(|| {
+        format!("the option {option:?} is not supported: use size=64m, mode=770, uid=N, gid=N, nr_inodes=N, or one of: {TMPFS_FLAGS}")
+    })
+}
+
 fn is_in(words: &str, word: &str) -> bool {
     words.split(' ').any(|listed| listed == word)
 }
@@ -359,6 +620,17 @@ mod tests {
     #[test]
     fn invalid_settings_are_refused() {
         for (text, expected) in [
+            ("container.pids_max = 0", "no limit"),
+            ("container.log_files = 0", "1 to 1000"),
+            ("container.image_health.retries = 0", "image_health.retries"),
+            (
+                "container.tmpfs = [{target = '/a', options = ['bind']}]",
+                "not supported",
+            ),
+            (
+                "container.extra_hosts = [{name = 'a', address = 'b'}]",
+                "an IP address",
+            ),
             ("container.user = ':'", "USER:GROUP"),
             ("container.hostname = 'a b'", "without spaces"),
             ("container.aliases = ['db']", "within a stack"),
@@ -396,5 +668,17 @@ mod tests {
         let least = spec("container = {cap_drop = ['ALL'], cap_add = ['CHOWN']}").container;
         assert_eq!(least.capabilities(), BTreeSet::from(["CHOWN"]));
         assert!(!least.controls_host());
+    }
+
+    #[test]
+    fn access_to_the_machine_needs_a_right() {
+        let device = "devices = [{source = '/dev/sda', target = '/dev/sda', permissions = 'r'}]";
+        for setting in ["privileged = true", "host_network = true", device] {
+            assert!(
+                spec(&format!("container.{setting}"))
+                    .container
+                    .controls_host()
+            );
+        }
     }
 }

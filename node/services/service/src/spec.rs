@@ -59,7 +59,7 @@ pub struct Spec {
     /// Resource limits and reservations of a task.
     #[serde(default)]
     pub resources: Resources,
-    /// Health check. Without one, a running process is healthy.
+    /// Health check. Default: that of the image. Without any, a running process is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// What to do when a task's process ends.
@@ -190,6 +190,10 @@ pub struct Health {
     #[serde(default)]
     #[schemars(range(max = TIME_MS_MAX))]
     pub start_period_ms: u64,
+    /// Interval until the first success, milliseconds. Zero: the worker chooses a short one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(max = TIME_MS_MAX))]
+    pub start_interval_ms: u64,
 }
 
 /// What a health check does.
@@ -520,7 +524,7 @@ impl Spec {
     /// Whether two tasks of one slot cannot run at the same time, whatever the update policy says.
     pub fn is_always_stop_first(&self) -> bool {
         let needs_one_port = self.mode == Mode::Global && !self.host_ports().is_empty();
-        self.lease || self.is_single_writer() || needs_one_port
+        self.lease || self.is_single_writer() || needs_one_port || self.container.host_network
     }
 
     /// Whether a change from `self` to `other` needs new tasks: more than labels, number of tasks
@@ -557,6 +561,7 @@ impl Health {
             timeout_ms: health_timeout_ms(),
             retries: health_retries(),
             start_period_ms: 0,
+            start_interval_ms: 0,
         }
     }
 }
@@ -633,6 +638,7 @@ mod tests {
             timeout_ms: 2,
             retries: 3,
             start_period_ms: 4,
+            start_interval_ms: 0,
         });
         let json = serde_json::to_string(&spec).unwrap();
         assert_eq!(serde_json::from_str::<Spec>(&json).unwrap(), spec);

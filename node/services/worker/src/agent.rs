@@ -502,12 +502,18 @@ impl Agent {
                 );
                 around.ports.release_ended(&self.worker);
                 let ports = around.ports.clone();
+                let executor = Arc::clone(&around.executor);
+                let preparing = async move {
+                    prepared.await?;
+                    let image_health = executor.image_health(Arc::clone(&assignment)).await?;
+                    let listening = ports.choose(&assignment).await?;
+                    Ok(task_types::Prepared {
+                        listening,
+                        image_health,
+                    })
+                };
                 around.spawn_input(async move {
-                    let result = match prepared.await {
-                        Ok(()) => ports.choose(&assignment).await,
-                        Err(refusal) => Err(refusal),
-                    };
-                    Input::Task(id, task_types::Input::Prepared(result))
+                    Input::Task(id, task_types::Input::Prepared(preparing.await))
                 });
             }
             task_types::Effect::Start { attempt, until_ms } => {
@@ -521,11 +527,11 @@ impl Agent {
             task_types::Effect::Check { attempt, number } => {
                 let checked = around.executor.check(assignment, attempt);
                 around.spawn_input(async move {
-                    let healthy = checked.await;
+                    let result = checked.await;
                     let checked = task_types::Input::Checked {
                         attempt,
                         number,
-                        healthy,
+                        result,
                     };
                     Input::Task(id, checked)
                 });

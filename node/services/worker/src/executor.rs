@@ -18,10 +18,13 @@ use rt::Instant;
 use rt::net::BoxFuture;
 use rt::processes::Usage;
 use secrets::Plaintext;
+use service::spec::Health;
 use std::sync::Arc;
 use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 
+/// The error says why the check has failed, in one line. It is empty if that is not known.
+pub type CheckFuture = BoxFuture<'static, Result<(), String>>;
 pub type InputFuture = BoxFuture<'static, Result<ExecInputWritten, Error>>;
 
 pub trait Executor: Send + Sync {
@@ -58,6 +61,14 @@ pub trait Executor: Send + Sync {
         Networking::default()
     }
 
+    /// The health check that a prepared task gets from its image.
+    fn image_health(
+        &self,
+        _assignment: Arc<Assignment>,
+    ) -> BoxFuture<'static, Result<Option<Health>, ExecutorError>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Starts an attempt. Returns as soon as the process exists; after an error there is no
     /// process.
     ///
@@ -89,9 +100,9 @@ pub trait Executor: Send + Sync {
     /// Signals the process of an attempt and its children. If it has ended, does nothing.
     fn signal(&self, handle: &ProcessHandle, signal: Signal);
 
-    /// Runs one health check; true if healthy within the timeout of the specification. The caller
-    /// must await the result even if it no longer needs it, because the check cleans up at its end.
-    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> BoxFuture<'static, bool>;
+    /// Runs one health check, which must succeed within the timeout of the specification. The
+    /// caller must await the result even if it no longer needs it: the check cleans up at its end.
+    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> CheckFuture;
 
     /// Lists all running attempts of this worker, whoever started them. After an error nothing may
     /// be started: it might run already.

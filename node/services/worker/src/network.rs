@@ -91,6 +91,8 @@ impl Networking {
 
 /// What the runtime needs to start a container in its network.
 pub struct Attachment {
+    /// The address under which it reaches the machine.
+    pub gateway: Ipv4Addr,
     pub namespace: PathBuf,
     /// The text of its `/etc/resolv.conf`.
     pub resolv_conf: String,

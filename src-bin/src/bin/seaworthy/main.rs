@@ -5,7 +5,7 @@
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
-//! [`wal`]. Every command that a scenario can run is in the crate `cli`.
+//! [`wal`]; [`shim`]; [`terminal`]. Every command that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -22,8 +22,10 @@ mod profiles;
 mod restart;
 mod restore_env;
 mod server;
+mod shim;
 mod site_drill;
 mod start;
+mod terminal;
 mod wal;
 mod witness;
 mod worker;
@@ -80,6 +82,9 @@ fn abort_on_panic() {
 }
 
 fn run(args: Vec<String>) -> io::Result<u8> {
+    if args.get(1).is_some_and(|word| word == shim::RUN_SHIM) {
+        return shim::run(&args[2..]);
+    }
     let runtime = runtime(&args)?;
     if std::process::id() == 1 && has_command(&args, &["worker", "dev"]) {
         return runtime.block_on(init::run(&args));
@@ -99,6 +104,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .input(Box::new(io::stdin()))
     .reader(Box::new(read))
     .inspector(inspect)
+    .with_terminal(terminal::raw)
     .with_registries(Some(registry::images(None).map_err(io::Error::other)?))
     .with_storage(Box::new(open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));

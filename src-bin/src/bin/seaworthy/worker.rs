@@ -172,7 +172,9 @@ pub(crate) async fn start(
                 platform: host.platform,
                 image_bytes_max: means.image_bytes_max,
             };
-            Arc::new(ContainerExecutor::new(&env, process, containers))
+            // This path stays valid when an upgrade replaces the file.
+            let shim = format!("/proc/{}/exe", std::process::id());
+            Arc::new(ContainerExecutor::new(&env, process, containers).with_shim(shim))
         }
     };
     let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);

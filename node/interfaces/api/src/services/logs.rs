@@ -9,7 +9,7 @@ use api_types::Call;
 use api_types::logs::LogsAnswer;
 use api_types::nodes::WorkerTasksAnswer;
 use api_types::operations::{ListTasks, ShowTaskLogs};
-use api_types::params::{NODE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK};
+use api_types::params::{NODE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK, TIMESTAMPS};
 use api_types::text::to_text;
 use base::error::{Code, Error};
 use base::types::{ClusterId, TaskId, WorkerId};
@@ -29,7 +29,7 @@ use tls::Expected;
 /// Timeout of a request to a worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest accepted response of a worker, bytes. A worker's pages are shorter.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// A request to a worker.
 pub(crate) struct WorkerRequest {
@@ -173,6 +173,7 @@ fn target(call: &ApiRequest, id: TaskId) -> String {
     let request = Call::<ShowTaskLogs>::new()
         .with(&TASK, id)
         .with(&STREAM, call.get(&STREAM).unwrap_or_default())
+        .with_some(&TIMESTAMPS, call.get(&TIMESTAMPS))
         .with_some(&TAIL, call.get(&TAIL))
         .with_some(&SINCE_OFFSET, call.get(&SINCE_OFFSET))
         .with_some(&SINCE_MS_AGO, call.get(&SINCE_MS_AGO));

@@ -153,6 +153,9 @@ pub struct Logs {
     /// Show output since this long ago, such as 10m; may include up to 5s more
     #[arg(long, value_name = "TIME", value_parser = crate::args::duration)]
     pub since: Option<Duration>,
+    /// Begin each line with its time
+    #[arg(long, short)]
+    pub timestamps: bool,
     /// Show only stdout or stderr [default: both]
     #[arg(long, value_name = "STREAM", value_parser = ["stdout", "stderr"])]
     #[arg(hide_possible_values = true)]
@@ -322,11 +325,12 @@ Examples:
   seaworthy service exec shop-db -- psql -U postgres -c 'select 1'
   seaworthy service exec web.2 -- sh -c 'ls /data | wc -l'
   seaworthy service exec shop-db -i -- psql -U postgres < dump.sql
+  seaworthy service exec web -it -- sh
   seaworthy service exec web --all -- nginx -s reload
 
-The program has the user, variables and files of the task, but no terminal. The exit code is that of
-the program; with --all, that of the first task in which it failed. It is killed 30s after this
-command is interrupted.")]
+The program has the user, variables and files of the task. The exit code is that of the program;
+with --all, that of the first task in which it failed. It is killed 30s after this command is
+interrupted.")]
 pub struct Exec {
     /// Service (its first running task), slot of a service (web.1), or task id
     #[arg(value_name = "NAME|NAME.SLOT|TASK")]
@@ -334,6 +338,9 @@ pub struct Exec {
     /// Pass standard input to the program
     #[arg(long, short = 'i')]
     pub stdin: bool,
+    /// Give the program a terminal, for a shell with -it; needs a container
+    #[arg(long, short, conflicts_with = "all")]
+    pub tty: bool,
     /// Run in all running tasks of the service; each line starts with service, slot and node
     #[arg(long, short)]
     pub all: bool,

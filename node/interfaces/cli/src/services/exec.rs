@@ -1,12 +1,12 @@
 //! `service exec`: runs a program in one task or in all, passes input to it, and prints its output
 //! while it runs.
 
-use crate::context::{InputStream, read_part, unreadable_input};
+use crate::context::{InputStream, Terminal, read_part, unreadable_input};
 use crate::services::args::Exec;
 use crate::services::of;
 use crate::{Context, Error, Exit, Output, table};
 use api_types::Call;
-use api_types::exec::{ExecInput, ExecRequest, INPUT_BYTES_MAX};
+use api_types::exec::{ExecInput, ExecRequest, INPUT_BYTES_MAX, TerminalSize};
 use api_types::operations::{ListServiceTasks, ShowExec, StartExec, WriteExecInput};
 use api_types::params::{EXEC, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::services::TaskInfo;
@@ -20,9 +20,15 @@ use service::{Desired, State, name_and_slot};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// Pause after a response without output.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// For a user's terminal whose size is not known.
+const TERMINAL_SIZE: TerminalSize = TerminalSize {
+    rows: 24,
+    columns: 80,
+};
 /// Tasks in which `--all` runs the program at the same time: half of what one worker allows.
 const RUNNING_MAX: usize = 8;
 /// Maximum size of the input with `--all`, which is kept in memory.
@@ -33,6 +39,8 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 /// One run of the command.
 struct Run<'a> {
     request: ExecRequest,
+    /// Ends the pause between two requests for output: a terminal echoes each key.
+    input_sent: Notify,
     remote: &'a Remote,
     context: &'a Context,
     output: Output,
@@ -45,8 +53,13 @@ pub(crate) async fn run(
     context: &Context,
 ) -> Result<Exit, Error> {
     let (name, stdin, command) = (options.name, options.stdin, options.command);
-    let run = Run {
-        request: ExecRequest { command, stdin },
+    let mut run = Run {
+        request: ExecRequest {
+            command,
+            stdin,
+            terminal: options.tty.then_some(TERMINAL_SIZE),
+        },
+        input_sent: Notify::new(),
         remote,
         context,
         output,
@@ -67,6 +80,19 @@ pub(crate) async fn run(
             best.expect("the list is not empty").id
         }
     };
+    let terminal = (options.tty && stdin)
+        .then(context.raw_terminal)
+        .transpose();
+    let terminal = terminal
+        .map_err(|_| Error::usage("standard input is not a terminal", "use -i without -t"))?;
+    if let Some(&Terminal {
+        rows: rows @ 1..,
+        columns,
+        ..
+    }) = terminal.as_ref()
+    {
+        run.request.terminal = Some(TerminalSize { rows, columns });
+    }
     let code = run.in_task(task, "", context.take_input()).await?;
     Ok(Exit::Program(code))
 }
@@ -167,6 +193,9 @@ impl Run<'_> {
                 close,
             };
             let (written, _) = self.remote.call(write.clone().body(&part)).await?;
+            if self.request.terminal.is_some() {
+                self.input_sent.notify_one();
+            }
             if written.closed {
                 return Ok(());
             }
@@ -191,7 +220,8 @@ impl Run<'_> {
                 ["stdout", "stderr"].map(|name| table::bytes(&json, name).unwrap_or_default());
             let has_ended = part.exit_code.is_some();
             if out.is_empty() && err.is_empty() && !has_ended {
-                self.remote.clock.sleep(POLL_INTERVAL).await;
+                let sent = self.input_sent.notified();
+                self.remote.clock.timeout(POLL_INTERVAL, sent).await.ok();
                 continue;
             }
             let (out, err) = (

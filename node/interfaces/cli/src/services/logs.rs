@@ -6,7 +6,7 @@ use crate::{Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::logs::OutputStream;
 use api_types::operations::{ListServiceTasks, ShowTask, ShowTaskLogs};
-use api_types::params::{SERVICE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK};
+use api_types::params::{SERVICE, SINCE_MS_AGO, SINCE_OFFSET, STREAM, TAIL, TASK, TIMESTAMPS};
 use api_types::services::TaskInfo;
 use base::error;
 use base::error::Code;
@@ -37,6 +37,7 @@ pub(crate) async fn run(
         context,
         next: BTreeMap::new(),
         errors: BTreeMap::new(),
+        lines: Vec::new(),
     };
     loop {
         let tasks = reading.tasks().await?;
@@ -57,6 +58,7 @@ pub(crate) async fn run(
             }
             failed.extend(failure.map(|error| (task, error)));
         }
+        reading.print()?;
         if !options.follow {
             return reading.report_failed(failed, any_read);
         }
@@ -90,6 +92,27 @@ fn no_slot(service: &str, slot: u64, tasks: &[TaskInfo]) -> Error {
     Error::Remote(error::Error::new(Code::NotFound, message).hint(hint))
 }
 
+/// A line of output, or a part of one.
+struct Line {
+    /// RFC 3339 with a fixed length, so that it sorts as text.
+    time: String,
+    text: Vec<u8>,
+}
+
+impl Line {
+    /// Parses `TIME TEXT`.
+    fn parse(bytes: &[u8]) -> Self {
+        let (time, text) = match bytes.iter().position(|byte| *byte == b' ') {
+            Some(at) => (&bytes[..at], &bytes[at + 1..]),
+            None => (&[][..], bytes),
+        };
+        Line {
+            time: String::from_utf8_lossy(time).into_owned(),
+            text: text.to_vec(),
+        }
+    }
+}
+
 /// The position in each stream.
 struct LogReader<'a> {
     options: &'a Logs,
@@ -97,7 +120,9 @@ struct LogReader<'a> {
     output: Output,
     context: &'a Context,
     /// Next offset of each stream, and its last line if that is still incomplete.
-    next: BTreeMap<(TaskId, &'static str), (u64, Vec<u8>)>,
+    next: BTreeMap<(TaskId, &'static str), (u64, Option<Line>)>,
+    /// The lines of this round, as they will be printed.
+    lines: Vec<Line>,
     /// Tasks whose output could not be read, and why; each error is printed once.
     errors: BTreeMap<TaskId, String>,
 }
@@ -142,7 +167,7 @@ impl LogReader<'_> {
         Ok(tasks)
     }
 
-    /// Reads and prints a stream: all of it with `--since`, otherwise one page. Returns whether
+    /// Reads a stream: all of it with `--since`, otherwise one page. Returns whether
     /// there was new output.
     async fn read_stream(
         &mut self,
@@ -161,13 +186,13 @@ impl LogReader<'_> {
             length = self.read_page(task, stream, many).await?;
         }
         // No more output follows: also print a last line without a newline.
-        if let Some((_, rest)) = self.next.remove(&(task.id, stream)) {
-            self.print(task, stream, many, &rest)?;
+        if let Some((_, Some(rest))) = self.next.remove(&(task.id, stream)) {
+            self.add(task, stream, many, rest);
         }
         Ok(has_changes)
     }
 
-    /// Reads the next page of a stream and prints its complete lines. Returns its size in bytes.
+    /// Reads the next page of a stream and adds its complete lines. Returns its size in bytes.
     async fn read_page(
         &mut self,
         task: &TaskInfo,
@@ -188,6 +213,7 @@ impl LogReader<'_> {
                 None => call.with(&TAIL, self.options.tail.unwrap_or(TAIL_LINES)),
             },
         };
+        let call = call.with(&TIMESTAMPS, true);
         let (page, json) = match self.remote.call(call).await {
             Ok(answer) => answer,
             Err(Error::Remote(error)) => {
@@ -208,15 +234,20 @@ impl LogReader<'_> {
         self.errors.remove(&task.id);
         let bytes = table::bytes(&json, "text").unwrap_or_default();
         let (_, mut rest) = self.next.remove(&key).unwrap_or_default();
-        let length = bytes.len() as u64;
-        rest.extend_from_slice(&bytes);
-        let whole = match rest.iter().rposition(|byte| *byte == b'\n') {
-            Some(end) => rest.drain(..=end).collect(),
-            None => Vec::new(),
-        };
+        for part in bytes
+            .split_inclusive(|byte| *byte == b'\n')
+            .map(Line::parse)
+        {
+            match &mut rest {
+                Some(line) => line.text.extend(part.text),
+                None => rest = Some(part),
+            }
+            if let Some(line) = rest.take_if(|line| line.text.ends_with(b"\n")) {
+                self.add(task, stream, many, line);
+            }
+        }
         self.next.insert(key, (page.next_offset, rest));
-        self.print(task, stream, many, &whole)?;
-        Ok(length)
+        Ok(page.next_offset.saturating_sub(page.from_offset))
     }
 
     /// Prints an error for each task that could not be read, except for the last one: that error is
@@ -238,30 +269,32 @@ impl LogReader<'_> {
         last.map_or(Ok(Exit::Ok), |error| Err(error.into()))
     }
 
-    fn print(&self, task: &TaskInfo, stream: &str, many: bool, bytes: &[u8]) -> Result<(), Error> {
-        let mut lines: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
-        if lines.last().is_some_and(|line| line.is_empty()) {
-            lines.pop();
-        }
-        for line in lines {
-            if self.output == Output::Json {
-                let text = String::from_utf8_lossy(line);
-                let json = serde_json::json!({
-                    "service": task.service, "slot": task.slot, "task": task.id,
-                    "node": task.node, "stream": stream, "line": text,
-                });
-                self.context.out(&format!("{json}\n"))?;
-                continue;
-            }
+    fn add(&mut self, task: &TaskInfo, stream: &str, many: bool, line: Line) {
+        let (time, line) = (
+            line.time,
+            line.text.strip_suffix(b"\n").unwrap_or(&line.text),
+        );
+        let text = if self.output == Output::Json {
+            let json = serde_json::json!({
+                "service": task.service, "slot": task.slot, "task": task.id, "node": task.node,
+                "stream": stream, "time": time, "line": String::from_utf8_lossy(line),
+            });
+            format!("{json}\n").into_bytes()
+        } else {
             let node = task.node.as_deref().unwrap_or("-");
-            let head = if many {
-                format!("{}.{} {node} | ", task.service, task.slot)
-            } else {
-                String::new()
-            };
-            self.context
-                .out_bytes(&[head.as_bytes(), line, b"\n"].concat())?;
-        }
-        Ok(())
+            let mut head = String::new();
+            head.extend(many.then(|| format!("{}.{} {node} | ", task.service, task.slot)));
+            head.extend(self.options.timestamps.then(|| format!("{time} ")));
+            [head.as_bytes(), line, b"\n"].concat()
+        };
+        self.lines.push(Line { time, text });
+    }
+
+    /// Prints the lines of all tasks and streams in the order of their times.
+    fn print(&mut self) -> Result<(), Error> {
+        self.lines.sort_by(|a, b| a.time.cmp(&b.time));
+        self.lines
+            .drain(..)
+            .try_for_each(|line| self.context.out_bytes(&line.text))
     }
 }

@@ -5,6 +5,7 @@ mod container_flags;
 pub mod events;
 mod exec;
 pub(crate) mod explain;
+mod image_volumes;
 mod logs;
 pub mod pin;
 mod slo_flags;

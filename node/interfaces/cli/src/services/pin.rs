@@ -4,7 +4,7 @@
 //! and a rollback returns to the old image. The command line asks the registry, not a manager:
 //! whoever may create a service must not make managers send requests to any address.
 
-use crate::services::show;
+use crate::services::{image_volumes, show};
 use crate::{Context, Error, Exit};
 use clap::{Args, ValueEnum};
 use client::remote::Remote;
@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use worker::container::{is_tag, pin};
 
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests to registries at the same time.
-const REQUESTS_MAX: usize = 8;
+pub(super) const REQUESTS_MAX: usize = 8;
 /// Hex digits of a digest in a table.
 const SHORT_DIGEST_LEN: usize = 12;
 
@@ -47,7 +47,7 @@ pub enum Resolve {
 type Question<'a> = (String, Option<&'a [u8]>);
 
 impl PinFlags {
-    /// Adds digests to the tags of `specs`.
+    /// Adds digests to the tags of `specs`, and in stacks the volumes of the images.
     pub(crate) async fn pin(
         self,
         specs: &mut [Spec],
@@ -67,12 +67,15 @@ impl PinFlags {
         context: &Context,
     ) -> Result<(), Error> {
         let when = self.resolve_image;
-        let Some(registries) = context.registries().filter(|_| when != Resolve::Never) else {
+        let Some(registries) = context.registries() else {
             return Ok(());
         };
+        if when == Resolve::Never {
+            return image_volumes::add(specs, None, uploads, remote, context).await;
+        }
         // Services with the same tag get the same digest, also if the tag moves just now.
         let mut open: BTreeMap<Question, Vec<&mut Spec>> = BTreeMap::new();
-        for spec in specs {
+        for spec in specs.iter_mut() {
             let Some(tag) = spec.image.clone().filter(|image| is_tag(image)) else {
                 continue;
             };
@@ -112,7 +115,7 @@ impl PinFlags {
                 }
             }
         }
-        Ok(())
+        image_volumes::add(specs, Some(registries), uploads, remote, context).await
     }
 }
 
@@ -145,11 +148,7 @@ async fn ask(
     registries: &Images,
     context: &Context,
 ) -> Result<String, String> {
-    let credentials = credentials.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    let registries = match credentials.or_else(|| logins(context)) {
-        Some(text) => registries.with_credentials(&text)?,
-        None => registries.clone(),
-    };
+    let registries = logged_in(registries, credentials, context)?;
     let clock = &context.env.clock;
     match clock
         .timeout(REGISTRY_TIMEOUT, registries.manifest(tag))
@@ -164,6 +163,19 @@ async fn ask(
             "the registry did not respond for {} s",
             REGISTRY_TIMEOUT.as_secs()
         )),
+    }
+}
+
+/// `registries` with the credentials of a Compose file, or else with those of the user.
+pub(super) fn logged_in(
+    registries: &Images,
+    credentials: Option<&[u8]>,
+    context: &Context,
+) -> Result<Images, String> {
+    let credentials = credentials.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    match credentials.or_else(|| logins(context)) {
+        Some(text) => registries.with_credentials(&text),
+        None => Ok(registries.clone()),
     }
 }
 

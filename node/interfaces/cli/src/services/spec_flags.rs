@@ -244,6 +244,7 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
 fn apply_health(flags: &SpecFlags, spec: &mut Spec) -> Result<(), Error> {
     if flags.no_health {
         spec.health = None;
+        spec.container.image_health.disable = spec.image.is_some();
     }
     if let Some(check) = check(flags)? {
         match &mut spec.health {

@@ -462,10 +462,10 @@ async fn log_lines_of_several_tasks_have_a_prefix() {
             json!({"tasks": [task(7, 1, "running"), task(8, 2, "running")],
             "revision": 1, "applied_index": 4}),
         ),
-        "GET /v1/tasks/7/logs?stream=stdout&tail=5" => ok(
+        "GET /v1/tasks/7/logs?stream=stdout&tail=5&timestamps=true" => ok(
             json!({"task": 7, "node": "w1", "from_offset": 0, "next_offset": 4, "text": "a\nb\n"}),
         ),
-        "GET /v1/tasks/8/logs?stream=stdout&tail=5" => {
+        "GET /v1/tasks/8/logs?stream=stdout&tail=5&timestamps=true" => {
             refused(&Error::new(Code::NotFound, "task 8 has written nothing"))
         }
         other => panic!("unexpected request {other}"),
@@ -501,16 +501,34 @@ async fn log_lines_of_several_tasks_have_a_prefix() {
 }
 
 #[tokio::test]
+async fn log_lines_of_both_streams_are_in_the_order_of_their_times() {
+    let page = |text| {
+        ok(json!({"task": 7, "node": "w1", "from_offset": 0, "next_offset": 4, "text": text}))
+    };
+    let fake = TestTerminal::new(move |asked| match asked.line.as_str() {
+        line if line.contains("stdout") => page("T1 a\nT3 c\n"),
+        line if line.contains("stderr") => page("T2 b b\n"),
+        _ => ok(json!({"tasks": [task(7, 1, "running")], "revision": 1, "applied_index": 4})),
+    })
+    .await;
+    assert_eq!(fake.run("service logs web").await.out, "a\nb b\nc\n");
+    assert_eq!(
+        fake.run("service logs web -t").await.out,
+        "T1 a\nT2 b b\nT3 c\n"
+    );
+}
+
+#[tokio::test]
 async fn logs_fail_if_a_task_is_unreachable() {
     let fake = TestTerminal::new(|asked| match asked.line.as_str() {
         "GET /v1/services/web/tasks" => ok(json!({
             "tasks": [task(7, 1, "running"), task(8, 2, "running"), task(9, 3, "running")],
             "revision": 1, "applied_index": 4,
         })),
-        "GET /v1/tasks/7/logs?stream=stdout&tail=5" => {
+        "GET /v1/tasks/7/logs?stream=stdout&tail=5&timestamps=true" => {
             ok(json!({"task": 7, "node": "w1", "from_offset": 0, "next_offset": 2, "text": "a\n"}))
         }
-        "GET /v1/tasks/8/logs?stream=stdout&tail=5" => {
+        "GET /v1/tasks/8/logs?stream=stdout&tail=5&timestamps=true" => {
             refused(&Error::new(Code::Internal, "w2 responded with status 500"))
         }
         _ => refused(&Error::new(Code::Unreachable, "connection refused")),
@@ -538,9 +556,11 @@ async fn logs_since_a_time_are_read_in_pages_and_follow_ends_on_permanent_error(
     shown["applied_index"] = json!(4);
     let fake = TestTerminal::new(move |asked| match asked.line.as_str() {
         "GET /v1/tasks/7" => ok(shown.clone()),
-        "GET /v1/tasks/7/logs?stream=stdout&since_ms_ago=600000" => page(10, &full),
-        "GET /v1/tasks/7/logs?stream=stdout&since_offset=262154" => page(262_154, "z\nend"),
-        "GET /v1/tasks/7/logs?stream=stderr&tail=100" => {
+        "GET /v1/tasks/7/logs?stream=stdout&since_ms_ago=600000&timestamps=true" => page(10, &full),
+        "GET /v1/tasks/7/logs?stream=stdout&since_offset=262154&timestamps=true" => {
+            page(262_154, "z\nend")
+        }
+        "GET /v1/tasks/7/logs?stream=stderr&tail=100&timestamps=true" => {
             refused(&Error::new(Code::InvalidArgument, "no such stream"))
         }
         other => panic!("unexpected request {other}"),

@@ -122,7 +122,10 @@ fn check(
     let policy = field(node, "restart").or_else(|| field(field(node, "deploy")?, "restart_policy"));
     match dependency.condition {
         _ if spec.schedule.is_some() => return Err("runs only on its schedule"),
-        Condition::Healthy if spec.health.is_none() => {
+        Condition::Healthy
+            if spec.health.is_none()
+                && (spec.image.is_none() || spec.container.image_health.disable) =>
+        {
             return Err("has no `healthcheck` in this file: add one");
         }
         Condition::Completed if policy.is_none() => {

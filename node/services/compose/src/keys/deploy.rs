@@ -74,7 +74,13 @@ fn mode(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
 fn resources(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
     for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
-            "limits" => amounts(&path, node, &mut spec.resources.limits, report),
+            "limits" => {
+                amounts(&path, node, &mut spec.resources.limits, report);
+                if let Some(node) = super::field(node, "pids") {
+                    spec.container.pids_max =
+                        super::container::pids_max(&format!("{path}.pids"), node, report);
+                }
+            }
             "reservations" => amounts(&path, node, &mut spec.resources.reservations, report),
             _ => report.unknown(key, &path),
         }
@@ -86,6 +92,7 @@ fn amounts(path: &str, node: &Node, to: &mut Amounts, report: &mut Report) {
         match key.name.as_str() {
             "cpus" => to.cpu_milli = report.parsed(&path, node, cpu).unwrap_or(0),
             "memory" => to.memory_bytes = report.parsed(&path, node, bytes).unwrap_or(0),
+            "pids" if path.ends_with(".limits.pids") => {} // A setting of the container.
             "pids" | "generic_resources" | "devices" => {
                 let why = "only CPU and memory can be limited and reserved";
                 report.unsupported(key.line, &path, why);

@@ -14,6 +14,7 @@
 mod container;
 mod dependencies;
 mod deploy;
+mod health;
 mod load;
 mod local;
 mod mounts;

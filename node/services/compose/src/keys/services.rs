@@ -6,9 +6,9 @@ use super::{
     Defined, Report, container, dependencies, deploy, field, mounts, networks, value, variables,
     volumes,
 };
-use crate::yaml::{Key, Node, Value};
+use crate::yaml::{Key, Node};
 use service::Spec;
-use service::spec::{Health, HealthCheck, RestartCondition, StopSignal};
+use service::spec::{RestartCondition, StopSignal};
 use service::units::{bytes, cpu, time_ms};
 
 /// Compose keys of a service that are not supported here, with the reason or the alternative.
@@ -26,25 +26,25 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("cpu_shares", "use deploy.resources"),
     ("cpuset", "tasks cannot be bound to CPUs"),
     ("credential_spec", "there are no such credentials here"),
-    ("device_cgroup_rules", "tasks cannot use devices"),
-    ("devices", "tasks cannot use devices"),
+    ("device_cgroup_rules", "name the devices under `devices`"),
     ("dns", "the worker sets up the network of tasks"),
     ("dns_opt", "the worker sets up the network of tasks"),
     ("dns_search", "the worker sets up the network of tasks"),
     ("domainname", "the worker sets up the network of tasks"),
     ("external_links", "use the name of the service"),
-    ("extra_hosts", "the worker sets up the network of tasks"),
-    ("gpus", "tasks cannot use devices"),
-    ("group_add", "set one group with `user: USER:GROUP`"),
-    ("init", "the worker ends remaining processes of a task"),
+    ("gpus", "name the devices under `devices`"),
     ("ipc", "the worker sets up the namespaces of tasks"),
     ("isolation", "the worker sets up the namespaces of tasks"),
-    ("logging", "the worker stores the output, up to a limit"),
     ("mac_address", "the worker sets up the network of tasks"),
-    ("mem_swappiness", "only CPU and memory can be limited"),
-    ("memswap_limit", "only CPU and memory can be limited"),
+    (
+        "mem_swappiness",
+        "a task with a memory limit gets no more through swap",
+    ),
+    (
+        "memswap_limit",
+        "a task with a memory limit gets no more through swap",
+    ),
     ("models", "remove this key"),
-    ("network_mode", "the worker sets up the network of tasks"),
     (
         "oom_kill_disable",
         "a task that exceeds its memory limit is killed",
@@ -54,28 +54,20 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "a task that exceeds its memory limit is killed",
     ),
     ("pid", "the worker sets up the namespaces of tasks"),
-    ("pids_limit", "only CPU and memory can be limited"),
     ("post_start", "do it in the command"),
     (
         "pre_stop",
         "do it in the command when it gets the stop signal",
     ),
-    ("privileged", "name the capabilities under `cap_add`"),
     ("provider", "there are no providers here"),
     ("pull_policy", "workers pull images: push it to a registry"),
     ("runtime", "the worker chooses the runtime"),
-    ("stdin_open", "tasks have no standard input"),
     ("storage_opt", "only CPU and memory can be limited"),
-    ("tty", "tasks have no terminal"),
     ("use_api_socket", "remove this key"),
     ("userns_mode", "the worker sets up the namespaces of tasks"),
     ("uts", "the worker sets up the namespaces of tasks"),
     ("volumes_from", "list the volumes under `volumes`"),
 ];
-
-/// Default of `start_period`. Docker Compose never stops an unhealthy container, so files do not
-/// allow for the first start of a database. The first successful check ends this time.
-const START_PERIOD_MS: u64 = 300_000;
 
 /// Converts one service.
 pub(super) fn read(
@@ -220,7 +212,7 @@ impl ServiceReader<'_, '_> {
                     spec.secrets.extend(mount);
                 }
             }
-            "healthcheck" => spec.health = health(&path, node, report),
+            "healthcheck" => super::health::read(&path, node, spec, report),
             "restart" if self.has_restart_policy => {
                 report.note(
                     key.line,
@@ -286,6 +278,10 @@ impl ServiceReader<'_, '_> {
     /// Joins entrypoint and command. Without an entrypoint, the command goes to that of the image.
     fn finish(self, line: usize) -> (Spec, Member) {
         let mut spec = self.spec;
+        if spec.container.host_network && !std::mem::take(&mut spec.ports).is_empty() {
+            let why = "`ports` have no effect with `network_mode: host`, as in Docker";
+            self.report.note(line, &self.path, why);
+        }
         let command = std::mem::take(&mut spec.command);
         match self.entrypoint {
             None if spec.image.is_some() => spec.container.args = command,
@@ -321,68 +317,6 @@ fn restart(path: &str, node: &Node, spec: &mut Spec, report: &mut Report) {
         match count.parse() {
             Ok(count) => spec.restart.attempts_max = count,
             Err(_) => report.error(node.line, path, "the number of restarts is not a number"),
-        }
-    }
-}
-
-fn health(path: &str, node: &Node, report: &mut Report) -> Option<Health> {
-    let mut test = None;
-    let mut disabled = false;
-    let mut health = Health::new(HealthCheck::Exec {
-        command: Vec::new(),
-    });
-    health.start_period_ms = START_PERIOD_MS;
-    for (key, node, path) in report.fields(path, node) {
-        match key.name.as_str() {
-            "test" => test = Some(check(&path, node, report)),
-            "interval" => set_if_some(&mut health.interval_ms, report.parsed(&path, node, time_ms)),
-            "timeout" => set_if_some(&mut health.timeout_ms, report.parsed(&path, node, time_ms)),
-            "start_period" => {
-                let period = report.parsed(&path, node, time_ms);
-                set_if_some(&mut health.start_period_ms, period);
-            }
-            "retries" => set_if_some(&mut health.retries, report.number(&path, node)),
-            "disable" => disabled = report.switch(&path, node),
-            "start_interval" => {
-                let why = "checks run at short intervals until the first one succeeds";
-                report.unsupported(key.line, &path, why);
-            }
-            other if other.starts_with("x-") => {}
-            _ => report.unknown(key, &path),
-        }
-    }
-    if test.is_none() && !disabled {
-        let why = "the image's own check cannot be used: set `test`";
-        report.unsupported(node.line, path, why);
-    }
-    health.check = HealthCheck::Exec {
-        command: test.flatten().filter(|_| !disabled)?,
-    };
-    Some(health)
-}
-
-fn set_if_some<T>(field: &mut T, value: Option<T>) {
-    if let Some(value) = value {
-        *field = value;
-    }
-}
-
-/// The command of `test`. None for `NONE`, and after an error.
-fn check(path: &str, node: &Node, report: &mut Report) -> Option<Vec<String>> {
-    let shell = |line: &str| ["/bin/sh", "-c", line].map(str::to_owned).to_vec();
-    let Value::List(items) = &node.value else {
-        let line = report.text(path, node);
-        return Some(shell(&line));
-    };
-    let words: Vec<String> = items.iter().map(|item| report.text(path, item)).collect();
-    match words.first().map(String::as_str) {
-        Some("NONE") => None,
-        Some("CMD") if words.len() > 1 => Some(words[1..].to_vec()),
-        Some("CMD-SHELL") if words.len() == 2 => Some(shell(&words[1])),
-        _ => {
-            let why = "must be [NONE], [CMD, program, ...] or [CMD-SHELL, line]";
-            report.error(node.line, path, why);
-            None
         }
     }
 }

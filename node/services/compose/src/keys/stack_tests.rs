@@ -264,7 +264,7 @@ fn impossible_stacks_are_refused() {
             "cycle",
         ),
         (
-            "a: {image: a, depends_on: {b: {condition: service_healthy}}}, b: {image: a}",
+            "a: {image: a, depends_on: {b: {condition: service_healthy}}}, b: {image: a, healthcheck: {disable: true}}",
             "no `healthcheck`",
         ),
         ("a: {image: a, env_file: x}", "My_Shop/x does not exist"),

@@ -211,11 +211,7 @@ const WRONG: &[(&str, usize, &str)] = &[
         4,
         "mounts of type npipe",
     ),
-    (
-        "    healthcheck: {interval: 5s}\n",
-        4,
-        "the image's own check",
-    ),
+    ("    logging: {driver: syslog}\n", 4, "json-file or local"),
     ("    healthcheck: {test: [curl, x]}\n", 4, "must be [NONE]"),
     (
         "    healthcheck: {test: x, interval: 5}\n",
@@ -223,9 +219,9 @@ const WRONG: &[(&str, usize, &str)] = &[
         "is not a duration",
     ),
     (
-        "    healthcheck:\n      test: x\n      start_interval: 1s\n",
+        "    healthcheck:\n      test: x\n      start_interval: soon\n",
         6,
-        "short intervals",
+        "is not a duration",
     ),
     ("    stop_signal: SIGSTOP\n", 4, "SIGTERM"),
     ("    restart: sometimes\n", 4, "must be no, always"),
@@ -299,7 +295,7 @@ fn errors_and_differences_are_reported() {
         let right = found[0].starts_with(&place) && found[0].contains(expected);
         assert!(right, "{rest}: {found:#?}");
     }
-    let several = faults("services:\n  a: {networks: [x], image: a}\n  b: {privileged: true}\n");
+    let several = faults("services:\n  a: {networks: [x], image: a}\n  b: {ipc: host}\n");
     assert_eq!(several.len(), 3, "all errors at once: {several:#?}");
     let none = ["compose.yaml: the file has no services"];
     assert_eq!(faults("services: {}\n"), none);

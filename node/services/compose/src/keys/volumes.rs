@@ -24,6 +24,8 @@ struct Item {
     target: String,
     read_only: bool,
     size_bytes: u64,
+    /// Of a tmpfs.
+    options: Vec<String>,
 }
 
 /// The volumes of the file, as mounts without a target.
@@ -83,6 +85,7 @@ pub(super) fn mount(
         target,
         read_only,
         size_bytes,
+        options,
     } = item(path, node, report);
     let (line, target) = (node.line, normal_path(&target));
     match kind.as_str() {
@@ -92,7 +95,11 @@ pub(super) fn mount(
         "tmpfs" if read_only || !source.is_empty() => {
             report.error(line, path, "a tmpfs has neither `source` nor `read_only`")
         }
-        "tmpfs" => spec.container.tmpfs.push(Tmpfs { target, size_bytes }),
+        "tmpfs" => spec.container.tmpfs.push(Tmpfs {
+            target,
+            size_bytes,
+            options,
+        }),
         "volume" if source.is_empty() => spec.volumes.push(Mount {
             volume: with_hash(&spec.name, &target, PER_REPLICA_NAME_LEN_MAX),
             target,
@@ -380,7 +387,12 @@ fn long(path: &str, node: &Node, report: &mut Report) -> Item {
                 for (key, node) in report.map(&path, node) {
                     match key.name.as_str() {
                         "size" => item.size_bytes = report.parsed(&path, node, bytes).unwrap_or(0),
-                        _ => report.unsupported(key.line, &path, "only `size` can be set"),
+                        "mode" => item.options.extend(report.parsed(
+                            &path,
+                            node,
+                            super::container::tmpfs_mode,
+                        )),
+                        _ => report.unknown(key, &path),
                     }
                 }
             }

@@ -1,9 +1,9 @@
 //! Builds the `config.json` of the OCI runtime specification for a container. Pure.
 //!
 //! A container has its own file system, process, host name and IPC namespaces, and usually its own
-//! network namespace, which `network` adds. It cannot gain privileges
-//! (`noNewPrivileges`), and has the default capabilities of container engines. A worker that is not
-//! root maps its own user to the container's root; such a container has no other users.
+//! network namespace, which `network` adds. It has the default capabilities of container engines,
+//! which also bound its setuid programs. A worker that is not root maps its own user to the
+//! container's root; such a container has no other users.
 
 use super::image::ImageConfig;
 use super::permanent_error;
@@ -57,13 +57,20 @@ const READ_ONLY: [&str; 5] = [
 pub(super) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
+    /// All its groups.
+    pub(super) groups: BTreeSet<u32>,
     pub(super) home: String,
 }
 
 impl User {
     /// Resolves `user` (`user` or `user:group`, names or numbers, may be empty) with the image's
-    /// `/etc/passwd` and `/etc/group`.
-    pub(super) fn find(user: &str, passwd: &str, group: &str) -> Result<User, ExecutorError> {
+    /// `/etc/passwd` and `/etc/group`. `added` are more groups.
+    pub(super) fn find(
+        user: &str,
+        added: &[String],
+        passwd: &str,
+        group: &str,
+    ) -> Result<User, ExecutorError> {
         let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
         let row = |text: &str, key: &str| {
             let mut rows = text.lines().map(fields).filter(|row| row.len() > 2);
@@ -90,7 +97,30 @@ impl User {
         let home = home
             .map_or(if uid == 0 { "/root" } else { "/" }, String::as_str)
             .to_owned();
-        Ok(User { uid, gid, home })
+        let mut groups = BTreeSet::from([gid]);
+        // As in Docker, `user:group` replaces the memberships.
+        if let Some(name) = field(0).filter(|_| team.is_empty()) {
+            let has_user = |members: &String| members.split(',').any(|member| member == name);
+            let rows = group
+                .lines()
+                .map(fields)
+                .filter(|row| row.get(3).is_some_and(has_user));
+            groups.extend(rows.filter_map(|row| row[2].parse::<u32>().ok()));
+        }
+        for name in added {
+            let gid = row(group, name).map_or(name.parse(), |row| row[2].parse());
+            groups.insert(gid.map_err(|_| {
+                permanent_error(format!(
+                    "the group {name:?} is not in the image's /etc/group: use its number"
+                ))
+            })?);
+        }
+        Ok(User {
+            uid,
+            gid,
+            groups,
+            home,
+        })
     }
 }
 
@@ -103,6 +133,21 @@ pub(super) fn host_name(assignment: &Assignment) -> String {
     let room = HOST_NAME_BYTES_MAX.saturating_sub(slot.len());
     let service = assignment.spec.name.chars().take(room);
     service.chain(slot.chars()).collect()
+}
+
+/// Gives a result of [`Bundle::process`] a terminal.
+pub(super) fn add_terminal(process: &mut Value) {
+    process["terminal"] = json!(true);
+    let env = process["env"]
+        .as_array_mut()
+        .expect("every process has variables");
+    if !env
+        .iter()
+        .filter_map(Value::as_str)
+        .any(|pair| pair.starts_with("TERM="))
+    {
+        env.push(json!("TERM=xterm"));
+    }
 }
 
 /// Everything that defines a container.
@@ -119,6 +164,8 @@ pub(super) struct Bundle<'a> {
     /// Files of the host that are mounted, with their paths in the container.
     pub(super) shared: Vec<(PathBuf, &'static str)>,
     pub(super) runtime: &'a ContainerRuntime,
+    /// For a privileged container: the capabilities that the machine has.
+    pub(super) privileged: Option<BTreeSet<&'static str>>,
     /// Name of the container in the runtime.
     pub(super) id: &'a str,
     /// Marker of its processes.
@@ -135,9 +182,13 @@ impl Bundle<'_> {
         let own = self.spec().stop_signal.map(StopSignal::name);
         let stop = own.or(self.image_config.stop_signal.as_deref());
         let stop = stop.unwrap_or("TERM");
+        let mut process = self.process(&self.command()?, self.mark)?;
+        if self.spec().container.tty {
+            add_terminal(&mut process);
+        }
         Ok(json!({
             "ociVersion": "1.0.2",
-            "process": self.process(&self.command()?, self.mark)?,
+            "process": process,
             "root": { "path": super::store::ROOTFS, "readonly": self.spec().container.read_only },
             "hostname": host_name(self.assignment),
             "mounts": self.mounts()?,
@@ -176,24 +227,29 @@ impl Bundle<'_> {
             let kind = format!("RLIMIT_{}", name.to_ascii_uppercase());
             json!({ "type": kind, "soft": limit.soft.cast_unsigned(), "hard": limit.hard.cast_unsigned() })
         });
+        let groups = Vec::from_iter(self.user.groups.iter().filter(|_| self.runtime.is_root()));
         Ok(json!({
             "terminal": false,
-            "user": { "uid": uid, "gid": gid },
+            "user": { "uid": uid, "gid": gid, "additionalGids": groups },
             "args": args,
             "env": self.env(mark),
             "cwd": cwd,
             "capabilities": { "bounding": bounding, "effective": bounding, "permitted": bounding },
             "rlimits": Vec::from_iter(rlimits),
-            "noNewPrivileges": true,
+            "noNewPrivileges": container.no_new_privileges,
         }))
     }
 
     /// In the network of the machine, `NET_RAW` reads and forges the packets of all its programs.
     /// There only a service that may control the machine anyway can add it.
     fn capabilities(&self) -> BTreeSet<&str> {
+        if let Some(all) = &self.privileged {
+            return all.clone();
+        }
         let container = &self.spec().container;
         let mut capabilities = container.capabilities();
-        let is_permitted = container.cap_add.contains(NET_RAW) && container.controls_host();
+        let is_permitted = container.host_network
+            || (container.cap_add.contains(NET_RAW) && container.controls_host());
         if self.assignment.container.is_none() && !is_permitted {
             capabilities.remove(NET_RAW);
         }
@@ -227,6 +283,7 @@ impl Bundle<'_> {
         let mut env = BTreeMap::from([
             ("PATH".to_owned(), PATH.to_owned()),
             ("HOME".to_owned(), self.user.home.clone()),
+            ("HOSTNAME".to_owned(), host_name(self.assignment)),
         ]);
         let own = self.image_config.env.iter().flatten();
         let pairs = own.filter_map(|pair| pair.split_once('='));
@@ -255,10 +312,17 @@ impl Bundle<'_> {
             "ptmxmode=0666",
             "mode=0620",
         ];
+        let container = &self.spec().container;
+        let kernel = [
+            "nosuid",
+            "noexec",
+            "nodev",
+            if container.privileged { "rw" } else { "ro" },
+        ];
         // A new sysfs cannot be mounted for a network of another user namespace.
         let sys = if self.runtime.is_root() {
             pts.push("gid=5");
-            mount("sysfs", "/sys", &["nosuid", "noexec", "nodev", "ro"])
+            mount("sysfs", "/sys", &kernel)
         } else {
             bind(
                 Path::new("/sys"),
@@ -281,8 +345,23 @@ impl Bundle<'_> {
             ),
             sys,
         ];
+        if self.runtime.is_root() {
+            // Java, .NET, Node and Go read their limits here.
+            mounts.push(mount("cgroup", "/sys/fs/cgroup", &kernel));
+            mounts.push(mount(
+                "mqueue",
+                "/dev/mqueue",
+                &["nosuid", "noexec", "nodev"],
+            ));
+        }
         for (file, target) in &self.shared {
-            mounts.push(bind(file, target, &["rbind", "ro"]));
+            // Start scripts add names to these files. Those of the machine must not change.
+            let is_fixed = container.read_only || file == Path::new(target);
+            mounts.push(bind(
+                file,
+                target,
+                &["rbind", if is_fixed { "ro" } else { "rw" }],
+            ));
         }
         if !self.spec().secrets.is_empty() {
             let options = ["rbind", "ro", "nosuid", "nodev", "noexec"];
@@ -315,8 +394,14 @@ impl Bundle<'_> {
     fn linux(&self) -> Value {
         let namespace = |kind: &str| json!({ "type": kind });
         let mut namespaces: Vec<Value> = ["pid", "ipc", "uts", "mount"].map(namespace).to_vec();
-        let mut linux = json!({ "maskedPaths": MASKED, "readonlyPaths": READ_ONLY });
+        let container = &self.spec().container;
+        let mut linux = if container.privileged {
+            json!({})
+        } else {
+            json!({ "maskedPaths": MASKED, "readonlyPaths": READ_ONLY })
+        };
         if self.runtime.is_root() {
+            namespaces.push(namespace("cgroup"));
             linux["resources"] = self.resources();
             linux["cgroupsPath"] = json!(format!("/seaworthy/{}", self.id));
         } else {
@@ -325,18 +410,22 @@ impl Bundle<'_> {
             linux["uidMappings"] = map(self.runtime.uid);
             linux["gidMappings"] = map(self.runtime.gid);
         }
-        let container = &self.spec().container;
-        if !container.unconfined {
+        if !container.unconfined && !container.privileged {
             linux["seccomp"] = super::seccomp::profile(&self.capabilities());
         }
         linux["namespaces"] = json!(namespaces);
         linux
     }
 
-    /// CPU and memory limits, and only the default devices.
+    /// The limits. Only a privileged container may use more than the default devices.
     fn resources(&self) -> Value {
         let limits = &self.spec().resources.limits;
-        let mut resources = json!({ "devices": [{ "allow": false, "access": "rwm" }] });
+        let container = &self.spec().container;
+        let mut resources =
+            json!({ "devices": [{ "allow": container.privileged, "access": "rwm" }] });
+        if let Some(limit) = container.pids_max {
+            resources["pids"] = json!({ "limit": limit });
+        }
         if limits.memory_bytes > 0 {
             resources["memory"] = json!({ "limit": limits.memory_bytes });
         }
@@ -355,7 +444,7 @@ mod tests {
     use service::Desired;
 
     const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:101:102:w:/srv:/bin/sh\n";
-    const GROUP: &str = "root:x:0:\nstaff:x:50:\n";
+    const GROUP: &str = "root:x:0:\nstaff:x:50:other,web\n";
 
     fn config(spec: Spec, image_config: &ImageConfig, uid: u32) -> Result<Value, ExecutorError> {
         let assignment = Assignment {
@@ -376,7 +465,12 @@ mod tests {
             uid,
             gid: uid,
         };
-        let user = User::find(image_config.user.as_deref().unwrap_or(""), PASSWD, GROUP)?;
+        let user = User::find(
+            image_config.user.as_deref().unwrap_or(""),
+            &[],
+            PASSWD,
+            GROUP,
+        )?;
         let bundle = Bundle {
             assignment: &assignment,
             image_config,
@@ -385,6 +479,7 @@ mod tests {
             secrets: Path::new("/dev/shm/w/1"),
             shared: vec![("/w/tasks/7/bundle/hosts".into(), "/etc/hosts")],
             runtime: &runtime,
+            privileged: None,
             id: "sw-7",
             mark: "m",
         };
@@ -423,7 +518,7 @@ mod tests {
     #[test]
     fn users_are_found_by_name_and_number() {
         let find = |user: &str| {
-            User::find(user, PASSWD, GROUP).map(|user| (user.uid, user.gid, user.home))
+            User::find(user, &[], PASSWD, GROUP).map(|user| (user.uid, user.gid, user.home))
         };
         assert_eq!(find(""), Ok((0, 0, "/root".to_owned())));
         assert_eq!(find("web"), Ok((101, 102, "/srv".to_owned())));
@@ -469,6 +564,7 @@ mod tests {
             "SEAWORTHY_MARK=m",
             "SEAWORTHY_SLOT=2",
             "HOME=/root",
+            "HOSTNAME=web-2",
         ] {
             assert!(env.contains(&pair), "{pair} in {env:?}");
         }
@@ -559,5 +655,29 @@ mod tests {
             config(Spec::new("web", &[]), &ImageConfig::default(), 0).is_err(),
             "no command"
         );
+    }
+
+    #[test]
+    fn a_user_has_the_groups_of_the_image_and_the_added_ones() {
+        let groups = |user, added: &str| {
+            User::find(user, &[added.to_owned()], PASSWD, GROUP)
+                .map(|user| Vec::from_iter(user.groups))
+        };
+        assert_eq!(groups("web", "7"), Ok(vec![7, 50, 102]));
+        assert_eq!(groups("web:9", "root"), Ok(vec![0, 9]));
+        assert!(groups("web", "video").is_err());
+    }
+
+    #[test]
+    fn a_container_sees_its_limits_but_cannot_change_them() {
+        let mut spec = Spec::new("web", &["x"]);
+        spec.container.pids_max = Some(9);
+        let made = config(spec, &ImageConfig::default(), 0).unwrap();
+        let mut mounts = made["mounts"].as_array().unwrap().iter();
+        let cgroup = mounts.find(|mount| mount["type"] == "cgroup").unwrap();
+        assert_eq!(cgroup["options"][3], "ro");
+        assert_eq!(made["linux"]["resources"]["pids"]["limit"], 9);
+        assert_eq!(made["linux"]["resources"]["devices"][0]["allow"], false);
+        assert_eq!(made["process"]["noNewPrivileges"], false);
     }
 }

@@ -1,10 +1,11 @@
 //! Starts an operator's program in a container, with the user and the variables of the task.
 
 use super::key::Key;
-use super::{ContainerExecutor, on_io_thread};
+use super::{ContainerExecutor, bundle, on_io_thread, shim};
 use crate::process::exec::Launch;
 use api_types::exec::ExecRequest;
 use base::error::{Code, Error};
+use serde_json::json;
 use std::sync::Arc;
 use worker_protocol::assignment::Assignment;
 
@@ -20,12 +21,23 @@ impl ContainerExecutor {
         let launch = on_io_thread(&self.io_thread, move || {
             let id = this.id(key);
             let mark = format!("{}exec.{key}.{}", this.mark_prefix(), exec.1);
-            let process = this.with_bundle(&assignment, &id, &mark, |bundle| {
+            let mut process = this.with_bundle(&assignment, &id, &mark, |bundle| {
                 bundle.process(&request.command, &mark)
             })?;
             let file = this.process.exec_dir(exec).join("process.json");
             let path = file.display().to_string();
-            let mut command = this.plain(this.runtime_command(&["exec", "--process", &path, &id]));
+            let (mut arguments, mut options) =
+                (vec!["exec", "--process", &path], shim::Options::default());
+            if let Some(size) = request.terminal {
+                bundle::add_terminal(&mut process);
+                process["consoleSize"] = json!({ "height": size.rows, "width": size.columns });
+                arguments.extend(shim::TERMINAL_ARGUMENTS);
+                arguments.extend(["--tty", "--pid-file", shim::PID_FILE]);
+                options.terminal_dir = Some(this.process.exec_dir(exec));
+            }
+            arguments.push(&id);
+            let mut command = this.plain(this.runtime_command(&arguments));
+            this.add_shim(&mut command, &options);
             command.kill_with = this.process.check_kill_with(&assignment);
             Ok(Launch {
                 command,

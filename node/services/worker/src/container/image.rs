@@ -62,9 +62,14 @@ impl Source {
     }
 }
 
+/// Whether `image` is a name in a registry, and not a path of the workers.
+pub fn is_in_registry(image: &str) -> bool {
+    matches!(Source::parse(image), Ok(Source::Registry(_)))
+}
+
 /// Whether `image` is a name in a registry that can move to other contents.
 pub fn is_tag(image: &str) -> bool {
-    matches!(Source::parse(image), Ok(Source::Registry(_))) && pinned(image).is_none()
+    is_in_registry(image) && pinned(image).is_none()
 }
 
 /// `tag` with the digest of `document`, which its registry has for it. An index is pinned as a
@@ -306,6 +311,11 @@ pub(super) struct ImageConfig {
     pub(super) working_dir: Option<String>,
     /// Signal for a graceful stop.
     pub(super) stop_signal: Option<String>,
+    pub(super) healthcheck: Option<super::health::ImageCheck>,
+    /// Runs a health check that is one line.
+    pub(super) shell: Option<Vec<String>>,
+    /// The keys are directories whose files must outlive the container.
+    pub(super) volumes: Option<BTreeMap<String, serde_json::Value>>,
 }
 
 #[cfg(test)]

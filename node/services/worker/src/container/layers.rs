@@ -7,7 +7,7 @@
 //! limits for bytes, entries and names, and for the headers before each entry, because the archive
 //! reader holds these in memory.
 //!
-//! Not supported: extended attributes (file capabilities).
+//! Not supported: extended attributes other than file capabilities.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -289,6 +289,9 @@ impl<'a> Layer<'a> {
                     fchown(&file, Some(uid), Some(gid))?;
                 }
                 file.set_permissions(Permissions::from_mode(mode & 0o7777))?;
+                if self.is_root {
+                    super::file_capabilities::unpack(entry, &file)?;
+                }
                 file.set_modified(time(mtime))?;
             }
             _ => return Ok(false),
@@ -410,7 +413,11 @@ impl Copying<'_> {
             if metadata.nlink() > 1 {
                 self.linked.insert(inode, to.to_owned());
             }
-            return apply_metadata(to, &metadata, metadata.mode(), self.is_root);
+            apply_metadata(to, &metadata, metadata.mode(), self.is_root)?;
+            if self.is_root {
+                super::file_capabilities::copy(from, to);
+            }
+            return Ok(());
         }
         if !kind.is_dir() {
             return Ok(());

@@ -21,12 +21,13 @@
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
-//! filter for system calls; `network`, their namespaces and name files.
+//! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
+//! the machine; [`shim`], their standard streams; [`image_volumes`].
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.
 //! - The first process of a container is process 1 and receives only signals that it handles: a
-//!   program that does not handle TERM is killed after its grace period.
+//!   program that does not handle TERM is killed after its grace period, unless it has `init`.
 //! - Exit codes are those of the runtime: 128 + N means signal N. An out-of-memory kill looks like
 //!   any other kill, unless the worker is not root (then the limits are cgroups of the
 //!   worker).
@@ -45,9 +46,12 @@ mod bundle;
 mod download;
 mod eviction;
 mod exec;
+mod file_capabilities;
 mod files;
 mod health;
+mod host;
 mod image;
+pub mod image_volumes;
 mod import;
 pub(crate) mod key;
 mod layers;
@@ -57,6 +61,7 @@ mod network;
 mod overlay;
 mod pull;
 mod seccomp;
+pub mod shim;
 mod start;
 mod store;
 #[cfg(test)]
@@ -65,10 +70,10 @@ mod tree;
 mod usage;
 mod zstd;
 
-pub use image::{is_tag, pin};
+pub use image::{is_in_registry, is_tag, pin};
 
 use crate::core::types::RunningAttempt;
-use crate::executor::{Executor, InputFuture};
+use crate::executor::{CheckFuture, Executor, InputFuture};
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
 use crate::files::volumes;
@@ -87,7 +92,7 @@ use rt::net::BoxFuture;
 use rt::process::ContainerRuntime;
 use rt::processes::{Command, ExitInfo, ProcessId, Usage};
 use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup, processes};
-use service::spec::HealthCheck;
+use service::spec::{Health, HealthCheck};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -140,6 +145,8 @@ pub struct ContainerExecutor {
     evicted: Arc<Mutex<BTreeSet<Key>>>,
     /// The worker's directory.
     dir: PathBuf,
+    /// See [`ContainerExecutor::with_shim`].
+    shim: Option<String>,
 }
 
 impl ContainerExecutor {
@@ -171,6 +178,7 @@ impl ContainerExecutor {
             tasks: env.tasks(),
             early: Arc::default(),
             evicted: Arc::default(),
+            shim: None,
         }
     }
 
@@ -280,7 +288,7 @@ impl ContainerExecutor {
         let there = bundle.clone();
         let is_there = on_io_thread(&self.io_thread, move || {
             crate::process::make_dirs(&[task_dir.clone(), state_dir])?;
-            // The container holds its logs open, and could make them setuid programs.
+            // Other users of the machine must not reach the setuid programs of a container.
             files::make_private(&task_dir)?;
             overlay::remove_if_orphaned(&there);
             Ok(there.exists())
@@ -326,6 +334,7 @@ impl ContainerExecutor {
                 Ok((bundle.config()?, user))
             })?;
             network::configure(&dir, &assignment, attachment, &mut config)?;
+            host::configure(&assignment.spec, this.runtime.is_root(), &mut config)?;
             write(&dir.join("config.json"), &config)?;
             let owner = Some(user).filter(|user| this.runtime.is_root() && *user != (0, 0));
             if let Some((uid, gid)) = owner {
@@ -356,6 +365,11 @@ impl ContainerExecutor {
             secrets: &self.process.secrets_dir(assignment.task),
             shared,
             runtime: &self.runtime,
+            privileged: assignment
+                .spec
+                .container
+                .privileged
+                .then(host::capabilities),
             id,
             mark,
         })
@@ -462,6 +476,13 @@ impl Executor for ContainerExecutor {
         self.process.networking()
     }
 
+    fn image_health(
+        &self,
+        assignment: Arc<Assignment>,
+    ) -> BoxFuture<'static, Result<Option<Health>, ExecutorError>> {
+        Box::pin(self.clone().health_of_image(assignment))
+    }
+
     fn start(
         &self,
         assignment: Arc<Assignment>,
@@ -545,7 +566,7 @@ impl Executor for ContainerExecutor {
             .spawn(async move { this.signal_container(key, process, signal).await });
     }
 
-    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> BoxFuture<'static, bool> {
+    fn check(&self, assignment: Arc<Assignment>, attempt: u32) -> CheckFuture {
         let (this, spec) = (self.clone(), &assignment.spec);
         let inside = spec.health.as_ref().filter(|_| spec.image.is_some());
         let Some((HealthCheck::Exec { command }, timeout_ms)) =

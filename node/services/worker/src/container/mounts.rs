@@ -21,23 +21,31 @@ const SYSTEM_DIRS: [&str; 3] = ["/", "/var", "/etc"];
 pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
     let container = &spec.container;
     let mut add = |kind: &str, source: &Path, target: &str, options: &[&str]| {
-        let options = [options, &["nosuid", "nodev"]].concat();
+        // A privileged container may mount `/dev` to use its devices.
+        let guards: &[&str] = if container.privileged {
+            &[]
+        } else {
+            &["nosuid", "nodev"]
+        };
+        let mut all = [guards, options].concat();
+        // With crun, `exec` does not undo an earlier `noexec`.
+        all.retain(|option| {
+            option
+                .strip_prefix("no")
+                .is_none_or(|on| !options.contains(&on))
+        });
         mounts.retain(|mount| mount["destination"] != target); // Such as the default /dev/shm.
-        mounts.push(
-            json!({ "destination": target, "type": kind, "source": source, "options": options }),
-        );
+        mounts
+            .push(json!({ "destination": target, "type": kind, "source": source, "options": all }));
     };
     for tmpfs in &container.tmpfs {
         let size = match tmpfs.size_bytes {
             0 => "size=50%".to_owned(),
             bytes => format!("size={bytes}"),
         };
-        add(
-            "tmpfs",
-            Path::new("tmpfs"),
-            &tmpfs.target,
-            &["noexec", "mode=1777", &size],
-        );
+        let mut options = vec!["noexec", "mode=1777", &size];
+        options.extend(tmpfs.options.iter().map(String::as_str));
+        add("tmpfs", Path::new("tmpfs"), &tmpfs.target, &options);
     }
     for bind in &container.binds {
         // With `rbind`, other file systems below a read-only source would be writable.

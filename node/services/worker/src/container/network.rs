@@ -7,7 +7,9 @@ use super::{ContainerExecutor, permanent_error, temporary_error};
 use crate::network::{Attachment, Networking};
 use crate::task::types::ExecutorError;
 use serde_json::{Value, json};
+use service::container::{ExtraHost, HOST_GATEWAY};
 use std::fs;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,7 +51,10 @@ impl ContainerExecutor {
 
 /// The files that are mounted, with their paths in the container.
 pub(super) fn files(bundle: &Path, assignment: &Assignment) -> Vec<(PathBuf, &'static str)> {
-    let mut files = vec![(bundle.join("hosts"), HOSTS)];
+    let mut files = vec![
+        (bundle.join("hosts"), HOSTS),
+        (bundle.join("hostname"), "/etc/hostname"),
+    ];
     if assignment.container.is_some() {
         files.push((bundle.join("resolv.conf"), RESOLVERS));
     } else if Path::new(RESOLVERS).exists() {
@@ -67,6 +72,9 @@ pub(super) fn configure(
     config: &mut Value,
 ) -> Result<(), ExecutorError> {
     let (hosts, name) = (bundle.join("hosts"), host_name(assignment));
+    write(&bundle.join("hostname"), &format!("{name}\n"))?;
+    let gateway = attachment.as_ref().map(|attachment| attachment.gateway);
+    let extra = extra_hosts(assignment, gateway.unwrap_or(Ipv4Addr::LOCALHOST));
     let sysctls = &assignment.spec.container.sysctls;
     let Some((attachment, container)) = attachment.zip(assignment.container.as_ref()) else {
         if !sysctls.is_empty() {
@@ -76,7 +84,10 @@ pub(super) fn configure(
         }
         let known = fs::read(HOSTS).unwrap_or_else(|_| LOCALHOST.into());
         let known = String::from_utf8_lossy(&known);
-        return write(&hosts, &format!("{}\n127.0.1.1 {name}\n", known.trim_end()));
+        return write(
+            &hosts,
+            &format!("{extra}{}\n127.0.1.1 {name}\n", known.trim_end()),
+        );
     };
     let linux = &mut config["linux"];
     let namespaces = linux["namespaces"].as_array_mut();
@@ -92,9 +103,24 @@ pub(super) fn configure(
     }
     write(
         &hosts,
-        &format!("{LOCALHOST}\n{} {name}\n", container.address),
+        &format!("{LOCALHOST}\n{extra}{} {name}\n", container.address),
     )?;
     write(&bundle.join("resolv.conf"), &attachment.resolv_conf)
+}
+
+/// Lines for `/etc/hosts`.
+fn extra_hosts(assignment: &Assignment, gateway: Ipv4Addr) -> String {
+    let line = |ExtraHost { name, address }: &ExtraHost| match address.as_str() {
+        HOST_GATEWAY => format!("{gateway} {name}\n"),
+        _ => format!("{address} {name}\n"),
+    };
+    assignment
+        .spec
+        .container
+        .extra_hosts
+        .iter()
+        .map(line)
+        .collect()
 }
 
 fn write(file: &Path, text: &str) -> Result<(), ExecutorError> {

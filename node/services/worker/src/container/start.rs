@@ -1,7 +1,8 @@
 //! Starts containers, and explains why one did not start.
 
 use super::key::{Key, handle};
-use super::{ContainerExecutor, on_io_thread, overlay, temporary_error};
+use super::{ContainerExecutor, on_io_thread, overlay, shim, temporary_error};
+use crate::files::log_writer::LogLimits;
 use crate::files::secret_files::SecretFile;
 use crate::network::Attachment;
 use crate::task::types::{ExecutorError, ProcessHandle};
@@ -24,18 +25,13 @@ impl ContainerExecutor {
         let (dir, bundle) = (self.process.task_dir(key.task), self.bundle(key.task));
         let id = self.id(key);
         let path = |name: &str| bundle.join(name).display().to_string();
-        let (log, pid, at) = (path("runtime.log"), path("pid"), path(""));
+        let (log, pid, at) = (path("runtime.log"), path(shim::PID_FILE), path(""));
         let limits = &assignment.spec.resources.limits;
-        let run = [
-            "--log",
-            &log,
-            "run",
-            "--bundle",
-            &at,
-            "--pid-file",
-            &pid,
-            &id,
-        ];
+        let mut run = vec!["--log", &log, "run", "--bundle", &at, "--pid-file", &pid];
+        if assignment.spec.container.tty {
+            run.extend(shim::TERMINAL_ARGUMENTS);
+        }
+        run.push(&id);
         Command {
             stdout: Some(dir.join("stdout.log")),
             stderr: Some(dir.join("stderr.log")),
@@ -52,6 +48,22 @@ impl ContainerExecutor {
                 }
             },
             ..self.plain(self.runtime_command(&run))
+        }
+    }
+
+    fn shim_options(&self, assignment: &Assignment) -> shim::Options {
+        let container = &assignment.spec.container;
+        let older = container
+            .log_files
+            .map(|files| files.saturating_sub(1) as usize);
+        let limits = LogLimits {
+            file_bytes: container.log_file_bytes.unwrap_or(self.process.log_bytes),
+            kept: older.unwrap_or(self.process.logs_kept),
+        };
+        shim::Options {
+            logs: Some((self.process.task_dir(assignment.task), limits)),
+            stdin_open: container.stdin_open,
+            terminal_dir: container.tty.then(|| self.bundle(assignment.task)),
         }
     }
 
@@ -91,7 +103,8 @@ impl ContainerExecutor {
             }
             Ok(command)
         });
-        let command = command.await?;
+        let mut command = command.await?;
+        self.add_shim(&mut command, &self.shim_options(&assignment));
         let secrets = self.unpack_archives(&assignment, secrets, owner).await?;
         self.process.put_secrets(key.task, secrets, owner).await?;
         let started = self.processes.start(command).await;

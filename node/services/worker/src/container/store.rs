@@ -97,6 +97,7 @@ pub(super) struct Store {
 pub(super) struct BundleOptions {
     /// Replaces the user of the image.
     user: Option<String>,
+    group_add: Vec<String>,
     /// Targets and directories of its writable volumes.
     volumes: Vec<(String, PathBuf)>,
     /// Whether it gets an overlay on an image in the cache, instead of a copy.
@@ -121,8 +122,14 @@ impl BundleOptions {
             volumes.filter(|(mount, _)| archives.iter().all(|own| own.target != mount.target));
         Ok(BundleOptions {
             user: assignment.spec.container.user.clone(),
+            group_add: assignment.spec.container.group_add.clone(),
             volumes: volumes
-                .map(|(mount, (_, path))| (mount.target.clone(), path))
+                .map(|(mount, (_, path))| {
+                    (
+                        mount.target.clone(),
+                        path.join(crate::files::volumes::FILES),
+                    )
+                })
                 .collect(),
             is_overlay: false,
         })
@@ -530,7 +537,12 @@ fn fill_bundle(
     let user_name = options.user.as_deref().or(kept.config.user.as_deref());
     let own = TaskImage {
         config: kept.config.clone(),
-        user: user(image, &root, user_name.unwrap_or_default())?,
+        user: user(
+            image,
+            &root,
+            user_name.unwrap_or_default(),
+            &options.group_add,
+        )?,
     };
     write_record(tmp, &own)?;
     sync_tree(tmp)
@@ -579,7 +591,12 @@ fn is_damaged(record: &Path) -> bool {
 
 /// The user of the image's first process, looked up in the image's files before any container can
 /// change them.
-fn user(image: &str, root: &Path, user_name: &str) -> Result<User, ExecutorError> {
+fn user(
+    image: &str,
+    root: &Path,
+    user_name: &str,
+    groups: &[String],
+) -> Result<User, ExecutorError> {
     let read = |name: &str| -> Result<String, ExecutorError> {
         let tree = Tree::open(root).map_err(|error| disk_error("open", root, &error))?;
         let bytes = tree.read(Path::new(name), USERS_BYTES_MAX);
@@ -588,7 +605,7 @@ fn user(image: &str, root: &Path, user_name: &str) -> Result<User, ExecutorError
         // Without a readable file, users must be given as numbers.
         Ok(String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default())
     };
-    User::find(user_name, &read("etc/passwd")?, &read("etc/group")?)
+    User::find(user_name, groups, &read("etc/passwd")?, &read("etc/group")?)
 }
 
 fn write_record(dir: &Path, kept: &impl Serialize) -> Result<(), ExecutorError> {

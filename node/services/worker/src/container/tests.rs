@@ -222,8 +222,23 @@ fn checked(task: &Assignment, script: &str, timeout_ms: u64) -> Arc<Assignment> 
         timeout_ms,
         retries: 1,
         start_period_ms: 0,
+        start_interval_ms: 0,
     });
     Arc::new(task)
+}
+
+#[tokio::test]
+async fn an_empty_volume_gets_the_files_of_the_image() {
+    let worker = TestWorker::new();
+    fs::create_dir_all(worker.path("image/data/first")).unwrap();
+    let mut spec = worker.spec(&["true"]);
+    spec.volumes.push(data());
+    worker
+        .executor
+        .prepare(Arc::new(assignment(1, spec)))
+        .await
+        .unwrap();
+    assert!(worker.path("volumes/data/_data/first").exists());
 }
 
 #[tokio::test]
@@ -355,13 +370,22 @@ async fn health_checks_run_in_the_container() {
     let task = worker.script(1, "echo up; sleep 1000");
     let check = |script: &str, ms: u64| worker.executor.check(checked(&task, script, ms), 1);
     let handle = worker.start(Arc::clone(&task)).await;
-    assert!(check("exit 0", 5_000).await);
-    assert!(!check("exit 1", 5_000).await);
+    assert_eq!(check("exit 0", 5_000).await, Ok(()));
+    let why = check("seq 30000; echo why >&2; exit 3", 60_000)
+        .await
+        .unwrap_err();
+    assert!(
+        why.starts_with("exit code 3: ") && why.ends_with(" 30000 why"),
+        "{why}"
+    );
     let slow = timeout(WAIT_TIMEOUT, check("sleep 1000", 200)).await;
-    assert!(!slow.unwrap());
+    assert_eq!(slow.unwrap().unwrap_err(), "timeout after 200ms");
     let both = async { tokio::join!(check("sleep 1000", 200), check("sleep 0.5", 5_000)) };
     let both = timeout(WAIT_TIMEOUT, both).await.unwrap();
-    assert_eq!(both, (false, true), "each check ends on its own");
+    assert!(
+        both.0.is_err() && both.1.is_ok(),
+        "each check ends on its own"
+    );
     let (task, attempt) = (TaskId(1), 1);
     let mark = worker.executor.check_mark(Key { task, attempt });
     let left = worker.executor.processes.marked(&mark).await;
@@ -543,6 +567,7 @@ async fn files_written_by_a_container_cannot_block_its_worker() {
         timeout(WAIT_TIMEOUT, check)
             .await
             .expect("it does not wait")
+            .is_ok()
     );
     worker.executor.signal(&handle, Signal::Kill);
     worker.wait(1, &handle).await;

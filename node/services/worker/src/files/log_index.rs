@@ -1,7 +1,7 @@
 //! An approximate time index of a task's log: next to each log file, `*.log.times` has entries of
 //! the form "this many bytes at this time".
 //!
-//! A task's process writes its log files itself, so the time of a single line is unknown. The
+//! A task without an image writes its log files itself, so the time of a line is unknown. The
 //! worker records the length of the files every few seconds. So "since ten minutes ago" may begin
 //! up to one interval too early, but never too late. Exception: after a wall clock was set back,
 //! more is shown than was requested.
@@ -11,6 +11,7 @@
     reason = "task logs; runs on an I/O thread, and on a simulated disk in the simulator"
 )]
 
+use super::log_writer::Stamp;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -80,6 +81,15 @@ pub(crate) fn note(file: &Path, wall_ms: u64, oldest: u64, end: u64) -> io::Resu
     let new = file.with_extension("log.times.tmp");
     fs::write(&new, index_entries.iter().map(line).collect::<String>())?;
     fs::rename(new, path(file))
+}
+
+/// The entries as if each were one write.
+pub(super) fn stamps(file: &Path) -> Vec<Stamp> {
+    let stamp = |entry: Entry| Stamp {
+        end: entry.offset,
+        wall_us: entry.wall_ms.saturating_mul(1_000),
+    };
+    entries(file).into_iter().map(stamp).collect()
 }
 
 /// The offset that the log had at `wall_ms`, rounded down to an entry.

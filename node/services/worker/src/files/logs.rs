@@ -1,7 +1,8 @@
 //! Task logs, with bounded size: a file that grows too long is rotated by copy and truncate.
 //!
 //! Only the two files that the worker opens for a task are rotated ([`LogStream::file_name`]). All
-//! other files in the task's directory belong to the task, whatever their names.
+//! other files in the task's directory belong to the task, whatever their names. The logs of
+//! containers are only read here: their shims write and rotate them ([`super::log_writer`]).
 //!
 //! A task's process outlives the worker and keeps its log files open, so a file cannot be renamed
 //! under it. Instead its beginning is copied and then removed from the file
@@ -21,12 +22,14 @@
 )]
 
 use crate::files::log_index;
+use crate::files::log_writer::{Stamp, Stamps, lock_file, stamps_path};
 use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The shortest log that is deleted to free disk space, bytes. If all logs are shorter, something
 /// else fills the disk.
@@ -34,6 +37,8 @@ const WORTH_BYTES_MIN: u64 = 64 << 10;
 /// Checks for new lines before a file is truncated. Without a limit, the log of a task that writes
 /// constantly would never be truncated.
 const LAST_LOOKS_MAX: usize = 8;
+/// The end of the year 9999. A damaged file may have later times, which cannot be printed.
+const WALL_US_MAX: u64 = 253_402_300_799_000_000;
 /// Maximum size of a page, bytes. A shorter page reaches to the end of the log.
 pub const PAGE_BYTES_MAX: u64 = 256 << 10;
 
@@ -63,6 +68,8 @@ pub struct LogQuery {
     pub tail: Option<usize>,
     /// Where the page begins.
     pub since: Option<Since>,
+    /// Whether each line begins with its time and a space. Offsets do not count these bytes.
+    pub timestamps: bool,
 }
 
 /// Where a page of a log begins.
@@ -96,8 +103,8 @@ pub(crate) fn rotate_all(
 ) -> io::Result<()> {
     let mut first = Ok(());
     for dir in entries(tasks)? {
-        for file in outputs(&dir).filter(|file| file.is_file()) {
-            let noted = note_time(&file, kept, wall_ms);
+        for file in outputs(&dir).filter(|file| file.is_file() && Stamps::of(file).is_none()) {
+            let noted = note_time(&file, wall_ms);
             first = first.and(noted).and(rotate(&file, bytes_max, kept));
         }
     }
@@ -122,6 +129,7 @@ pub(crate) fn free_space(tasks: &Path) -> io::Result<Option<String>> {
         let bytes: u64 = older.iter().map(|(length, _)| length).sum();
         for (_, file) in &older {
             fs::remove_file(file)?;
+            drop(fs::remove_file(stamps_path(file))); // Only containers have one.
         }
         return Ok(Some(format!("deleted {bytes} bytes of older task logs")));
     }
@@ -131,6 +139,9 @@ pub(crate) fn free_space(tasks: &Path) -> io::Result<Option<String>> {
     };
     let before = base(&file);
     OpenOptions::new().write(true).open(&file)?.set_len(0)?;
+    if let Ok(stamps) = OpenOptions::new().write(true).open(stamps_path(&file)) {
+        stamps.set_len(0)?;
+    }
     // Only now is there space for the base file. A reader in between sees offsets that go back.
     set_base(&file, before.saturating_add(length))?;
     Ok(Some(format!(
@@ -161,14 +172,14 @@ fn outputs(dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Path of an older part of a log. Part 1 is the newest.
-fn part(file: &Path, number: usize) -> PathBuf {
+pub(super) fn part(file: &Path, number: usize) -> PathBuf {
     file.with_extension(format!("log.{number}"))
 }
 
 /// Records the current length of a file.
-fn note_time(file: &Path, kept: usize, wall_ms: u64) -> io::Result<()> {
+fn note_time(file: &Path, wall_ms: u64) -> io::Result<()> {
     let end = base(file).saturating_add(fs::metadata(file)?.len());
-    log_index::note(file, wall_ms, parts(file, kept)[0].0, end)
+    log_index::note(file, wall_ms, parts(file)[0].0, end)
 }
 
 /// Rotates one file if it is too long.
@@ -228,13 +239,13 @@ fn base_path(file: &Path) -> PathBuf {
 }
 
 /// Number of bytes before a log's current beginning; 0 if it was never truncated.
-fn base(file: &Path) -> u64 {
+pub(super) fn base(file: &Path) -> u64 {
     let text = fs::read_to_string(base_path(file)).unwrap_or_default();
     text.trim().parse().unwrap_or_default()
 }
 
 /// Writes the number of bytes before a log's current beginning.
-fn set_base(file: &Path, base: u64) -> io::Result<()> {
+pub(super) fn set_base(file: &Path, base: u64) -> io::Result<()> {
     fs::rename(prepare_base(file, base)?, base_path(file))
 }
 
@@ -245,11 +256,11 @@ fn prepare_base(file: &Path, base: u64) -> io::Result<PathBuf> {
     Ok(new)
 }
 
-/// A log file and up to `kept` older parts, oldest first, each with the offset of its first byte.
-fn parts(file: &Path, kept: usize) -> Vec<(u64, PathBuf)> {
+/// A log file and its older parts, oldest first, each with the offset of its first byte.
+fn parts(file: &Path) -> Vec<(u64, PathBuf)> {
     let length = |path: &Path| fs::metadata(path).map(|found| found.len());
     let mut parts = vec![(base(file), file.to_owned())];
-    for number in 1..=kept {
+    for number in 1.. {
         let part = part(file, number);
         let Ok(length) = length(&part) else { break };
         let Some(first) = parts[0].0.checked_sub(length) else {
@@ -260,26 +271,25 @@ fn parts(file: &Path, kept: usize) -> Vec<(u64, PathBuf)> {
     parts
 }
 
-/// Reads a page of the log in `file`, which has at most `kept` older parts. `wall_ms` is the
-/// current time.
-pub(crate) fn read(
-    file: &Path,
-    kept: usize,
-    query: &LogQuery,
-    wall_ms: u64,
-) -> io::Result<LogPage> {
+/// Reads a page of the log in `file`. `wall_ms` is the current time.
+pub(crate) fn read(file: &Path, query: &LogQuery, wall_ms: u64) -> io::Result<LogPage> {
+    let lock = lock_file(file)?;
+    // A task without an image can lock its directory itself, for any time.
+    if file.with_file_name("bundle").join("rootfs").exists() {
+        lock.lock_shared()?;
+    }
     let end = base(file).saturating_add(fs::metadata(file)?.len());
-    let parts = parts(file, kept);
+    let parts = parts(file);
     let oldest = parts[0].0;
     let from = match query.since {
         Some(Since::Offset(offset)) => offset.clamp(oldest, end),
         Some(Since::AgoMs(ago)) => {
-            log_index::offset_at(file, wall_ms.saturating_sub(ago)).clamp(oldest, end)
+            offset_at(file, &parts, wall_ms.saturating_sub(ago)).clamp(oldest, end)
         }
         None => end.saturating_sub(PAGE_BYTES_MAX).max(oldest),
     };
     let mut bytes = Vec::new();
-    for (first, path) in parts {
+    for &(first, ref path) in &parts {
         let at = from.saturating_add(bytes.len() as u64);
         let room = PAGE_BYTES_MAX.saturating_sub(bytes.len() as u64);
         if at >= first && room > 0 {
@@ -293,11 +303,65 @@ pub(crate) fn read(
     if let (Some(lines), None) = (query.tail, query.since) {
         bytes.drain(..bytes.len() - tail_len(&bytes, lines));
     }
+    let from_offset = next_offset - bytes.len() as u64;
+    if query.timestamps {
+        bytes = with_times(
+            &bytes,
+            from_offset,
+            stamps(file, &parts, from_offset),
+            wall_ms,
+        );
+    }
     Ok(LogPage {
-        from_offset: next_offset - bytes.len() as u64,
+        from_offset,
         next_offset,
         bytes: bytes.into(),
     })
+}
+
+/// The offset that the log had at `wall_ms`.
+fn offset_at(file: &Path, parts: &[(u64, PathBuf)], wall_ms: u64) -> u64 {
+    let is_before = |stamp: Stamp| stamp.wall_us / 1_000 < wall_ms;
+    let exact = parts.iter().rev().find_map(|(first, path)| {
+        let last = Stamps::of(path)?.starting(is_before).next()?;
+        is_before(last).then_some(first.saturating_add(last.end))
+    });
+    exact.unwrap_or_else(|| log_index::offset_at(file, wall_ms))
+}
+
+/// The writes to a log, with offsets as their ends. Most of those before `from` are left out.
+fn stamps(file: &Path, parts: &[(u64, PathBuf)], from: u64) -> impl Iterator<Item = Stamp> {
+    let exact = parts.iter().filter_map(move |(first, path)| {
+        let placed = move |stamp: Stamp| Stamp {
+            end: first.saturating_add(stamp.end),
+            ..stamp
+        };
+        Some(
+            Stamps::of(path)?
+                .starting(move |stamp| placed(stamp).end <= from)
+                .map(placed),
+        )
+    });
+    exact.flatten().chain(log_index::stamps(file))
+}
+
+/// Puts its time before each line of `bytes`, which begin at `offset`.
+fn with_times(
+    bytes: &[u8],
+    mut offset: u64,
+    stamps: impl Iterator<Item = Stamp>,
+    now_ms: u64,
+) -> Vec<u8> {
+    let (mut stamps, mut text) = (stamps.peekable(), Vec::new());
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        while stamps.next_if(|stamp| stamp.end <= offset).is_some() {}
+        let wall_us = stamps.peek().map_or(now_ms * 1_000, |stamp| stamp.wall_us);
+        let time = UNIX_EPOCH + Duration::from_micros(wall_us.min(WALL_US_MAX));
+        text.extend(format!("{} ", humantime::format_rfc3339_micros(time)).bytes());
+        text.extend(line);
+        offset += line.len() as u64;
+    }
+    text
 }
 
 /// Length of the last `lines` lines. An incomplete last line counts.
@@ -469,7 +533,7 @@ mod tests {
                 rotate_all(root.path(), 100 << 10, 1_000, 0).unwrap();
             }
         });
-        let all: Vec<u8> = parts(&path, 1_000)
+        let all: Vec<u8> = parts(&path)
             .iter()
             .flat_map(|(_, part)| fs::read(part).unwrap())
             .collect();
@@ -509,8 +573,9 @@ mod tests {
                 stream: LogStream::Stdout,
                 tail,
                 since,
+                timestamps: false,
             };
-            let page = read(&path, 2, &query, now.get()).unwrap();
+            let page = read(&path, &query, now.get()).unwrap();
             let text = String::from_utf8(page.bytes.to_vec()).unwrap();
             (page.from_offset, text, page.next_offset)
         };

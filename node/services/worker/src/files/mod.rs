@@ -1,6 +1,7 @@
 //! The files of tasks on a worker: their logs, volumes and secrets.
 
 mod log_index;
+pub mod log_writer;
 pub mod logs;
 pub mod secret_files;
 pub(crate) mod space;

@@ -326,6 +326,7 @@ fn log_query(text: &str) -> Result<LogQuery, Error> {
         stream: LogStream::Stdout,
         tail: Some(TAIL_LINES),
         since: None,
+        timestamps: false,
     };
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -337,6 +338,9 @@ fn log_query(text: &str) -> Result<LogQuery, Error> {
             ("stream", "stdout") => query.stream = LogStream::Stdout,
             ("stream", "stderr") => query.stream = LogStream::Stderr,
             ("stream", _) => return Err(wrong("stdout or stderr")),
+            ("timestamps", _) => {
+                query.timestamps = value.parse().map_err(|_| wrong("true or false"))?
+            }
             ("tail", lines) => {
                 let lines = lines.parse().map_err(|_| wrong("a number of lines"))?;
                 query.tail = Some(lines);
@@ -356,9 +360,9 @@ fn log_query(text: &str) -> Result<LogQuery, Error> {
             _ => {
                 let message = format!("unknown parameter {name}");
                 let error = Error::new(Code::InvalidArgument, message);
-                return Err(
-                    error.hint("known parameters are stream, tail, since_offset and since_ms_ago")
-                );
+                return Err(error.hint(
+                    "known parameters are stream, tail, timestamps, since_offset and since_ms_ago",
+                ));
             }
         }
     }
@@ -407,6 +411,7 @@ mod tests {
             stream: LogStream::Stderr,
             tail: Some(5),
             since: Some(Since::Offset(7)),
+            timestamps: false,
         };
         assert_eq!(query, wanted);
         assert_eq!(log_query("").unwrap().tail, Some(TAIL_LINES));

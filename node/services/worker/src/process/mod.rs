@@ -18,10 +18,11 @@ pub(crate) mod exec;
 mod exec_input;
 
 mod exit;
+mod health;
 
 use crate::container::key::Key;
 use crate::core::types::RunningAttempt;
-use crate::executor::{Executor, InputFuture};
+use crate::executor::{CheckFuture, Executor, InputFuture};
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::{SecretDir, SecretFile};
 use crate::files::space::full_disk;
@@ -37,14 +38,12 @@ use rt::net::BoxFuture;
 use rt::processes::{Command, KillWith, ProcessId, Usage};
 use rt::{Clock, Env, Instant, IoThread, Net, Processes, processes};
 use service::ports::{PORT_VARIABLE, PORT_VARIABLE_PREFIX};
-use service::spec::HealthCheck;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 
@@ -52,8 +51,6 @@ use worker_protocol::report::Exit;
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// First and longest pause between two checks whether killed processes have ended.
 const GONE_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(1_000));
-/// Bytes of an HTTP response that a health check reads: up to the status code.
-const ANSWER_BYTES: usize = 12;
 
 #[derive(Clone)]
 pub struct ProcessExecutor {
@@ -72,9 +69,9 @@ pub struct ProcessExecutor {
     /// What terminates a task that needs no lease.
     kill_with: KillWith,
     /// Length at which a log is rotated, bytes.
-    log_bytes: u64,
+    pub(crate) log_bytes: u64,
     /// Number of older parts that are kept of each log.
-    logs_kept: usize,
+    pub(crate) logs_kept: usize,
     /// Number of health checks started.
     checks: Arc<AtomicU64>,
     pub(crate) execs: Execs,
@@ -324,59 +321,6 @@ impl ProcessExecutor {
     pub(crate) fn next_check(&self) -> u64 {
         self.checks.fetch_add(1, Ordering::Relaxed)
     }
-
-    /// Runs a program of a task as its health check.
-    async fn check_with(&self, assignment: &Assignment, argv: &[String], span: Duration) -> bool {
-        let Ok(mut run) = self.command(assignment, 0) else {
-            return false;
-        };
-        run.argv = self.argv(assignment, argv);
-        (run.stdout, run.stderr) = (None, None);
-        // A separate marker, not that of an attempt: checks share their limits neither with each
-        // other nor with their task.
-        let number = self.next_check();
-        run.mark = format!("{}check.{}.{number}", self.mark_prefix(), assignment.task);
-        run.kill_with = self.check_kill_with(assignment);
-        self.run_check(run, None, span).await
-    }
-
-    /// Runs the command of a health check. After the timeout it is killed and awaited, so that
-    /// checks do not accumulate. `inside` marks the processes that it starts in a container.
-    pub(crate) async fn run_check(
-        &self,
-        run: Command,
-        inside: Option<&str>,
-        span: Duration,
-    ) -> bool {
-        let Ok(process) = self.processes.start(run).await else {
-            return false;
-        };
-        if let Ok(ended) = self.clock.timeout(span, self.processes.wait(process)).await {
-            return ended.code == Some(0);
-        }
-        if let Some(mark) = inside {
-            self.kill_marked(mark).await;
-        }
-        self.kill(process);
-        self.processes.wait(process).await;
-        false
-    }
-
-    /// Whether `GET` returns a status below 400.
-    async fn get(&self, address: &str, path: &str) -> io::Result<bool> {
-        if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Ok(false);
-        }
-        let mut stream = self.net.connect(address).await?;
-        // Many programs accept only known host names, and the address of a container is none.
-        let (_, port) = address.rsplit_once(':').unwrap_or_default();
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = [0; ANSWER_BYTES];
-        stream.read_exact(&mut answer).await?;
-        Ok(status(&answer).is_some_and(|status| (100..400).contains(&status)))
-    }
 }
 
 /// The environment variables that tell a task what it is.
@@ -393,13 +337,6 @@ pub(crate) fn task_variables(assignment: &Assignment) -> [(String, String); 3] {
 pub(crate) fn volume_variable(name: &str) -> String {
     let word = name.to_ascii_uppercase().replace(['-', '.'], "_");
     format!("SEAWORTHY_VOLUME_{word}")
-}
-
-/// The status code at the beginning of an HTTP response.
-fn status(answer: &[u8]) -> Option<u16> {
-    let text = std::str::from_utf8(answer).ok()?;
-    let rest = text.strip_prefix("HTTP/1.")?;
-    rest.get(2..5)?.parse().ok()
 }
 
 /// A permanent error: a retry cannot help.
@@ -559,27 +496,8 @@ impl Executor for ProcessExecutor {
         }
     }
 
-    fn check(&self, assignment: Arc<Assignment>, _attempt: u32) -> BoxFuture<'static, bool> {
-        let this = self.clone();
-        Box::pin(async move {
-            let Some(health) = &assignment.spec.health else {
-                return true;
-            };
-            let span = Duration::from_millis(health.timeout_ms);
-            match &health.check {
-                HealthCheck::Exec { command } => this.check_with(&assignment, command, span).await,
-                HealthCheck::Tcp { port } => {
-                    let address = assignment.local_address(*port);
-                    let tried = this.clock.timeout(span, this.net.connect(&address)).await;
-                    matches!(tried, Ok(Ok(_)))
-                }
-                HealthCheck::Http { port, path } => {
-                    let address = assignment.local_address(*port);
-                    let tried = this.clock.timeout(span, this.get(&address, path)).await;
-                    matches!(tried, Ok(Ok(true)))
-                }
-            }
-        })
+    fn check(&self, assignment: Arc<Assignment>, _attempt: u32) -> CheckFuture {
+        Box::pin(self.clone().check_health(assignment))
     }
 
     fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {
@@ -669,6 +587,13 @@ impl Executor for ProcessExecutor {
     ) -> BoxFuture<'static, Result<u64, Error>> {
         let (this, task, id) = (self.clone(), assignment.task, self.next_exec());
         Box::pin(async move {
+            if request.terminal.is_some() {
+                let error = Error::new(
+                    Code::Conflict,
+                    "only a program in a container can have a terminal",
+                );
+                return Err(error.hint("run it without --tty"));
+            }
             let command = this.command(&assignment, attempt);
             let mut command = command.map_err(|error| Error::new(Code::Conflict, error.message))?;
             let mark = format!("{}exec.{task}.{id}", this.mark_prefix());
@@ -713,10 +638,8 @@ impl Executor for ProcessExecutor {
         query: LogQuery,
     ) -> BoxFuture<'static, Result<LogPage, ExecutorError>> {
         let file = self.task_dir(task).join(query.stream.file_name());
-        let (kept, now) = (self.logs_kept, self.clock.wall_ms());
-        let read = self
-            .io_thread
-            .run(move || logs::read(&file, kept, &query, now));
+        let now = self.clock.wall_ms();
+        let read = self.io_thread.run(move || logs::read(&file, &query, now));
         Box::pin(async move {
             match read.await {
                 Ok(Ok(page)) => Ok(page),
@@ -729,18 +652,5 @@ impl Executor for ProcessExecutor {
                 Err(closed) => Err(temporary_error(closed.to_string())),
             }
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_http_status_is_parsed() {
-        assert_eq!(status(b"HTTP/1.1 204"), Some(204));
-        assert_eq!(status(b"HTTP/1.0 404"), Some(404));
-        assert_eq!(status(b"SSH-2.0-Open"), None);
-        assert_eq!(status(b"HTTP/1.1 2\xff4"), None);
     }
 }

@@ -4,21 +4,28 @@
 //! on the task, the input and the time.
 
 use crate::task::health::{HealthAction, Probe};
-use crate::task::types::{Effect, ExecutorError, Listening, ProcessHandle, Signal, Timing};
+use crate::task::types::{Effect, ExecutorError, Prepared, ProcessHandle, Signal, Timing};
 use crate::task::{Phase, StopCause, Task, restart};
 use service::State;
 use service::spec::RestartCondition;
+use std::sync::Arc;
 use worker_protocol::report::Exit;
 
 impl Task {
     /// Handles the result of the preparation.
-    pub(crate) fn prepared(&mut self, result: Result<Listening, ExecutorError>, now_ms: u64) {
+    pub(crate) fn prepared(&mut self, result: Result<Prepared, ExecutorError>, now_ms: u64) {
         assert_eq!(self.phase, Phase::Preparing);
         let policy = self.assignment.spec.restart;
         match result {
-            Ok(Listening { ports, container }) => {
-                self.assignment.container = container;
-                self.assignment.ports = ports;
+            Ok(Prepared {
+                listening,
+                image_health,
+            }) => {
+                if image_health.is_some() {
+                    Arc::make_mut(&mut self.assignment.spec).health = image_health;
+                }
+                self.assignment.container = listening.container;
+                self.assignment.ports = listening.ports;
                 self.recent_failures = 0;
                 self.phase = Phase::Waiting { at_ms: now_ms };
             }
@@ -56,6 +63,7 @@ impl Task {
         );
         self.attempts = self.attempts.saturating_add(1);
         self.message.clear();
+        self.check_error.clear();
         self.phase = Phase::Launching;
         effects.push(Effect::Start {
             attempt: self.attempts,
@@ -125,6 +133,37 @@ impl Task {
         }
     }
 
+    /// Handles the result of a health check.
+    pub(crate) fn checked(
+        &mut self,
+        number: u32,
+        result: Result<(), String>,
+        now_ms: u64,
+        timing: &Timing,
+    ) {
+        let (Phase::Running { probe, .. }, Some(health)) =
+            (&mut self.phase, &self.assignment.spec.health)
+        else {
+            return;
+        };
+        probe.checked(number, result.is_ok(), now_ms, health, timing.probe_ms);
+        self.check_error = result.err().unwrap_or_default();
+        let is_awaited = self.state == State::Starting || self.is_restarting;
+        if self.check_error.is_empty() {
+            self.message.clear();
+        } else if is_awaited && number.is_power_of_two() {
+            // Ever more rarely: the output may differ each time, and managers store each message.
+            self.set_message(&self.unhealthy_message());
+        }
+    }
+
+    fn unhealthy_message(&self) -> String {
+        match self.check_error.as_str() {
+            "" => "its health check failed".to_owned(),
+            why => format!("its health check failed: {why}"),
+        }
+    }
+
     /// Begins to stop the newest attempt.
     pub(crate) fn stop(
         &mut self,
@@ -163,7 +202,7 @@ impl Task {
         match cause {
             StopCause::Requested => self.set_message("stop requested"),
             StopCause::LeaseExpiry => self.set_message("its lease expired"),
-            StopCause::Unhealthy => self.set_message("its health check failed"),
+            StopCause::Unhealthy => self.set_message(&self.unhealthy_message()),
             StopCause::WorkerShutdown => self.set_message("its worker is shutting down"),
         }
         if cause.is_final() {
@@ -263,7 +302,7 @@ impl Task {
             StopCause::Requested => self.end(State::Stopped, "stopped on request"),
             StopCause::LeaseExpiry => self.end(State::Stopped, "its lease expired"),
             StopCause::Unhealthy => {
-                self.attempt_ended(true, Some(since_ms), "its health check failed", now_ms);
+                self.attempt_ended(true, Some(since_ms), &self.unhealthy_message(), now_ms);
             }
             StopCause::WorkerShutdown if policy.condition == RestartCondition::Never => {
                 self.end(State::Stopped, "stopped with its worker");

@@ -93,6 +93,8 @@ impl Probe {
         };
         let pause_ms = if self.is_healthy {
             health.interval_ms
+        } else if health.start_interval_ms > 0 {
+            health.start_interval_ms
         } else {
             health.interval_ms.min(probe_ms)
         };
@@ -129,6 +131,7 @@ mod tests {
             timeout_ms: 2_000,
             retries: 3,
             start_period_ms: 5_000,
+            start_interval_ms: 0,
         }
     }
 

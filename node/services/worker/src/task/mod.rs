@@ -125,6 +125,9 @@ pub struct Task {
     pub(crate) exit: Option<Exit>,
     /// Reason for the current state.
     pub(crate) message: String,
+    /// Why the last health check has failed; may be empty.
+    #[serde(skip)]
+    check_error: String,
     /// When the permit to run ends, milliseconds. Reset when the worker restarts.
     #[serde(skip)]
     permit_until_ms: u64,
@@ -145,6 +148,7 @@ impl Task {
             recent_failures: 0,
             exit: None,
             message: String::new(),
+            check_error: String::new(),
             permit_until_ms: 0,
             is_shutting_down: false,
         }
@@ -427,14 +431,8 @@ impl Task {
             Input::Checked {
                 attempt,
                 number,
-                healthy,
-            } if attempt == self.attempts => {
-                if let (Phase::Running { probe, .. }, Some(health)) =
-                    (&mut self.phase, &self.assignment.spec.health)
-                {
-                    probe.checked(number, healthy, now_ms, health, timing.probe_ms);
-                }
-            }
+                result,
+            } if attempt == self.attempts => self.checked(number, result, now_ms, timing),
             Input::Shutdown { grace_max_ms } => {
                 self.shut_down(grace_max_ms, now_ms, timing, effects)
             }

@@ -4,7 +4,7 @@
 use base::knobs::Knobs;
 use serde::{Deserialize, Serialize};
 use service::Desired;
-use service::spec::StopSignal;
+use service::spec::{Health, StopSignal};
 use std::time::Duration;
 use worker_protocol::assignment::ContainerAddress;
 use worker_protocol::report::{Exit, Observation};
@@ -83,7 +83,7 @@ pub enum Input {
     },
     /// Result of preparing the task (image, volumes, directories), with its ports
     /// ([`Assignment::ports`](worker_protocol::assignment::Assignment::ports)).
-    Prepared(Result<Listening, ExecutorError>),
+    Prepared(Result<Prepared, ExecutorError>),
     /// The process of an attempt was started, or could not be.
     Started {
         attempt: u32,
@@ -99,7 +99,8 @@ pub enum Input {
         attempt: u32,
         /// Sequence number of the check within the attempt.
         number: u32,
-        healthy: bool,
+        /// The error is the reason; it may be empty.
+        result: Result<(), String>,
     },
     /// The worker is shutting down: the task's process must end, and no attempt begins until the
     /// worker restarts.
@@ -161,6 +162,14 @@ pub(crate) const HEARTBEAT_INTERVAL_MS_MIN: u64 = 20;
 
 /// The permit of a task that needs no lease.
 pub const NO_LEASE_NEEDED: u64 = u64::MAX;
+
+/// What is known of a task after its preparation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Prepared {
+    pub listening: Listening,
+    /// For a task whose specification has no health check.
+    pub image_health: Option<Health>,
+}
 
 /// What the worker has chosen for a task: the fields of the same names in its assignment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

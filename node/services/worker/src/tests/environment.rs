@@ -241,8 +241,8 @@ impl Executor for TestExecutor {
         }
     }
 
-    fn check(&self, _: Arc<Assignment>, _: u32) -> BoxFuture<'static, bool> {
-        Box::pin(async { true })
+    fn check(&self, _: Arc<Assignment>, _: u32) -> crate::executor::CheckFuture {
+        Box::pin(async { Ok(()) })
     }
 
     fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {

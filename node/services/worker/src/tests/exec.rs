@@ -39,7 +39,11 @@ impl TestWorker {
         let task = Arc::new(assignment(task.0, Spec::new("web", &["web"])));
         self.executor.prepare(Arc::clone(&task)).await.unwrap();
         let command = ["sh", "-c", script].map(str::to_owned).to_vec();
-        let request = ExecRequest { command, stdin };
+        let request = ExecRequest {
+            command,
+            stdin,
+            terminal: None,
+        };
         self.executor.start_exec(task, 1, request).await.unwrap()
     }
 

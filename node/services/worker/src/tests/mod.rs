@@ -75,6 +75,7 @@ fn checked() -> Spec {
         timeout_ms: 1_000,
         retries: 2,
         start_period_ms: 3_000,
+        start_interval_ms: 0,
     });
     spec
 }

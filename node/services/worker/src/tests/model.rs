@@ -353,7 +353,7 @@ impl Model {
                     task_types::Input::Checked {
                         attempt,
                         number,
-                        healthy,
+                        result: healthy.then_some(()).ok_or_else(String::new),
                     },
                 )
             }

@@ -40,7 +40,10 @@ fn task_input() -> impl Strategy<Value = task_types::Input> {
             task_types::Input::Exited { attempt, exit: Exit { code, ..Exit::UNKNOWN } }
         }),
         6 => (attempt, 0_u32..20, any::<bool>())
-            .prop_map(|(attempt, number, healthy)| task_types::Input::Checked { attempt, number, healthy }),
+            .prop_map(|(attempt, number, healthy)| {
+                let result = healthy.then_some(()).ok_or_else(String::new);
+                task_types::Input::Checked { attempt, number, result }
+            }),
         1 => proptest::option::of(handle).prop_map(|found| task_types::Input::Resumed {
             found: found.ok_or(worker_protocol::report::Exit::UNKNOWN),
         }),

@@ -348,9 +348,11 @@ async fn health_checks_return_the_health() {
             timeout_ms: 2_000,
             retries: 1,
             start_period_ms: 0,
+            start_interval_ms: 0,
         });
         let assignment = Arc::new(assignment(1, spec));
-        worker.executor.check(assignment, 1)
+        let checked = worker.executor.check(assignment, 1);
+        async { checked.await.is_ok() }
     };
     worker.executor.prepare(shell(1, "true")).await.unwrap();
     let exec = |script: &str| HealthCheck::Exec {
@@ -494,6 +496,7 @@ async fn task_logs_can_be_read_and_followed() {
     worker.wait_for_output(1, "two").await;
     let page = async |task, stream, since: Option<u64>| {
         let query = LogQuery {
+            timestamps: false,
             stream,
             tail: Some(1),
             since: since.map(Since::Offset),
@@ -663,12 +666,13 @@ async fn cgroups_are_removed_with_their_attempts_and_checks_have_separate_ones()
         timeout_ms: 5_000,
         retries: 1,
         start_period_ms: 0,
+        start_interval_ms: 0,
     });
     let task = Arc::new(assignment(1, spec));
     let handle = worker.start(Arc::clone(&task)).await;
     assert!(!groups_of(worker.root.path()).is_empty());
     let checks = [1, 1].map(|attempt| worker.executor.check(Arc::clone(&task), attempt));
-    assert_eq!(futures::future::join_all(checks).await, [true, true]);
+    assert_eq!(futures::future::join_all(checks).await, [Ok(()), Ok(())]);
     let text = std::fs::read_to_string(worker.root.path().join("tasks/1/groups")).unwrap();
     let mut groups: Vec<_> = text
         .lines()

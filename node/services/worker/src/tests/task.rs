@@ -111,9 +111,13 @@ fn a_task_leaves_the_proxies_before_it_gets_its_stop_signal() {
     });
     let until_ms = NO_LEASE_NEEDED;
     task.step(Input::Permit { until_ms });
-    task.step(Input::Prepared(Ok(crate::task::types::Listening {
+    let listening = crate::task::types::Listening {
         ports: vec![20_001],
         container: None,
+    };
+    task.step(Input::Prepared(Ok(crate::task::types::Prepared {
+        listening,
+        image_health: None,
     })));
     assert!(task.task.observation().ports.is_empty(), "not started");
     task.started();
@@ -178,7 +182,7 @@ fn a_task_is_restarting_until_its_next_process_is_healthy() {
         task.step(Input::Checked {
             attempt,
             number,
-            healthy: true,
+            result: Ok(()),
         });
     };
     healthy(&mut task, 1);
@@ -301,13 +305,43 @@ fn permanent_errors_reject_a_task_and_temporary_errors_are_retried() {
 }
 
 #[test]
+fn a_task_waits_for_the_check_of_its_image_and_says_why() {
+    let mut task = TestTask::new(Spec::new("web", &["web"]));
+    task.step(Input::Permit {
+        until_ms: NO_LEASE_NEEDED,
+    });
+    task.step(Input::Prepared(Ok(crate::task::types::Prepared {
+        image_health: checked().health,
+        ..Default::default()
+    })));
+    task.started();
+    for (number, result, state, message) in [
+        (
+            1,
+            Err("no".to_owned()),
+            State::Starting,
+            "its health check failed: no",
+        ),
+        (2, Ok(()), State::Running, ""),
+    ] {
+        task.step(Input::Checked {
+            attempt: 1,
+            number,
+            result,
+        });
+        assert_eq!((task.state(), &*task.task.message), (state, message));
+        task.wake();
+    }
+}
+
+#[test]
 fn failed_health_checks_restart_the_task() {
     let mut task = TestTask::run(checked(), NO_LEASE_NEEDED);
     assert_eq!(task.state(), State::Starting);
     task.step(Input::Checked {
         attempt: 1,
         number: 1,
-        healthy: true,
+        result: Ok(()),
     });
     assert_eq!(task.state(), State::Running);
     for number in [2, 3] {
@@ -316,11 +350,12 @@ fn failed_health_checks_restart_the_task() {
         let effects = task.step(Input::Checked {
             attempt: 1,
             number,
-            healthy: false,
+            result: Err("exit code 3".to_owned()),
         });
         assert_eq!(signals(&effects).len(), number as usize - 2);
     }
     task.exited(0);
+    assert_eq!(task.task.message, "its health check failed: exit code 3");
     assert_eq!(task.state(), State::Running);
     let (_, effects) = task.wake();
     assert!(

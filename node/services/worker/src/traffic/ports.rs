@@ -106,7 +106,9 @@ impl TaskPorts {
         let (task, spec) = (assignment.task, &assignment.spec);
         self.release(task);
         let mut own = spec.host_ports();
-        if spec.image.is_some() && matches!(self.networking, Networking::Host(_)) {
+        if spec.container.host_network
+            || (spec.image.is_some() && matches!(self.networking, Networking::Host(_)))
+        {
             own.extend(spec.port_targets());
         }
         if let Some(port) = own.iter().find(|port| self.reserved.contains(port)) {
@@ -130,6 +132,10 @@ impl TaskPorts {
                 Err(temporary_error(format!(
                     "an internal network cannot be closed here, because containers share the network of this worker: {why}"
                 )))
+            }
+            (Some(_), _) if spec.container.host_network => {
+                self.take_targets(assignment, "the service asks for that")
+                    .await
             }
             (Some(_), Networking::Host(why)) => self.take_targets(assignment, why).await,
             (Some(_), Networking::Own(network)) => {

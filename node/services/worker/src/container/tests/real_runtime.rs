@@ -85,11 +85,6 @@ fn run_example(runtime: &ContainerRuntime, path: &str) -> Result<(), String> {
     let file = bundle.path().join("config.json");
     let mut config: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     config["process"]["terminal"] = json!(false);
-    // The worker does not give containers this mount, which some machines refuse.
-    config["mounts"]
-        .as_array_mut()
-        .unwrap()
-        .retain(|mount| mount["type"] != "cgroup");
     write(&file, &config).unwrap();
     run(&["run", &format!("example-{}", std::process::id())])
 }
@@ -100,12 +95,17 @@ async fn real_checks_and_kills(worker: &TestWorker) {
     let check = |script: &str, ms| worker.executor.check(checked(&two, script, ms), 1);
     let handle = worker.start(Arc::new(two.clone())).await;
     worker.wait_for_output(2, "up").await;
-    assert!(check("test $(hostname) = web-1 && getent hosts web-1", 60_000).await);
-    assert!(!check("exit 1", 60_000).await);
     assert!(
-        !timeout(WAIT_TIMEOUT, check("sleep 1000", 1_000))
+        check("test $(hostname) = web-1 && getent hosts web-1", 60_000)
+            .await
+            .is_ok()
+    );
+    assert!(check("exit 1", 60_000).await.is_err());
+    assert!(
+        timeout(WAIT_TIMEOUT, check("sleep 1000", 1_000))
             .await
             .unwrap()
+            .is_err()
     );
     worker.executor.signal(&handle, Signal::Kill);
     assert_eq!(worker.wait(2, &handle).await.code, Some(137));

@@ -1,0 +1,106 @@
+//! Gives the services of a stack a volume for each `VOLUME` of their images, because Compose keeps
+//! these files when it replaces a container.
+
+use super::pin::{REGISTRY_TIMEOUT, REQUESTS_MAX, logged_in};
+use super::show;
+use crate::{Context, Error, Exit};
+use client::remote::Remote;
+use compose::project::Upload;
+use futures::{StreamExt, stream};
+use rt::Images;
+use service::Spec;
+use std::collections::BTreeMap;
+use worker::container::image_volumes::{is_mounted, mount, targets};
+use worker::container::{is_in_registry, is_tag};
+
+/// The images of `specs` are already pinned. Without `registries`, none is asked.
+pub(super) async fn add(
+    specs: &mut [Spec],
+    registries: Option<&Images>,
+    uploads: &BTreeMap<String, Upload>,
+    remote: &Remote,
+    context: &Context,
+) -> Result<(), Error> {
+    let mut asks = Vec::new();
+    for spec in specs.iter() {
+        asks.push(ask(spec, registries, uploads, context));
+    }
+    let answers: Vec<_> = stream::iter(asks).buffered(REQUESTS_MAX).collect().await;
+    for (spec, answer) in specs.iter_mut().zip(answers) {
+        if answer.as_ref().is_ok_and(Vec::is_empty) {
+            continue;
+        }
+        let current = match show(&spec.name, remote).await {
+            Err(error) if Exit::of(&error) == Exit::NotFound => Spec::new(&spec.name, &[]),
+            service => service?.spec,
+        };
+        context.err(&add_to(spec, &current, answer));
+    }
+    Ok(())
+}
+
+async fn ask(
+    spec: &Spec,
+    registries: Option<&Images>,
+    uploads: &BTreeMap<String, Upload>,
+    context: &Context,
+) -> Result<Vec<String>, String> {
+    let image = match &spec.image {
+        Some(image) if spec.stack.is_some() && !image.starts_with("rootfs:") => image,
+        _ => return Ok(Vec::new()),
+    };
+    let registries = registries.filter(|_| is_in_registry(image) && !is_tag(image));
+    let registries = registries.ok_or("it was not resolved at a registry")?;
+    let secret = spec.container.registry_secret.as_ref();
+    let credentials = secret.and_then(|name| Some(&*uploads.get(name)?.value));
+    let registries = logged_in(registries, credentials, context)?;
+    let asking = context
+        .env
+        .clock
+        .timeout(REGISTRY_TIMEOUT, targets(&registries, image));
+    asking.await.map_err(|_| "the registry did not respond")?
+}
+
+/// Returns lines for the user about what is new. If the targets are not known, the service keeps
+/// the volumes that it has: an outage of a registry must not take its files away.
+fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>) -> String {
+    let (name, mut text) = (spec.name.clone(), String::new());
+    let targets = targets.unwrap_or_else(|why| {
+        if spec.image != current.image {
+            text += &format!("warning: {name}: cannot read the VOLUMEs of its image: {why}; mount a volume where files must survive an update\n");
+        }
+        let added = current.volumes.iter().filter(|old| **old == mount(&name, &old.target));
+        added.map(|old| old.target.clone()).collect()
+    });
+    for target in targets {
+        if is_mounted(spec, &target) {
+            continue;
+        }
+        let mount = mount(&name, &target);
+        if !current.volumes.contains(&mount) {
+            text += &format!(
+                "note: {name}: its image has the VOLUME {target}, so each replica gets a volume, stays on its worker, and is updated stop-first; if these files are not needed, mount a tmpfs there\n"
+            );
+        }
+        spec.volumes.push(mount);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_keeps_the_volumes_of_its_image_while_the_registry_is_down() {
+        let (file, found) = (Spec::new("shop-db", &[]), Ok(vec!["/data".to_owned()]));
+        let mut first = file.clone();
+        assert!(add_to(&mut first, &file, found.clone()).contains("VOLUME /data"));
+        assert!(first.has_volumes_per_replica());
+        for answer in [found, Err("it is down".to_owned())] {
+            let mut next = file.clone();
+            assert_eq!(add_to(&mut next, &first, answer), "");
+            assert_eq!(next, first);
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The capabilities that `setcap` has given to the programs of an image. They are set last, because
+//! a write or a new owner removes them.
+
+use rustix::fs::{XattrFlags, fsetxattr, lgetxattr, lsetxattr};
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::path::Path;
+
+const ATTRIBUTE: &str = "security.capability";
+const PAX_KEY: &[u8] = b"SCHILY.xattr.security.capability";
+/// Length of the attribute's newest format.
+const VALUE_BYTES_MAX: usize = 24;
+
+pub(super) fn unpack(entry: &mut tar::Entry<'_, impl Read>, file: impl AsFd) -> io::Result<()> {
+    let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
+    if let Some(found) = extensions.find(|extension| extension.key_bytes() == PAX_KEY) {
+        warn(fsetxattr(
+            file,
+            ATTRIBUTE,
+            found.value_bytes(),
+            XattrFlags::empty(),
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn copy(from: &Path, to: &Path) {
+    let mut value = [0; VALUE_BYTES_MAX];
+    if let Ok(length) = lgetxattr(from, ATTRIBUTE, &mut value) {
+        warn(lsetxattr(
+            to,
+            ATTRIBUTE,
+            &value[..length],
+            XattrFlags::empty(),
+        ));
+    }
+}
+
+/// Some file systems have no such attributes, and most images work without them.
+fn warn(result: rustix::io::Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(%error, "a program of an image loses its file capabilities");
+    }
+}

@@ -1,0 +1,210 @@
+//! A shim: runs a container runtime, and copies the container's output until that ends. For the
+//! reasons and the options see [`worker::container::shim`].
+#![expect(
+    clippy::disallowed_types,
+    reason = "a shim uses the operating system directly"
+)]
+
+use rustix::fs::{Mode, fchmod};
+use rustix::io::{Errno, ioctl_fionbio};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
+use std::fs::{self, File};
+use std::io::{self, IoSliceMut, PipeWriter, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixListener;
+use std::process::{Command, Stdio};
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::net::unix::pipe::Receiver;
+use tokio::signal::unix::{SignalKind, signal};
+pub(crate) use worker::container::shim::RUN_SHIM;
+use worker::container::shim::{CONSOLE_SOCKET, Options, PID_FILE};
+use worker::files::log_writer::LogWriter;
+use worker::files::logs::LogStream;
+
+const READ_BYTES: usize = 64 << 10;
+/// Reads after the end: enough for the largest pipe. An orphan might write for ever.
+const LAST_READS_MAX: usize = 64;
+/// Pause before the next write to a terminal whose input is full.
+const INPUT_PAUSE: Duration = Duration::from_millis(10);
+
+/// `arguments` are those after [`RUN_SHIM`]. Returns the exit code of the container.
+pub(crate) fn run(arguments: &[String]) -> io::Result<u8> {
+    let [options, program, rest @ ..] = arguments else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let mut command = Command::new(program);
+    command.args(rest);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()?;
+    runtime.block_on(supervise(command, &serde_json::from_str(options)?))
+}
+
+async fn supervise(mut command: Command, options: &Options) -> io::Result<u8> {
+    // The runtime is in the same process group, and gets the signal too. Output may follow.
+    let _survives = signal(SignalKind::terminate())?;
+    let (mut out, stdout) = Stream::new(LogStream::Stdout, options)?;
+    let (mut err, stderr) = Stream::new(LogStream::Stderr, options)?;
+    command.stdout(stdout).stderr(stderr);
+    if options.stdin_open {
+        command.stdin(Stdio::piped());
+    }
+    let mut console = None;
+    if let Some(dir) = &options.terminal_dir {
+        std::env::set_current_dir(dir)?;
+        drop(fs::remove_file(CONSOLE_SOCKET)); // Of an earlier attempt.
+        console = Some(UnixListener::bind(CONSOLE_SOCKET)?);
+        // The runtime exits after the start, and the container becomes a child of this process.
+        set_child_subreaper(Some(getpid()))?;
+    }
+    let runtime = command.spawn()?;
+    let code = copy_until_exit(Pid::from_child(&runtime), &mut out, &mut err).await?;
+    let Some(console) = console.filter(|_| code == 0) else {
+        return Ok(code);
+    };
+    let terminal = receive_terminal(&console)?;
+    let input = File::from(terminal.try_clone()?);
+    out.source = receiver(terminal)?;
+    std::thread::Builder::new().spawn(move || copy_input(input))?;
+    let pid = fs::read_to_string(PID_FILE)?
+        .trim()
+        .parse()
+        .ok()
+        .and_then(Pid::from_raw);
+    copy_until_exit(pid.ok_or(io::ErrorKind::InvalidData)?, &mut out, &mut err).await
+}
+
+/// Returns the exit code of `child`; 128 + N for signal N.
+async fn copy_until_exit(child: Pid, out: &mut Stream, err: &mut Stream) -> io::Result<u8> {
+    let (mut ended, mut buffer) = (signal(SignalKind::child())?, vec![0; READ_BYTES]);
+    let status = loop {
+        if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG)? {
+            break status;
+        }
+        tokio::select! {
+            biased; // Any order: both streams get their turn below.
+            _ = ended.recv() => {}
+            ready = out.source.readable(), if out.is_open => ready?,
+            ready = err.source.readable(), if err.is_open => ready?,
+        }
+        out.copy(&mut buffer);
+        err.copy(&mut buffer);
+        // While one stream is always ready, nothing else would look at the other one.
+        tokio::task::yield_now().await;
+    };
+    out.copy_rest(&mut buffer);
+    err.copy_rest(&mut buffer);
+    let signalled = || 128 + status.terminating_signal().unwrap_or_default();
+    Ok(u8::try_from(status.exit_status().unwrap_or_else(signalled)).unwrap_or(u8::MAX))
+}
+
+/// One output stream of the container.
+struct Stream {
+    source: Receiver,
+    is_open: bool,
+    sink: Sink,
+}
+
+enum Sink {
+    Log(LogWriter),
+    Own(File),
+}
+
+impl Stream {
+    fn new(name: LogStream, options: &Options) -> io::Result<(Self, PipeWriter)> {
+        let (reader, writer) = io::pipe()?;
+        // Each user of the container may open `/dev/stdout`.
+        fchmod(&writer, Mode::from_raw_mode(0o666))?;
+        let sink = match (&options.logs, name) {
+            (Some((dir, limits)), _) => {
+                Sink::Log(LogWriter::new(dir.join(name.file_name()), *limits))
+            }
+            (None, LogStream::Stdout) => {
+                Sink::Own(io::stdout().as_fd().try_clone_to_owned()?.into())
+            }
+            (None, LogStream::Stderr) => {
+                Sink::Own(io::stderr().as_fd().try_clone_to_owned()?.into())
+            }
+        };
+        let (source, is_open) = (receiver(reader.into())?, true);
+        Ok((
+            Stream {
+                source,
+                is_open,
+                sink,
+            },
+            writer,
+        ))
+    }
+
+    fn copy(&mut self, buffer: &mut [u8]) {
+        match self.source.try_read(buffer) {
+            Ok(length @ 1..) => self.write(&buffer[..length]),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            // A terminal ends with an error.
+            Ok(0) | Err(_) => self.is_open = false,
+        }
+    }
+
+    /// Asks the kernel itself: the event for the last bytes may not have arrived yet.
+    fn copy_rest(&mut self, buffer: &mut [u8]) {
+        for _ in 0..LAST_READS_MAX {
+            match rustix::io::read(&self.source, &mut *buffer) {
+                Ok(length @ 1..) => self.write(&buffer[..length]),
+                Err(Errno::INTR) => {}
+                Ok(0) | Err(_) => return,
+            }
+        }
+    }
+
+    /// With a full disk the output is lost, but the container goes on.
+    fn write(&mut self, bytes: &[u8]) {
+        let wall_us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+        drop(match &mut self.sink {
+            Sink::Log(log) => log.write(bytes, wall_us),
+            Sink::Own(file) => file.write_all(bytes),
+        });
+    }
+}
+
+fn receiver(source: OwnedFd) -> io::Result<Receiver> {
+    ioctl_fionbio(&source, true)?;
+    Receiver::from_owned_fd_unchecked(source)
+}
+
+/// Takes the terminal that the runtime has sent before its end.
+fn receive_terminal(console: &UnixListener) -> io::Result<OwnedFd> {
+    console.set_nonblocking(true)?;
+    let (socket, _) = console.accept()?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(
+        socket,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut control,
+        RecvFlags::empty(),
+    )?;
+    let terminal = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut files) => files.next(),
+        _ => None,
+    });
+    terminal.ok_or_else(|| io::Error::other("the runtime has sent no terminal"))
+}
+
+fn copy_input(mut terminal: File) -> io::Result<()> {
+    let mut buffer = [0; 4096];
+    while let length @ 1.. = io::stdin().read(&mut buffer)? {
+        let mut rest = &buffer[..length];
+        while !rest.is_empty() {
+            match terminal.write(rest) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    std::thread::sleep(INPUT_PAUSE)
+                }
+                written => rest = &rest[written?..],
+            }
+        }
+    }
+    Ok(())
+}

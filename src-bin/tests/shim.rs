@@ -1,0 +1,37 @@
+//! The shim of containers, with a shell in place of the runtime.
+
+use serde_json::json;
+use std::process::Command;
+
+/// Returns the exit code, and the logs of stdout and stderr.
+fn run(script: &str, stdin_open: bool) -> (Option<i32>, [String; 2]) {
+    let dir = tempfile::tempdir().unwrap();
+    let limits = json!({ "file_bytes": 1 << 30, "kept": 1 });
+    let options = json!({ "logs": [dir.path(), limits], "stdin_open": stdin_open });
+    let mut shim = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
+    shim.args(["run-shim", &options.to_string(), "sh", "-c", script]);
+    let code = shim.output().unwrap().status.code();
+    let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    (code, ["stdout.log", "stderr.log"].map(read))
+}
+
+#[test]
+fn no_output_is_erased_or_lost_at_the_end() {
+    let script = "echo a >&2; echo b >/dev/stderr; echo 0; seq 50000 >/dev/stdout; exit 3";
+    let (code, [out, err]) = run(script, false);
+    assert_eq!(
+        (code, out.lines().count(), &*err),
+        (Some(3), 50_001, "a\nb\n")
+    );
+}
+
+#[test]
+fn an_open_input_does_not_end() {
+    assert_eq!(run("cat", false).0, Some(0));
+    assert_eq!(run("timeout 0.2 cat", true).0, Some(124));
+}
+
+#[test]
+fn a_shim_does_not_wait_for_orphans_that_hold_its_pipes() {
+    assert_eq!(run("exec 3<&0; cat <&3 & kill -9 $$", true).0, Some(137));
+}
