@@ -15,6 +15,7 @@ pub use keys::{default_files, override_of};
 
 use crate::project::{Project, Stack};
 use base::tolerant::UnknownFields;
+pub use keys::volumes::anonymous_volume;
 use serde::Deserialize;
 use service::spec::Spec;
 

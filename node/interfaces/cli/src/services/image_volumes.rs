@@ -5,12 +5,14 @@ use super::pin::{REGISTRY_TIMEOUT, REQUESTS_MAX, logged_in};
 use super::show;
 use crate::{Context, Error, Exit};
 use client::remote::Remote;
+use compose::anonymous_volume;
 use compose::project::Upload;
 use futures::{StreamExt, stream};
 use rt::Images;
 use service::Spec;
+use service::container::is_below;
 use std::collections::BTreeMap;
-use worker::container::image_volumes::{is_mounted, mount, targets};
+use worker::container::image_volumes::targets;
 use worker::container::{is_in_registry, is_tag};
 
 /// The images of `specs` are already pinned. Without `registries`, none is asked.
@@ -69,14 +71,14 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
         if spec.image != current.image {
             text += &format!("warning: {name}: cannot read the VOLUMEs of its image: {why}; mount a volume where files must survive an update\n");
         }
-        let added = current.volumes.iter().filter(|old| **old == mount(&name, &old.target));
+        let added = current.volumes.iter().filter(|old| **old == anonymous_volume(&name, &old.target));
         added.map(|old| old.target.clone()).collect()
     });
     for target in targets {
         if is_mounted(spec, &target) {
             continue;
         }
-        let mount = mount(&name, &target);
+        let mount = anonymous_volume(&name, &target);
         if !current.volumes.contains(&mount) {
             text += &format!(
                 "note: {name}: its image has the VOLUME {target}, so each replica gets a volume, stays on its worker, and is updated stop-first; if these files are not needed, mount a tmpfs there\n"
@@ -85,6 +87,19 @@ fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>)
         spec.volumes.push(mount);
     }
     text
+}
+
+/// Whether `spec` mounts something at `target` or above it.
+fn is_mounted(spec: &Spec, target: &str) -> bool {
+    let container = &spec.container;
+    let volumes = spec.volumes.iter().map(|mount| &mount.target);
+    volumes
+        .chain(container.binds.iter().map(|mount| &mount.target))
+        .chain(container.tmpfs.iter().map(|mount| &mount.target))
+        .chain(spec.secrets.iter().map(|mount| &mount.target))
+        .chain(container.archives.iter().map(|archive| &archive.target))
+        .chain(&container.secret_dirs)
+        .any(|dir| dir == target || is_below(target, dir))
 }
 
 #[cfg(test)]

@@ -73,21 +73,23 @@ async fn service_is_created_from_flags_or_a_file_and_flags_override() {
     );
     assert_eq!(fake.run("service create web.yaml -n 5").await.code, 0);
     assert_eq!(body(&fake.requests.lock().unwrap()[1])["replicas"], 5);
-    let compose = "services:\n  a: {image: a}\n  b: {image: b, tty: true}\n";
+    let compose = "services:\n  a: {image: a}\n  b: {image: b, cpuset: 1}\n";
     fake.files.insert("c.yml".into(), compose.into());
     let typed = fake.run("service create -f c.yml").await;
     assert_eq!(typed.code, 2);
     assert!(
         typed
             .err
-            .contains("c.yml:3: services.b.tty: not supported: tasks have no terminal"),
+            .contains("c.yml:3: services.b.cpuset: not supported: tasks cannot be bound to CPUs"),
         "{}",
         typed.err
     );
     let typed = fake.run("service create c.yml --ignore-unsupported").await;
     assert_eq!(typed.out, "a created (version 1)\nb created (version 1)\n");
     assert!(
-        typed.err.contains("note: c.yml:3: services.b.tty: ignored"),
+        typed
+            .err
+            .contains("note: c.yml:3: services.b.cpuset: ignored"),
         "{}",
         typed.err
     );

@@ -43,11 +43,9 @@ pub(super) fn read(
         }
         "network_mode" => match report.text(path, node).as_str() {
             "host" => to.host_network = true,
-            "bridge" | "default" => report.note(
-                key.line,
-                path,
-                "the container is in the network of the cluster",
-            ),
+            "bridge" | "default" => {
+                report.note(key.line, path, "the container is in the default network")
+            }
             _ => report.unsupported(
                 key.line,
                 path,

@@ -29,7 +29,7 @@ mod templates;
 mod tests;
 mod value;
 mod variables;
-mod volumes;
+pub(crate) mod volumes;
 
 use crate::ParsedFile;
 use crate::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};

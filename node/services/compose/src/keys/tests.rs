@@ -235,7 +235,7 @@ const WRONG: &[(&str, usize, &str)] = &[
     ("    deploy: {endpoint_mode: dnsrr}\n", 4, "has one address"),
     ("    hostname: '{{.Node.Other}}'\n", 2, "the template"),
     (
-        "    deploy: {resources: {limits: {pids: 5}}}\n",
+        "    deploy: {resources: {reservations: {pids: 5}}}\n",
         4,
         "only CPU and memory",
     ),

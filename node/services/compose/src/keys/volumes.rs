@@ -101,11 +101,8 @@ pub(super) fn mount(
             options,
         }),
         "volume" if source.is_empty() => spec.volumes.push(Mount {
-            volume: with_hash(&spec.name, &target, PER_REPLICA_NAME_LEN_MAX),
-            target,
             read_only,
-            per_replica: true,
-            ..Mount::default()
+            ..anonymous_volume(&spec.name, &target)
         }),
         "bind" if source.is_empty() => report.error(line, path, "the source is empty: set it"),
         "bind" if source.ends_with("/docker.sock") => report.unsupported(
@@ -305,6 +302,17 @@ fn data_volume(source: &str, report: &Report) -> String {
         name
     } else {
         with_hash(&name, "", NAME_LEN_MAX)
+    }
+}
+
+/// The mount for a path that a file or an image declares as a volume without a name. It depends on
+/// nothing else, so that an update finds the files.
+pub fn anonymous_volume(service: &str, target: &str) -> Mount {
+    Mount {
+        volume: with_hash(service, target, PER_REPLICA_NAME_LEN_MAX),
+        target: target.to_owned(),
+        per_replica: true,
+        ..Mount::default()
     }
 }
 
