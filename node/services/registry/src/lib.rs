@@ -192,7 +192,7 @@ impl ImagesDriver for Registries {
         Box::pin(async move {
             let found = found?;
             let (client, reference) = (found.client, found.reference);
-            let what = format!("{digest} of {image}");
+            let what = format!("{image} (its part {digest})");
             let pull = RegistryOperation::Pull;
             let allowed = client.auth(&reference, &found.auth, pull);
             allowed.await.map_err(|error| refusal(&what, &error))?;
@@ -210,9 +210,15 @@ fn refusal(what: &str, error: &OciDistributionError) -> Error {
     let private = "; give the service credentials with --registry-secret, or the worker with --registry-credentials, or copy the image into an OCI layout (oci:/path)";
     match error {
         Oci::UnauthorizedError { .. } | Oci::AuthenticationFailure(_) => {
-            Error::Refused(why + private)
+            // Large registries answer like this for a misspelled name, too.
+            Error::Refused(format!(
+                "the image {what} does not exist, or needs credentials{private}"
+            ))
         }
-        Oci::ImageManifestNotFoundError(_) | Oci::UrlParseError(_) => Error::Refused(why),
+        _ if is_missing(error) => Error::Refused(format!(
+            "the image {what} does not exist: check its name and tag"
+        )),
+        Oci::UrlParseError(_) => Error::Refused(why),
         Oci::RegistryError { envelope, .. } => {
             let temporary = |code: &OciErrorCode| matches!(code, OciErrorCode::Toomanyrequests);
             if envelope.errors.iter().any(|listed| temporary(&listed.code)) {
@@ -227,6 +233,19 @@ fn refusal(what: &str, error: &OciDistributionError) -> Error {
             Error::Refused(why)
         }
         _ => Error::Unreachable(with_causes(why, error)),
+    }
+}
+
+fn is_missing(error: &OciDistributionError) -> bool {
+    use OciErrorCode::{ManifestUnknown, NameUnknown};
+    match error {
+        OciDistributionError::ImageManifestNotFoundError(_) => true,
+        OciDistributionError::ServerError { code, .. } => *code == 404,
+        OciDistributionError::RegistryError { envelope, .. } => {
+            let mut errors = envelope.errors.iter();
+            errors.any(|listed| matches!(listed.code, ManifestUnknown | NameUnknown))
+        }
+        _ => false,
     }
 }
 

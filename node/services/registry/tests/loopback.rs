@@ -222,7 +222,7 @@ async fn an_image_is_pulled_for_this_platform_and_verified() {
         .await
         .unwrap_err();
     assert!(
-        refusal.is_permanent && refusal.message.contains("web:2.0"),
+        refusal.is_permanent && refusal.message.contains("web:2.0 does not exist"),
         "{refusal:?}"
     );
     // Another worker, and a layer that does not match its digest.
