@@ -2,7 +2,7 @@
 // MODULES has playwright-core and axe-core, PID is the worker w4, and screenshots go to DIR.
 
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
 const [modules, url, victim, shots] = process.argv.slice(2);
@@ -121,6 +121,28 @@ await page.getByRole("link", { name: "noisy.1", exact: true }).click();
 await see("42 missing");
 seaworthy("service", "rm", "noisy");
 
+// The page of a crashing service has its output, and hides the values of its variables.
+seaworthy("service", "create", "crash", "-e", "PASSWORD=swordfish", "--", "sh", "-c", "echo $((6 * 8)) lost; exit 3");
+await go("services/crash");
+await see("48 lost");
+check((await page.getByText("swordfish").count()) === 0, "values of variables are hidden");
+await judge("crash");
+await click("Show values of variables");
+await see("swordfish");
+seaworthy("service", "rm", "crash");
+
+// A stack, with its port and its volume.
+const blogPort = String(Number(new URL(url).port) + 60);
+const blog = { image: "registry.example/blog:1", ports: [`${blogPort}:80`], volumes: ["posts:/posts"], deploy: { replicas: 0 } };
+writeFileSync(`${shots}/compose.yaml`, JSON.stringify({ services: { site: blog }, volumes: { posts: {} } }));
+seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "blog", "--resolve-image", "never");
+await go("stacks");
+const target = await page.getByRole("link", { name: blogPort }).getAttribute("href");
+check(target === `http://127.0.0.1:${blogPort}`, `the port of a stack leads to ${target}`);
+await page.getByRole("row", { name: /posts.* blog-site/ }).waitFor();
+await judge("stacks");
+seaworthy("stack", "rm", "blog");
+
 // Update and roll back.
 await go("services/mail");
 await click("Update");
@@ -219,7 +241,7 @@ check(true, "its tasks run elsewhere");
 for (const name of ["report", "stock", "shop"]) seaworthy("service", "rm", name);
 
 // With the keyboard only: digits choose pages, `/` the filter, arrows the row.
-await page.keyboard.press("4");
+await page.keyboard.press("5");
 await page.getByRole("heading", { name: "Nodes", exact: true }).waitFor();
 await page.keyboard.press("/");
 await page.keyboard.type("w2");

@@ -1,8 +1,8 @@
 // The web page of a manager.
 //
 // Reading order: `cluster.js`, the state that the page keeps current; `overview.js`, `services.js`,
-// `tasks.js`, `nodes.js`, `topics.js`, `alerts.js` and `events.js`, the pages; `actions.js`,
-// changes; `parts.js` and `words.js`, what they share; `client.js`, requests.
+// `stacks.js`, `tasks.js`, `nodes.js`, `topics.js`, `alerts.js` and `events.js`, the pages;
+// `actions.js`, changes; `parts.js` and `words.js`, what they share; `client.js`, requests.
 //
 // After a change of the state everything is built again from it, and Preact updates what differs.
 
@@ -14,11 +14,13 @@ import { EventLog } from "./events.js";
 import { Node, Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Service, Services } from "./services.js";
+import { Stacks } from "./stacks.js";
 import { Task, Tasks } from "./tasks.js";
 import { Topic, Topics } from "./topics.js";
 
 const PAGES = [
   { name: "Overview", path: "", list: Overview },
+  { name: "Stacks", path: "stacks", list: Stacks },
   {
     name: "Services",
     path: "services",

@@ -5,12 +5,15 @@ import { get } from "./client.js";
 import { state } from "./cluster.js";
 import { ServiceActions } from "./actions.js";
 import { Ago, Events, Facts, Filter, Share, State, Table } from "./parts.js";
-import { TaskTable } from "./tasks.js";
+import { Ports } from "./stacks.js";
+import { Output, TaskTable } from "./tasks.js";
 import { Calls, Traffic } from "./traffic.js";
 import { byName, missesTasks, program, serviceState } from "./words.js";
 
 /** Pause between two readings of the explanation. */
 const EXPLAIN_MS = 2_000;
+/** How long the output of a failed task stays on the page of a service that runs again. */
+const CRASH_SHOWN_MS = 300_000;
 
 const COLUMNS = [
   { name: "Name", width: "minmax(7rem, 1.2fr)", cell: (one) => one.name, class: "name" },
@@ -65,6 +68,7 @@ export function Service({ name }) {
   if (!service)
     return html`<h1>Service ${name}</h1><p class="empty">There is no service with this name.</p>`;
   const { spec, rollout } = service;
+  const crashed = lastCrashed(service, tasks);
   const events = state.events.filter((event) => event.service_id === service.id).slice(0, 40);
   return html`
     <header class="page">
@@ -76,6 +80,7 @@ export function Service({ name }) {
       ["Version", service.version],
       ["Updated", html`<${Ago} ms=${service.updated_ms} /> ago`],
       ["Program", html`<code>${program(spec)}</code>`],
+      (spec.ports?.length || spec.routes?.length) && ["Ports", html`<${Ports} spec=${spec} />`],
     ]} />
     <${Rollout} service=${service} rollout=${rollout} />
     <${Explanation} service=${service} tasks=${tasks} />
@@ -83,17 +88,43 @@ export function Service({ name }) {
       <h2>Tasks</h2>
       <${TaskTable} tasks=${tasks} of="service" />
     </section>
+    ${crashed && html`<${Output} task=${crashed} key=${crashed.id} title=${`Output of ${name}.${crashed.slot}, which has failed`} />`}
     <${Traffic} name=${name} />
     <div class="columns even">
       <section>
         <h2>Events</h2>
         <${Events} events=${events} empty="No recent events." />
       </section>
-      <section>
-        <h2>Specification</h2>
-        <pre class="spec" tabindex="0">${JSON.stringify(spec, null, 2)}</pre>
-      </section>
+      <${Specification} spec=${spec} key=${service.id} />
     </div>
+  `;
+}
+
+/** The newest task that has failed, unless the service has been well for a while. */
+function lastCrashed(service, tasks) {
+  const isCurrent = (task) => missesTasks(service) || Date.now() - task.changed_ms < CRASH_SHOWN_MS;
+  const hasFailed = (task) =>
+    task.state === "failed" || (task.desired === "run" && (task.restarting || task.attempts > 1));
+  return tasks.filter((task) => hasFailed(task) && isCurrent(task)).sort((a, b) => b.id - a.id)[0];
+}
+
+/** Variables often hold passwords, and others may see the screen. */
+function Specification({ spec }) {
+  const [showsValues, setShowsValues] = useState(false);
+  const names = Object.keys(spec.env ?? {});
+  const hidden = Object.fromEntries(names.map((name) => [name, "••••••"]));
+  const shown = showsValues || names.length === 0 ? spec : { ...spec, env: hidden };
+  return html`
+    <section>
+      <h2>Specification</h2>
+      <pre class="spec" tabindex="0">${JSON.stringify(shown, null, 2)}</pre>
+      ${
+        names.length > 0 &&
+        html`<button class="quiet" onClick=${() => setShowsValues(!showsValues)}>
+        ${showsValues ? "Hide values of variables" : "Show values of variables"}
+      </button>`
+      }
+    </section>
   `;
 }
 

@@ -110,7 +110,7 @@ const OUTPUT_CHARS_MAX = 400_000;
 const OUTPUT_MS = 1_000;
 
 /** The end of the task's output, followed while the task runs. */
-function Output({ task }) {
+export function Output({ task, title = "Output" }) {
   const [stream, setStream] = useState("stdout");
   const [output, setOutput] = useState({ text: "", problem: null });
   const view = useRef(null);
@@ -154,7 +154,7 @@ function Output({ task }) {
   return html`
     <section>
       <h2>
-        Output
+        ${title}
         <span class="choice" role="group" aria-label="Stream">
           ${["stdout", "stderr"].map(
             (name) =>
