@@ -14,6 +14,9 @@ pub struct ExplainAnswer {
     /// Where failing calls begin: at this service, or at those that it calls, directly or not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roots: Vec<crate::slo::CascadeRoot>,
+    /// Published ports on which workers cannot listen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closed_ports: Vec<ClosedPort>,
     /// Tasks by slot, the newest of a slot first, including recently ended ones. If there are too
     /// many, tasks with problems are kept.
     pub tasks: Vec<TaskExplained>,
@@ -24,6 +27,25 @@ pub struct ExplainAnswer {
     pub events: Vec<EventInfo>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
+}
+
+/// A published port on which workers cannot listen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClosedPort {
+    pub port: u16,
+    /// Names of these workers.
+    pub nodes: Vec<String>,
+    /// The reason of the first of them.
+    pub reason: String,
+    /// True if all other workers are down.
+    pub is_everywhere: bool,
+}
+
+impl std::fmt::Display for ClosedPort {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (port, nodes, reason) = (self.port, self.nodes.join(", "), &self.reason);
+        write!(out, "its port {port} does not answer on {nodes}: {reason}")
+    }
 }
 
 /// Explains the state of a task.

@@ -97,6 +97,25 @@ pub struct ServiceTraffic {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerTraffic {
     pub services: Vec<ServiceTraffic>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unbound: Vec<UnboundPort>,
+}
+
+/// A port on which a worker cannot listen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnboundPort {
+    pub port: u16,
+    pub protocol: service::spec::Protocol,
+    pub reason: String,
+}
+
+impl std::fmt::Display for UnboundPort {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let UnboundPort { port, reason, .. } = self;
+        let is_udp = self.protocol == service::spec::Protocol::Udp;
+        let udp = if is_udp { "/udp" } else { "" };
+        write!(out, "port {port}{udp} does not answer here: {reason}")
+    }
 }
 
 /// The connections to a service through one worker.

@@ -11,13 +11,14 @@ use crate::proxy_process::ProxyOptions;
 use crate::relay;
 use crate::sockets::{self, Role, Sockets};
 use crate::subnet::Subnet;
-use api_types::traffic::WorkerTraffic;
+use api_types::traffic::{UnboundPort, WorkerTraffic};
 use base::sync::lock;
 use futures::future::OptionFuture;
 use proxy::tunnel::Auth;
 use proxy::{Named, Table, WorkerState};
 use rt::net::BoxFuture;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};
+use service::spec::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
@@ -68,7 +69,7 @@ struct State {
     /// Also those that the proxy has not closed yet, although the setup lacks them.
     sockets: Sockets,
     /// Why ports cannot be bound, by the name of the socket.
-    unbound: BTreeMap<String, String>,
+    unbound: BTreeMap<String, UnboundPort>,
     /// Why no current proxy runs.
     failure: Option<String>,
 }
@@ -231,14 +232,17 @@ impl ProxyHandle for Supervisor {
 
     fn problems(&self) -> Vec<String> {
         let (table, state) = (self.table(), lock(&self.0.state));
-        let all = state.failure.iter().chain(state.unbound.values());
-        all.chain(&table.problems).cloned().collect()
+        let unbound = state.unbound.values().map(ToString::to_string);
+        let all = state.failure.iter().cloned().chain(unbound);
+        all.chain(table.problems.iter().cloned()).collect()
     }
 
     fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
         Box::pin(async {
             let silent = "the proxy does not respond: see the worker's log and /health";
-            self.ask(Ask::Traffic).await.ok_or(silent.to_owned())
+            let mut traffic = self.ask(Ask::Traffic).await.ok_or(silent)?;
+            traffic.unbound = lock(&self.0.state).unbound.values().cloned().collect();
+            Ok(traffic)
         })
     }
 
@@ -398,7 +402,7 @@ impl Loop {
     }
 
     /// Tunnels end where the worker itself listens: other workers reach that address.
-    async fn bind_tunnels(&self, unbound: &mut BTreeMap<String, String>) -> BTreeSet<String> {
+    async fn bind_tunnels(&self, unbound: &mut BTreeMap<String, UnboundPort>) -> BTreeSet<String> {
         let (host, _) = self.shared.listen.rsplit_once(':').unwrap_or_default();
         let ports = lock(&self.shared.state).tunnel_ports.clone();
         let mut bound = BTreeSet::new();
@@ -416,7 +420,7 @@ impl Loop {
         &self,
         role: Role,
         address: &str,
-        unbound: &mut BTreeMap<String, String>,
+        unbound: &mut BTreeMap<String, UnboundPort>,
     ) -> bool {
         let name = role.name(address);
         if lock(&self.shared.state).sockets.contains_key(&name) {
@@ -429,15 +433,17 @@ impl Loop {
             }
             Err(error) => {
                 let (_, port) = address.rsplit_once(':').unwrap_or_default();
-                let udp = if role == Role::PortUdp { "/udp" } else { "" };
-                let kind = if role == Role::Tunnel {
-                    "task"
-                } else {
-                    "published"
+                let problem = UnboundPort {
+                    port: port.parse().unwrap_or_default(),
+                    protocol: match role {
+                        Role::PortUdp => Protocol::Udp,
+                        _ => Protocol::Tcp,
+                    },
+                    reason: match error.kind() {
+                        io::ErrorKind::AddrInUse => format!("another program uses {address}"),
+                        _ => format!("cannot listen on {address}: {error}"),
+                    },
                 };
-                let problem = format!(
-                    "the {kind} port {port}{udp} does not answer here: cannot listen on {address}: {error}"
-                );
                 unbound.insert(name, problem);
                 false
             }

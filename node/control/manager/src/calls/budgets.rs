@@ -71,7 +71,10 @@ mod tests {
                 recent: [Tally::default(), Tally::of(bad > 0), window],
             });
             let services = vec![traffic];
-            budgets.add(&WorkerTraffic { services });
+            budgets.add(&WorkerTraffic {
+                services,
+                ..WorkerTraffic::default()
+            });
         }
         let mut spec = Spec::new("web", &["a"]);
         spec.slo = Some(slo);

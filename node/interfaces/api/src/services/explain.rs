@@ -3,6 +3,7 @@
 use crate::server::request::ApiRequest;
 use crate::services::responses::{event_info, task_info};
 use crate::services::{find, tasks_of};
+use crate::traffic::{Findings, findings};
 use api_types::events::EventInfo;
 use api_types::explain::{ExplainAnswer, RejectedNode, TaskExplained};
 use api_types::params::SERVICE;
@@ -22,7 +23,11 @@ const LISTED_EVENTS_MAX: usize = 50;
 pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
     let service = find(&cluster, &call.required(&SERVICE))?;
-    let (roots, unread) = crate::traffic::roots(&call, &cluster, service).await?;
+    let Findings {
+        roots,
+        closed_ports,
+        unread,
+    } = findings(&call, &cluster, service).await?;
     let leader_context = leader_clock(call.api.clock.wall_ms().max(cluster.newest_ms()));
     let leaderless = call.api.handle.status().leader == NodeId(0);
     let mut explainer = Explainer::new(&cluster.fleet.view, &leader_context);
@@ -32,6 +37,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
         .map(|task| TaskReason::of(&cluster.fleet, &mut explainer, service, task))
         .collect();
     let mut summary = summary(&cluster.fleet, service, &stories, leaderless);
+    summary.extend(closed_ports.iter().map(ToString::to_string));
     summary.extend(manager::calls::ramps::controls(&cluster, service));
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {
@@ -45,6 +51,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
     Ok(ExplainAnswer {
         summary,
         roots,
+        closed_ports,
         tasks: explain_tasks(&cluster, selected, events),
         left_out,
         events: about,

@@ -1,6 +1,7 @@
 //! The connections to services and their callers, as the proxies of all workers have counted them.
 
 pub(crate) mod breakers;
+mod closed_ports;
 pub(crate) mod switches;
 
 use crate::Api;
@@ -9,6 +10,7 @@ use crate::server::request::ApiRequest;
 use crate::services::find;
 use crate::services::logs::ask_json;
 use api_types::conditions::{ConditionKind, HealthCondition};
+use api_types::explain::ClosedPort;
 use api_types::params::SERVICE;
 use api_types::slo::{CascadeRoot, Percentiles};
 use api_types::traffic::{CallsAnswer, NodeTraffic, ServiceCalls, TrafficAnswer, WorkerTraffic};
@@ -93,28 +95,43 @@ fn readable_services(call: &ApiRequest) -> Result<impl Fn(&str) -> bool + use<>,
     })
 }
 
-/// The roots of failing calls at or below a service, and the number of workers that were not read.
-pub(crate) async fn roots(
+/// What only the workers know about a service.
+#[derive(Default)]
+pub(crate) struct Findings {
+    /// The roots of failing calls at or below it.
+    pub(crate) roots: Vec<CascadeRoot>,
+    pub(crate) closed_ports: Vec<ClosedPort>,
+    /// The number of workers that were not read.
+    pub(crate) unread: usize,
+}
+
+pub(crate) async fn findings(
     call: &ApiRequest,
     cluster: &ClusterState,
     service: &Service,
-) -> Result<(Vec<CascadeRoot>, usize), Error> {
+) -> Result<Findings, Error> {
     let spec = &service.current.spec;
     if !spec.is_reachable() && spec.upstreams.is_empty() {
-        return Ok((Vec::new(), 0));
+        return Ok(Findings::default());
     }
     let asking = requests::<WorkerTraffic>(&call.api, &cluster.fleet, TARGET.to_owned());
     let (mut map, mut unread) = (CallMap::default(), asking.len());
+    let (mut closed, asked) = (closed_ports::ClosedPorts::default(), asking.len());
     let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
-    while let Some((_, report)) = reports.next().await {
+    while let Some((worker, report)) = reports.next().await {
         if let Ok(report) = report {
+            closed.add(spec, &worker, &report);
             map.add(&report);
             unread -= 1;
         }
     }
     let roots = map.roots(cluster, Some(&spec.name), readable_services(call)?);
-    Ok((roots, unread))
+    Ok(Findings {
+        roots,
+        closed_ports: closed.into_list(asked),
+        unread,
+    })
 }
 
 pub(crate) async fn calls(call: ApiRequest) -> Result<CallsAnswer, Error> {

@@ -46,7 +46,10 @@ impl ProxyHandle for Proxy {
     fn traffic(&self) -> BoxFuture<'_, Result<WorkerTraffic, String>> {
         Box::pin(async {
             let services = self.counts();
-            Ok(WorkerTraffic { services })
+            Ok(WorkerTraffic {
+                services,
+                ..WorkerTraffic::default()
+            })
         })
     }
 
