@@ -136,6 +136,7 @@ const blogPort = String(Number(new URL(url).port) + 60);
 const blog = { image: "registry.example/blog:1", ports: [`${blogPort}:80`], volumes: ["posts:/posts"], deploy: { replicas: 0 } };
 writeFileSync(`${shots}/compose.yaml`, JSON.stringify({ services: { site: blog }, volumes: { posts: {} } }));
 seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "blog", "--resolve-image", "never");
+seaworthy("volume", "create", "blog-posts");
 await go("stacks");
 const target = await page.getByRole("link", { name: blogPort }).getAttribute("href");
 check(target === `http://127.0.0.1:${blogPort}`, `the port of a stack leads to ${target}`);

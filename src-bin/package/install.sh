@@ -91,6 +91,6 @@ esac
 if $is_upgrade; then
     echo "Upgraded to $(seaworthy version). Running nodes were restarted."
 else
-    echo "Installed $(seaworthy version). Next: configure /etc/seaworthy, then"
-    echo "  systemctl enable --now seaworthy-manager    (or seaworthy-worker)"
+    echo "Installed $(seaworthy version). Next, on the first machine of a cluster:"
+    echo "  seaworthy init --systemd"
 fi

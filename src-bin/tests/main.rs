@@ -18,6 +18,7 @@ mod fleet;
 mod identity;
 mod kill_nine;
 mod left_behind;
+mod machines;
 mod mishaps;
 mod networks;
 mod open_files;

@@ -27,6 +27,9 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["service", "find-root-failure"], &["service", "traffic"]),
     (&["error-budget", "status"], &["service", "traffic"]),
     (&["degradation"], &["cluster", "degradation"]),
+    (&["ps"], &["service", "ps"]),
+    (&["logs"], &["service", "logs"]),
+    (&["up"], &["apply"]),
     (&["exec"], &["service", "exec"]),
     (&["raft", "status"], &["cluster", "info"]),
     (&["raft", "leader"], &["cluster", "info"]),
@@ -43,7 +46,7 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
 pub const ANSWERS: &[(&[&str], &str)] = &[
     (
         &["cluster", "init"],
-        "a manager creates the cluster when it starts: seaworthy server --config node.toml",
+        "`seaworthy init`; or with a configuration file: seaworthy server --config node.toml",
     ),
     (
         &["manager", "join"],
@@ -78,7 +81,26 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         &["partition"],
         "`seaworthy cluster partitions` shows the sides; only the side with a majority accepts writes",
     ),
-    (&["logs"], "seaworthy service logs NAME --follow"),
+    (
+        &["stack", "deploy"],
+        "seaworthy apply -f compose.yaml --name STACK",
+    ),
+    (&["stack", "services"], "seaworthy stack ps STACK"),
+    (
+        &["compose"],
+        "seaworthy apply -f compose.yaml; then see `seaworthy stack --help`",
+    ),
+    (&["down"], "seaworthy stack rm STACK; its volumes stay"),
+    (&["run"], "seaworthy service create NAME --image IMAGE"),
+    (&["restart"], "seaworthy service restart NAME"),
+    (&["stop"], "seaworthy service scale NAME 0"),
+    (&["service", "stop"], "seaworthy service scale NAME 0"),
+    (&["service", "start"], "seaworthy service scale NAME 1"),
+    (&["stats"], "seaworthy top"),
+    (
+        &["swarm"],
+        "`seaworthy init` on the first machine prints the command for the others",
+    ),
     (&["deploy", "rollback"], "seaworthy service rollback NAME"),
     (
         &["metrics"],
@@ -107,7 +129,7 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["cluster", "join"],
-        "start the manager with a token: seaworthy server --config node.toml --join --token-file FILE; or a worker: seaworthy worker start --join ADDRESS --token-file FILE",
+        "`seaworthy join`, as `seaworthy cluster invite` prints it on a manager",
     ),
     (
         &["node", "resize"],
@@ -170,6 +192,26 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
 
 /// Flags that do not exist here, each with the first words of its command, and what to do instead.
 const FLAG_ANSWERS: &[(&[&str], &str, &str)] = &[
+    (
+        &["service", "logs"],
+        "--service",
+        "seaworthy service logs NAME --follow",
+    ),
+    (
+        &["apply"],
+        "-d",
+        "leave it out: services always run in the background",
+    ),
+    (
+        &["apply"],
+        "--detach",
+        "leave it out: services always run in the background",
+    ),
+    (
+        &["apply"],
+        "--build",
+        "build the image, push it to a registry, and name it in `image`",
+    ),
     (&[], "--manager", "--endpoints http://HOST:PORT"),
     (&[], "--format", "--output json, and jq to select fields"),
     (

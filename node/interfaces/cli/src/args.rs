@@ -28,12 +28,12 @@ const GLOBAL_HEADING: &str = "Global options";
 
 const AFTER_HELP: &str = "\
 Examples:
-  seaworthy dev --workers 2              three managers and two workers on this machine
-  seaworthy service create web --replicas 3 -- sh -c 'while true; do date; sleep 1; done'
-  seaworthy service ps web
-  seaworthy kv put greeting hello
-  seaworthy kv get greeting
-  seaworthy kv watch --prefix greet
+  seaworthy dev --workers 2                a cluster for trying things, on this machine
+  sudo seaworthy init --systemd            a real one; prints the command for further machines
+  seaworthy apply -f compose.yaml --wait   run a Compose file
+  seaworthy ps                             the tasks, and where they run
+  seaworthy logs shop -f                   the output of a service or a stack
+  seaworthy service create web --image nginx --replicas 3 -p 8080:80
   seaworthy cluster health
 
 Exit codes:
@@ -88,6 +88,21 @@ pub enum Output {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    /// Create a cluster on this machine, and print the command that adds others
+    #[command(after_help = "\
+Examples:
+  sudo seaworthy init --systemd
+  sudo seaworthy init --address 10.0.0.1 -- --label zone=north
+
+The machine becomes a manager and runs tasks. The cluster requires authentication; the user of this
+command gets a context with an API key. Run the command again to start the machine again.")]
+    Init(Box<daemons::machine::Machine>),
+    /// Add this machine to a cluster
+    #[command(after_help = "\
+`seaworthy cluster invite` on a manager prints the whole command. The machine runs tasks. The second
+and third are also managers, which vote as soon as there are three. Run the command again, also
+without manager and invitation, to start the machine again.")]
+    Join(Box<daemons::machine::Join>),
     /// Run a development cluster on this machine
     #[command(
         after_help = "Examples:\n  seaworthy dev\n  seaworthy dev --workers 2\n  seaworthy dev --data-dir ./data --port-base 18000"
@@ -108,7 +123,7 @@ Signals:
     /// Manage services
     #[command(subcommand)]
     Service(services::args::Service),
-    /// Create, change and remove services until a stack matches its Compose file
+    /// Run a Compose file: create, change and remove services until its stack matches
     Apply(stacks::args::ApplyStack),
     /// Manage stacks: the services of one Compose file
     #[command(subcommand)]

@@ -80,7 +80,8 @@ fn unreachable_hint(endpoints: &[String]) -> &'static str {
     let dev = args::ENDPOINTS.split(',');
     let dev = dev.map(|url| url.trim_start_matches("http://"));
     if endpoints.iter().map(String::as_str).eq(dev) {
-        "is the cluster running? Select one with --endpoints, or start one with `seaworthy dev`"
+        "is the cluster running? Select one with --endpoints, or start one with `seaworthy dev`. \
+         After `sudo seaworthy init`, commands need sudo, too"
     } else {
         "check the addresses, or run `seaworthy cluster health`"
     }

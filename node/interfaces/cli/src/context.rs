@@ -59,6 +59,10 @@ pub enum HostCommand {
         listen: String,
         metrics_listen: Option<String>,
     },
+    /// Create a cluster on this machine, or start the machine again.
+    Init(Box<crate::daemons::machine::Machine>),
+    /// Add this machine to a cluster, or start it again.
+    Join(Box<crate::daemons::machine::Join>),
     /// Run a development cluster.
     Dev(crate::daemons::args::Dev),
     /// Replace a file that only the user can read. Creates its directory.

@@ -21,6 +21,7 @@ pub mod context;
 pub mod daemons;
 pub mod exit;
 mod follow;
+mod help;
 pub mod keys;
 mod man;
 pub mod secret;
@@ -51,7 +52,7 @@ pub use context::{CommandOutput, Context, Host, HostCommand};
 pub use exit::Exit;
 
 use args::{Cli, Command, Debug};
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use rt::net::BoxFuture;
 
 /// Runs the command line `args` (the program's name first) in `context` and returns the exit code.
@@ -63,7 +64,7 @@ pub fn run(args: Vec<String>, context: &Context) -> BoxFuture<'_, u8> {
 
 async fn parse_and_run(args: Vec<String>, context: &Context) -> u8 {
     let args = alias::expand(args);
-    let parsed = daemons::parser::parse(&args).map_or_else(|| Cli::try_parse_from(&args), Ok);
+    let parsed = daemons::parser::parse(&args).map_or_else(|| parse(&args), Ok);
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => {
@@ -82,6 +83,10 @@ async fn parse_and_run(args: Vec<String>, context: &Context) -> u8 {
         Ok(exit) => exit.code(),
         Err(error) => print_error(&error, output, context).code(),
     }
+}
+
+fn parse(args: &[String]) -> Result<Cli, clap::Error> {
+    Cli::from_arg_matches(&help::command().try_get_matches_from(args)?)
 }
 
 /// Prints what clap reports: help and version to standard output, usage errors to standard error.
@@ -124,7 +129,6 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
     let answer = match cli.command {
         // These print their result at the end.
         Command::Lease(verb) => keys::lease::run(verb, &remote()?).await?,
-        Command::Stack(verb) => stacks::run(verb, &remote()?, context).await?,
         Command::Top(options) => services::top::run(&options, &remote()?, context).await?,
         Command::Feature(verb) => traffic::switches::feature(verb, &remote()?).await?,
         Command::Node(verb) => workers::run(verb, &remote()?, context).await?,
@@ -145,6 +149,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Apply(options) => {
             return Box::pin(stacks::apply::run(&options, &remote()?, output, context)).await;
         }
+        Command::Stack(verb) => return stacks::run(verb, &remote()?, output, context).await,
         Command::Topic(verb) => return topics::run(verb, &remote()?, output, context).await,
         Command::Backup(verb) => return backups::run(verb, remote, output, context).await,
         Command::Site(verb) => {
@@ -155,6 +160,8 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         }
         Command::Worker(verb) => return daemons::worker::run(verb, context).await,
         Command::Server(settings) => return daemons::config::serve(&settings, context).await,
+        Command::Init(options) => return context.host(HostCommand::Init(options)).await,
+        Command::Join(options) => return context.host(HostCommand::Join(options)).await,
         Command::Dev(options) => return context.host(HostCommand::Dev(options)).await,
         Command::Debug(Debug::Wal { dir }) => {
             return context.host(HostCommand::Wal { dir, output }).await;

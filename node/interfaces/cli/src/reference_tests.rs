@@ -4,8 +4,7 @@
     reason = "the test reads and records a document of the repository"
 )]
 
-use crate::args::Cli;
-use clap::{Command, CommandFactory};
+use clap::Command;
 
 const PAGE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -54,7 +53,7 @@ fn without_common_options(help: &str) -> String {
 
 #[test]
 fn reference_of_commands_is_current() {
-    let mut root = Cli::command();
+    let mut root = crate::help::grouped();
     root.build();
     let mut page = HEAD.to_owned();
     add(&mut page, &mut root, &["seaworthy"]);

@@ -12,7 +12,7 @@ use clap::Parser;
 
 /// Command lines that run, directly or through an alias.
 const COMMANDS: &str = "
-    version
+    version | ps | logs web -f | up -f c.yaml | stack logs shop -f
     node ls | node list | node rm m2 | node demote m2 | node promote m2
     node update w1 --availability drain | node update w1 --availability active
     service ls | service list | service ps | service ps web | service inspect web
@@ -34,6 +34,8 @@ const ANSWERED: &str = "
     cluster join-token manager --manager a:1 | cluster info --manager a:1
     cluster recover --force --data-dir d
     node ls --format {{.ID}}
+
+    up -d | down | run nginx | stack deploy -c c.yaml shop | service stop web | swarm init
 
     --config c.yaml --validate
     --validate-config

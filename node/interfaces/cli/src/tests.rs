@@ -671,7 +671,7 @@ fn clap_definition_is_valid() {
 
 #[test]
 fn first_page_of_help_matches_the_golden_file() {
-    let mut root = Cli::command();
+    let mut root = crate::help::grouped();
     root.build();
     let text = root.render_help().to_string();
     if std::env::var("SEAWORTHY_GOLDEN").is_ok() {
@@ -684,7 +684,7 @@ fn first_page_of_help_matches_the_golden_file() {
 
 #[test]
 fn every_command_and_flag_has_a_help_text_that_fits() {
-    let mut root = Cli::command();
+    let mut root = crate::help::grouped();
     root.build();
     check_help(&mut root, "seaworthy");
 }

@@ -167,20 +167,26 @@ fn member(number: u16, base: u16) -> MemberConfig {
 /// Where a manager serves Kafka clients: 9092, 9093, ..., or near the other ports if they were
 /// chosen.
 fn kafka_address(number: u16, port_base: u16) -> String {
-    let first = match port_base {
+    format!("127.0.0.1:{}", kafka_port(port_base) + number - 1)
+}
+
+pub(crate) fn kafka_port(port_base: u16) -> u16 {
+    match port_base {
         DEV_PORT_BASE => KAFKA_PORT,
         base => base + 301,
-    };
-    format!("127.0.0.1:{}", first + number - 1)
+    }
 }
 
 /// As [`kafka_address`], for clients of etcd: from 2379, or near the other ports.
 fn etcd_address(number: u16, port_base: u16) -> String {
-    let first = match port_base {
+    format!("127.0.0.1:{}", etcd_port(port_base) + number - 1)
+}
+
+pub(crate) fn etcd_port(port_base: u16) -> u16 {
+    match port_base {
         DEV_PORT_BASE => ETCD_PORT,
         base => base + 401,
-    };
-    format!("127.0.0.1:{}", first + number - 1)
+    }
 }
 
 fn config(

@@ -57,9 +57,12 @@ pub(crate) async fn start(
     let mut workers = Vec::new();
     for number in 1..=count {
         let name = format!("w{number}");
+        let (key, value) = crate::machine::MANAGER_LABEL;
+        let role = (number == 1).then(|| (key.to_owned(), value.to_owned()));
         let config = WorkerConfig {
             machine: MachineInfo {
                 name: name.clone(),
+                labels: role.into_iter().collect(),
                 capacity: Amounts {
                     cpu_milli: share(host.cpu_milli),
                     memory_bytes: share(host.memory_bytes),

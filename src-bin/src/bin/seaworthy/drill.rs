@@ -41,6 +41,7 @@ pub(crate) async fn run(
         check = broker.check_restored(&partitions, WRITE_TIMEOUT).await;
     }
     let recovery = fetch_time + env.clock.now().since(began);
+    let volumes = Vec::from_iter(node.handle.cluster().fleet.view.volumes.keys().cloned());
     node.handle.stop("the drill has ended").await;
     node.ended().await;
 
@@ -73,7 +74,9 @@ pub(crate) async fn run(
         "reason": check.err(),
     });
     loss.add_to(&mut json);
-    print(output, &CommandOutput::of_check(json, text, passed))
+    let mut answer = CommandOutput::of_check(json, text, passed);
+    cli::backups::volumes::add_left_out(&mut answer, Some(volumes));
+    print(output, &answer)
 }
 
 /// Writes a key, counts the others, and opens the data key.

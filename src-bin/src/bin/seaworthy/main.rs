@@ -5,7 +5,9 @@
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
-//! [`wal`]; [`shim`]; [`terminal`]. Every command that a scenario can run is in the crate `cli`.
+//! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`.
+//!
+//! Every command that a scenario can run is in the crate `cli`.
 #![expect(
     clippy::disallowed_methods,
     reason = "only the program uses the operating system directly: runtime, files, environment"
@@ -17,6 +19,7 @@ mod drill;
 mod drill_copy;
 mod init;
 mod logs;
+mod machine;
 mod os;
 mod profiles;
 mod restart;
@@ -52,6 +55,13 @@ fn main() -> ExitCode {
     if args.get(1).is_some_and(|word| word == real::KEEP) {
         return ExitCode::from(real::keep(&args[2..]));
     }
+    if args
+        .get(1)
+        .is_some_and(|word| word == machine::processes::RUN_CHILD)
+    {
+        print_error(&format!("{}\n", machine::processes::run_child(&args[2..])));
+        return ExitCode::FAILURE;
+    }
     match run(args) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
@@ -86,7 +96,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
         return shim::run(&args[2..]);
     }
     let runtime = runtime(&args)?;
-    if std::process::id() == 1 && has_command(&args, &["worker", "dev"]) {
+    if std::process::id() == 1 && has_command(&args, &["worker", "dev", "init", "join"]) {
         return runtime.block_on(init::run(&args));
     }
     if args.get(1).is_some_and(|word| word == bridge::RUN_PROXY) {
@@ -250,6 +260,8 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
             listen,
             metrics_listen,
         } => witness::run(&data_dir, &listen, metrics_listen.as_deref()).await,
+        HostCommand::Init(options) => machine::run(&options, None).await,
+        HostCommand::Join(join) => machine::run(&join.machine, Some(&join)).await,
         HostCommand::Dev(options) => dev::run(&options).await,
         HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
         HostCommand::SavePrivate { path, text } => {

@@ -2,7 +2,7 @@
 
 use crate::access::args::Token;
 use crate::args::to_millis;
-use crate::{CommandOutput, Context, Error, table};
+use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use access::TokenRole;
 use api_types::Call;
 use api_types::operations::{CreateToken, ListTokens, RevokeToken};
@@ -18,23 +18,35 @@ const TTL_MS: u64 = 24 * 3_600_000;
 pub(crate) async fn run(
     verb: Option<Token>,
     remote: &Remote,
+    output: Output,
     context: &Context,
-) -> Result<CommandOutput, Error> {
-    match verb {
-        None => create(TokenRole::Worker, TTL_MS, remote).await,
-        Some(Token::Create { role, ttl }) => create(role, to_millis(ttl), remote).await,
-        Some(Token::Ls) => list(remote, context).await,
+) -> Result<Exit, Error> {
+    let (role, ttl_ms) = match verb {
+        None => (TokenRole::Worker, TTL_MS),
+        Some(Token::Create { role, ttl }) => (role, to_millis(ttl)),
+        Some(Token::Ls) => return context.print(output, &list(remote, context).await?),
         Some(Token::Rm { id }) => {
             let json = remote
                 .send(Call::<RevokeToken>::new().with(&TOKEN, id))
                 .await?;
             let text = format!("token {id} revoked; nodes that joined with it stay\n");
-            Ok(CommandOutput::new(json, text))
+            return context.print(output, &CommandOutput::new(json, text));
         }
+    };
+    let (token, advice) = create(role, ttl_ms, remote).await?;
+    let exit = context.print(output, &token)?;
+    if output == Output::Table {
+        context.err(&advice); // A script gets only the token.
     }
+    Ok(exit)
 }
 
-async fn create(role: TokenRole, ttl_ms: u64, remote: &Remote) -> Result<CommandOutput, Error> {
+/// Returns the token, and how to use it.
+async fn create(
+    role: TokenRole,
+    ttl_ms: u64,
+    remote: &Remote,
+) -> Result<(CommandOutput, String), Error> {
     let ttl_ms = Some(ttl_ms);
     let call = Call::<CreateToken>::new().body(&TokenRequest { role, ttl_ms });
     let (made, json) = remote.call(call).await?;
@@ -47,14 +59,13 @@ async fn create(role: TokenRole, ttl_ms: u64, remote: &Remote) -> Result<Command
         ),
         TokenRole::Manager => manager_start_command(&made.token, remote).await,
     };
-    let text = format!(
-        "{}\n\ntoken {} is valid until {} and is not shown again. To start a {} with it:\n  {how}\n",
-        made.token,
+    let advice = format!(
+        "\ntoken {} is valid until {} and is not shown again. To start a {} with it:\n  {how}\n",
         made.id,
         table::time(made.expires_ms),
         role,
     );
-    Ok(CommandOutput::new(json, text))
+    Ok((CommandOutput::new(json, made.token + "\n"), advice))
 }
 
 /// The command that starts a manager with `token`. Unknown values are left as placeholders: the

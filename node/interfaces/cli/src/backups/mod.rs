@@ -8,6 +8,7 @@ pub mod restore;
 
 #[cfg(test)]
 mod archive_tests;
+pub mod volumes;
 
 use crate::backups::args::{Backup, KeySource, StorageArgs};
 use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output};
@@ -56,9 +57,11 @@ pub async fn run(
                 without_secrets,
                 topics: topics.into(),
             };
-            let created =
-                backups::create(&remote()?, &open(&place, true, context)?, &options).await?;
-            output::created(&created)
+            let remote = remote()?;
+            let created = backups::create(&remote, &open(&place, true, context)?, &options).await?;
+            let mut answer = output::created(&created);
+            volumes::add_left_out(&mut answer, volumes::names(remote).await);
+            answer
         }
         Backup::Archive {
             place,

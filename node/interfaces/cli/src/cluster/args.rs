@@ -136,6 +136,12 @@ as many tasks as before.")]
     Restart(Restart),
     /// Take a snapshot on the contacted node
     Snapshot,
+    /// Print the command that adds a machine to the cluster
+    Invite {
+        /// How long the command works
+        #[arg(long, value_name = "TIME", value_parser = crate::args::nonzero_duration, default_value = "24h")]
+        ttl: Duration,
+    },
     /// Manage join tokens; without a subcommand, create one for workers, valid for 24 hours
     Token {
         #[command(subcommand)]

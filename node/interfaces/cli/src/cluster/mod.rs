@@ -55,7 +55,10 @@ pub async fn run(
         Cluster::Upgrade(command) => restart::upgrade(command, remote, context).await?,
         Cluster::Restart(command) => restart::restart(command, remote, context).await?,
         Cluster::Snapshot => snapshot(remote).await?,
-        Cluster::Token { verb } => crate::access::token::run(verb, remote, context).await?,
+        Cluster::Invite { ttl } => daemons::machine::invite(ttl, "", remote).await?,
+        Cluster::Token { verb } => {
+            return crate::access::token::run(verb, remote, output, context).await;
+        }
         Cluster::Auth { mode } => crate::access::auth(mode, remote).await?,
         Cluster::Ca => crate::access::authority(remote).await?,
         Cluster::ReadOnly { mode, ttl } => crate::access::read_only(mode, ttl, remote).await?,

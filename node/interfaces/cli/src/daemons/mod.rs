@@ -4,5 +4,6 @@
 pub mod args;
 
 pub mod config;
+pub mod machine;
 pub(crate) mod parser;
 pub mod worker;

@@ -12,7 +12,7 @@ pub enum Service {
     #[command(after_help = "\
 Examples:
   seaworthy service create web.toml --wait
-  seaworthy service create compose.yaml
+  seaworthy service create web --image nginx --replicas 3 -p 8080:80
   seaworthy service create web --replicas 3 -p 8080 -- sh -c 'exec web --listen :$PORT'
   seaworthy service create db --volume data:/data -- sh -c 'exec db --dir $SEAWORTHY_VOLUME_DATA'
   seaworthy service create db --image postgres:17 --volume data:/var/lib/postgresql/data
@@ -21,16 +21,16 @@ Without an image, nothing is mounted at the target of a volume. Its path is in a
 volume `data` in SEAWORTHY_VOLUME_DATA.
 
 FILE is a specification in TOML, YAML or JSON, or a Compose file; - for standard input. Flags
-override the file.")]
+override the file. To run a Compose file as a stack, use `seaworthy apply`.")]
     Create(Box<Create>),
     /// Create the services of a file, or update those that exist
     #[command(after_help = "\
 Examples:
   seaworthy service apply web.toml --wait
-  seaworthy service apply compose.yaml
 
 Repeating it changes nothing, unless the tag of an image has moved. It overwrites changes that others
-have made since: to notice them, use `service update`.")]
+have made since: to notice them, use `service update`. To run a Compose file as a stack, use
+`seaworthy apply`.")]
     Apply(Apply),
     /// List services
     #[command(visible_alias = "list")]
@@ -141,9 +141,12 @@ With several tasks, each line starts with service, slot and node.")]
 
 #[derive(Clone, Debug, Args)]
 pub struct Logs {
-    /// Service, slot of a service (web.1), or task id
+    /// Service or stack, slot of a service (web.1), or task id
     #[arg(value_name = "NAME|NAME.SLOT|TASK")]
     pub name: String,
+    /// Whether `name` is a stack, also if a service has that name.
+    #[arg(skip)]
+    pub is_stack: bool,
     /// Keep printing new output
     #[arg(long, short)]
     pub follow: bool,

@@ -2,7 +2,8 @@
 
 use crate::args::to_millis;
 use crate::services::args::Logs;
-use crate::{Context, Error, Exit, Output, table};
+use crate::services::silent_workers::SilentWorkers;
+use crate::{Context, Error, Exit, Output, stacks, table};
 use api_types::Call;
 use api_types::logs::OutputStream;
 use api_types::operations::{ListServiceTasks, ShowTask, ShowTaskLogs};
@@ -38,6 +39,7 @@ pub(crate) async fn run(
         next: BTreeMap::new(),
         errors: BTreeMap::new(),
         lines: Vec::new(),
+        silent: SilentWorkers::default(),
     };
     loop {
         let tasks = reading.tasks().await?;
@@ -74,6 +76,22 @@ fn streams(options: &Logs) -> &'static [&'static str] {
         Some("stdout") => &["stdout"],
         Some("stderr") => &["stderr"],
         _ => &["stdout", "stderr"],
+    }
+}
+
+/// The tasks of a service, or else of the stack with this name.
+async fn tasks_of(name: &str, is_stack: bool, remote: &Remote) -> Result<Vec<TaskInfo>, Error> {
+    if is_stack {
+        return stacks::all_tasks(name, remote).await;
+    }
+    match remote
+        .list(Call::<ListServiceTasks>::new().with(&SERVICE, name))
+        .await
+    {
+        Err(error) if Exit::of(&error) == Exit::NotFound => {
+            stacks::all_tasks(name, remote).await.or(Err(error))
+        }
+        answer => Ok(answer?.0.tasks),
     }
 }
 
@@ -125,13 +143,16 @@ struct LogReader<'a> {
     lines: Vec<Line>,
     /// Tasks whose output could not be read, and why; each error is printed once.
     errors: BTreeMap<TaskId, String>,
+    silent: SilentWorkers,
 }
 
 impl LogReader<'_> {
     /// The selected tasks: one task, or those of a service or slot that have a node.
     async fn tasks(&self) -> Result<Vec<TaskInfo>, Error> {
         let name = &self.options.name;
-        if let Ok(id) = name.parse::<u64>() {
+        if let Ok(id) = name.parse::<u64>()
+            && !self.options.is_stack
+        {
             let call = Call::<ShowTask>::new().with(&TASK, TaskId(id));
             let (answer, _) = self.remote.call(call).await?;
             return Ok(vec![answer.task]);
@@ -140,9 +161,7 @@ impl LogReader<'_> {
         let (service, slot) = parts.map_or((name.as_str(), None), |(service, slot)| {
             (service, Some(slot))
         });
-        let call = Call::<ListServiceTasks>::new().with(&SERVICE, service);
-        let (answer, _) = self.remote.list(call).await?;
-        let mut tasks = answer.tasks;
+        let mut tasks = tasks_of(service, self.options.is_stack, self.remote).await?;
         if let Some(slot) = slot {
             // A slot that disappears while it is followed was scaled down; one that never existed
             // is an error.
@@ -214,7 +233,7 @@ impl LogReader<'_> {
             },
         };
         let call = call.with(&TIMESTAMPS, true);
-        let (page, json) = match self.remote.call(call).await {
+        let (page, json) = match self.silent.read(task, call, self.remote).await {
             Ok(answer) => answer,
             Err(Error::Remote(error)) => {
                 let previous = self.errors.insert(task.id, error.message.clone());

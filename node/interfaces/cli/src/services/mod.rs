@@ -6,14 +6,18 @@ pub mod events;
 mod exec;
 pub(crate) mod explain;
 mod image_volumes;
-mod logs;
+pub(crate) mod logs;
 pub mod pin;
+pub(crate) mod reasons;
+mod silent_workers;
 mod slo_flags;
 pub(crate) mod spec_flags;
 pub(crate) mod top;
 
 #[cfg(test)]
 mod pin_tests;
+#[cfg(test)]
+mod reasons_tests;
 #[cfg(test)]
 mod tests;
 
@@ -43,10 +47,6 @@ use worker_protocol::report::exit_reason;
 
 /// Poll interval of `--wait`.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// `--wait` asks why tasks do not run at one of this many polls.
-const POLLS_PER_REASON: u32 = 8;
-/// Most different reasons that one wait prints.
-const REASONS_MAX: usize = 5;
 
 /// A service that a command has changed. `--wait` waits until the change has taken effect.
 struct Written {
@@ -184,11 +184,38 @@ async fn create(
     let mut written = Vec::new();
     for spec in specs {
         let call = Call::<CreateService>::new().body(&spec);
-        let (name, json) = (spec.name, remote.send(call).await?);
+        let name = spec.name;
+        let mut created = remote.send(call.clone()).await;
+        let is_taken = matches!(&created, Err(error) if error.code == error::Code::Conflict);
+        if is_taken && becomes_free(&name, options.wait, remote, context).await? {
+            created = remote.send(call).await;
+        }
+        let json = created?;
         let line = format!("{name} created (version {})\n", field(&json, "version"));
         written.push(Written { name, json, line });
     }
     Ok(written)
+}
+
+/// Whether no service has `name`. Waits for the end of one that is being removed.
+async fn becomes_free(
+    name: &str,
+    wait: Wait,
+    remote: &Remote,
+    context: &Context,
+) -> Result<bool, Error> {
+    match show(name, remote).await {
+        Ok(old) if old.removing => {
+            context.note(&format!(
+                "waiting until the tasks of the removed {name} have ended"
+            ));
+            let deadline = remote.clock.now().plus(wait.wait_timeout);
+            wait_until_removed(name, deadline, remote)
+                .await
+                .map(|()| true)
+        }
+        shown => Ok(shown.is_err_and(|error| Exit::of(&error) == Exit::NotFound)),
+    }
 }
 
 /// Creates the services of a file, or updates those that exist.
@@ -386,9 +413,8 @@ pub(crate) async fn wait_until_converged(
 ) -> Result<(), Error> {
     let mut last_printed = String::new();
     let mut converged_since = None;
-    let (mut polls, mut reasons) = (0_u32, BTreeSet::new());
+    let mut reasons = reasons::Reasons::default();
     loop {
-        polls += 1;
         let now = show(name, remote).await?;
         let line = progress(&now);
         if line != last_printed {
@@ -403,13 +429,12 @@ pub(crate) async fn wait_until_converged(
             let since = *converged_since.get_or_insert(remote.clock.now());
             if remote.clock.now() >= since.plus(Duration::from_millis(monitor_ms)) {
                 check_rolled_back(&now, version)?;
-                return check_job(&now, remote).await;
+                check_job(&now, remote).await?;
+                return reasons::check_ports(&now, remote, context).await;
             }
         } else {
             converged_since = None;
-            if polls.is_multiple_of(POLLS_PER_REASON) {
-                print_new_reasons(name, &mut reasons, remote, context).await;
-            }
+            reasons.poll(name, remote, context).await;
         }
         if now.rollout.phase == Phase::Paused {
             let message = format!("the rollout of {name} is paused");
@@ -417,38 +442,14 @@ pub(crate) async fn wait_until_converged(
             return Err(Error::local(message, hint));
         }
         if remote.clock.now() >= deadline {
-            let message = format!("timeout: {name} has not converged: {last_printed}");
+            let reason = reasons::for_error(name, remote).await;
+            let message = format!("timeout: {name} has not converged: {last_printed}{reason}");
             let hint = format!(
-                "the cluster keeps trying; for the reason run: seaworthy service explain {name}"
+                "the cluster keeps trying; for details run: seaworthy service explain {name}"
             );
             return Err(Error::local(message, hint));
         }
         remote.clock.sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Prints why tasks of `name` do not run, unless that reason is in `printed`.
-async fn print_new_reasons(
-    name: &str,
-    printed: &mut BTreeSet<String>,
-    remote: &Remote,
-    context: &Context,
-) {
-    // The wait does not depend on this answer.
-    let Ok((answer, _)) = remote.list(of::<ListServiceTasks>(name)).await else {
-        return;
-    };
-    for task in visible_tasks(answer.tasks, false) {
-        let is_fine = matches!(
-            task.state,
-            service::State::Running | service::State::Complete
-        );
-        let is_missing = task.desired == service::Desired::Run && (task.restarting || !is_fine);
-        let reason = exit_reason(task.exit, &task.message);
-        if is_missing && !reason.is_empty() && printed.len() < REASONS_MAX && printed.insert(reason)
-        {
-            context.err(&format!("{name}.{}: {}\n", task.slot, exit_text(&task)));
-        }
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use service::Spec;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-fn ok(value: Value) -> (u16, String) {
+pub(crate) fn ok(value: Value) -> (u16, String) {
     (200, value.to_string())
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn web(version: u64, running: u64, phase: &str) -> Value {
         "created_ms": 0, "updated_ms": 0, "spec": spec, "revision": 1, "applied_index": 4})
 }
 
-fn task(id: u64, slot: u64, state: &str) -> Value {
+pub(crate) fn task(id: u64, slot: u64, state: &str) -> Value {
     json!({"id": id, "service": "web", "service_id": 3, "slot": slot, "version": 1, "node": "w1",
         "node_id": 1, "state": state, "desired": "run", "created_ms": 0, "changed_ms": 0, "attempts": 1,
         "exit": if state == "failed" { json!({"code": 3, "oom": false}) } else { Value::Null },
@@ -209,6 +209,7 @@ async fn wait_prints_progress_and_fails_if_not_converged() {
         "POST /v1/services/bad/rollback" => written(2),
         "GET /v1/services/bad" => ok(web(2, 1, "paused")),
         "POST /v1/services/slow/scale" => written(2),
+        "GET /v1/services/slow/tasks" => refused(&Error::new(Code::NotFound, "gone")),
         "GET /v1/services/slow" => ok(web(2, 1, "none")),
         other => panic!("unexpected request {other}"),
     })
@@ -399,7 +400,7 @@ async fn manager_token_is_printed_with_the_start_command() {
             "--token swt-abc",
             "To start a manager with it:\n  seaworthy server --name NAME",
         ] {
-            assert!(made.out.contains(words), "{words}: {}", made.out);
+            assert!(made.err.contains(words), "{words}: {}", made.err);
         }
     }
     assert_eq!(
@@ -432,10 +433,10 @@ async fn tokens_and_volumes_are_created_and_removed() {
     for line in ["cluster token", "cluster join-token worker"] {
         let made = fake.run(line).await;
         assert_eq!(made.code, 0, "{}", made.err);
-        assert!(made.out.starts_with("swt-abc\n"), "{}", made.out);
-        assert!(made.out.contains("2000-02-28T23:59:59Z"), "{}", made.out);
+        assert_eq!(made.out, "swt-abc\n");
+        assert!(made.err.contains("2000-02-28T23:59:59Z"), "{}", made.err);
         let command = "seaworthy worker start --name NAME --data-dir DIR --listen HOST:PORT";
-        assert!(made.out.contains(command), "{}", made.out);
+        assert!(made.err.contains(command), "{}", made.err);
     }
     assert_eq!(
         body(&fake.requests.lock().unwrap()[0]),

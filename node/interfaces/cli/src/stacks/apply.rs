@@ -3,6 +3,7 @@
 //! It is not a transaction. It first checks what it can, writes each service only if nobody has
 //! changed it meanwhile, and removes services last. Repeating it finishes an interrupted run.
 
+use crate::services::reasons::{self, Reasons};
 use crate::services::{
     POLL_INTERVAL, check, check_job, explain, failed_task, of, read_file, show,
     wait_until_converged, wait_until_removed,
@@ -394,7 +395,7 @@ impl Run<'_> {
             condition,
             ..
         } = dependency;
-        let mut is_reported = false;
+        let (mut is_reported, mut reasons) = (false, Reasons::default());
         loop {
             let now = show(needs, self.remote).await?;
             let is_starting =
@@ -424,12 +425,14 @@ impl Run<'_> {
                         self.context
                             .err(&format!("{service} waits until {needs} has {goal}\n"));
                     }
+                    reasons.poll(needs, self.remote, self.context).await;
                     self.remote.clock.sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
+            let reason = reasons::for_error(needs, self.remote).await;
             let message =
-                format!("{service} was not applied, because {needs} has not {goal}: {why}");
+                format!("{service} was not applied, because {needs} has not {goal}: {why}{reason}");
             let hint = format!("for the reason run: seaworthy service explain {needs}");
             return Err(Error::local(message, hint));
         }

@@ -56,6 +56,9 @@ pub enum Stack {
         #[arg(long, short)]
         all: bool,
     },
+    /// Show the logs of all services of a stack
+    #[command(mut_arg("name", |name| name.value_name("NAME").help("The stack")))]
+    Logs(crate::services::args::Logs),
     /// Remove the services of a stack and its uploaded files; volumes stay
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {

@@ -4,15 +4,15 @@ pub(crate) mod apply;
 pub mod args;
 mod secrets;
 
-use crate::services::{of, task_table, visible_tasks, wait_until_removed};
+use crate::services::{logs, of, task_table, visible_tasks, wait_until_removed};
 use crate::stacks::args::Stack;
 use crate::stacks::secrets as stack_secrets;
-use crate::{CommandOutput, Context, Error, Exit, table};
+use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::etag::{ETag, IfMatch};
 use api_types::operations::{ListServiceTasks, ListServices, RemoveService};
 use api_types::params::{IF_MATCH, NAME_PREFIX};
-use api_types::services::ServiceInfo;
+use api_types::services::{ServiceInfo, TaskInfo};
 use base::error::{self, Code};
 use client::remote::Remote;
 use serde::Serialize;
@@ -33,13 +33,19 @@ struct Summary {
 pub(crate) async fn run(
     verb: Stack,
     remote: &Remote,
+    output: Output,
     context: &Context,
-) -> Result<CommandOutput, Error> {
-    match verb {
+) -> Result<Exit, Error> {
+    let answer = match verb {
+        Stack::Logs(mut options) => {
+            options.is_stack = true;
+            return logs::run(&options, remote, output, context).await;
+        }
         Stack::Ls => list(remote).await,
         Stack::Ps { name, all } => tasks(&name, all, remote, context).await,
         Stack::Rm { name, wait_timeout } => remove(&name, wait_timeout, remote).await,
-    }
+    };
+    context.print(output, &answer?)
 }
 
 pub(crate) async fn services_with_prefix(
@@ -115,6 +121,15 @@ async fn tasks(
     remote: &Remote,
     context: &Context,
 ) -> Result<CommandOutput, Error> {
+    let tasks = visible_tasks(all_tasks(stack, remote).await?, all);
+    Ok(CommandOutput::new(
+        json!({ "tasks": tasks }),
+        task_table(&tasks, context),
+    ))
+}
+
+/// The tasks of all services of a stack, also ended ones.
+pub(crate) async fn all_tasks(stack: &str, remote: &Remote) -> Result<Vec<TaskInfo>, Error> {
     let services = members(stack, remote).await?;
     if services.is_empty() {
         return Err(not_found(stack));
@@ -123,13 +138,10 @@ async fn tasks(
     for service in services {
         match remote.list(of::<ListServiceTasks>(&service.name)).await {
             Err(error) if Exit::of(&error) == Exit::NotFound => {} // It was removed meanwhile.
-            answer => tasks.extend(visible_tasks(answer?.0.tasks, all)),
+            answer => tasks.extend(answer?.0.tasks),
         }
     }
-    Ok(CommandOutput::new(
-        json!({ "tasks": tasks }),
-        task_table(&tasks, context),
-    ))
+    Ok(tasks)
 }
 
 async fn remove(stack: &str, timeout: Duration, remote: &Remote) -> Result<CommandOutput, Error> {

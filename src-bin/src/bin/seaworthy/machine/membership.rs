@@ -1,0 +1,103 @@
+//! Which machines become managers, and when they vote.
+//!
+//! Two voters stop when either fails, which is worse than one. So a new manager is added by name,
+//! which leaves it a learner, and the third machine promotes both learners.
+
+use super::record::Record;
+use api_types::Call;
+use api_types::cluster::{MemberInfo, MemberRequest};
+use api_types::operations::{AddMember, ListNodes, PromoteMember, RemoveMember, ShowCluster};
+use api_types::params::{LINEARIZABLE, MEMBER};
+use base::types::Role;
+use cli::Error;
+use client::remote::{Remote, decode};
+
+const MANAGERS: usize = 3;
+
+/// The managers, oldest first.
+pub(super) async fn members(remote: &Remote) -> Result<Vec<MemberInfo>, Error> {
+    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+    let mut members = remote.call(call).await?.0.members;
+    members.sort_by_key(|member| member.id);
+    Ok(members)
+}
+
+/// Makes a host name unique: copies of one image have the same. A node with this name and address
+/// is this machine before the loss of its disk.
+pub(super) async fn choose_name(
+    record: &mut Record,
+    is_given: bool,
+    remote: &Remote,
+) -> Result<(), Error> {
+    let (answer, _) = remote.list(Call::<ListNodes>::new()).await?;
+    let own = [record.http(), record.worker()];
+    let mut others = answer
+        .nodes
+        .iter()
+        .filter(|node| !own.contains(&node.address));
+    match others.find(|node| node.name == record.name) {
+        Some(other) if is_given => return Err(name_taken(&other.name, &other.address)),
+        Some(_) => record.name += &format!("-{}", record.address).replace(['.', ':'], "-"),
+        None => {}
+    }
+    Ok(())
+}
+
+fn name_taken(name: &str, address: &str) -> Error {
+    let message = format!("the cluster has a node named {name} at {address}");
+    Error::usage(message, "set --name, or remove that node if it is gone")
+}
+
+/// Whether the machine is a manager already, or the cluster needs one.
+pub(super) fn has_room(record: &Record, members: &[MemberInfo]) -> bool {
+    members.len() < MANAGERS || members.iter().any(|member| member.peer == record.peer())
+}
+
+/// Returns false if machines that join at the same time have taken all places.
+pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool, Error> {
+    let (name, peer, http) = (record.name.clone(), record.peer(), record.http());
+    let is_similar = |member: &MemberInfo| member.name == name || member.peer == peer;
+    let mut all = members(remote).await?;
+    if all.len() < MANAGERS && !all.iter().any(is_similar) {
+        let (name, peer) = (name.clone(), peer.clone());
+        let call = Call::<AddMember>::new().body(&MemberRequest { name, peer, http });
+        remote.send(call).await?;
+        all = members(remote).await?;
+    }
+    let Some(rank) = all.iter().position(is_similar) else {
+        return Ok(false);
+    };
+    let own = &all[rank];
+    if own.name != name || own.peer != peer {
+        return Err(name_taken(&own.name, &own.peer));
+    }
+    let is_surplus = rank >= MANAGERS && own.incarnation.0 == 0;
+    if is_surplus {
+        let call = Call::<RemoveMember>::new().with(&MEMBER, own.id);
+        remote.send(call).await?;
+    }
+    Ok(!is_surplus)
+}
+
+/// Makes voters of three managers, when all respond. Returns what the operator should know.
+pub(super) async fn promote(remote: &Remote) -> Result<String, Error> {
+    let members: Vec<MemberInfo> = decode(remote.members().await?.1.into())?;
+    if members.len() < MANAGERS {
+        return Ok("The cluster depends on its first machine until a third one joins.".to_owned());
+    }
+    let learners = || members.iter().filter(|member| member.role == Role::Learner);
+    let missing = MANAGERS.saturating_sub(members.len() - learners().count());
+    let chosen = || learners().take(missing);
+    if let Some(silent) = chosen().find(|member| member.active != Some(true)) {
+        let name = &silent.name;
+        let message = format!(
+            "manager {name} does not respond: start it, or run `seaworthy cluster members remove {name}`"
+        );
+        return Err(Error::local(message, ""));
+    }
+    for learner in chosen() {
+        let call = Call::<PromoteMember>::new().with(&MEMBER, learner.id);
+        remote.send(call).await?;
+    }
+    Ok("Three managers vote: the cluster goes on if one of them fails.".to_owned())
+}

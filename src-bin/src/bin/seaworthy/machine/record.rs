@@ -1,0 +1,286 @@
+//! What a machine remembers of `init` or `join`, and the settings of its nodes that follow from it.
+
+use super::MANAGER_LABEL;
+use access::TokenRole;
+use api_types::cluster::MemberInfo;
+use base::config::MemberConfig;
+use cli::Error;
+use cli::args::DEV_PORT_BASE;
+use cli::daemons::machine::Machine;
+use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+const FILE: &str = "machine.json";
+/// Longest part of a host name that is used. An address may be appended.
+const HOST_NAME_LEN_MAX: usize = 40;
+const NAME_LEN_MAX: usize = 63;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    #[serde(skip)]
+    pub(super) dir: PathBuf,
+    pub(super) name: String,
+    pub(super) address: IpAddr,
+    port_base: u16,
+    /// The managers before this machine joined; none if it has created the cluster.
+    managers: Vec<MemberConfig>,
+    /// The cluster's certificate authority at that time.
+    pub(super) authority: String,
+    worker_flags: Vec<String>,
+    /// Whether this command has brought `worker_flags`.
+    #[serde(skip)]
+    pub(super) has_new_flags: bool,
+    pub(super) is_manager: bool,
+    pub(super) uses_systemd: bool,
+    /// Whether all steps are done.
+    pub(super) is_complete: bool,
+}
+
+impl Record {
+    pub(super) fn new(
+        options: &Machine,
+        address: IpAddr,
+        managers: Vec<MemberInfo>,
+    ) -> Result<Self, Error> {
+        if address.is_unspecified() {
+            return Err(super::network::unknown_address());
+        }
+        let listed = |MemberInfo {
+                          name, peer, http, ..
+                      }| MemberConfig { name, peer, http };
+        let record = Record {
+            dir: absolute(&options.data_dir)?,
+            name: checked_name(options.name.clone().unwrap_or_else(host_name))?,
+            address,
+            port_base: options.port_base.unwrap_or(DEV_PORT_BASE),
+            managers: managers.into_iter().map(listed).collect(),
+            authority: String::new(),
+            worker_flags: options.worker_flags.clone(),
+            has_new_flags: true,
+            is_manager: true,
+            uses_systemd: options.systemd,
+            is_complete: false,
+        };
+        for role in [TokenRole::Manager, TokenRole::Worker] {
+            let dir = record.node_dir(role);
+            if record.has_data(role) {
+                let message = format!("{} has a {role} that was set up by hand", dir.display());
+                let hint = "start it as before, move the directory away, or set --data-dir";
+                return Err(Error::usage(message, hint));
+            }
+        }
+        Ok(record)
+    }
+
+    /// The record of an earlier run, with the flags that may change.
+    pub(super) fn load(options: &Machine, is_init: bool) -> Result<Option<Self>, Error> {
+        let dir = absolute(&options.data_dir)?;
+        let path = dir.join(FILE);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|error| file_error(&path, error))?,
+        };
+        let read = serde_json::from_slice(&bytes).map_err(|error| file_error(&path, error))?;
+        let mut record = Record { dir, ..read };
+        record.check_unchanged(options, is_init)?;
+        // A node without its data needs a new token, for example after a restore.
+        let has_joined_as_manager = record.is_manager && !is_init;
+        record.is_complete &= record.has_data(TokenRole::Worker)
+            && (!has_joined_as_manager || record.has_data(TokenRole::Manager));
+        record.uses_systemd |= options.systemd;
+        if !options.worker_flags.is_empty() && options.worker_flags != record.worker_flags {
+            (record.worker_flags, record.has_new_flags) = (options.worker_flags.clone(), true);
+        }
+        Ok(Some(record))
+    }
+
+    fn check_unchanged(&self, options: &Machine, is_init: bool) -> Result<(), Error> {
+        let (name, address, base) = (&self.name, self.address, self.port_base);
+        if is_init == self.managers.is_empty()
+            && options.name.as_ref().is_none_or(|given| given == name)
+            && options.address.is_none_or(|given| given == address)
+            && options.port_base.is_none_or(|given| given == base)
+        {
+            return Ok(());
+        }
+        let verb = if self.managers.is_empty() {
+            "init"
+        } else {
+            "join"
+        };
+        let flags = format!("--name {name} --address {address} --port-base {base}");
+        Err(Error::usage(
+            format!("this machine was set up with `{verb} {flags}`"),
+            format!(
+                "`seaworthy {verb}` starts it again; to begin anew, stop it and move {} away",
+                self.dir.display()
+            ),
+        ))
+    }
+
+    pub(super) fn save(&self) -> Result<(), Error> {
+        write(&self.dir.join(FILE), &format!("{:#}\n", json!(self)))
+    }
+
+    pub(super) fn node_dir(&self, role: TokenRole) -> PathBuf {
+        self.dir.join(role.to_string())
+    }
+
+    pub(super) fn has_data(&self, role: TokenRole) -> bool {
+        fs::read_dir(self.node_dir(role)).is_ok_and(|mut entries| entries.next().is_some())
+    }
+
+    pub(super) fn token_file(&self, role: TokenRole) -> PathBuf {
+        self.dir.join(format!("{role}-token"))
+    }
+
+    pub(super) fn http(&self) -> String {
+        self.at(self.port_base + 1)
+    }
+
+    pub(super) fn peer(&self) -> String {
+        self.at(self.port_base + 101)
+    }
+
+    pub(super) fn worker(&self) -> String {
+        self.at(self.port_base + 201)
+    }
+
+    pub(super) fn kafka(&self) -> String {
+        self.at(crate::dev::kafka_port(self.port_base))
+    }
+
+    pub(super) fn etcd(&self) -> String {
+        self.at(crate::dev::etcd_port(self.port_base))
+    }
+
+    fn at(&self, port: u16) -> String {
+        SocketAddr::new(self.address, port).to_string()
+    }
+
+    fn other_managers(&self) -> impl Iterator<Item = &MemberConfig> {
+        self.managers.iter().filter(|other| other.name != self.name)
+    }
+
+    /// The known managers, that of this machine first.
+    pub(super) fn endpoints(&self) -> Vec<String> {
+        let own = self.is_manager.then(|| self.http()).into_iter();
+        own.chain(self.other_managers().map(|other| other.http.clone()))
+            .collect()
+    }
+
+    /// The path of the manager's configuration. It is written once: operators may edit it.
+    pub(super) fn manager_config(&self) -> Result<PathBuf, Error> {
+        let path = self.dir.join("node.toml");
+        if !path.exists() {
+            write(&path, &self.manager_settings())?;
+        }
+        Ok(path)
+    }
+
+    fn manager_settings(&self) -> String {
+        // A string of JSON is also one of TOML.
+        let line = |key: &str, value: &str| format!("{key} = {}\n", json!(value));
+        let mut text =
+            "# The manager of this machine. All settings: `seaworthy config keys`\n".to_owned();
+        text += &line("name", &self.name);
+        text += &line(
+            "data_dir",
+            &self.node_dir(TokenRole::Manager).to_string_lossy(),
+        );
+        text += "\n[listen]\n";
+        text += &(line("http", &self.http()) + &line("peer", &self.peer()));
+        text += &(line("kafka", &self.kafka()) + &line("etcd", &self.etcd()));
+        text += "\n[cluster]\nauth = \"required\"\n";
+        if !self.managers.is_empty() {
+            text += "join = true\n";
+            text += &line(
+                "token_file",
+                &self.token_file(TokenRole::Manager).to_string_lossy(),
+            );
+        }
+        for MemberConfig { name, peer, http } in self.other_managers() {
+            text += "\n[[cluster.members]]\n";
+            text += &(line("name", name) + &line("peer", peer) + &line("http", http));
+        }
+        text
+    }
+
+    /// The flags of `worker start`. The first is its data directory.
+    pub(super) fn worker_arguments(&self) -> Vec<String> {
+        let mut words = vec![
+            format!("--data-dir={}", self.node_dir(TokenRole::Worker).display()),
+            format!("--name={}", self.name),
+            format!("--listen={}", self.worker()),
+            format!("--join={}", self.endpoints().join(",")),
+            format!(
+                "--token-file={}",
+                self.token_file(TokenRole::Worker).display()
+            ),
+        ];
+        let (key, value) = MANAGER_LABEL;
+        words.extend(self.is_manager.then(|| format!("--label={key}={value}")));
+        words.extend(self.worker_flags.iter().cloned());
+        words
+    }
+}
+
+/// Creates the directory, and keeps other runs of `init` and `join` out while the result lives.
+pub(super) fn lock(dir: &Path) -> Result<OwnedFd, Error> {
+    fs::create_dir_all(dir).map_err(|error| file_error(dir, error))?;
+    let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let file = open(dir.join("machine.lock"), flags, Mode::RUSR | Mode::WUSR);
+    let file = file.map_err(|error| file_error(dir, error))?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
+        let message = format!("Seaworthy already runs with {}", dir.display());
+        Error::local(message, "to add a machine, run: seaworthy cluster invite")
+    })?;
+    Ok(file)
+}
+
+/// Replaces a file that only this user may read.
+pub(super) fn write(path: &Path, text: &str) -> Result<(), Error> {
+    crate::save_private(path, text).map_err(|error| file_error(path, error))
+}
+
+pub(super) fn file_error(path: &Path, error: impl Display) -> Error {
+    let is_root = rustix::process::geteuid().is_root();
+    let hint = if is_root {
+        ""
+    } else {
+        "run the command with sudo"
+    };
+    Error::local(format!("cannot use {}: {error}", path.display()), hint)
+}
+
+fn absolute(dir: &Path) -> Result<PathBuf, Error> {
+    std::path::absolute(dir).map_err(|error| file_error(dir, error))
+}
+
+fn host_name() -> String {
+    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let first = name.trim().chars().take_while(|letter| *letter != '.');
+    String::from_iter(first.take(HOST_NAME_LEN_MAX))
+        .to_lowercase()
+        .replace('_', "-")
+}
+
+/// The name must suit a manager, a worker, and the user of an API key.
+fn checked_name(name: String) -> Result<String, Error> {
+    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let is_valid = name.chars().all(|letter| is_plain(letter) || letter == '-');
+    if is_valid && name.starts_with(is_plain) && name.len() <= NAME_LEN_MAX {
+        return Ok(name);
+    }
+    let hint = format!("set --name to at most {NAME_LEN_MAX} small letters, digits and '-'");
+    Err(Error::usage(
+        format!("\"{name}\" is no name for a machine"),
+        hint,
+    ))
+}
