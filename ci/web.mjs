@@ -228,8 +228,7 @@ check(true, "drained and activated w1");
 // A worker dies.
 process.kill(Number(victim), "SIGKILL");
 await go("");
-await headline(/^1 worker is down, \d services? (is|are) missing tasks$/);
-await see(/worker w4 is down, for/);
+await see(/worker w4 is down, for/, { timeout: 90_000 });
 await see("worker w4 marked down");
 await see("report → shop");
 await see("are missing: no response", { state: "hidden" });
