@@ -5,6 +5,9 @@
 //! timeout, and no target is tried twice within a pause. Every message between peers states whether
 //! its sender is read-only, so a node with a full disk is never a target: if all disks are full,
 //! leadership stays where it is.
+//!
+//! The leader of the control group also yields if it hears a voter that does not hear it, as behind
+//! a firewall for one direction. That manager would serve nothing, not even its partitions.
 
 use super::Replica;
 use crate::state_machine::StateMachine;
@@ -19,6 +22,9 @@ use std::time::Duration;
 const PAUSE_ELECTIONS: u32 = 4;
 /// Longest pause before a broker's transfer to a member that did not take over is repeated.
 const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A leader yields when a voter has asked it for pre-votes for this time. A connection that has
+/// only failed is back sooner.
+const UNREACHED_MAX: Duration = Duration::from_secs(10);
 
 /// A voter that could take over leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +46,17 @@ impl TransferTarget {
     }
 }
 
+/// A voter that asks this leader for pre-votes.
+#[derive(Clone, Copy, Debug)]
+enum Unreached {
+    Asking {
+        first: Instant,
+        last: Instant,
+    },
+    /// This node has yielded. It does so only once, because perhaps no leader can reach the voter.
+    Yielded,
+}
+
 /// Recent targets of leadership transfers.
 #[derive(Debug, Default)]
 pub(super) struct TransferAttempts {
@@ -48,9 +65,32 @@ pub(super) struct TransferAttempts {
     /// The requested transfers to each target: their term, their number, and the time of the last.
     /// A transfer that succeeds ends the term.
     requested: BTreeMap<NodeId, (Term, u32, Instant)>,
+    unreached: BTreeMap<NodeId, Unreached>,
 }
 
 impl TransferAttempts {
+    pub(super) fn on_reached(&mut self, peer: NodeId) {
+        self.unreached.remove(&peer);
+    }
+
+    /// Counts a request for a pre-vote, and returns whether to yield. After a silence longer than
+    /// `gap`, the time starts again.
+    fn on_pre_vote(&mut self, peer: NodeId, now: Instant, gap: Duration) -> bool {
+        let first = match self.unreached.get(&peer) {
+            Some(Unreached::Yielded) => return false,
+            Some(Unreached::Asking { first, last }) if now.since(*last) <= gap => *first,
+            _ => now,
+        };
+        let must_yield = now.since(first) >= UNREACHED_MAX;
+        let state = if must_yield {
+            Unreached::Yielded
+        } else {
+            Unreached::Asking { first, last: now }
+        };
+        self.unreached.insert(peer, state);
+        must_yield
+    }
+
     /// Number of the requested transfers to `to` in `term`, and the time of the last.
     fn requests(&self, to: NodeId, term: Term) -> Option<(u32, Instant)> {
         let &(of, count, at) = self.requested.get(&to)?;
@@ -132,6 +172,17 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// `peer` has asked this leader for a pre-vote.
+    pub(super) fn on_unreached(&mut self, peer: NodeId, now: Instant) {
+        let gap = self.profile.election_max() * 2;
+        if self.group == CONTROL_GROUP
+            && self.core.configuration().voters.contains(&peer.0)
+            && self.transfer_attempts.on_pre_vote(peer, now, gap)
+        {
+            self.yield_leadership(&format!("it cannot reach node {peer}"), now);
+        }
+    }
+
     fn transfer_targets(&self, now: Instant) -> Vec<TransferTarget> {
         let voters = self.core.configuration().voters;
         let requests = |id| self.transfer_attempts.requests(id, self.core.term());
@@ -176,6 +227,20 @@ mod tests {
             read_only,
             requested_at: None,
         }
+    }
+
+    #[test]
+    fn a_leader_yields_once_for_a_voter_that_keeps_asking() {
+        let (mut attempts, peer) = (TransferAttempts::default(), NodeId(2));
+        let ask = |attempts: &mut TransferAttempts, seconds: std::ops::Range<u64>| {
+            let yields = |second: &u64| attempts.on_pre_vote(peer, at(second * 1_000), PAUSE);
+            seconds.filter(yields).collect::<Vec<_>>()
+        };
+        assert!(ask(&mut attempts, 0..9).is_empty());
+        assert_eq!(ask(&mut attempts, 20..60), [30]);
+        assert!(ask(&mut attempts, 80..100).is_empty());
+        attempts.on_reached(peer);
+        assert_eq!(ask(&mut attempts, 100..120), [110]);
     }
 
     #[test]

@@ -413,6 +413,11 @@ impl<M: StateMachine> Replica<M> {
             |message: &Message| message.get_msg_type() == MessageType::MsgRequestPreVote;
         if !self.leads() || messages.is_empty() || !messages.iter().all(is_pre_vote) {
             self.peers.insert(from, contact);
+        } else {
+            self.on_unreached(from, now);
+        }
+        if !messages.iter().all(is_pre_vote) {
+            self.transfer_attempts.on_reached(from);
         }
         for message in messages {
             if self.is_excluded {
