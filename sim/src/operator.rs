@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex};
 
 /// The operator's host.
 pub const HOST: &str = "operator";
+/// The exit code of a write whose outcome is unknown.
+const UNKNOWN: u8 = 6;
 
 /// A journal that drops everything: commands have none.
 pub struct NoJournal;
@@ -56,6 +58,12 @@ fn split_input<'a>(line: &'a str, env: &rt::Env) -> (&'a str, Vec<u8>) {
         _ => rng.random_range(b'a'..=b'z'),
     };
     (command, (1..=kib << 10).map(letter).collect())
+}
+
+/// Whether the operator repeats a command that has ended with `code`. An election may leave the
+/// outcome of any write unknown, and a slow disk is enough for one. Nothing else excuses it.
+pub(crate) fn must_repeat(cluster: &Cluster, code: u8, leader_before: Option<&str>) -> bool {
+    code == UNKNOWN && cluster.leader().as_deref() != leader_before
 }
 
 /// Runs `seaworthy <line>`; returns exit code and output. The endpoints are all managers. Those

@@ -26,7 +26,11 @@ impl Faults {
         let asked = self.cluster.recorder.now();
         let recorder = &self.cluster.recorder;
         let last_change = recorder.read(|recorded| recorded.oracle.last_change());
-        let (code, output) = crate::operator::run(&self.cluster, line).await;
+        let leader = self.cluster.leader();
+        let (mut code, mut output) = crate::operator::run(&self.cluster, line).await;
+        if exit == Some(0) && crate::operator::must_repeat(&self.cluster, code, leader.as_deref()) {
+            (code, output) = crate::operator::run(&self.cluster, line).await;
+        }
         if code == 0 && CHANGES.iter().any(|change| line.starts_with(change)) {
             recorder.change_reported(last_change);
         }

@@ -1,7 +1,7 @@
 //! The operator's commands: the production command line, with the files and the host that it needs.
 
 use super::{Run, bugs};
-use crate::operator::{HOST, NoJournal, OutputBuffer};
+use crate::operator::{HOST, NoJournal, OutputBuffer, must_repeat};
 use crate::trace::Level;
 use cli::backups::restore::{failed, recovered, recovery_options, restored};
 use cli::{CommandOutput, Error, Exit, HostCommand};
@@ -73,7 +73,11 @@ impl Run {
 
     /// Runs a command that must succeed.
     pub(super) async fn succeed(&self, line: &str) -> Result<Printed, Failure> {
-        let printed = self.command(line).await;
+        let leader = self.cluster.leader();
+        let mut printed = self.command(line).await;
+        if must_repeat(&self.cluster, printed.exit, leader.as_deref()) {
+            printed = self.command(line).await;
+        }
         match printed.exit {
             0 => Ok(printed),
             exit => Err(failure!("`{line}` ends with {exit}: {}", printed.text)),
