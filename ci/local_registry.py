@@ -194,17 +194,17 @@ def enter_namespaces():
         subprocess.run(["umount", "/sys/fs/cgroup/unified"], check=True)
 
 
-def serve(here):
-    """Serves 127.0.0.1:5000, and Docker Hub. Needs network and mount namespaces of its own."""
+def serve(here, address="127.0.0.1"):
+    """Serves the port 5000, and Docker Hub. Needs network and mount namespaces of its own."""
     certificate, key, hosts = (f"{here}/{name}" for name in ["hub.pem", "hub.key", "hosts"])
     create = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=hub"
     create += " -addext subjectAltName=DNS:*.docker.io -addext basicConstraints=CA:FALSE"
     words = [*create.split(), "-out", certificate, "-keyout", key]
     subprocess.run(words, check=True, capture_output=True)
     os.environ["SSL_CERT_FILE"] = certificate
-    Path(hosts).write_text("127.0.0.1 localhost index.docker.io registry-1.docker.io\n")
+    Path(hosts).write_text(f"127.0.0.1 localhost\n{address} index.docker.io registry-1.docker.io\n")
     subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
-    private, hub = (http.server.ThreadingHTTPServer(("127.0.0.1", n), Registry) for n in [5000, 443])
+    private, hub = (http.server.ThreadingHTTPServer((address, n), Registry) for n in [5000, 443])
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(certificate, key)
     hub.socket = tls.wrap_socket(hub.socket, server_side=True)
