@@ -387,6 +387,16 @@ async fn containers_need_rights_for_what_they_get_from_their_worker() {
         ),
         (r#""cap_add":["SYS_ADMIN"]"#, "host-commands:new"),
         (r#""unconfined":true"#, "host-commands:new"),
+        (r#""privileged":true"#, "host-commands:new"),
+        (r#""host_network":true"#, "host-commands:new"),
+        (
+            r#""devices":[{"source":"/dev/sda","target":"/dev/sda","permissions":"r"}]"#,
+            "host-commands:new",
+        ),
+        (
+            r#""archives":[{"target":"/a","parts":["files"]}]"#,
+            "secret-values:files",
+        ),
         (r#""registry_secret":"hub""#, "secret-values:hub"),
         (
             r#""cap_add":["CHOWN"],"binds":[{"source":"/srv/a","target":"/a","read_only":true}]"#,
