@@ -41,6 +41,8 @@ pub(crate) fn connect(global: &Global, context: &Context) -> Result<Remote, Erro
     };
     let options = Options {
         timeout,
+        // To a person, a known outcome is worth more than a quick error.
+        silence_max: timeout / 3,
         no_response_hint: Some(unreachable_hint(&endpoints)),
         api_key: cluster.api_key,
         authority,

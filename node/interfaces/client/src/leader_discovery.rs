@@ -156,8 +156,9 @@ impl Client {
     /// Resolves when `endpoint` does not respond to a query. The pauses between queries grow.
     pub(super) async fn wait_until_silent(&self, endpoint: &str) {
         let mut pause = self.0.options.leader_query_after;
+        let limit = self.0.options.silence_max;
         // A removed manager responds with an error. It can still return the outcome of a request.
-        while self.query(endpoint).await.is_some() {
+        while self.query(endpoint, limit).await.is_some() {
             self.0.clock.sleep(pause).await;
             pause = pause.saturating_mul(2);
         }
@@ -165,13 +166,13 @@ impl Client {
 
     /// The cluster as seen by the node at `endpoint`, if it responds in time.
     async fn query_cluster(&self, endpoint: &str) -> Option<ClusterAnswer> {
-        serde_json::from_slice(&self.query(endpoint).await?).ok()
+        let timeout = self.0.options.leader_query_after;
+        let limit = timeout.saturating_mul(QUERY_TIMEOUT_FACTOR);
+        serde_json::from_slice(&self.query(endpoint, limit).await?).ok()
     }
 
     /// The response of the node at `endpoint` to a query for the cluster, if it arrives in time.
-    async fn query(&self, endpoint: &str) -> Option<Bytes> {
-        let timeout = self.0.options.leader_query_after;
-        let limit = timeout.saturating_mul(QUERY_TIMEOUT_FACTOR);
+    async fn query(&self, endpoint: &str, limit: Duration) -> Option<Bytes> {
         let asked = ClientRequest::from(Call::<ShowCluster>::new());
         Some(self.send_to(endpoint, &asked, limit).await.ok()?.body)
     }

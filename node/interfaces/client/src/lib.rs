@@ -85,6 +85,9 @@ pub struct Options {
     /// default of 200 ms is longer than an ordinary request and than such a query (two round
     /// trips), and shorter than an election.
     pub leader_query_after: Duration,
+    /// A write that cannot be repeated is given up when another node leads, and its own has not
+    /// answered a query within this time. A busy node may need long for a new connection with TLS.
+    pub silence_max: Duration,
     pub retry: Retry,
     /// Whether writes use sessions, so that they can be retried when their outcome is unknown.
     pub sessions: bool,
@@ -115,6 +118,7 @@ impl Default for Options {
             timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
             leader_query_after: Duration::from_millis(200),
+            silence_max: Duration::from_millis(400),
             retry: Retry::default(),
             sessions: true,
             api_key: None,

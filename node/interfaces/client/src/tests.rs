@@ -541,6 +541,7 @@ fn patient_client(world: &TestServer, endpoints: Vec<String>, sessions: bool) ->
     let options = Options {
         timeout: Duration::from_secs(60),
         leader_query_after: Duration::from_millis(40),
+        silence_max: Duration::from_secs(2),
         sessions,
         ..plain()
     };
@@ -571,7 +572,9 @@ async fn write_without_a_session_to_a_silent_node_fails_early_as_unknown() {
     let silent = world.env.net.listen("127.0.0.1:0").await.unwrap();
     let endpoints = vec![silent.local_address(), world.address.clone()];
     let client = patient_client(&world, endpoints, false);
+    let begin = world.env.clock.now();
     let lost = client.put(b"a", "1", WriteOptions::default()).await;
+    assert!(world.env.clock.now().since(begin) >= client.0.options.silence_max);
     let error = lost.unwrap_err();
     assert_eq!((error.code, error.outcome_unknown), (Code::Timeout, true));
     assert_eq!(error.leader.unwrap().http, world.address);

@@ -121,6 +121,7 @@ impl<'h> Cluster<'h> {
         let options = client::Options {
             timeout: Duration::from_secs(60),
             leader_query_after: Duration::from_secs(5),
+            silence_max: Duration::from_secs(10),
             ..client::Options::default()
         };
         HttpClient::with_options(&self.any().env, tasks, endpoints.collect(), options)

@@ -277,6 +277,7 @@ impl Setup {
     fn connect(&self, endpoints: Vec<String>, access: &Invitation) -> Remote {
         let options = client::Options {
             timeout: REQUEST_TIMEOUT,
+            silence_max: REQUEST_TIMEOUT / 3,
             api_key: Some(access.key.clone()),
             authority: Some(access.authority),
             no_response_hint: Some("does that manager run, and do firewalls let this machine in?"),
