@@ -26,7 +26,7 @@ use kafka::verify::ReplicaDigest;
 use rand_core::RngCore;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -36,7 +36,7 @@ use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart, Append};
-use stream::topics::Refusal;
+use stream::topics::{Refusal, TopicId};
 use stream_log::batch;
 use telemetry::Metrics;
 use tokio::sync::watch;
@@ -231,6 +231,17 @@ impl Broker for ClusterBroker {
             Some(names) => names.iter().filter_map(info).collect(),
             None => streams.topics.keys().filter_map(info).collect(),
         }
+    }
+
+    fn topic_names(&self, ids: &BTreeSet<TopicId>) -> BTreeMap<TopicId, String> {
+        let created: BTreeSet<u64> = ids.iter().map(|id| id.created()).collect();
+        let view = self.shared.control.view();
+        let topics = view.streams().topics.iter();
+        topics
+            .filter(|(_, topic)| created.contains(&topic.id))
+            .map(|(name, topic)| (TopicId::new(name, topic.id), name.clone()))
+            .filter(|(id, _)| ids.contains(id))
+            .collect()
     }
 
     fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::{Refusal, check_name, is_remote, refuse};
+use stream::topics::{Refusal, TopicId, check_name, is_remote, refuse};
 use topics::{Command, Partition, Streams, StreamsView};
 
 /// Partitions of a topic that names no number.
@@ -78,6 +78,7 @@ impl ClusterBroker {
                 wanted: replicas as usize,
             };
             return Ok(TopicInfo {
+                id: TopicId::NONE,
                 name: name.to_owned(),
                 partitions: vec![partition; partitions as usize],
             });
@@ -227,6 +228,7 @@ pub(crate) fn info(
     let partitions = topic.partitions.iter();
     let partitions = partitions.filter_map(|group| Some((group, streams.partitions.get(group)?)));
     Some(TopicInfo {
+        id: TopicId::new(name, topic.id),
         name: name.to_owned(),
         partitions: partitions.map(partition).collect(),
     })

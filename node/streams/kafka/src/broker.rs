@@ -15,7 +15,7 @@ use stream::follow::{OffsetsPage, Records};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
-use stream::topics::{Refusal, SETTINGS};
+use stream::topics::{Refusal, SETTINGS, TopicId};
 use stream::transactions::ProducerEpoch;
 
 /// A result that takes time.
@@ -41,6 +41,7 @@ pub struct BrokerInfo {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicInfo {
+    pub id: TopicId,
     pub name: String,
     pub partitions: Vec<PartitionInfo>,
 }
@@ -176,6 +177,12 @@ pub trait Broker: Send + Sync {
     fn cluster(&self, listener: Option<&str>) -> Cluster;
     /// The topics with these names that exist; all of them for `None`.
     fn topics(&self, names: Option<&[String]>) -> Vec<TopicInfo>;
+    /// The names of the topics with these ids that exist.
+    fn topic_names(&self, ids: &BTreeSet<TopicId>) -> BTreeMap<TopicId, String> {
+        let all = self.topics(None).into_iter();
+        let found = all.filter(|topic| ids.contains(&topic.id));
+        found.map(|topic| (topic.id, topic.name)).collect()
+    }
     /// Creates a topic with default settings because a client has asked for it.
     fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
 

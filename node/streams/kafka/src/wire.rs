@@ -7,6 +7,7 @@
 //! request claims, and only for a limited number of items.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use stream::topics::TopicId;
 
 /// A request that cannot be read. The connection is closed, as Kafka does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -195,6 +196,16 @@ number! {
     i16, try_get_i16, put_i16;
     i32, try_get_i32, put_i32;
     i64, try_get_i64, put_i64;
+}
+
+impl Wire for TopicId {
+    fn read(from: &mut Reader) -> Result<Self, Malformed> {
+        from.bytes.try_get_u128().map(TopicId).map_err(|_| ENDS)
+    }
+
+    fn write(&self, to: &mut Writer) {
+        to.bytes.put_u128(self.0);
+    }
 }
 
 impl Wire for bool {

@@ -54,6 +54,7 @@ codes! {
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
     ClusterAuthorizationFailed = 31,
+    InvalidTimestamp = 32,
     UnsupportedSaslMechanism = 33,
     IllegalSaslState = 34,
     UnsupportedVersion = 35,
@@ -73,6 +74,7 @@ codes! {
     InvalidTransactionTimeout = 50,
     ConcurrentTransactions = 51,
     TransactionalIdAuthorizationFailed = 53,
+    SecurityDisabled = 54,
     OperationNotAttempted = 55,
     /// The storage of the partition failed.
     KafkaStorageError = 56,
@@ -88,9 +90,12 @@ codes! {
     MemberIdRequired = 79,
     GroupMaxSizeReached = 81,
     FencedInstanceId = 82,
+    NoReassignmentInProgress = 85,
     GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
     UnstableOffsetCommit = 88,
+    UnknownTopicId = 100,
+    MismatchedEndpointType = 114,
 }
 
 impl ErrorCode {

@@ -6,6 +6,41 @@ use crate::ErrorCode;
 use std::collections::BTreeMap;
 
 const NAME_BYTES_MAX: usize = 249;
+
+/// The id of a topic in Kafka's protocol. A later topic of the same name has another one.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TopicId(pub u128);
+
+impl TopicId {
+    /// In a message that has the name instead.
+    pub const NONE: TopicId = TopicId(0);
+
+    /// The id of the topic that the entry `created` has created. It has a hash (FNV-1a) of the name:
+    /// after a failover, clients bring ids to a cluster in which that entry created another topic.
+    pub fn new(name: &str, created: u64) -> TopicId {
+        let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        });
+        // Tools write ids in Base64. Without the first bit, none begins with a hyphen.
+        TopicId(u128::from(hash >> 1) << 64 | u128::from(created))
+    }
+
+    /// Index of the entry that has created the topic.
+    pub fn created(self) -> u64 {
+        self.0 as u64
+    }
+}
+
+impl std::fmt::Debug for TopicId {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut text = format!("{:032x}", self.0);
+        for at in [20, 16, 12, 8] {
+            text.insert(at, '-');
+        }
+        out.write_str(&text)
+    }
+}
+
 /// A refusal with the reason for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {

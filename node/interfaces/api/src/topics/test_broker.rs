@@ -139,6 +139,7 @@ impl Broker for FakeBroker {
         let wanted = |name: &String| names.is_none_or(|names| names.contains(name));
         let topics = state.topics.iter().filter(|(name, _)| wanted(name));
         let info = topics.map(|(name, topic)| TopicInfo {
+            id: Default::default(),
             name: name.clone(),
             partitions: vec![partition.clone(); topic.partitions.len()],
         });

@@ -15,7 +15,7 @@ use stream::backup::Checkpoint;
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
-use stream::topics::Refusal;
+use stream::topics::{Refusal, TopicId};
 use stream::transactions::ProducerEpoch;
 use tls::Tls;
 use tokio::sync::watch;
@@ -57,6 +57,7 @@ impl Broker for OneTopic {
         };
         let names = names.into_iter().flatten();
         let found = names.filter(|name| *name == TOPIC).map(|name| TopicInfo {
+            id: TopicId::new(name, 1),
             name: name.clone(),
             partitions: vec![partition.clone(); PARTITIONS],
         });

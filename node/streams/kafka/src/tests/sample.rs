@@ -1,6 +1,7 @@
 //! Values for tests: each number and text of a message is different.
 
 use bytes::Bytes;
+use stream::topics::TopicId;
 
 /// The next number.
 pub(crate) struct Numbers(pub(crate) i32);
@@ -32,6 +33,7 @@ sample! {
     i16, numbers => numbers.next() as i16;
     i32, numbers => numbers.next();
     i64, numbers => i64::from(numbers.next());
+    TopicId, numbers => TopicId::new("a", numbers.next() as u64);
     String, numbers => format!("text{}", numbers.next());
     Bytes, numbers => Bytes::from(format!("bytes{}", numbers.next()));
 }
