@@ -503,8 +503,7 @@ mod tests {
             let elsewhere = scheduler::model::Volume {
                 name: "data".to_owned(),
                 worker: Some(WorkerId(9)),
-                first_task: None,
-                is_lost: false,
+                ..Default::default()
             };
             cluster
                 .fleet

@@ -116,7 +116,7 @@ fn assignment(fleet: &Fleet, task: &Task, is_name_only: bool) -> Result<Assignme
         });
     }
     let volumes = &fleet.view.volumes;
-    let first = |name: &String| volumes.get(name)?.first_task;
+    let first = |name: &String| volumes.get(name)?.copy;
     let is_lost = |name: &String| volumes.get(name).is_some_and(|volume| volume.is_lost);
     let names = spec.volumes.iter().map(|mount| mount.volume.clone());
     Ok(Assignment {

@@ -75,7 +75,7 @@ use crate::traffic::{CallsAnswer, TrafficAnswer};
 use crate::txn::{TxnAnswer, TxnRequest};
 use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
 use crate::usage::UsageAnswer;
-use crate::volumes::{VolumeAnswer, VolumeRequest, VolumesAnswer};
+use crate::volumes::*;
 use base::error::Code;
 use http::Method;
 use identity::rights::Kind;
@@ -292,7 +292,26 @@ operations! {
     /// Returns a volume, its node, and the services and tasks that use it.
     ShowVolume: GET "/v1/volumes/{name}" -> Json<VolumeAnswer>,
         Read, Read(Volume), [VOLUME], [NotFound];
-    /// Removes an unused volume from the cluster. Its data stays on the node.
+    /// Begins to move a volume, and those joined with it. Their tasks stop meanwhile.
+    MoveVolume: POST "/v1/volumes/{name}/move" (Json<MoveRequest>) -> Json<MoveStarted>,
+        Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Begins to read the files of a volume as a tar archive.
+    StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
+        Read, Operate(Volume), [VOLUME], [NotFound, Conflict, Unreachable];
+    /// Returns the next part of that archive, or the last one again.
+    ReadExport: GET "/v1/volumes/{name}/exports/{id}" -> Json<ArchivePart>,
+        Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET], [NotFound, Conflict, Unreachable];
+    /// Begins to replace the files of a volume by those of a tar archive, or to create it.
+    StartImport: POST "/v1/volumes/{name}/imports" (Json<ImportRequest>) -> Json<ArchiveStarted>,
+        Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Sends the next part of that archive, at most 1 MiB. Repeating the request is harmless.
+    WriteImport: PUT "/v1/volumes/{name}/imports/{id}" (Raw) -> Json<ArchiveWritten>,
+        Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET, LAST_PART],
+        [TooLarge, NotFound, Conflict, Unreachable];
+    /// Gives a move or an import up. The volume stays as it was.
+    CancelTransfer: POST "/v1/volumes/{name}/transfers/{id}/cancel" -> Json<WriteHeader>,
+        Write, Operate(Volume), [VOLUME, ARCHIVE], [NotFound, Conflict];
+    /// Removes an unused volume. Its node deletes the files as soon as it is ready.
     RemoveVolume: DELETE "/v1/volumes/{name}" -> Json<WriteHeader>,
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
     /// Creates a secret. Its value is encrypted and never returned.

@@ -329,6 +329,10 @@ params! {
     NODE: String = Path "name", example("w1");
     /// Name of the volume.
     VOLUME: String = Path "name", example("data");
+    /// Id of the export, import or move.
+    ARCHIVE: u64 = Path "id", example("1");
+    /// Whether the archive ends with this part.
+    LAST_PART: bool = Query "last";
     /// Name of the secret.
     SECRET: String = Path "name", example("key");
     /// Id of the task.

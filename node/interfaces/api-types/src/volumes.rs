@@ -18,7 +18,7 @@ pub struct VolumeRequest {
     pub node: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeInfo {
     pub name: String,
     /// Name of the node with the volume; absent until the first task is assigned.
@@ -26,10 +26,9 @@ pub struct VolumeInfo {
     pub node: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<WorkerId>,
-    /// The first task that used the volume. Its directory on the node is `volumes/NAME.FIRST_TASK`.
-    /// Absent until then.
+    /// Its directory on the node is `volumes/NAME.COPY`. Absent while it has no files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_task: Option<TaskId>,
+    pub copy: Option<TaskId>,
     /// True if the node was removed.
     #[serde(default)]
     pub node_removed: bool,
@@ -37,6 +36,18 @@ pub struct VolumeInfo {
     pub services: Vec<String>,
     /// Tasks on workers that mount the volume.
     pub tasks: Vec<TaskId>,
+    /// True if its files were on a disk that was replaced.
+    #[serde(default)]
+    pub lost: bool,
+    /// Its size limit; zero for none.
+    #[serde(default)]
+    pub size_bytes: u64,
+    /// The move or import in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<VolumeTransfer>,
+    /// Why the last move or import has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// Response with one volume.
@@ -58,4 +69,70 @@ pub struct VolumesAnswer {
     pub next_page: Option<String>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
+}
+
+/// A move or an import.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeTransfer {
+    /// The `copy` of the volume after a success.
+    pub id: TaskId,
+    /// The node that gets the files.
+    pub node: String,
+    pub import: bool,
+}
+
+/// Moves a volume, or changes its size limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = MoveRequest { node: Some("w1".to_owned()), size_bytes: Some(1 << 30) })]
+pub struct MoveRequest {
+    /// Absent: it stays on its worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Zero for no limit; absent: unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_bytes: Option<u64>,
+}
+
+/// The volume of a move, and those that are joined with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MoveStarted {
+    pub volumes: Vec<String>,
+}
+
+/// Begins an import.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = ImportRequest { node: None, replace: true })]
+pub struct ImportRequest {
+    /// The worker for a volume that has none; absent: one that suits its services.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Whether the volume may have files, which are then deleted.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+/// An export or import that has begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArchiveStarted {
+    /// Identifies it in the requests for its parts.
+    pub id: u64,
+}
+
+/// A part of the tar archive of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArchivePart {
+    pub data_base64: String,
+    pub last: bool,
+    /// Files that tasks have changed during the export so far. If there are none at the end, the
+    /// archive has the files of one moment.
+    pub changed_files: u64,
+}
+
+/// How much of an archive a worker has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArchiveWritten {
+    /// Where the next part begins.
+    pub offset: u64,
 }

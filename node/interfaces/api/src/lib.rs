@@ -2,8 +2,8 @@
 //!
 //! Reading order: `server`, the way of a request from its connection to its handler; `access`, who
 //! sends it and whether they may. Then the handlers, in one folder for each noun: `keys`,
-//! `services`, `traffic`, `workers`, `topics`, `cluster`, `backups` and `sites`. The operations and
-//! their JSON types are in [`api_types`].
+//! `services`, `traffic`, `volumes`, `workers`, `topics`, `cluster`, `backups` and `sites`. The
+//! operations and their JSON types are in [`api_types`].
 //!
 //! Rules:
 //! - Requests that a web page made a browser send are refused before anything else
@@ -29,6 +29,7 @@ mod services;
 mod sites;
 mod topics;
 mod traffic;
+mod volumes;
 mod workers;
 
 #[cfg(any(test, feature = "testing"))]
@@ -184,6 +185,7 @@ pub fn serve(
         tasks.spawn(access::exposure::log_problem(Arc::clone(&api)));
     }
     tasks.spawn(cluster::conditions::observe(Arc::clone(&api)));
+    tasks.spawn(volumes::transfers::run(Arc::clone(&api)));
     tasks.spawn(access::audit::write_changes(Arc::clone(&api)));
     tasks.spawn(access::audit::write_access(Arc::clone(&api)));
     let (handle, clock) = (api.handle.clone(), api.clock.clone());

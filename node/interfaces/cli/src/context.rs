@@ -81,6 +81,8 @@ pub enum HostCommand {
         backup: FetchedBackup,
         /// How long the download took.
         fetch_time: Duration,
+        /// An error for each one.
+        damaged_volumes: Vec<String>,
         output: Output,
     },
     /// Start a copy of a standby in isolation, and check it.
@@ -104,6 +106,8 @@ pub struct Context {
     /// Tasks that the command starts. The caller stops them.
     pub tasks: TaskGroup,
     pub variables: BTreeMap<String, String>,
+    /// Whether standard output is a terminal.
+    pub(crate) prints_to_terminal: bool,
     out: Mutex<OutputStream>,
     err: Mutex<OutputStream>,
     input: Mutex<InputStream>,
@@ -145,6 +149,7 @@ impl Context {
             env,
             tasks,
             variables: BTreeMap::new(),
+            prints_to_terminal: false,
             out: Mutex::new(out),
             err: Mutex::new(err),
             input: Mutex::new(Box::new(io::empty())),
@@ -177,6 +182,11 @@ impl Context {
 
     pub fn with_terminal(mut self, raw: fn() -> io::Result<Terminal>) -> Self {
         self.raw_terminal = raw;
+        self
+    }
+
+    pub fn printing_to_terminal(mut self, is_terminal: bool) -> Self {
+        self.prints_to_terminal = is_terminal;
         self
     }
 

@@ -132,7 +132,6 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Top(options) => services::top::run(&options, &remote()?, context).await?,
         Command::Feature(verb) => traffic::switches::feature(verb, &remote()?).await?,
         Command::Node(verb) => workers::run(verb, &remote()?, context).await?,
-        Command::Volume(verb) => workers::volume::run(verb, &remote()?).await?,
         Command::Secret(verb) => secret::run(verb, &remote()?, context).await?,
         Command::Group(verb) => topics::group::run(verb, &remote()?, context).await?,
         Command::Broker(verb) => topics::broker::run(verb, &remote()?, context).await?,
@@ -148,6 +147,9 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Service(verb) => return services::run(verb, &remote()?, output, context).await,
         Command::Apply(options) => {
             return Box::pin(stacks::apply::run(&options, &remote()?, output, context)).await;
+        }
+        Command::Volume(verb) => {
+            return workers::volume::run(verb, &remote()?, output, context).await;
         }
         Command::Stack(verb) => return stacks::run(verb, &remote()?, output, context).await,
         Command::Topic(verb) => return topics::run(verb, &remote()?, output, context).await,

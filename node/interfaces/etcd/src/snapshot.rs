@@ -92,5 +92,6 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
         recovery_key: state.backup.recovery_key.map(|key| key.public_key),
         sealed,
         topics: None,
+        volumes: Vec::new(),
     })
 }

@@ -8,6 +8,7 @@
 //! Reading order: [`manifest`], the format; [`file`](mod@file), a backup on the local disk;
 //! [`archive`], storing, listing, fetching and removing them in an [`rt::storage`];
 //! [`log`](mod@log), the entries after a backup; [`topics`], the records of partitions;
+//! [`volumes`], the archives of volumes;
 //! [`seed`], its keys for a standby site; [`fetched`], what a restore starts from;
 //! [`restored`], what it has made.
 //!
@@ -25,6 +26,7 @@ pub mod seed;
 #[cfg(test)]
 mod tests;
 pub mod topics;
+pub mod volumes;
 
 pub use manifest::Manifest;
 

@@ -8,6 +8,7 @@
 //! Numbers are little-endian.
 
 use super::topics::Topics;
+use super::volumes::StoredVolume;
 use base::format_version::refusal;
 use base::types::{ClusterId, Index, Revision, Term};
 use cluster_types::backup::DATA_KEY;
@@ -60,6 +61,9 @@ pub struct Manifest {
     /// None if the cluster has no topics, or if the backup is only a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<Topics>,
+    /// The volumes that were chosen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<StoredVolume>,
 }
 
 /// What the name of a backup says. Newer backups of a cluster are greater.
@@ -68,7 +72,7 @@ pub struct Position {
     pub cluster: ClusterId,
     pub index: Index,
     pub term: Term,
-    /// Only in backups with topics: they change without a new entry.
+    /// Only in backups with topics or volumes: they change without a new entry.
     pub time_ms: Option<u64>,
 }
 
@@ -86,7 +90,7 @@ impl Manifest {
             cluster: self.cluster,
             index: self.index,
             term: self.term,
-            time_ms: self.topics.as_ref().map(|_| self.time_ms),
+            time_ms: (self.topics.is_some() || !self.volumes.is_empty()).then_some(self.time_ms),
         }
     }
 

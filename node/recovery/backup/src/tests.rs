@@ -151,6 +151,7 @@ fn snapshot_file(
         version: "0.1.0".to_owned(),
         tag: None,
         topics: None,
+        volumes: Vec::new(),
         snapshot_bytes: written.bytes,
         snapshot_checksum: written.checksum,
         recovery_key: sealed.map(|(key, _)| key.pair().public()),

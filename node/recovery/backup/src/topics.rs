@@ -61,7 +61,8 @@ fn object_name(backup: &str, group: GroupId, number: u32) -> String {
 
 /// The name of the backup to which an object belongs.
 fn backup_of(object: &str) -> Option<String> {
-    let (stem, _) = object.strip_suffix(SUFFIX)?.rsplit_once('.')?;
+    let volume = object.strip_suffix(super::volumes::SUFFIX);
+    let (stem, _) = object.strip_suffix(SUFFIX).or(volume)?.rsplit_once('.')?;
     Some(format!("{stem}{BACKUP_SUFFIX}"))
 }
 

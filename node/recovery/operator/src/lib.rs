@@ -1,7 +1,8 @@
 //! Procedures that an operator runs against a cluster, over its HTTP API.
 //!
 //! Reading order: [`backups`], creating, archiving and fetching backups; [`sites`], pairing and
-//! failover; [`restart`], rolling restarts; [`verify`], the comparison of copies.
+//! failover; [`restart`], rolling restarts; [`verify`], the comparison of copies; [`volumes`],
+//! exports and imports.
 //!
 //! Nothing here parses arguments or prints. A procedure takes plain options, returns its result,
 //! and tells [`Progress`] what it is doing; `cli` has the rest.
@@ -10,6 +11,7 @@ pub mod backups;
 pub mod restart;
 pub mod sites;
 pub mod verify;
+pub mod volumes;
 
 use client::remote::Error;
 

@@ -2,7 +2,7 @@
 //!
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
-//! `events`; `invariants`, what no command may do.
+//! `transfers`, moves and imports of volumes; `events`; `invariants`, what no command may do.
 
 mod breakers;
 mod events;
@@ -14,6 +14,7 @@ mod service_size;
 mod services;
 mod standby;
 mod traffic;
+mod transfers;
 mod volumes;
 mod workers;
 
@@ -77,6 +78,19 @@ impl Fleet {
                 self.create_volume(name, worker.as_deref(), at)
             }
             Command::VolumeRemove { name } => self.remove_volume(name, at),
+            Command::VolumeMove {
+                name,
+                worker,
+                size_bytes,
+            } => self.move_volume(name, worker.as_deref(), *size_bytes, at),
+            Command::VolumeImport {
+                name,
+                worker,
+                replace,
+            } => self.import_volume(name, worker.as_deref(), *replace, at),
+            Command::VolumeCopied { copy } => self.finish_transfer(*copy, at),
+            Command::VolumeCancel { copy, reason } => self.cancel_transfer(*copy, reason, at),
+            Command::VolumeDeleted { worker, dir } => Ok(self.forget_discarded(*worker, dir)),
             Command::SecretPut {
                 name,
                 version,

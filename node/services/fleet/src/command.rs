@@ -2,7 +2,7 @@
 
 use crate::secret::Version;
 use base::records::{JsonCommand, write};
-use base::types::{Epoch, ServiceId, Term, WorkerId};
+use base::types::{Epoch, ServiceId, TaskId, Term, WorkerId};
 use bytes::Bytes;
 use scheduler::Change;
 use scheduler::model::Status;
@@ -139,9 +139,32 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         worker: Option<String>,
     },
-    /// Deletes the record of a volume that no service or task uses, or whose worker was removed.
+    /// Deletes a volume that no service or task uses, or whose worker was removed.
     /// Services that still use the name start with an empty volume elsewhere.
     VolumeRemove { name: String },
+    /// Stops the tasks of a volume, and begins to copy it and the volumes that are joined with it.
+    VolumeMove {
+        name: String,
+        /// None: its own.
+        worker: Option<String>,
+        /// None: unchanged.
+        size_bytes: Option<u64>,
+    },
+    /// Begins a copy whose files a client sends. Creates the volume if necessary.
+    VolumeImport {
+        name: String,
+        /// None: its own, or else one that suits its services.
+        worker: Option<String>,
+        /// Whether the volume may have files.
+        replace: bool,
+    },
+    /// The new copies of a transfer are durable. They replace the old ones if no task has those;
+    /// otherwise the tasks stop. Ignored if the transfer has ended.
+    VolumeCopied { copy: TaskId },
+    /// Gives a transfer up. Refused if it has ended.
+    VolumeCancel { copy: TaskId, reason: String },
+    /// A worker has deleted a discarded copy.
+    VolumeDeleted { worker: WorkerId, dir: String },
     /// Adds a version of a secret. The first version creates the secret. Returns
     /// `CommandResult::Secret`.
     SecretPut {
@@ -211,6 +234,8 @@ impl Command {
                 | Command::ServiceRemove { .. }
                 | Command::VolumeCreate { .. }
                 | Command::VolumeRemove { .. }
+                | Command::VolumeMove { .. }
+                | Command::VolumeImport { .. }
                 | Command::SecretPut { .. }
                 | Command::SecretRemove { .. }
         )
@@ -220,7 +245,10 @@ impl Command {
     pub fn needs_primary(&self) -> bool {
         let is_local = matches!(
             self,
-            Command::VolumeCreate { .. } | Command::VolumeRemove { .. }
+            Command::VolumeCreate { .. }
+                | Command::VolumeRemove { .. }
+                | Command::VolumeMove { .. }
+                | Command::VolumeImport { .. }
         );
         self.changes_data() && !is_local
     }

@@ -36,6 +36,7 @@ use base::types::{Incarnation, ServiceId, TaskId, WorkerId};
 use scheduler::ClusterView;
 use serde::{Deserialize, Serialize};
 use service::Spec;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use worker_protocol::assignment::ContainerAddress;
 use worker_protocol::report::Exit;
@@ -110,6 +111,10 @@ pub struct WorkerDetails {
     pub joined_ms: u64,
     /// When its status last changed, milliseconds since the Unix epoch.
     pub changed_ms: u64,
+    /// Directories of copies of volumes that it must delete. A worker deletes nothing else: after a
+    /// restore, a directory that the cluster does not know may be the only copy.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub discarded: BTreeSet<String>,
 }
 
 /// Specifications of each service that are kept for rollbacks.

@@ -205,7 +205,9 @@ impl ClusterView {
             let volume = self.volumes.or_default(mount.volume.clone());
             volume.name.clone_from(&mount.volume);
             volume.worker.get_or_insert(worker);
-            volume.first_task.get_or_insert(id);
+            if volume.copy.is_none() {
+                (volume.copy, volume.size_bytes) = (Some(id), mount.size_bytes);
+            }
         }
     }
 

@@ -67,6 +67,8 @@ pub enum Reason {
         /// The task that uses it, or may use it until its lease has expired.
         by: TaskId,
     },
+    #[error("volume {0} is being moved or imported")]
+    VolumeTransfer(String),
     /// A port is in use.
     #[error("port {port} is in use by task {by}")]
     Port {
@@ -288,6 +290,10 @@ fn volume_fits(
     worker: &Worker,
 ) -> Result<(), Reason> {
     let volume = &mount.volume;
+    let transfer = view.volumes.get(volume).and_then(|volume| volume.transfer);
+    if transfer.is_some_and(|transfer| transfer.is_exclusive) {
+        return Err(Reason::VolumeTransfer(volume.clone()));
+    }
     let place = usage.volume_worker(volume);
     let Some(place) = place.filter(|&place| place != worker.id) else {
         return match usage.volume_holder(volume, mount.shared) {

@@ -113,7 +113,7 @@ pub(super) fn check_assignment(view: &ClusterView, context: &LeaderContext, chan
             .and_then(|volume| volume.worker);
         assert!(
             home.is_none_or(|home| home == worker.id),
-            "a volume never moves"
+            "a task runs where its volume is not"
         );
         let may_run = |other: &&&Task| other.presumed_end_ms(&context.leases) != Some(0);
         for used in others

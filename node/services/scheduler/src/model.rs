@@ -212,20 +212,52 @@ pub struct Rollout {
     pub is_aborted: bool,
 }
 
-/// A volume. It never moves to another worker.
+/// A volume. Only a [`Transfer`] changes its worker and its copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub name: String,
     /// The worker that holds it. None until its first task is assigned.
     pub worker: Option<WorkerId>,
-    /// The first task that used it. Distinguishes the volume from earlier ones with the same name,
-    /// whose files may still be on the worker.
+    /// Names its directory. It comes from the counter of tasks, so no two copies have the same: the
+    /// id of its first task, or one that a transfer has taken. None: it has no files yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_task: Option<TaskId>,
+    pub copy: Option<TaskId>,
     /// Whether it was in use on a disk that was replaced. It starts empty only if an operator
     /// confirms that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lost: bool,
+    /// Zero: no limit.
+    #[serde(default, skip_serializing_if = "service::is_default")]
+    pub size_bytes: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
+    /// Why the last transfer was given up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+/// The making of a new copy of a volume, which replaces the old one when it is complete.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// Volumes that move together have the same.
+    pub copy: TaskId,
+    pub to: WorkerId,
+    /// The disk of that worker.
+    pub incarnation: Incarnation,
+    pub size_bytes: u64,
+    /// Whether a client sends the files. Otherwise they come from the old copy.
+    pub is_import: bool,
+    /// Whether the tasks of the volume were told to stop, and no other one may get it.
+    pub is_exclusive: bool,
+}
+
+impl Volume {
+    /// Whether its transfer writes files. A volume without any moves only in this record.
+    pub fn is_being_copied(&self) -> bool {
+        self.transfer.is_some_and(|transfer| {
+            self.copy.is_some() || transfer.is_import || transfer.size_bytes > 0
+        })
+    }
 }
 
 /// What only the leader knows: the time, when leases expire, and limits.

@@ -436,8 +436,7 @@ fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
     let volume = Volume {
         name: "data".to_owned(),
         worker: Some(WorkerId(2)),
-        first_task: None,
-        is_lost: false,
+        ..Default::default()
     };
     view.volumes.insert("data".to_owned(), volume);
     let mut db = spec("db");

@@ -474,7 +474,7 @@ impl<'a> Round<'a> {
                 .for_each(|task| self.set_desired(task, Desired::Stop));
             return;
         };
-        // A volume never leaves its worker: no replacement could run before this task has ended, so
+        // A drain does not move a volume: no replacement could run before this task has ended, so
         // waiting would not help.
         if is_drained(self.view, serving) && has_placed_volume(self.view, serving) {
             self.set_desired(serving, Desired::Stop);

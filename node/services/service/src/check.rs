@@ -200,9 +200,22 @@ impl Spec {
 
     fn check_volumes(&self, faults: &mut Vec<String>) {
         not_too_many("volumes", self.volumes.len(), faults);
+        for path in self
+            .backup
+            .iter()
+            .flat_map(|backup| &backup.paths)
+            .take(LIST_LEN_MAX)
+        {
+            if !self.volumes.iter().any(|mount| mount.target == *path) {
+                faults.push(format!(
+                    "the backup has the path {path:?}: it must be the target of a volume"
+                ));
+            }
+        }
         let (mut names, mut targets) = (BTreeSet::new(), BTreeSet::new());
         for mount in &self.volumes {
             faults.extend(name("the volume's name", &mount.volume).err());
+            faults.extend(crate::spec::check_size_limit(&mount.volume, mount.size_bytes).err());
             if mount.per_replica && mount.volume.len() > PER_REPLICA_NAME_LEN_MAX {
                 faults.push(format!(
                     "volume `{}` is `per_replica`: its name may have at most {PER_REPLICA_NAME_LEN_MAX} characters",

@@ -112,6 +112,9 @@ pub struct Container {
     /// Maximum number of processes and threads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pids_max: Option<u32>,
+    /// Size limit of the files that it writes outside of volumes. Zero: none.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub storage_bytes: u64,
     /// Standard input stays open, instead of being empty.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stdin_open: bool,
@@ -243,6 +246,7 @@ impl Container {
     }
 
     fn check_limits(&self, faults: &mut Vec<String>) {
+        faults.extend(crate::spec::check_size_limit("the container", self.storage_bytes).err());
         if self.pids_max == Some(0) {
             faults.push("`container.pids_max` is 0: for no limit, remove it".to_owned());
         }

@@ -7,6 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The size limits that are possible: each needs a file system.
+const SIZE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=15 << 40;
+
 /// A volume in a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -27,6 +30,31 @@ pub struct Mount {
     /// worker has one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub per_replica: bool,
+    /// The size limit with which the volume is created, and which it must have. Zero: any.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub size_bytes: u64,
+}
+
+/// What backups contain of a service's volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct VolumeBackup {
+    /// Runs in a task before its volumes are copied, such as a dump. It must succeed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+    /// The targets of the volumes. Default: all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
+}
+
+/// Checks the size limit of `what`. Zero is no limit.
+pub fn check_size_limit(what: &str, bytes: u64) -> Result<(), String> {
+    if bytes == 0 || SIZE_BYTES.contains(&bytes) {
+        return Ok(());
+    }
+    Err(format!(
+        "the size limit of {what} is {bytes} bytes: it must be 16 MiB to 15 TiB"
+    ))
 }
 
 impl Mount {
@@ -57,18 +85,27 @@ impl Spec {
 
     /// Whether a task mounts the volume `name` while the service has this number of replicas.
     pub fn uses_volume(&self, name: &str, replicas: u32) -> bool {
+        self.mount_of(name, replicas).is_some()
+    }
+
+    /// The mount for which [`Spec::uses_volume`] holds.
+    pub fn mount_of(&self, name: &str, replicas: u32) -> Option<&Mount> {
         let is_wanted = |slot: &u64| self.mode == Mode::Global || *slot <= u64::from(replicas);
-        let slot = name
-            .rsplit('-')
-            .next()
-            .and_then(|slot| slot.parse().ok())
-            .filter(is_wanted);
-        self.volumes.iter().any(|mount| {
+        let slot = volume_slot(name).filter(is_wanted);
+        self.volumes.iter().find(|mount| {
             if mount.per_replica {
                 slot.is_some_and(|slot| mount.of_slot(slot).volume == name)
             } else {
                 mount.volume == name
             }
+        })
+    }
+
+    /// Whether the service wants the volume `name` in backups.
+    pub fn backs_up(&self, name: &str) -> bool {
+        let both = self.backup.as_ref().zip(self.mount_of(name, self.replicas));
+        both.is_some_and(|(backup, mount)| {
+            backup.paths.is_empty() || backup.paths.contains(&mount.target)
         })
     }
 
@@ -83,6 +120,11 @@ impl Spec {
     pub fn has_volumes_per_replica(&self) -> bool {
         self.volumes.iter().any(|mount| mount.per_replica)
     }
+}
+
+/// The slot to which a volume belongs, if a mount for each replica has created it.
+pub fn volume_slot(name: &str) -> Option<u64> {
+    name.rsplit('-').next()?.parse().ok()
 }
 
 /// The sets of volumes that services join, directly or through other volumes. Each set must be on

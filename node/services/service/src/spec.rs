@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::container::Container;
-pub use crate::mount::{Mount, volume_groups};
+pub use crate::mount::{Mount, VolumeBackup, check_size_limit, volume_groups, volume_slot};
 pub use crate::ports::{Port, PortMode, Protocol};
 pub use crate::resilience::{Outliers, Retry, Shed, Timeouts};
 pub use crate::routes::Route;
@@ -93,6 +93,9 @@ pub struct Spec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_LEN_MAX))]
     pub volumes: Vec<Mount>,
+    /// Puts its volumes into backups. Changes start no rollout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Box<VolumeBackup>>,
     /// For a service that must never run twice. Its tasks run only while their worker has a lease
     /// from the managers: they stop with the worker's process, and within 30 s without managers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -487,6 +490,7 @@ impl Spec {
             placement: Placement::default(),
             standby: Standby::default(),
             volumes: Vec::new(),
+            backup: None,
             lease: false,
             secrets: Vec::new(),
             ports: Vec::new(),
@@ -546,6 +550,7 @@ impl Spec {
                 with_volumes: Vec::new(),
                 ..spec.placement.clone()
             },
+            backup: None,
             standby: Standby::default(),
             ..spec.clone()
         };

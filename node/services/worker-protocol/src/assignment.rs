@@ -39,7 +39,7 @@ pub struct Assignment {
     /// Secrets by name, sealed for this worker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, SealedSecret>,
-    /// For each volume, the first task that used it.
+    /// For each volume, the id of its copy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, TaskId>,
     /// Volumes whose data was on an earlier disk of this worker.
@@ -108,8 +108,8 @@ impl Assignment {
 
 /// Directory name of a volume. A volume that was removed and created again under its name gets a
 /// new directory, so it begins empty.
-pub fn volume_dir(name: &str, first_task: Option<TaskId>) -> String {
-    match first_task {
+pub fn volume_dir(name: &str, copy: Option<TaskId>) -> String {
+    match copy {
         Some(first) => format!("{name}.{first}"),
         None => name.to_owned(),
     }

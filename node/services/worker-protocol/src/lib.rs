@@ -5,10 +5,12 @@
 //! leader. Any manager answers requests for assignments from the state that it has applied.
 //!
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
-//! what it tells managers. Plain data: no scheduler, no state, no network.
+//! what it tells managers; [`volume`], how managers reach the files of volumes.
+//! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
 pub mod report;
+pub mod volume;
 
 use crate::assignment::{Assignments, SealedSecret};
 use crate::report::{Identity, MachineInfo, Registration, WorkerReports};

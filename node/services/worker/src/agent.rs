@@ -660,6 +660,7 @@ impl Agent {
             lease_left_ms: self.worker.lease_until_ms().saturating_sub(now_ms),
             reports_waiting: self.worker.reports().count(),
             effects_held: self.held.len(),
+            has_orphans: !self.orphans.is_empty(),
             unsaved: self.unsaved.clone(),
             refused: self.rejected.clone(),
             unpublished: [self.context.proxy.problems(), self.context.ports.problems()].concat(),

@@ -78,7 +78,7 @@
 //! secrets. The program: [`config`]; `running`, start and stop; `agent`, the main loop;
 //! `manager_client`, the connections to managers; `traffic`, the tasks behind published ports, for
 //! the proxy (crate `proxy`); [`network`], the interface to the network of containers;
-//! [`http_server`], its status and the routes for managers.
+//! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes.
 //!
 //! # Caveats
 //!
@@ -116,6 +116,7 @@ pub mod process;
 mod running;
 pub mod task;
 mod traffic;
+mod transfer;
 
 pub use config::WorkerConfig;
 pub use core::Worker;

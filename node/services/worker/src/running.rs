@@ -8,6 +8,7 @@ use crate::config::WorkerConfig;
 use crate::core::types::Shutdown;
 use crate::disk::{self, DirLock, Disk};
 use crate::executor::Executor;
+use crate::files::size_limit::SizeLimits;
 use crate::http_server;
 use crate::http_server::restart_request::RestartRequest;
 use crate::http_server::status::Status;
@@ -22,6 +23,7 @@ use crate::traffic::peers::{Asker, HEARTBEATS_MISSED, Responder};
 use crate::traffic::ports::TaskPorts;
 use crate::traffic::proxy_handle::ProxyHandle;
 use crate::traffic::{self, Catalog};
+use crate::transfer::Transfers;
 use base::browsers::CrossSiteGuard;
 use base::config::is_loopback_address;
 use base::feature_level::Release;
@@ -83,6 +85,7 @@ pub struct RunningWorker {
     /// Upper bound of a graceful stop.
     stop_timeout: Duration,
     restart: Arc<RestartRequest>,
+    size_limits: SizeLimits,
 }
 
 /// A handle for requests to the worker's main loop.
@@ -312,7 +315,13 @@ fn begin(
     });
     tasks.spawn(client.run());
     let restart = Arc::<RestartRequest>::default();
+    let size_limits = SizeLimits {
+        processes: env.processes.clone(),
+        io_thread: env.io_threads.open("volumes"),
+        dir: config.data_dir,
+    };
     let server = http_server::Server {
+        transfers: Transfers::start(&tasks, env.clock.clone(), size_limits.clone()),
         worker: view.clone(),
         executor: Arc::clone(&executor),
         clock: env.clock.clone(),
@@ -341,6 +350,7 @@ fn begin(
         stop,
         loop_ended: gone,
         stop_timeout: knobs.stop_timeout,
+        size_limits,
         restart,
     }
 }
@@ -395,6 +405,10 @@ impl RunningWorker {
             self.executor.end_orphan(found.task, found.attempt).await;
         }
         self.proxy.stop().await;
+        let unmounting = self.size_limits.unmount_volumes();
+        if let Ok(Err(error)) = self.clock.timeout(self.stop_timeout, unmounting).await {
+            tracing::warn!(%error, "cannot unmount a volume");
+        }
         self.executor.networking().close().await;
     }
 

@@ -23,6 +23,7 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn run(
     backup: FetchedBackup,
     fetch_time: Duration,
+    damaged_volumes: Vec<String>,
     output: Output,
 ) -> Result<Exit, Error> {
     let env = env()?;
@@ -39,6 +40,9 @@ pub(crate) async fn run(
     if check.is_ok() {
         let broker = node.broker.as_ref().expect("it listens for Kafka clients");
         check = broker.check_restored(&partitions, WRITE_TIMEOUT).await;
+    }
+    if check.is_ok() && !damaged_volumes.is_empty() {
+        check = Err(damaged_volumes.join("; "));
     }
     let recovery = fetch_time + env.clock.now().since(began);
     let volumes = Vec::from_iter(node.handle.cluster().fleet.view.volumes.keys().cloned());
@@ -75,7 +79,7 @@ pub(crate) async fn run(
     });
     loss.add_to(&mut json);
     let mut answer = CommandOutput::of_check(json, text, passed);
-    cli::backups::volumes::add_left_out(&mut answer, Some(volumes));
+    cli::backups::volumes::describe(&mut answer, manifest, &volumes);
     print(output, &answer)
 }
 

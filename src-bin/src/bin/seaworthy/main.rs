@@ -115,6 +115,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .reader(Box::new(read))
     .inspector(inspect)
     .with_terminal(terminal::raw)
+    .printing_to_terminal(io::IsTerminal::is_terminal(&io::stdout()))
     .with_registries(Some(registry::images(None).map_err(io::Error::other)?))
     .with_storage(Box::new(open_storage))
     .with_host(Box::new(|command| Box::pin(host(command))));
@@ -281,8 +282,9 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
         HostCommand::Drill {
             backup,
             fetch_time,
+            damaged_volumes,
             output,
-        } => drill::run(backup, fetch_time, output).await,
+        } => drill::run(backup, fetch_time, damaged_volumes, output).await,
         HostCommand::SiteDrill(drill) => site_drill::run(*drill).await,
         HostCommand::Recover {
             config,

@@ -79,6 +79,7 @@ impl ClusterState {
         let (restores, is_site) = (self.backup.former.len(), self.site.is_some());
         self.streams.restart(first, restores, is_site, at);
         self.access.restart(first, data_key);
+        self.fleet.forget_transfers();
         self.remove_site(at);
         if *self.repair != Default::default() {
             // Its spares are members of the old cluster.

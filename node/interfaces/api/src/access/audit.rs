@@ -170,6 +170,7 @@ pub(crate) fn kind_of(route: &Route) -> Option<&'static str> {
         Id::TakeBackupSnapshot => "backup.started",
         Id::PromoteSite | Id::RejoinSite | Id::PairSite => "site.requested",
         Id::Compact => "history.compacted",
+        Id::StartExport => "volume.exported",
         Id::StartExec => "exec.started",
         Id::ResetGroup => "group.reset",
         Id::DeleteGroup => "group.removed",

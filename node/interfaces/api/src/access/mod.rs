@@ -225,6 +225,20 @@ fn check_role(
     }
     match call.route.id {
         Id::Transact => check_transaction(call, caller)?,
+        Id::MoveVolume => {
+            let check = |name: &str| {
+                caller.check(&Needed::Role(
+                    role,
+                    Object::Named(Kind::Volume, name.as_bytes()),
+                ))
+            };
+            let name = call.required(&VOLUME);
+            check(&name)?;
+            fleet
+                .joined_volumes(&name)
+                .iter()
+                .try_for_each(|joined| check(joined))?;
+        }
         _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
         // Every key permits what clients need to find the leader.
         Id::ShowCluster if caller.is_known() => {}

@@ -149,6 +149,18 @@ pub(crate) fn sample(id: Id) -> (String, String) {
 
 /// Adds to the sample fleet what only this operation needs.
 pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
+    let is_importing = matches!(id, Id::WriteImport | Id::CancelTransfer);
+    if is_importing || matches!(id, Id::MoveVolume | Id::StartImport) {
+        world.cluster(|cluster| {
+            let data = cluster.fleet.view.volumes.get_mut("data").unwrap();
+            data.transfer = is_importing.then(|| scheduler::model::Transfer {
+                copy: base::types::TaskId(1),
+                to: base::types::WorkerId(1),
+                is_import: true,
+                ..Default::default()
+            });
+        });
+    }
     if id == Id::AdmitCalls {
         world.cluster(|cluster| {
             let id = cluster.fleet.service("web").unwrap().id;

@@ -7,12 +7,12 @@ use crate::cluster::{health, managers, read_only, slow_requests, upgrade};
 use crate::keys::{leases, watch};
 use crate::server::reply::Answer;
 use crate::server::request::ApiRequest;
-use crate::services::{events, explain, logs, plan, secrets, volumes, watch as fleet_watch};
+use crate::services::{events, explain, logs, plan, secrets, watch as fleet_watch};
 use crate::sites as site;
 use crate::sites::{feed as site_feed, services as site_services, topics as site_topics};
 use crate::topics::{brokers, groups, quotas, records};
 use crate::workers::nodes;
-use crate::{backups as backup, cluster, keys as kv, services, topics, traffic, workers};
+use crate::{backups as backup, cluster, keys as kv, services, topics, traffic, volumes, workers};
 use api_types::Operation;
 use api_types::operation::Request;
 use api_types::operations::{self, Id};
@@ -154,6 +154,12 @@ handlers! {
     CreateVolume => volumes::create,
     ListVolumes => volumes::list,
     ShowVolume => volumes::show,
+    MoveVolume => volumes::start_move,
+    StartExport => volumes::start_export,
+    ReadExport => volumes::read_export,
+    StartImport => volumes::start_import,
+    WriteImport => volumes::write_import,
+    CancelTransfer => volumes::cancel,
     RemoveVolume => volumes::remove,
     CreateSecret => secrets::create,
     ListSecrets => secrets::list,

@@ -140,7 +140,7 @@ pub(crate) fn once_only(error: Error) -> Error {
 }
 
 /// Sends a request to a worker. Returns its response if that is a success.
-async fn ask(
+pub(crate) async fn ask(
     api: &Api,
     fleet: &Fleet,
     worker: WorkerId,

@@ -10,7 +10,6 @@ pub(crate) mod plan;
 pub(crate) mod responses;
 pub(crate) mod secrets;
 pub(crate) mod usage;
-pub(crate) mod volumes;
 pub(crate) mod watch;
 
 #[cfg(test)]

@@ -228,7 +228,17 @@ pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -
         name: name.to_owned(),
         node: node.map(|id| fleet.view.worker_name(id)),
         node_id: node,
-        first_task: volume.first_task,
+        copy: volume.copy,
+        lost: volume.is_lost,
+        size_bytes: volume.size_bytes,
+        failure: volume.failure.clone(),
+        transfer: volume
+            .transfer
+            .map(|transfer| api_types::volumes::VolumeTransfer {
+                id: transfer.copy,
+                node: fleet.view.worker_name(transfer.to),
+                import: transfer.is_import,
+            }),
         node_removed: node.is_some_and(|id| !fleet.view.workers.contains_key(&id)),
         services: services.map(|&name| name.to_owned()).collect(),
         tasks: tasks.copied().collect(),

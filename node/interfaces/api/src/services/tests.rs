@@ -52,6 +52,7 @@ pub(crate) async fn load_sample_fleet(world: &TestServer) {
                 post if post.starts_with("POST /v1/restart ") => {
                     r#"{"restarting":true}"#.to_owned()
                 }
+                files if files.starts_with("POST /v1/volumes ") => "{\"offset\":3}\n".to_owned(),
                 start if start.contains("/exec ") => r#"{"exec":1}"#.to_owned(),
                 input if input.starts_with("POST /v1/tasks/") => {
                     r#"{"offset":0,"closed":false}"#.to_owned()
@@ -261,8 +262,7 @@ pub(crate) fn sample_fleet() -> ClusterState {
     let volume = Volume {
         name: "data".to_owned(),
         worker: Some(WorkerId(1)),
-        first_task: None,
-        is_lost: false,
+        ..Default::default()
     };
     applied.fleet.view.volumes.insert("data".to_owned(), volume);
     let token = Token {

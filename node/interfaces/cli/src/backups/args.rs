@@ -76,6 +76,8 @@ pub enum Backup {
         without_secrets: bool,
         #[command(flatten)]
         topics: TopicFlags,
+        #[command(flatten)]
+        volumes: VolumeFlags,
     },
     /// Store the log next to the backups, so that a restore loses only seconds
     #[command(after_help = ARCHIVE_HELP)]
@@ -132,6 +134,19 @@ pub enum Backup {
         #[command(flatten)]
         topics: TopicFlags,
     },
+    /// Give lost volumes their files from a backup; exit code 7 if one stays without
+    RestoreVolumes {
+        /// Name of the backup [default: the newest one]
+        name: Option<String>,
+        #[command(flatten)]
+        place: StorageArgs,
+        /// Only this volume; repeat for several
+        #[arg(long = "volume", value_name = "NAME")]
+        volumes: Vec<String>,
+        /// Also if it still has files: delete them, and restart its tasks
+        #[arg(long, requires = "volumes")]
+        replace: bool,
+    },
     /// Restore a backup to a temporary cluster on this machine, check it, and report how long that
     /// took and how much would be lost; exit code 7 if the check fails
     Drill {
@@ -185,6 +200,20 @@ pub struct TopicFlags {
     /// Leave out the records of all topics, and the offsets of consumer groups
     #[arg(long, conflicts_with_all = ["topics", "excluded"])]
     pub without_topics: bool,
+}
+
+/// The volumes whose files are copied.
+#[derive(Clone, Debug, Args)]
+pub struct VolumeFlags {
+    /// Also the files of this volume; repeat for several [default: those of services with x-backup]
+    #[arg(long = "volume", value_name = "NAME")]
+    pub volumes: Vec<String>,
+    /// The files of all volumes
+    #[arg(long)]
+    pub all_volumes: bool,
+    /// Leave out the files of all volumes
+    #[arg(long, conflicts_with_all = ["volumes", "all_volumes"])]
+    pub without_volumes: bool,
 }
 
 /// Where the recovery key comes from.

@@ -20,6 +20,7 @@ use client::remote::Remote;
 use operator::backups::archive::Archive;
 use operator::backups::fetch::{self, Selection};
 use operator::backups::topics::TopicChoice;
+use operator::backups::volumes::{Restore, VolumeChoice, verify};
 use operator::backups::{self, Options, Repository, adopt, newest_entry};
 use secrets::recovery::{PREFIX, RecoveryKey};
 use serde_json::json;
@@ -49,6 +50,7 @@ pub async fn run(
             tag,
             without_secrets,
             topics,
+            volumes,
         } => {
             let options = Options {
                 node,
@@ -56,12 +58,30 @@ pub async fn run(
                 keep,
                 without_secrets,
                 topics: topics.into(),
+                volumes: VolumeChoice {
+                    volumes: volumes.volumes,
+                    all_volumes: volumes.all_volumes,
+                    without_volumes: volumes.without_volumes,
+                },
             };
             let remote = remote()?;
             let created = backups::create(&remote, &open(&place, true, context)?, &options).await?;
-            let mut answer = output::created(&created);
-            volumes::add_left_out(&mut answer, volumes::names(remote).await);
-            answer
+            output::created(&created)
+        }
+        Backup::RestoreVolumes {
+            name,
+            place,
+            volumes,
+            replace,
+        } => {
+            let restore = Restore {
+                remote: &remote()?,
+                storage: &open(&place, false, context)?.storage,
+                volumes,
+                replace,
+                progress: &|line| context.note(line),
+            };
+            volumes::restored(restore.run(name).await?)
         }
         Backup::Archive {
             place,
@@ -142,12 +162,15 @@ pub async fn run(
                 topics: topics.into(),
             };
             let mut backup = fetch(selection, &place, &key, context).await?;
+            let damaged_volumes =
+                verify(&open(&place, false, context)?.storage, &backup.manifest).await;
             let fetch_time = context.env.clock.now().since(began);
             backup.cluster_entry = newest_entry(remote()?, &backup.manifest).await;
             return context
                 .host(HostCommand::Drill {
                     backup,
                     fetch_time,
+                    damaged_volumes,
                     output,
                 })
                 .await;
@@ -185,6 +208,10 @@ pub(crate) async fn temporary_copy(
     let options = Options {
         without_secrets: key.without_secrets,
         topics: topics.clone(),
+        volumes: VolumeChoice {
+            without_volumes: true,
+            ..VolumeChoice::default()
+        },
         ..Options::default()
     };
     backups::create(remote, &open(&place, true, context)?, &options).await?;

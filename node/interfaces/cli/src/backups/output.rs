@@ -18,6 +18,7 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
         manifest,
         object,
         removed,
+        volumes,
     } = created;
     let rows = [
         ("backup", object.name.clone()),
@@ -41,7 +42,9 @@ pub(crate) fn created(created: &Created) -> CommandOutput {
     text += &transactions_warning(manifest);
     let mut json = to_json(manifest, object.bytes);
     json["removed"] = json!(removed);
-    CommandOutput::new(json, text)
+    let mut answer = CommandOutput::new(json, text);
+    super::volumes::describe(&mut answer, manifest, volumes);
+    answer
 }
 
 pub(crate) fn verified(verified: &Verified) -> CommandOutput {

@@ -1,32 +1,54 @@
-//! Says which volumes a backup lacks: their files are only on their workers.
+//! What the commands of `backup` say about volumes.
 
-use crate::CommandOutput;
-use api_types::Call;
-use api_types::header::ConsistencyName;
-use api_types::operations::ListVolumes;
-use api_types::params::CONSISTENCY;
-use client::remote::Remote;
+use crate::workers::volume::changed_warning;
+use crate::{CommandOutput, Exit, printable, table};
+use backup::Manifest;
 use serde_json::json;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-/// The backup is stored already, so the names are not worth a long wait.
-const TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The volumes of a cluster, if it tells them. Needs no leader, as a backup needs none.
-pub(super) async fn names(mut remote: Remote) -> Option<Vec<String>> {
-    remote.timeout = TIMEOUT;
-    let call = Call::<ListVolumes>::new().with(&CONSISTENCY, ConsistencyName::Local);
-    let volumes = remote.list(call).await.ok()?.0.volumes;
-    Some(volumes.into_iter().map(|volume| volume.name).collect())
+/// Adds to `answer` which of `all` volumes a backup has. It fails if a chosen one is missing.
+pub fn describe(answer: &mut CommandOutput, manifest: &Manifest, all: &[String]) {
+    let mut left_out = all.to_vec();
+    for stored in &manifest.volumes {
+        let name = &stored.name;
+        if let Some(why) = &stored.error {
+            answer.text += &format!("FAILED: volume {name}: {}\n", printable(why));
+            answer.exit = Exit::CheckFailed;
+            continue;
+        }
+        left_out.retain(|other| other != name);
+        answer.text += &format!(
+            "in the backup: volume {name} ({})\n",
+            table::size(stored.bytes)
+        );
+        if stored.changed_files > 0 {
+            answer.text += &changed_warning(name, stored.changed_files);
+        }
+    }
+    if !left_out.is_empty() {
+        answer.text += &format!(
+            "not in the backup: the files of these volumes: {}\n",
+            left_out.join(", ")
+        );
+    }
+    answer.json["volumes"] = json!(manifest.volumes);
+    answer.json["volumes_left_out"] = json!(left_out);
 }
 
-/// Adds the volumes to the result of a command. `names` is none if they are unknown.
-pub fn add_left_out(answer: &mut CommandOutput, names: Option<Vec<String>>) {
-    answer.json["volumes_left_out"] = json!(names);
-    let which = match names {
-        Some(names) if names.is_empty() => return,
-        Some(names) => format!("these volumes: {}", names.join(", ")),
-        None => "volumes".to_owned(),
-    };
-    answer.text += &format!("not in the backup: the files of {which}\n");
+pub(super) fn restored(results: BTreeMap<String, Result<String, String>>) -> CommandOutput {
+    let (mut text, mut rows) = (String::new(), Vec::new());
+    for (name, result) in &results {
+        let (Ok(message) | Err(message)) = result;
+        let prefix = if result.is_ok() { "" } else { "FAILED: " };
+        text += &format!("{prefix}volume {name}: {}\n", printable(message));
+        rows.push(json!({ "name": name, "has_files": result.is_ok(), "message": message }));
+    }
+    if results.is_empty() {
+        text += "the backup has no volumes\n";
+    }
+    CommandOutput::of_check(
+        json!({ "volumes": rows }),
+        text,
+        results.values().all(Result::is_ok),
+    )
 }

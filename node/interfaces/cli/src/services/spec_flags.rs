@@ -391,6 +391,7 @@ fn mount(text: &str) -> Result<service::spec::Mount, String> {
         shared: has("shared"),
         read_only: has("ro"),
         per_replica: has("per-replica"),
+        size_bytes: 0,
     })
 }
 

@@ -80,7 +80,51 @@ pub enum Volume {
         /// The volume
         name: String,
     },
-    /// Remove an unused volume; its files stay on the node
+    /// Write the files of a volume to standard output, as a tar archive
+    #[command(after_help = "Example:\n  seaworthy volume export data > data.tar")]
+    Export {
+        /// The volume
+        name: String,
+    },
+    /// Give a volume the files of a tar archive from standard input
+    #[command(after_help = "Example:\n  tar -c -C ./files . | seaworthy volume import data")]
+    Import {
+        /// The volume; it is created if necessary
+        name: String,
+        /// Worker for a new volume [default: one that suits its services]
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
+        /// Delete the files that it has; its tasks restart when the new ones are complete
+        #[arg(long)]
+        replace: bool,
+        /// Read no archive: the volume is empty afterwards
+        #[arg(long)]
+        empty: bool,
+    },
+    /// Move a volume, and those that services mount with it; their tasks stop meanwhile
+    Move {
+        /// The volume
+        name: String,
+        /// Its new worker
+        node: String,
+        /// Do not wait until it has moved
+        #[arg(long, short)]
+        detach: bool,
+    },
+    /// Set the size limit of a volume; its tasks stop while its files are copied
+    Resize {
+        /// The volume
+        name: String,
+        /// The limit, such as 10GiB; 0 for none
+        #[arg(value_parser = service::units::bytes)]
+        size: u64,
+    },
+    /// Give a move or an import up; the volume stays as it was
+    Cancel {
+        /// The volume
+        name: String,
+    },
+    /// Remove an unused volume, and delete its files
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
         /// The volume

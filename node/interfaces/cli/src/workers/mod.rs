@@ -180,7 +180,7 @@ async fn drain(
     for volume in volumes.iter().filter(here) {
         for service in &volume.services {
             text += &format!(
-                "service {service} cannot move, because its volume {} is on {name}: its tasks stop, and start again after `seaworthy node activate {name}`\n",
+                "service {service} cannot move, because its volume {} is on {name}: its tasks stop, and start again after `seaworthy volume move` or `seaworthy node activate {name}`\n",
                 volume.name
             );
         }

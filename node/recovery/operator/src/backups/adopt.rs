@@ -111,7 +111,7 @@ pub async fn run(
 fn unused_dirs(running: &[WorkerTaskInfo], known: &[VolumeInfo]) -> BTreeSet<String> {
     let known = known.iter();
     let known: BTreeSet<String> = known
-        .map(|volume| volume_dir(&volume.name, volume.first_task))
+        .map(|volume| volume_dir(&volume.name, volume.copy))
         .collect();
     let dirs = running.iter().flat_map(|task| task.volumes.values());
     dirs.filter(|dir| !known.contains(*dir)).cloned().collect()
@@ -226,14 +226,10 @@ mod tests {
 
     #[test]
     fn volumes_that_were_first_used_after_the_backup_are_listed() {
-        let volume = |name: &str, first_task| VolumeInfo {
+        let volume = |name: &str, copy| VolumeInfo {
             name: name.to_owned(),
-            node: None,
-            node_id: None,
-            first_task,
-            node_removed: false,
-            services: Vec::new(),
-            tasks: Vec::new(),
+            copy,
+            ..VolumeInfo::default()
         };
         let known = [volume("logs", Some(TaskId(1))), volume("data", None)];
         let dirs = [("logs", "logs.1"), ("data", "data.2"), ("late", "late.3")];

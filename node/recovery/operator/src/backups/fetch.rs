@@ -31,7 +31,7 @@ pub enum Verified {
     Readable {
         manifest: Box<Manifest>,
         bytes: u64,
-        /// An error for each damaged partition.
+        /// An error for each damaged partition or volume.
         damaged: Vec<String>,
         log: VerifiedLog,
     },
@@ -91,7 +91,11 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
     let path = dir.path().join("snapshot");
     match fetch_snapshot(storage, &repository.io_thread(), &object, &path).await {
         Ok(manifest) => Ok(Verified::Readable {
-            damaged: topics::verify(storage, &manifest).await?,
+            damaged: [
+                topics::verify(storage, &manifest).await?,
+                super::volumes::verify(storage, &manifest).await,
+            ]
+            .concat(),
             log: verify_log(storage, &manifest).await.map_err(local)?,
             manifest: Box::new(manifest),
             bytes: object.bytes,
@@ -105,7 +109,7 @@ pub async fn verify(repository: &Repository, name: Option<String>) -> Result<Ver
 }
 
 /// The backup called `name`, or the newest one before `until`, which may be unusable.
-async fn find(
+pub(super) async fn find(
     storage: &Storage,
     name: Option<String>,
     until: Until,

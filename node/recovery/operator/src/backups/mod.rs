@@ -7,6 +7,7 @@ pub mod adopt;
 pub mod archive;
 pub mod fetch;
 pub mod topics;
+pub mod volumes;
 
 use crate::local;
 use api_types::Call;
@@ -54,6 +55,7 @@ pub struct Options {
     pub keep: Option<u32>,
     pub without_secrets: bool,
     pub topics: TopicChoice,
+    pub volumes: volumes::VolumeChoice,
 }
 
 /// A backup that was stored and read back.
@@ -62,6 +64,8 @@ pub struct Created {
     pub object: Object,
     /// Names of the older backups that were removed.
     pub removed: Vec<String>,
+    /// Names of all volumes of the cluster.
+    pub volumes: Vec<String>,
 }
 
 impl Repository {
@@ -104,9 +108,13 @@ pub async fn create(
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
     let partitions = &taken.partitions;
     topics::store(remote, storage, &mut manifest, partitions, &wanted.topics).await?;
+    let source = remote.starting_with(Some(&address));
+    let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes).await?;
     let object = store(storage, &io_thread, path, &manifest).await;
     let object = object.map_err(local)?;
-    let removed = match wanted.keep {
+    // An older backup may have the last copy of a volume that this one lacks.
+    let is_whole = manifest.volumes.iter().all(|volume| volume.error.is_none());
+    let removed = match wanted.keep.filter(|_| is_whole) {
         Some(keep) => remove_old(storage, manifest.cluster, keep as usize).await,
         None => Ok(Vec::new()),
     };
@@ -115,6 +123,7 @@ pub async fn create(
         manifest,
         object,
         removed,
+        volumes,
     })
 }
 
@@ -220,6 +229,7 @@ fn manifest(taken: &BackupSnapshot, tag: Option<String>) -> Result<Manifest, Err
             .map_err(unreadable)?,
         sealed: sealed.collect::<Result<_, _>>().map_err(unreadable)?,
         topics: None,
+        volumes: Vec::new(),
     })
 }
 

@@ -62,7 +62,6 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("provider", "there are no providers here"),
     ("pull_policy", "workers pull images: push it to a registry"),
     ("runtime", "the worker chooses the runtime"),
-    ("storage_opt", "only CPU and memory can be limited"),
     ("use_api_socket", "remove this key"),
     ("userns_mode", "the worker sets up the namespaces of tasks"),
     ("uts", "the worker sets up the namespaces of tasks"),
@@ -189,6 +188,8 @@ impl ServiceReader<'_, '_> {
                 let of_file = self.defined.secrets.get(&name).cloned();
                 spec.container.registry_secret = of_file.or(Some(name));
             }
+            "x-backup" => spec.backup = volumes::backup(&path, node, report),
+            "storage_opt" => spec.container.storage_bytes = volumes::size(&path, node, report),
             "x-schedule" => spec.schedule = Some(report.text(&path, node)),
             "labels" => spec.labels.extend(value::pairs(&path, node, report)),
             "working_dir" => spec.working_dir = Some(report.text(&path, node)),

@@ -6,7 +6,7 @@ use crate::yaml::{Key, Node, Value};
 use service::Spec;
 use service::check::{LIST_LEN_MAX, NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
 use service::container::{Bind, Tmpfs, is_below, normal_path};
-use service::spec::{Mode, Mount, volume_groups};
+use service::spec::{Mode, Mount, VolumeBackup, check_size_limit, volume_groups};
 use service::units::bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +44,10 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
                     None => is_external = report.switch(&path, node),
                 },
                 "x-per-replica" => mount.per_replica = report.switch(&path, node),
+                "driver_opts" => mount.size_bytes = size(&path, node, report),
+                "x-backup" => {
+                    report.error(key.line, &path, "set it in a service that has the volume")
+                }
                 "driver" if node.text() == Some("local") => {}
                 "labels" => report.note(key.line, &path, "ignored: volumes have no labels"),
                 other if other.starts_with("x-") => {}
@@ -68,6 +72,47 @@ pub(super) fn top_level(root: &Node, report: &mut Report) -> BTreeMap<String, Mo
         found.insert(volume.name.clone(), mount);
     }
     found
+}
+
+/// The limit in `driver_opts` of a volume, or in `storage_opt` of a service.
+pub(super) fn size(path: &str, node: &Node, report: &mut Report) -> u64 {
+    let mut size = 0;
+    for (key, node, path) in report.fields(path, node) {
+        if key.name != "size" {
+            let why = "files are always on the worker's disk, and the only option is `size`";
+            report.unsupported(key.line, &path, why);
+            continue;
+        }
+        let given = report.parsed(&path, node, bytes).unwrap_or(0);
+        match check_size_limit("these files", given) {
+            Ok(()) => size = given,
+            Err(why) => report.error(key.line, &path, &why),
+        }
+    }
+    size
+}
+
+/// `x-backup` of a service. A command in one string is for the shell, as in a health check.
+pub(super) fn backup(path: &str, node: &Node, report: &mut Report) -> Option<Box<VolumeBackup>> {
+    let mut backup = Box::<VolumeBackup>::default();
+    if !matches!(node.value, Value::Map(_)) {
+        return report.switch(path, node).then_some(backup);
+    }
+    for (key, node, path) in report.fields(path, node) {
+        match (key.name.as_str(), node.text()) {
+            ("command", Some(line)) => {
+                backup.command = ["/bin/sh", "-c", line].map(str::to_owned).into()
+            }
+            ("command", None) => backup.command = super::value::command(&path, node, report),
+            ("paths", _) => {
+                for item in report.list(&path, node) {
+                    backup.paths.push(normal_path(&report.text(&path, item)));
+                }
+            }
+            _ => report.error(key.line, &path, "the keys are `command` and `paths`"),
+        }
+    }
+    Some(backup)
 }
 
 /// Adds one entry of a service's `volumes` to `spec`.

@@ -51,12 +51,14 @@ impl Fleet {
         for name in new.volumes.differences(&old.volumes) {
             self.check_marked(&Key::Volume(name.clone()));
             if let Some((old, new)) = old.volumes.get(name).zip(new.volumes.get(name)) {
-                assert!(
-                    old.worker.is_none() || old.worker == new.worker,
-                    "a volume moved"
-                );
-                // The name of its directory on the worker has this id.
-                assert!(old.first_task.is_none() || old.first_task == new.first_task);
+                let has_moved = old.worker.is_some() && old.worker != new.worker;
+                if has_moved || old.copy.is_some() && old.copy != new.copy {
+                    assert!(
+                        matches!(command, Command::VolumeCopied { .. }),
+                        "a volume moved"
+                    );
+                    assert!(self.volume_holders(name).next().is_none());
+                }
             }
         }
         for id in new.services.differences(&old.services) {

@@ -202,7 +202,7 @@ impl Fleet {
         };
         // Volumes that this assignment changes, and whether it places them.
         let fresh = |name: &String| match self.view.volumes.get(name) {
-            Some(volume) if volume.first_task.is_some() => None,
+            Some(volume) if volume.copy.is_some() => None,
             Some(volume) => Some((name.clone(), volume.worker.is_none())),
             None => Some((name.clone(), true)),
         };

@@ -249,9 +249,8 @@ impl Fleet {
                 .is_none_or(|task| task.state != State::Assigned)
         };
         let volumes = self.view.volumes.values();
-        let lost = volumes.filter(|volume| {
-            volume.worker == Some(worker) && volume.first_task.is_some_and(arrived)
-        });
+        let lost = volumes
+            .filter(|volume| volume.worker == Some(worker) && volume.copy.is_some_and(arrived));
         let lost: Vec<String> = lost.map(|volume| volume.name.clone()).collect();
         for name in lost {
             if let Some(volume) = self.view.volumes.get_mut(&name) {

@@ -36,6 +36,7 @@ impl Fleet {
                 format!("the cluster has {NAMES_MAX} services, the maximum: remove some first");
             return refuse(Refusal::Conflict, message);
         }
+        self.check_volume_sizes(spec)?;
         self.check_service_size(spec)?;
         let id = ServiceId(at.index);
         let mut service = Service::new(id, spec.clone());
@@ -90,6 +91,7 @@ impl Fleet {
             if spec.update.ramp.is_some() && !self.view.is_suspended {
                 check_ramp(service, &spec)?;
             }
+            self.check_volume_sizes(&spec)?;
             self.check_service_size(&spec)?;
             self.set_spec(id, spec, "service.updated", at);
         }

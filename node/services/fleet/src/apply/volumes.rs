@@ -5,8 +5,9 @@ use crate::records::Key;
 use crate::{Fleet, NAMES_MAX};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
+use base::types::{TaskId, WorkerId};
 use scheduler::model::Volume;
-use service::check;
+use service::{Spec, check};
 use worker_protocol::assignment::volume_dir;
 
 impl Fleet {
@@ -34,8 +35,7 @@ impl Fleet {
         let volume = Volume {
             name: name.to_owned(),
             worker: place,
-            first_task: None,
-            is_lost: false,
+            ..Default::default()
         };
         self.view.volumes.insert(name.to_owned(), volume);
         self.mark_dirty(Key::Volume(name.to_owned()));
@@ -55,11 +55,7 @@ impl Fleet {
         name: &str,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        let Some(volume) = self.view.volumes.get(name) else {
-            let name = name.escape_debug();
-            let message = format!("there is no volume `{name}`: list them with `volume ls`");
-            return refuse(Refusal::NotFound, message);
-        };
+        let volume = self.idle_volume(name)?;
         let place = volume.worker;
         let orphan = place.is_some_and(|worker| !self.view.workers.contains_key(&worker));
         let has = |mounts: &[service::spec::Mount]| mounts.iter().any(|mount| mount.volume == name);
@@ -85,13 +81,17 @@ impl Fleet {
             );
             return refuse(Refusal::Conflict, message);
         }
-        let files = match (place, volume.first_task) {
-            (Some(worker), Some(first)) => format!(
-                "; its files remain on {}, in volumes/{} of the data directory, until you delete them",
+        let files = match place.zip(volume.copy) {
+            Some((worker, copy)) if orphan => format!(
+                "; its files remain on {}, in volumes/{}",
                 self.view.worker_name(worker),
-                volume_dir(name, Some(first))
+                volume_dir(name, Some(copy))
             ),
-            _ => String::new(),
+            Some((worker, copy)) => {
+                self.discard(worker, name, copy);
+                format!("; {} deletes its files", self.view.worker_name(worker))
+            }
+            None => String::new(),
         };
         self.view.volumes.remove(name);
         self.mark_dirty(Key::Volume(name.to_owned()));
@@ -104,5 +104,79 @@ impl Fleet {
         let message = format!("volume {name} removed{files}{warning}");
         self.emit("volume.removed", about, message, at);
         Ok(CommandResult::Nothing)
+    }
+
+    /// The volume `name`, unless it has a transfer.
+    pub(super) fn idle_volume(&self, name: &str) -> Result<&Volume, Refused> {
+        let Some(volume) = self.view.volumes.get(name) else {
+            let name = name.escape_debug();
+            let message = format!("there is no volume `{name}`: list them with `volume ls`");
+            return refuse(Refusal::NotFound, message);
+        };
+        if volume.transfer.is_some() {
+            let message = format!(
+                "volume {name} is being moved or imported: wait, or run `volume cancel {name}`"
+            );
+            return refuse(Refusal::Conflict, message);
+        }
+        Ok(volume)
+    }
+
+    /// Refuses a service that asks for another size limit than a volume has.
+    pub(super) fn check_volume_sizes(&self, spec: &Spec) -> Result<(), Refused> {
+        // A standby must accept what the primary has.
+        if self.view.is_suspended || spec.volumes.iter().all(|mount| mount.size_bytes == 0) {
+            return Ok(());
+        }
+        for (name, volume) in self.view.volumes.iter() {
+            let wanted = spec
+                .mount_of(name, spec.replicas)
+                .map_or(0, |mount| mount.size_bytes);
+            if wanted > 0 && volume.copy.is_some() && wanted != volume.size_bytes {
+                let message = format!(
+                    "volume {name} exists without this size limit: first run `volume resize {name} {wanted}`"
+                );
+                return refuse(Refusal::Conflict, message);
+            }
+        }
+        Ok(())
+    }
+
+    /// A task runs, so its volumes have directories again.
+    pub(super) fn mark_volumes_found(&mut self, task: TaskId) {
+        let mounts = self
+            .view
+            .tasks
+            .get(&task)
+            .into_iter()
+            .flat_map(|task| &task.volumes);
+        let volumes = mounts.filter_map(|mount| self.view.volumes.get(&mount.volume));
+        for volume in Vec::from_iter(volumes.filter(|volume| volume.is_lost).cloned()) {
+            self.store_volume(Volume {
+                is_lost: false,
+                ..volume
+            });
+        }
+    }
+
+    pub(super) fn store_volume(&mut self, volume: Volume) {
+        self.mark_dirty(Key::Volume(volume.name.clone()));
+        self.view.volumes.insert(volume.name.clone(), volume);
+    }
+
+    /// Makes `worker` delete a copy, however long it is away.
+    pub(super) fn discard(&mut self, worker: WorkerId, name: &str, copy: TaskId) {
+        if let Some(details) = self.worker_details.get_mut(&worker) {
+            details.discarded.insert(volume_dir(name, Some(copy)));
+            self.mark_dirty(Key::Worker(worker));
+        }
+    }
+
+    pub(super) fn forget_discarded(&mut self, worker: WorkerId, dir: &str) -> CommandResult {
+        if let Some(details) = self.worker_details.get_mut(&worker) {
+            details.discarded.remove(dir);
+            self.mark_dirty(Key::Worker(worker));
+        }
+        CommandResult::Nothing
     }
 }

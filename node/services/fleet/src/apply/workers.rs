@@ -103,6 +103,9 @@ impl Fleet {
         if moves {
             self.emit_task_state(id, at);
         }
+        if moves && seen.state == State::Running {
+            self.mark_volumes_found(id);
+        }
     }
 
     /// The leader can only mark workers down. A worker becomes ready by registering.

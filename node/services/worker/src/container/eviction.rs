@@ -8,6 +8,7 @@
 use super::files::container_pid;
 use super::key::parse_handle;
 use super::{ContainerExecutor, Key, Signal, overlay};
+use crate::files::size_limit::image;
 use crate::files::space::free_and_reserve;
 use crate::process::remove_dir;
 use base::sync::lock;
@@ -37,8 +38,10 @@ impl ContainerExecutor {
             .filter_map(|attempt| parse_handle(&attempt.handle))
         {
             let bundle = self.bundle(key.task);
-            let measure =
-                move || size(&bundle.join(overlay::UPPER)) + deleted_size(&bundle).unwrap_or(0);
+            let measure = move || match fs::metadata(image(&bundle.join(overlay::LIMITED))) {
+                Ok(image) => image.blocks() * 512,
+                Err(_) => size(&bundle.join(overlay::UPPER)) + deleted_size(&bundle).unwrap_or(0),
+            };
             let bytes = io_thread.run(measure).await.unwrap_or(0);
             largest = largest.max(Some((bytes, key, process)));
         }

@@ -8,7 +8,7 @@ use super::files::{disk_error, make_dir, sync_tree, write_atomic};
 use super::permanent_error;
 use super::tree::{Dir, Missing, Tree, invalid};
 use crate::files::secret_files::SecretFile;
-use crate::files::volumes::FILES;
+use crate::files::volumes::{FILES, IMPORTED as RECORD};
 use crate::task::types::ExecutorError;
 use service::archive::{Archive, BYTES_MAX, ENTRIES_MAX, FILE};
 use std::collections::BTreeMap;
@@ -19,7 +19,6 @@ use std::path::{Component, Path, PathBuf};
 use worker_protocol::assignment::Assignment;
 use xxhash_rust::xxh3::xxh3_64;
 
-const RECORD: &str = "imported.json";
 /// Room for the headers and the padding of an entry.
 const HEADER_BYTES: u64 = 2048;
 

@@ -66,7 +66,7 @@ mod start;
 mod store;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(crate) mod tree;
 mod usage;
 mod zstd;
 

@@ -4,6 +4,7 @@
 //! bundle/lower    a symbolic link to the image in the cache, which keeps it there
 //! bundle/upper    what the task's containers have changed
 //! bundle/work     for the kernel
+//! bundle/limited  with a size limit: the file system that has `upper` and `work` instead
 //! bundle/rootfs   the mount point; empty for everybody but the runtime
 //! ```
 //!
@@ -21,7 +22,8 @@
 use super::ContainerExecutor;
 use super::files::container_pid;
 use super::store::ROOTFS;
-use crate::process::remove_dir;
+use crate::process::{on_io_thread, permanent_error, remove_dir};
+use crate::task::types::ExecutorError;
 use base::types::TaskId;
 use rustix::fs::{Mode, OFlags};
 use std::collections::BTreeSet;
@@ -32,14 +34,39 @@ use std::path::Path;
 use std::{fs, io};
 
 const LOWER: &str = "lower";
+pub(super) const LIMITED: &str = "limited";
 pub(super) const UPPER: &str = "upper";
 /// Mounts the overlay of the bundle `$0`, and becomes the program in its arguments. Relative paths
 /// need no escaping in the options. Without an index, the mount of the previous attempt may still
 /// be ending.
-const MOUNT: &str = r#"(cd "$0" && exec mount -n -t overlay overlay \
-  -o lowerdir=lower,upperdir=upper,workdir=work,index=off rootfs) 2>"$0/runtime.log" && exec "$@""#;
+const MOUNT: &str = r#"(cd "$0" && top=. && if [ -e limited.img ]; then
+    top=limited && mount -n -t ext4 -o loop,discard limited.img limited &&
+    { [ -d limited/work ] || cp -a upper work limited; }
+fi && exec mount -n -t overlay overlay \
+    -o lowerdir=lower,upperdir=$top/upper,workdir=$top/work,index=off rootfs
+) 2>"$0/runtime.log" && exec "$@""#;
 
 impl ContainerExecutor {
+    /// Limits the files of a task's containers to `bytes`, unless that is zero.
+    pub(super) async fn limit_storage(
+        &self,
+        task: TaskId,
+        bytes: u64,
+    ) -> Result<(), ExecutorError> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        let bundle = self.bundle(task);
+        let dir = bundle.join(LIMITED);
+        if !on_io_thread(&self.io_thread, move || Ok(is_overlay(&bundle))).await? {
+            return Err(permanent_error(
+                "this worker cannot enforce the size limit of a container, which needs root, overlay mounts, and an image that is no `rootfs:`",
+            ));
+        }
+        let created = self.process.size_limits().create(&dir, bytes).await;
+        created.map_err(|error| permanent_error(error.to_string()))
+    }
+
     /// Whether new tasks get overlay mounts.
     pub(super) async fn has_overlays(&self) -> bool {
         let check = || async {

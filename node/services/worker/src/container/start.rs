@@ -77,6 +77,8 @@ impl ContainerExecutor {
     ) -> Result<ProcessHandle, ExecutorError> {
         let key = Key::new(assignment.task, attempt);
         self.prepare_container(&assignment, image).await?;
+        self.limit_storage(key.task, assignment.spec.container.storage_bytes)
+            .await?;
         let attachment = self.attach(&assignment, key).await?;
         let started = self.launch(assignment, key, secrets, attachment).await;
         match (&started, self.process.networking.own()) {

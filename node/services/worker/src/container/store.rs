@@ -19,8 +19,7 @@
 //!
 //! Only the worker's user can access these directories, because images contain setuid programs.
 //!
-//! Not supported: images that share unpacked layers. The files that a container writes are limited
-//! only by the disk.
+//! Not supported: images that share unpacked layers.
 #![expect(
     clippy::disallowed_methods,
     reason = "files below the worker's directory; runs on an I/O thread"

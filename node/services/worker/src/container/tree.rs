@@ -24,7 +24,7 @@ use std::path::{Component, Path, PathBuf};
 /// Maximum number of symbolic links that are followed for one path.
 const LINKS_MAX: usize = 40;
 /// Maximum depth of a directory. Removing a tree opens one descriptor per level.
-const DEPTH_MAX: usize = 128;
+pub(crate) const DEPTH_MAX: usize = 128;
 
 /// Flags to open a directory for lookups.
 const LOOK: OFlags = OFlags::PATH
@@ -36,20 +36,20 @@ const LIST: OFlags = OFlags::DIRECTORY
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
-pub(super) struct Tree {
+pub(crate) struct Tree {
     top: OwnedFd,
 }
 
-pub(super) struct Dir {
+pub(crate) struct Dir {
     /// Open for lookups only.
-    fd: OwnedFd,
+    pub(crate) fd: OwnedFd,
     /// Path below the root, without symbolic links.
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 /// What to do with missing directories of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Missing {
+pub(crate) enum Missing {
     /// Create them.
     Create,
     /// Return `None`.
@@ -57,14 +57,14 @@ pub(super) enum Missing {
 }
 
 impl Tree {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let top = fs::open(path, flags, Mode::empty())?;
         Ok(Tree { top })
     }
 
     /// The directory at `path`, following symbolic links.
-    pub(super) fn dir(&self, path: &Path, missing: Missing) -> io::Result<Option<Dir>> {
+    pub(crate) fn dir(&self, path: &Path, missing: Missing) -> io::Result<Option<Dir>> {
         let mut here = self.root()?;
         let (mut rest, mut links) = (VecDeque::from(parts(path)), 0);
         while let Some(part) = rest.pop_front() {
@@ -104,7 +104,7 @@ impl Tree {
     }
 
     /// The directory at a path without symbolic links.
-    pub(super) fn dir_without_links(&self, path: &Path) -> io::Result<Dir> {
+    pub(crate) fn dir_without_links(&self, path: &Path) -> io::Result<Dir> {
         let mut here = self.root()?;
         for part in path {
             here = here.enter(part)?;
@@ -114,7 +114,7 @@ impl Tree {
 
     /// The contents of a regular file of at most `most` bytes, following symbolic links; `None` if
     /// there is no such file.
-    pub(super) fn read(&self, path: &Path, most: u64) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn read(&self, path: &Path, most: u64) -> io::Result<Option<Vec<u8>>> {
         let mut path = path.to_owned();
         for _ in 0..LINKS_MAX {
             let (Some(name), parent) = (path.file_name(), path.parent()) else {
@@ -170,13 +170,13 @@ impl Dir {
         }
     }
 
-    pub(super) fn is_dir(&self, name: &OsStr) -> io::Result<bool> {
+    pub(crate) fn is_dir(&self, name: &OsStr) -> io::Result<bool> {
         let there = self.stat(name)?;
         Ok(there.is_some_and(|there| kind(&there) == FileType::Directory))
     }
 
     /// Creates the directory `name`. Keeps an existing directory, replaces anything else.
-    pub(super) fn make_dir(&self, name: &OsStr) -> io::Result<()> {
+    pub(crate) fn make_dir(&self, name: &OsStr) -> io::Result<()> {
         if self.is_dir(name)? {
             return Ok(());
         }
@@ -185,7 +185,7 @@ impl Dir {
     }
 
     /// Creates the file `name`, which must not exist, and opens it for writing.
-    pub(super) fn make_file(&self, name: &OsStr) -> io::Result<File> {
+    pub(crate) fn make_file(&self, name: &OsStr) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         Ok(File::from(fs::openat(
@@ -197,7 +197,7 @@ impl Dir {
     }
 
     /// Creates the symbolic link `name`, which must not exist.
-    pub(super) fn make_link(
+    pub(crate) fn make_link(
         &self,
         name: &OsStr,
         to: &Path,
@@ -218,7 +218,7 @@ impl Dir {
     }
 
     /// Creates a hard link `name`, which must not exist, to the file `from` in `source`.
-    pub(super) fn make_hard_link(
+    pub(crate) fn make_hard_link(
         &self,
         name: &OsStr,
         source: &Dir,
@@ -233,12 +233,12 @@ impl Dir {
         )?)
     }
 
-    pub(super) fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
+    pub(crate) fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
         Ok(fs::renameat(&self.fd, from, &self.fd, to)?)
     }
 
     /// Opens the directory `name` for changes; `None` if it is not a directory.
-    pub(super) fn open_dir(&self, name: &OsStr) -> io::Result<Option<File>> {
+    pub(crate) fn open_dir(&self, name: &OsStr) -> io::Result<Option<File>> {
         match fs::openat(&self.fd, name, LIST, Mode::empty()) {
             Ok(dir) => Ok(Some(File::from(dir))),
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
@@ -247,7 +247,7 @@ impl Dir {
     }
 
     /// The entries of the directory `name`; empty if it is not a directory.
-    pub(super) fn list(&self, name: &OsStr) -> io::Result<Vec<OsString>> {
+    pub(crate) fn list(&self, name: &OsStr) -> io::Result<Vec<OsString>> {
         let Some(dir) = self.open_dir(name)? else {
             return Ok(Vec::new());
         };
@@ -263,7 +263,7 @@ impl Dir {
     }
 
     /// Removes `name` recursively; a missing one is no error.
-    pub(super) fn remove(&self, name: &OsStr) -> io::Result<()> {
+    pub(crate) fn remove(&self, name: &OsStr) -> io::Result<()> {
         if !self.is_dir(name)? {
             return match fs::unlinkat(&self.fd, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => Ok(()),
@@ -305,6 +305,6 @@ fn parts(path: &Path) -> Vec<OsString> {
 }
 
 /// An error about invalid contents of an archive.
-pub(super) fn invalid(message: &str) -> io::Error {
+pub(crate) fn invalid(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

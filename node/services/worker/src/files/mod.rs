@@ -4,5 +4,6 @@ mod log_index;
 pub mod log_writer;
 pub mod logs;
 pub mod secret_files;
+pub(crate) mod size_limit;
 pub(crate) mod space;
-pub(crate) mod volumes;
+pub mod volumes;

@@ -1,9 +1,10 @@
 //! Volumes on the worker's disk: one directory each, created once.
 //!
 //! ```text
-//! volumes/NAME.TASK          the volume; TASK is the first task that used it
-//! volumes/NAME.TASK/_data    its files, as with Docker
-//! volumes-known/NAME.TASK    a record that the directory existed
+//! volumes/NAME.COPY          the volume; a move or an import makes a copy with a new id
+//! volumes/NAME.COPY/_data    its files, as with Docker
+//! volumes/NAME.COPY.img      its file system, if it has a size limit
+//! volumes-known/NAME.COPY    a record that the directory existed
 //! ```
 //!
 //! A database that finds an empty directory creates a new database there, even if its files are
@@ -30,13 +31,15 @@ use std::path::{Path, PathBuf};
 use worker_protocol::assignment::Assignment;
 
 /// Directory of the records.
-const RECORDS: &str = "volumes-known";
+pub(crate) const RECORDS: &str = "volumes-known";
 /// Contents of the record of a volume that is on another file system than the worker's directory.
 const MOUNTED: &str = "mounted";
 /// The directory in a volume that tasks see.
-pub(crate) const FILES: &str = "_data";
+pub const FILES: &str = "_data";
+/// The file beside it that says what was imported from a project.
+pub(crate) const IMPORTED: &str = "imported.json";
 /// Mode of the volume of a container. The runtime mounts as the worker's user.
-const CLOSED_MODE: u32 = 0o700;
+pub(crate) const CLOSED_MODE: u32 = 0o700;
 /// Mode of other volumes, and of `volumes`.
 const OPEN_MODE: u32 = 0o711;
 
@@ -47,8 +50,7 @@ pub(crate) fn paths<'a>(
 ) -> Result<Vec<(&'a String, PathBuf)>, ExecutorError> {
     let names = assignment.spec.volumes.iter().map(|mount| &mount.volume);
     let path = |name: &'a String| {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        if name.is_empty() || name.starts_with('.') || !name.bytes().all(plain) {
+        if !is_plain(name) {
             return Err(permanent_error(format!(
                 "volume name {name:?} is not a valid directory name"
             )));
@@ -59,9 +61,43 @@ pub(crate) fn paths<'a>(
     names.map(path).collect()
 }
 
+/// Whether `name` can only be an entry of `volumes`.
+pub(crate) fn is_plain(name: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !name.is_empty() && !name.starts_with('.') && name.bytes().all(plain)
+}
+
+/// Whether the copy `name` has its files here. An error if it had, and they are missing.
+pub(crate) fn exists(dir: &Path, name: &str) -> io::Result<bool> {
+    let files = dir.join("volumes").join(name).join(FILES);
+    let known = match fs::read_to_string(dir.join(RECORDS).join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return files.try_exists(),
+        read => read?,
+    };
+    if files.try_exists()?
+        && (known != MOUNTED || fs::metadata(&files)?.dev() != fs::metadata(dir)?.dev())
+    {
+        return Ok(true);
+    }
+    Err(io::Error::other(format!(
+        "{} was deleted, or is not mounted",
+        files.display()
+    )))
+}
+
+/// Records that the copy `name` has existed, so that it is never created again.
+pub(crate) fn record(dir: &Path, name: &str) -> io::Result<()> {
+    let records = dir.join(RECORDS);
+    if !records.join(name).try_exists()? {
+        fs::create_dir_all(&records)?;
+        disk::replace(&records, name, b"").map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
 /// Creates the directories of a task's new volumes. Fails if a directory that existed before is
 /// missing.
-pub(crate) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
+pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
     for (name, volume) in paths(dir, assignment)? {
         let (file_name, path) = (assignment.volume_dir(name), volume.join(FILES));
         let note = dir.join(RECORDS).join(&file_name);
@@ -81,7 +117,9 @@ pub(crate) fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorEr
                 (Some(_), _) => {
                     "its directory is missing: mount its file system or restore its files"
                 }
-                (None, true) => "the worker's disk was replaced: restore its files",
+                (None, true) => {
+                    "the worker's disk was replaced: restore its files with `backup restore-volumes` or `volume import`"
+                }
                 (None, false) => "",
             };
             if !why.is_empty() {

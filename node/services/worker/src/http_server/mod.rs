@@ -10,6 +10,7 @@ mod metrics;
 pub(crate) mod restart_request;
 pub mod status;
 mod usage;
+mod volume_route;
 
 use crate::executor::Executor;
 use crate::files::logs::{LogQuery, LogStream, Since};
@@ -75,6 +76,7 @@ pub(crate) struct Server {
     pub(crate) pulled: tokio::sync::watch::Receiver<worker_protocol::assignment::PullResults>,
     pub(crate) security: Security,
     pub(crate) peers: Responder,
+    pub(crate) transfers: crate::transfer::Transfers,
     /// Counts the connections to published ports.
     pub(crate) proxy: Arc<dyn ProxyHandle>,
     pub(crate) started_at: Instant,
@@ -157,6 +159,12 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
     if request.method() == Method::POST && path == WORKER_RESTART_PATH {
         let served = restart(server, peer, request.headers()).await;
         return served.unwrap_or_else(|error| refused(&error));
+    }
+    if request.method() == Method::POST && path == worker_protocol::volume::PATH {
+        return match volume_route::serve(server, peer, request).await {
+            Ok(body) => response(StatusCode::OK, "application/octet-stream", body),
+            Err(error) => refused(&error),
+        };
     }
     if request.method() != Method::GET {
         let error = Error::new(

@@ -25,6 +25,8 @@ pub struct Status {
     pub reports_waiting: usize,
     /// Effects that wait until the worker's state is durable.
     pub effects_held: usize,
+    /// Whether processes run that belong to no task. They may have any volume.
+    pub has_orphans: bool,
     /// Why the state could not be written; unset if it is written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsaved: Option<String>,

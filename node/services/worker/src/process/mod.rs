@@ -1,7 +1,7 @@
 //! Runs tasks as operating system processes: the executor that needs no privileges.
 //!
 //! Each task has a directory `tasks/<id>` for its output, each volume a directory
-//! `volumes/<name>.<first task>`. Nothing can be mounted for a process, so it finds its volumes
+//! `volumes/<name>.<copy>`. Nothing can be mounted for a process, so it finds its volumes
 //! through `SEAWORTHY_VOLUME_<NAME>`. Each process has its own process group, its own environment,
 //! and a marker made of the worker's directory, the task and the attempt. When the process has
 //! ended, all processes that it left behind are killed.
@@ -25,6 +25,7 @@ use crate::core::types::RunningAttempt;
 use crate::executor::{CheckFuture, Executor, InputFuture};
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::{SecretDir, SecretFile};
+use crate::files::size_limit::SizeLimits;
 use crate::files::space::full_disk;
 use crate::files::{logs, secret_files, volumes};
 use crate::network::Networking;
@@ -229,8 +230,32 @@ impl ProcessExecutor {
         if assignment.spec.volumes.is_empty() {
             return Ok(());
         }
+        volumes::paths(&self.dir, assignment)?;
+        for mount in &assignment.spec.volumes {
+            let (name, limits) = (&mount.volume, self.size_limits());
+            let bytes = if assignment.lost_volumes.contains(name) {
+                0
+            } else {
+                mount.size_bytes
+            };
+            let mounted = limits
+                .mount_volume(&assignment.volume_dir(name), bytes)
+                .await;
+            mounted.map_err(|error| ExecutorError {
+                is_permanent: error.kind() == io::ErrorKind::Unsupported,
+                message: format!("volume {name}: {error}"),
+            })?;
+        }
         let (dir, assignment) = (self.dir.clone(), Arc::clone(assignment));
         on_io_thread(&self.io_thread, move || volumes::make(&dir, &assignment)).await
+    }
+
+    pub(crate) fn size_limits(&self) -> SizeLimits {
+        SizeLimits {
+            processes: self.processes.clone(),
+            io_thread: self.io_thread.clone(),
+            dir: self.dir.clone(),
+        }
     }
 
     /// The command that starts an attempt.

@@ -11,6 +11,7 @@ mod reconnect;
 mod secrets;
 mod services;
 mod traffic;
+mod transfers;
 mod workers;
 
 use crate::ClusterCommand;

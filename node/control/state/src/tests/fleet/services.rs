@@ -397,7 +397,7 @@ fn recreated_volume_starts_empty() {
         test.create(with_volume(spec("db", 1), "data"));
         test.converge();
         let volume = test.cluster.fleet.view.volumes.get("data").unwrap();
-        firsts.push(volume.first_task.unwrap());
+        firsts.push(volume.copy.unwrap());
         let task = test.cluster.fleet.view.tasks.values().next().unwrap().id;
         test.apply_ok(super::services::remove("db"));
         test.converge();
@@ -406,9 +406,8 @@ fn recreated_volume_starts_empty() {
         test.apply_ok(Command::VolumeRemove {
             name: "data".to_owned(),
         });
-        let message = test.last_event().message.clone();
-        let place = format!("remain on w1, in volumes/data.{task} ");
-        assert!(message.contains(&place), "{message}");
+        let details = test.cluster.fleet.worker_details.values().next().unwrap();
+        assert!(details.discarded.contains(&format!("data.{task}")));
     }
     assert!(firsts[0] < firsts[1] && firsts[1] < firsts[2], "{firsts:?}");
 }
@@ -672,8 +671,7 @@ fn number_of_services_and_volumes_is_limited() {
         let volume = Volume {
             name: name.clone(),
             worker: None,
-            first_task: None,
-            is_lost: false,
+            ..Default::default()
         };
         cluster.fleet.view.volumes.insert(name, volume);
     }

@@ -53,7 +53,14 @@ pub fn restored(
     loss.add_to(&mut json);
     json["archived_entries"] = json!(replayed.entries);
     json["last_write_ms"] = json!(replayed.last_ms);
-    let text = summary(&created, &partitions) + &log + &next_steps(config, &created, &partitions);
+    let mut text =
+        summary(&created, &partitions) + &log + &next_steps(config, &created, &partitions);
+    if !backup.manifest.volumes.is_empty() {
+        let name = backup.manifest.object_name();
+        text += &format!(
+            "Tasks with lost volumes wait. When the workers have joined, run: seaworthy backup restore-volumes {name}\n"
+        );
+    }
     CommandOutput::new(json, text)
 }
 

@@ -1,0 +1,112 @@
+//! Requests to workers for the files of volumes.
+
+use crate::Api;
+use crate::services::logs::{self, Clusters, WorkerRequest};
+use api_types::exec::INCARNATION_HEADER;
+use base::error::{Code, Error};
+use base::sync::lock;
+use base::types::WorkerId;
+use bytes::Bytes;
+use fleet::Fleet;
+use rand_core::RngCore;
+use scheduler::model::{Status, Transfer, Volume};
+use worker_protocol::assignment::volume_dir;
+use worker_protocol::volume::{
+    ARCHIVE_END, Action, PATH, Progress, Read, Request, Write, decode, encode,
+};
+
+/// A random id that is exact in JSON.
+pub(super) fn new_session(api: &Api) -> u64 {
+    lock(&api.token_rng).next_u64() >> 11
+}
+
+pub(super) async fn read(
+    api: &Api,
+    fleet: &Fleet,
+    volume: &Volume,
+    read: Read,
+) -> Result<(Progress, Bytes), Error> {
+    let Some(worker) = volume.worker.filter(|_| volume.copy.is_some()) else {
+        if read.offset > 0 {
+            return Err(Error::new(Code::NotFound, "the export has ended"));
+        }
+        return Ok((Progress::COMPLETE, ARCHIVE_END.into()));
+    };
+    let request = Request {
+        dir: volume_dir(&volume.name, volume.copy),
+        action: Action::Read(Read {
+            is_lost: volume.is_lost,
+            ..read
+        }),
+    };
+    ask(api, fleet, worker, &request, b"").await
+}
+
+/// Fails with `not_found` if the worker lacks earlier parts.
+pub(super) async fn write(
+    api: &Api,
+    fleet: &Fleet,
+    (name, transfer): (&str, Transfer),
+    write: Write,
+    part: &[u8],
+) -> Result<Progress, Error> {
+    let request = Request {
+        dir: volume_dir(name, Some(transfer.copy)),
+        action: Action::Write(Write {
+            size_bytes: transfer.size_bytes,
+            ..write
+        }),
+    };
+    let (progress, _) = ask(api, fleet, transfer.to, &request, part).await?;
+    let end = write.offset.saturating_add(part.len() as u64);
+    if !progress.is_complete && (write.is_last || progress.offset < end) {
+        let message = format!(
+            "the worker expects offset {} of the archive, not {}",
+            progress.offset, write.offset
+        );
+        return Err(Error::new(Code::NotFound, message).hint("it may have restarted: begin again"));
+    }
+    Ok(progress)
+}
+
+pub(super) fn check_ready(fleet: &Fleet, worker: WorkerId) -> Result<(), Error> {
+    let state = match fleet.view.workers.get(&worker).map(|worker| worker.status) {
+        Some(Status::Ready) => return Ok(()),
+        Some(_) => "is down",
+        None => "was removed",
+    };
+    Err(Error::new(
+        Code::Conflict,
+        format!("worker {} {state}", fleet.view.worker_name(worker)),
+    ))
+}
+
+pub(super) async fn ask(
+    api: &Api,
+    fleet: &Fleet,
+    worker: WorkerId,
+    request: &Request,
+    part: &[u8],
+) -> Result<(Progress, Bytes), Error> {
+    check_ready(fleet, worker)?;
+    let incarnation = fleet
+        .worker_details
+        .get(&worker)
+        .map_or(0, |details| details.incarnation.0);
+    let request = WorkerRequest {
+        head: http::Request::post(PATH).header(INCARNATION_HEADER, incarnation),
+        body: encode(request, part).into(),
+    };
+    let asked = logs::ask(api, fleet, worker, request, Clusters::Own).await;
+    let response = asked.map_err(|error| match error.code {
+        Code::Unreachable => error,
+        // These requests may be repeated, also if the error is the worker's.
+        code => Error::new(
+            code,
+            format!("{}: {}", fleet.view.worker_name(worker), error.message),
+        ),
+    })?;
+    let unreadable = || Error::new(Code::Internal, "the worker's response cannot be decoded");
+    let (progress, part) = decode(&response.body).ok_or_else(unreadable)?;
+    Ok((progress, response.body.slice_ref(part)))
+}

@@ -1,0 +1,201 @@
+//! Volume routes. The files of a volume pass through a manager part by part: `files` asks the
+//! workers, and `transfers` is the leader's work on moves, imports and deletions.
+
+mod files;
+pub(crate) mod transfers;
+
+use crate::server::lists::{is_called, page};
+use crate::server::request::{ApiRequest, not_found};
+use crate::services::responses::{VolumeUsers, volume_info};
+use api_types::header::WriteHeader;
+use api_types::params::{ARCHIVE, FROM_OFFSET, LAST_PART, NAME_PREFIX, ON_NODE, VOLUME};
+use api_types::volumes::{
+    ArchivePart, ArchiveStarted, ArchiveWritten, ImportRequest, MoveRequest, MoveStarted,
+    VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer,
+};
+use base::error::{Code, Error};
+use base::types::TaskId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use fleet::{Command, Fleet};
+use scheduler::model::{Transfer, Volume};
+use worker_protocol::volume::{PART_BYTES_MAX, Read, Write};
+
+pub(crate) async fn list(call: ApiRequest) -> Result<VolumesAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
+    let users = VolumeUsers::of(&cluster.fleet);
+    let volumes = cluster.fleet.view.volumes.values();
+    let volumes = volumes.map(|volume| volume_info(&cluster.fleet, &users, volume));
+    let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
+    let node = call.get(&ON_NODE);
+    let is_on = |volume: &VolumeInfo, wanted: &String| match (volume.node_id, &volume.node) {
+        (Some(id), Some(name)) => is_called(wanted, id.0, name),
+        _ => false,
+    };
+    let volumes = volumes.filter(|volume| {
+        volume.name.starts_with(&prefix) && node.as_ref().is_none_or(|node| is_on(volume, node))
+    });
+    let (volumes, next_page) = page(&call, volumes.map(|volume| (volume.name.clone(), volume)))?;
+    Ok(VolumesAnswer {
+        volumes,
+        next_page,
+        fresh,
+    })
+}
+
+pub(crate) async fn show(call: ApiRequest) -> Result<VolumeAnswer, Error> {
+    let (cluster, fresh) = call.cluster().await?;
+    let volume = find(&call, &cluster.fleet)?;
+    let volume = volume_info(&cluster.fleet, &VolumeUsers::of(&cluster.fleet), volume);
+    Ok(VolumeAnswer { volume, fresh })
+}
+
+pub(crate) async fn create(call: ApiRequest, body: VolumeRequest) -> Result<WriteHeader, Error> {
+    let VolumeRequest { name, node } = body;
+    call.commit(Command::VolumeCreate { name, worker: node })
+        .await
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let name = call.required(&VOLUME);
+    call.commit(Command::VolumeRemove { name }).await
+}
+
+pub(crate) async fn start_move(call: ApiRequest, body: MoveRequest) -> Result<MoveStarted, Error> {
+    let name = call.required(&VOLUME);
+    call.commit(Command::VolumeMove {
+        name: name.clone(),
+        worker: body.node,
+        size_bytes: body.size_bytes,
+    })
+    .await?;
+    let cluster = call.newest_cluster().await.map_err(after_commit)?;
+    Ok(MoveStarted {
+        volumes: Vec::from_iter(cluster.fleet.joined_volumes(&name)),
+    })
+}
+
+pub(crate) async fn start_export(call: ApiRequest) -> Result<ArchiveStarted, Error> {
+    let (cluster, _) = call.cluster().await?;
+    let session = files::new_session(&call.api);
+    let read = Read {
+        session,
+        may_begin: true,
+        ..Read::default()
+    };
+    files::read(
+        &call.api,
+        &cluster.fleet,
+        find(&call, &cluster.fleet)?,
+        read,
+    )
+    .await?;
+    Ok(ArchiveStarted { id: session })
+}
+
+pub(crate) async fn read_export(call: ApiRequest) -> Result<ArchivePart, Error> {
+    call.reserve(3 * PART_BYTES_MAX).await?;
+    let (cluster, _) = call.cluster().await?;
+    let read = Read {
+        session: call.required(&ARCHIVE),
+        offset: call.required(&FROM_OFFSET),
+        ..Read::default()
+    };
+    let volume = find(&call, &cluster.fleet)?;
+    let (progress, part) = files::read(&call.api, &cluster.fleet, volume, read).await?;
+    Ok(ArchivePart {
+        data_base64: STANDARD.encode(part),
+        last: progress.is_complete,
+        changed_files: progress.changed_files,
+    })
+}
+
+pub(crate) async fn start_import(
+    call: ApiRequest,
+    body: ImportRequest,
+) -> Result<ArchiveStarted, Error> {
+    let name = call.required(&VOLUME);
+    call.commit(Command::VolumeImport {
+        name,
+        worker: body.node,
+        replace: body.replace,
+    })
+    .await?;
+    let cluster = call.newest_cluster().await.map_err(after_commit)?;
+    let volume = find(&call, &cluster.fleet)?;
+    let transfer = volume.transfer.ok_or_else(|| no_transfer(volume))?;
+    Ok(ArchiveStarted {
+        id: transfer.copy.0,
+    })
+}
+
+pub(crate) async fn write_import(call: ApiRequest) -> Result<ArchiveWritten, Error> {
+    if call.body.len() > PART_BYTES_MAX {
+        return Err(Error::new(
+            Code::TooLarge,
+            format!("a part has at most {PART_BYTES_MAX} bytes"),
+        ));
+    }
+    let (cluster, _) = call.cluster().await?;
+    let volume = find(&call, &cluster.fleet)?;
+    let write = Write {
+        offset: call.required(&FROM_OFFSET),
+        is_last: call.flag(&LAST_PART),
+        ..Write::default()
+    };
+    // The last part may be repeated after the end.
+    if !write.is_last || volume.copy != Some(TaskId(call.required(&ARCHIVE))) {
+        let import = transfer_of(&call, volume).filter(|transfer| transfer.is_import);
+        let import = import.ok_or_else(|| no_transfer(volume))?;
+        files::write(
+            &call.api,
+            &cluster.fleet,
+            (&volume.name, import),
+            write,
+            &call.body,
+        )
+        .await?;
+    }
+    Ok(ArchiveWritten {
+        offset: write.offset.saturating_add(call.body.len() as u64),
+    })
+}
+
+pub(crate) async fn cancel(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let cluster = call.newest_cluster().await?;
+    let volume = find(&call, &cluster.fleet)?;
+    let copy = transfer_of(&call, volume)
+        .ok_or_else(|| no_transfer(volume))?
+        .copy;
+    let reason = "it was cancelled".to_owned();
+    call.commit(Command::VolumeCancel { copy, reason }).await
+}
+
+fn find<'a>(call: &ApiRequest, fleet: &'a Fleet) -> Result<&'a Volume, Error> {
+    let (name, volumes) = (call.required(&VOLUME), &fleet.view.volumes);
+    volumes
+        .get(&name)
+        .ok_or_else(|| not_found("volume", &name, volumes.keys().map(|key| &**key)))
+}
+
+fn transfer_of(call: &ApiRequest, volume: &Volume) -> Option<Transfer> {
+    volume
+        .transfer
+        .filter(|transfer| transfer.copy.0 == call.required(&ARCHIVE))
+}
+
+fn no_transfer(volume: &Volume) -> Error {
+    let why = volume
+        .failure
+        .as_deref()
+        .unwrap_or("it has no such move or import");
+    Error::new(Code::Conflict, format!("volume {}: {why}", volume.name))
+}
+
+/// The command was applied, so the client must not repeat it.
+fn after_commit(error: Error) -> Error {
+    Error {
+        retryable: false,
+        ..error.with_unknown_outcome()
+    }
+}

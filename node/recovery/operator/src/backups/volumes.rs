@@ -1,0 +1,315 @@
+//! The volumes of a backup: copies them to the storage, verifies them, and brings them back.
+
+use super::fetch::find;
+use crate::volumes::{Export, Import};
+use crate::{Progress, local};
+use api_types::Call;
+use api_types::exec::ExecRequest;
+use api_types::header::ConsistencyName;
+use api_types::operations::{ListServiceTasks, ListServices, ListVolumes, ShowExec, StartExec};
+use api_types::params::{CONSISTENCY, EXEC, SERVICE, STDERR_OFFSET, STDOUT_OFFSET, TASK};
+use api_types::volumes::{ImportRequest, VolumeInfo};
+use backup::Manifest;
+use backup::fetched::Until;
+use backup::volumes::{StoredVolume, VolumeObjects};
+use base::types::TaskId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::remote::{Error, Remote};
+use rt::storage::Storage;
+use service::{Spec, State};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A command that hangs must not prevent all later backups.
+const COMMAND_TIMEOUT: Duration = Duration::from_hours(4);
+/// How much of a failed command's last errors is shown.
+const OUTPUT_BYTES_MAX: usize = 300;
+/// A volume that changes during its copy is copied again so often, if it is no larger than this.
+const REPEATS_MAX: u32 = 2;
+const REPEATED_BYTES_MAX: u64 = 256 << 20;
+
+/// The volumes in a backup, besides those that their services want there.
+#[derive(Clone, Debug, Default)]
+pub struct VolumeChoice {
+    pub volumes: Vec<String>,
+    pub all_volumes: bool,
+    /// None, whatever the services want.
+    pub without_volumes: bool,
+}
+
+/// Stores the chosen volumes and adds them to the manifest. One that fails does not cost the rest
+/// of the backup. Returns the names of all volumes of the cluster.
+pub(super) async fn store(
+    remote: &Remote,
+    storage: &Storage,
+    manifest: &mut Manifest,
+    choice: &VolumeChoice,
+) -> Result<Vec<String>, Error> {
+    // A backup needs no leader.
+    let call = Call::<ListVolumes>::new().with(&CONSISTENCY, ConsistencyName::Local);
+    let mut volumes = remote.list(call).await?.0.volumes;
+    let names = Vec::from_iter(volumes.iter().map(|volume| volume.name.clone()));
+    check_known(&choice.volumes, &names, "the cluster")?;
+    if names.is_empty() || choice.without_volumes {
+        return Ok(names);
+    }
+    let call = Call::<ListServices>::new().with(&CONSISTENCY, ConsistencyName::Local);
+    let services = remote.list(call).await?.0.services.into_iter();
+    let specs = Vec::from_iter(
+        services
+            .map(|service| service.spec)
+            .filter(|spec| spec.backup.is_some()),
+    );
+    volumes.retain(|VolumeInfo { name, .. }| {
+        choice.all_volumes
+            || choice.volumes.contains(name)
+            || specs.iter().any(|spec| spec.backs_up(name))
+    });
+    // They change the name of the backup.
+    manifest.volumes = volumes
+        .iter()
+        .map(|volume| StoredVolume::new(&volume.name))
+        .collect();
+    let (backup, mut results) = (manifest.object_name(), BTreeMap::new());
+    for (volume, stored) in volumes.iter().zip(&mut manifest.volumes) {
+        let copying = async {
+            for spec in &specs {
+                prepare(remote, spec, volume, &mut results).await?;
+            }
+            copy(remote, storage, &backup, &volume.name).await
+        };
+        match copying.await {
+            Ok(copied) => *stored = copied,
+            Err(error) => stored.error = Some(reason(&error)),
+        }
+    }
+    Ok(names)
+}
+
+/// An error for each damaged volume.
+pub async fn verify(storage: &Storage, manifest: &Manifest) -> Vec<String> {
+    let (backup, mut damaged) = (manifest.object_name(), Vec::new());
+    for stored in &manifest.volumes {
+        let mut objects = VolumeObjects::new(storage, &backup, &stored.name);
+        while let Some(read) = objects.read(stored).await.transpose() {
+            if let Err(error) = read {
+                damaged.push(error.to_string());
+                break;
+            }
+        }
+    }
+    damaged
+}
+
+/// Brings the volumes of a backup into a running cluster.
+pub struct Restore<'a> {
+    pub remote: &'a Remote,
+    pub storage: &'a Storage,
+    /// Empty: all.
+    pub volumes: Vec<String>,
+    /// Whether those that still have files get the old ones.
+    pub replace: bool,
+    pub progress: Progress<'a>,
+}
+
+impl Restore<'_> {
+    /// Returns what has become of each volume, also of lost ones that the backup lacks.
+    pub async fn run(
+        &self,
+        backup: Option<String>,
+    ) -> Result<BTreeMap<String, Result<String, String>>, Error> {
+        let manifest = find(self.storage, backup, Until::default())
+            .await?
+            .manifest
+            .map_err(local)?;
+        let names = Vec::from_iter(manifest.volumes.iter().map(|stored| stored.name.clone()));
+        check_known(&self.volumes, &names, "the backup")?;
+        let present = self
+            .remote
+            .list(Call::<ListVolumes>::new())
+            .await?
+            .0
+            .volumes;
+        let mut results = BTreeMap::new();
+        for VolumeInfo { name, .. } in present
+            .iter()
+            .filter(|volume| is_lost(volume) && self.volumes.is_empty())
+        {
+            let why = format!(
+                "lost, and not in the backup; to start without its files: seaworthy volume import {name} --empty"
+            );
+            results.insert(name.clone(), Err(why));
+        }
+        for stored in &manifest.volumes {
+            if self.volumes.is_empty() || self.volumes.contains(&stored.name) {
+                let now = present.iter().find(|volume| volume.name == stored.name);
+                let result = self.restore(&manifest.object_name(), stored, now).await;
+                results.insert(stored.name.clone(), result.map_err(|error| reason(&error)));
+            }
+        }
+        Ok(results)
+    }
+
+    async fn restore(
+        &self,
+        backup: &str,
+        stored: &StoredVolume,
+        now: Option<&VolumeInfo>,
+    ) -> Result<String, Error> {
+        let (name, replace) = (&stored.name, self.replace);
+        let kept = now.filter(|now| now.copy.is_some() && !is_lost(now) && !replace);
+        if let Some(node) = kept.and_then(|now| now.node.as_ref()) {
+            return match Export::start(self.remote, name).await {
+                Ok(_) => Ok(format!("kept: {node} still has its files")),
+                Err(error) => Err(local(format!(
+                    "{}; if the machine is lost, first run: seaworthy node rm --force {node}",
+                    reason(&error)
+                ))),
+            };
+        }
+        if let Some(why) = &stored.error {
+            return Err(local(format!(
+                "name an older backup, because this one lacks it: {why}"
+            )));
+        }
+        (self.progress)(&format!("restoring volume {name} ..."));
+        let mut import = Import::start(
+            self.remote,
+            name,
+            &ImportRequest {
+                node: None,
+                replace,
+            },
+        )
+        .await?;
+        let mut objects = VolumeObjects::new(self.storage, backup, name);
+        let writing = async {
+            while let Some(object) = objects.read(stored).await.map_err(local)? {
+                import.write(&object).await?;
+            }
+            Ok(())
+        };
+        let written = writing.await;
+        let node = import.finish(written).await?.node.unwrap_or_default();
+        Ok(match stored.changed_files {
+            0 => format!("restored on {node}"),
+            count => {
+                format!("restored on {node}; WARNING: {count} files had changed during the backup")
+            }
+        })
+    }
+}
+
+fn is_lost(volume: &VolumeInfo) -> bool {
+    volume.lost || volume.node_removed
+}
+
+fn check_known(wanted: &[String], known: &[String], owner: &str) -> Result<(), Error> {
+    match wanted.iter().find(|name| !known.contains(name)) {
+        Some(name) => Err(Error::usage(
+            format!("{owner} has no volume {name}"),
+            "check the value of --volume",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn reason(error: &Error) -> String {
+    error.json()["error"]["message"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
+}
+
+async fn copy(
+    remote: &Remote,
+    storage: &Storage,
+    backup: &str,
+    name: &str,
+) -> Result<StoredVolume, Error> {
+    let mut repeats = 0;
+    loop {
+        let mut export = Export::start(remote, name).await?;
+        let mut objects = VolumeObjects::new(storage, backup, name);
+        while let Some(part) = export.next_part().await? {
+            objects.write(&part).await.map_err(local)?;
+        }
+        let mut stored = objects.finish().await.map_err(local)?;
+        stored.changed_files = export.changed_files;
+        if stored.changed_files == 0 || stored.bytes > REPEATED_BYTES_MAX || repeats == REPEATS_MAX
+        {
+            return Ok(stored);
+        }
+        repeats += 1;
+    }
+}
+
+/// Runs the command of `spec` in a task that has `volume`, unless `results` has that task.
+async fn prepare(
+    remote: &Remote,
+    spec: &Spec,
+    volume: &VolumeInfo,
+    results: &mut BTreeMap<TaskId, Result<(), String>>,
+) -> Result<(), Error> {
+    let command = spec
+        .backup
+        .as_ref()
+        .map_or(&[][..], |backup| &backup.command);
+    if command.is_empty() || spec.replicas == 0 || !spec.backs_up(&volume.name) {
+        return Ok(());
+    }
+    let failed = |why: &str| local(format!("the backup command of {}: {why}", spec.name));
+    let call = Call::<ListServiceTasks>::new().with(&SERVICE, spec.name.as_str());
+    let mut tasks = remote.list(call).await?.0.tasks.into_iter();
+    let task = tasks.find(|task| task.state == State::Running && volume.tasks.contains(&task.id));
+    let task = task.ok_or_else(|| failed("no task runs"))?.id;
+    let result = match results.remove(&task) {
+        Some(result) => result,
+        None => match remote
+            .clock
+            .timeout(COMMAND_TIMEOUT, exec(remote, task, command))
+            .await
+        {
+            Ok(ended) => ended.map_err(|error| reason(&error)),
+            Err(elapsed) => Err(elapsed.to_string()),
+        },
+    };
+    results.insert(task, result.clone());
+    result.map_err(|why| failed(&why))
+}
+
+async fn exec(remote: &Remote, task: TaskId, command: &[String]) -> Result<(), Error> {
+    let request = ExecRequest {
+        command: command.to_vec(),
+        stdin: false,
+        terminal: None,
+    };
+    let (started, _) = remote
+        .call(Call::<StartExec>::new().with(&TASK, task).body(&request))
+        .await?;
+    let (mut stdout_offset, mut stderr_offset, mut errors) = (0_u64, 0_u64, Vec::new());
+    loop {
+        let call = Call::<ShowExec>::new()
+            .with(&TASK, task)
+            .with(&EXEC, started.exec)
+            .with(&STDOUT_OFFSET, stdout_offset)
+            .with(&STDERR_OFFSET, stderr_offset);
+        let (output, _) = remote.call(call).await?;
+        let stderr = STANDARD.decode(output.stderr_base64).map_err(local)?;
+        stdout_offset += STANDARD.decode(output.stdout_base64).map_err(local)?.len() as u64;
+        stderr_offset += stderr.len() as u64;
+        errors.extend(stderr);
+        errors.drain(..errors.len().saturating_sub(OUTPUT_BYTES_MAX));
+        match output.exit_code {
+            None => {}
+            Some(0) => return Ok(()),
+            Some(code) => {
+                return Err(local(format!(
+                    "exit code {code}: {:?}",
+                    String::from_utf8_lossy(&errors).trim()
+                )));
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Requests of managers for the files of a volume. Each one may be repeated.
+//!
+//! A request and its response are a line of JSON, followed by a part of a tar archive.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The path of the requests on the worker.
+pub const PATH: &str = "/v1/volumes";
+/// Longest part of an archive.
+pub const PART_BYTES_MAX: usize = 1 << 20;
+/// The end of an archive. Alone, it is an archive without files.
+pub const ARCHIVE_END: &[u8] = &[0; 1024];
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// See [`crate::assignment::volume_dir`].
+    pub dir: String,
+    pub action: Action,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Read(Read),
+    Write(Write),
+    /// Deletes the copy for good, when no task has it.
+    Delete,
+}
+
+/// Returns the next part of an archive of the copy, or the last part again.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Read {
+    /// Chosen by the caller.
+    pub session: u64,
+    /// Begins the session, and returns no part.
+    pub may_begin: bool,
+    pub offset: u64,
+    /// Whether no task may have the volume.
+    pub is_exclusive: bool,
+    /// Whether it was on an earlier disk. Then a missing directory is not an empty volume.
+    pub is_lost: bool,
+}
+
+/// Adds a part to a new copy. A part at another offset than the expected one has no effect.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Write {
+    /// Another session begins anew, unless the copy is complete.
+    pub session: u64,
+    pub offset: u64,
+    pub is_last: bool,
+    /// The limit of the copy. Zero: none.
+    pub size_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// Where the next part begins.
+    pub offset: u64,
+    /// The archive has ended. After a write or a deletion: the result is durable.
+    pub is_complete: bool,
+    /// Files and directories that have changed between the first read and their own.
+    pub changed_files: u64,
+}
+
+impl Progress {
+    pub const COMPLETE: Progress = Progress {
+        offset: 0,
+        is_complete: true,
+        changed_files: 0,
+    };
+}
+
+pub fn encode(head: &impl Serialize, part: &[u8]) -> Vec<u8> {
+    let head = serde_json::to_vec(head).expect("a head is plain data");
+    [&head[..], b"\n", part].concat()
+}
+
+pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Option<(T, &[u8])> {
+    let end = body.iter().position(|byte| *byte == b'\n')?;
+    Some((serde_json::from_slice(&body[..end]).ok()?, &body[end + 1..]))
+}

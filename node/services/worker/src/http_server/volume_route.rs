@@ -1,0 +1,55 @@
+//! The worker's route for the files of volumes. Only managers may use it.
+
+use crate::files::volumes::is_plain;
+use crate::http_server::{Server, check_manager, worker_status};
+use base::error::{Code, Error};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use identity::Peer;
+use worker_protocol::volume::{Action, PART_BYTES_MAX, Request, decode, encode};
+
+const BODY_BYTES_MAX: usize = PART_BYTES_MAX + 1024;
+
+pub(super) async fn serve(
+    server: &Server,
+    peer: Option<&Peer>,
+    request: http::Request<Incoming>,
+) -> Result<Bytes, Error> {
+    check_manager(server, peer, request.headers(), "seaworthy volume").await?;
+    let invalid = || Error::new(Code::InvalidArgument, "this is no request for a volume");
+    let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
+    let body = body.await.map_err(|_| invalid())?.to_bytes();
+    let decoded = decode::<Request>(&body).filter(|(request, _)| is_plain(&request.dir));
+    let (request, part) = decoded.ok_or_else(invalid)?;
+    let is_exclusive = match request.action {
+        Action::Read(read) => read.is_exclusive && read.may_begin,
+        Action::Write(_) => false,
+        Action::Delete => true,
+    };
+    if is_exclusive {
+        check_unused(server, &request.dir).await?;
+    }
+    let (progress, part) = server.transfers.run(request, body.slice_ref(part)).await?;
+    Ok(encode(&progress, &part).into())
+}
+
+/// Managers do not know all processes: they forget the removed tasks of a worker that is down.
+async fn check_unused(server: &Server, dir: &str) -> Result<(), Error> {
+    let status = worker_status(server).await?;
+    let live = status
+        .tasks
+        .iter()
+        .filter(|task| !task.observation.state.is_end());
+    if status.has_orphans
+        || live
+            .flat_map(|task| task.volumes.values())
+            .any(|used| used == dir)
+    {
+        return Err(Error::new(
+            Code::Overloaded,
+            format!("a task still has volumes/{dir}"),
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,311 @@
+//! Reads, writes and deletes the copies of volumes for managers ([`worker_protocol::volume`]).
+//!
+//! One loop serves all requests, one at a time. A new copy is unpacked beside the place of its
+//! files, and gets their name when it is durable. Sessions are only in memory.
+//!
+//! `pack` and `unpack` convert between a directory and a tar archive, part by part. The library's
+//! reader and writer would each block a thread for a whole archive, so only its headers are used.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "volume directories; runs on an I/O thread"
+)]
+
+mod pack;
+mod pax;
+#[cfg(test)]
+mod tests;
+mod unpack;
+
+use crate::files::size_limit::{SizeLimits, image};
+use crate::files::space::free_and_reserve;
+use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED};
+use base::error::{Code, Error};
+use bytes::Bytes;
+use pack::Packer;
+use rt::{Clock, TaskGroup};
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use unpack::Unpacker;
+use worker_protocol::volume::{Action, PART_BYTES_MAX, Progress, Read, Request, Write};
+
+const QUEUE_LEN_MAX: usize = 16;
+/// One more ends the export that has been idle for longest.
+const EXPORTS_MAX: usize = 16;
+/// After this time the caller is told to ask again. The work goes on.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The files of a copy that is not complete.
+const PARTIAL: &str = "partial";
+
+type Answer = (Progress, Bytes);
+type Job = (Request, Bytes, oneshot::Sender<io::Result<Answer>>);
+
+/// A handle for requests to the loop.
+pub(crate) struct Transfers {
+    jobs: mpsc::Sender<Job>,
+    clock: Clock,
+}
+
+impl Transfers {
+    pub(crate) fn start(tasks: &TaskGroup, clock: Clock, limits: SizeLimits) -> Self {
+        let (jobs, queue) = mpsc::channel(QUEUE_LEN_MAX);
+        tasks.spawn(serve(queue, clock.clone(), limits));
+        Transfers { jobs, clock }
+    }
+
+    pub(crate) async fn run(&self, request: Request, part: Bytes) -> Result<Answer, Error> {
+        let busy = || Error::new(Code::Overloaded, "the worker's disk is busy");
+        let (reply, answer) = oneshot::channel();
+        self.jobs
+            .try_send((request, part, reply))
+            .map_err(|_| busy())?;
+        let Ok(Ok(result)) = self.clock.timeout(WAIT_MAX, answer).await else {
+            return Err(busy());
+        };
+        result.map_err(|error| {
+            let code = match error.kind() {
+                ErrorKind::InvalidData => Code::InvalidArgument,
+                ErrorKind::ConnectionReset => Code::NotFound,
+                _ => Code::Conflict,
+            };
+            Error::new(code, error.to_string())
+        })
+    }
+}
+
+async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits) {
+    let mut copies = Copies {
+        dir: limits.dir.clone(),
+        ..Copies::default()
+    };
+    while let Some((Request { dir: name, action }, part, reply)) = queue.recv().await {
+        if reply.is_closed() {
+            continue;
+        }
+        let prepared = match action {
+            Action::Read(Read {
+                may_begin: true, ..
+            }) => limits.mount_volume(&name, 0).await,
+            Action::Write(write) if !copies.imports.contains_key(&name) => {
+                limits.mount_volume(&name, write.size_bytes).await
+            }
+            Action::Delete => limits.unmount_volume(&name).await,
+            Action::Read(_) | Action::Write(_) => Ok(()),
+        };
+        let now_ms = clock.wall_ms();
+        let working = limits.io_thread.run(move || {
+            let result = prepared.and_then(|()| match action {
+                Action::Read(read) => copies.read(&name, read, now_ms),
+                Action::Write(write) => Ok((copies.write(&name, write, &part)?, Bytes::new())),
+                Action::Delete => copies
+                    .delete(&name)
+                    .map(|()| (Progress::COMPLETE, Bytes::new())),
+            });
+            (copies, result)
+        });
+        let Ok((returned, result)) = working.await else {
+            return;
+        };
+        copies = returned;
+        reply.send(result).ok(); // A caller that has stopped waiting asks again.
+    }
+}
+
+#[derive(Default)]
+struct Copies {
+    /// The worker's directory.
+    dir: PathBuf,
+    /// The first one is the next to be dropped.
+    exports: VecDeque<Export>,
+    /// The session of each incomplete copy. An error stays: a part may be half written, and a sync
+    /// that has failed may succeed the next time without the data.
+    imports: BTreeMap<String, (u64, io::Result<Unpacker>)>,
+}
+
+struct Export {
+    name: String,
+    session: u64,
+    packer: Packer,
+    last: Answer,
+}
+
+impl Copies {
+    fn volume(&self, name: &str) -> PathBuf {
+        self.dir.join("volumes").join(name)
+    }
+
+    fn read(&mut self, name: &str, read: Read, now_ms: u64) -> io::Result<Answer> {
+        let is_own = |export: &Export| export.name == name && export.session == read.session;
+        let known = self.exports.iter().position(is_own);
+        let mut export = match known.and_then(|at| self.exports.remove(at)) {
+            Some(export) => export,
+            None if read.may_begin => self.begin_export(name, read, now_ms)?,
+            None => return Err(interrupted()),
+        };
+        let (progress, part) = &mut export.last;
+        if read.offset == progress.offset && !read.may_begin {
+            *part = export.packer.next_part(PART_BYTES_MAX)?.into();
+            progress.offset += part.len() as u64;
+            progress.is_complete = export.packer.has_ended();
+            progress.changed_files = export.packer.changed_files;
+        } else if read.offset != progress.offset - part.len() as u64 {
+            return Err(interrupted());
+        }
+        if self.exports.len() == EXPORTS_MAX {
+            let ended = self
+                .exports
+                .iter()
+                .position(|other| other.packer.has_ended());
+            self.exports.remove(ended.unwrap_or(0));
+        }
+        let answer = export.last.clone();
+        self.exports.push_back(export);
+        Ok(answer)
+    }
+
+    fn begin_export(&self, name: &str, read: Read, now_ms: u64) -> io::Result<Export> {
+        let volume = self.volume(name);
+        let packer = if volumes::exists(&self.dir, name)? {
+            let imported = unless_missing(fs::read(volume.join(IMPORTED)))?;
+            Packer::new(&volume.join(FILES), &imported, now_ms)?
+        } else if read.is_lost {
+            return Err(io::Error::other(
+                "the files were lost with the worker's disk",
+            ));
+        } else {
+            Packer::empty() // No task has started with it yet.
+        };
+        Ok(Export {
+            name: name.to_owned(),
+            session: read.session,
+            packer,
+            last: Answer::default(),
+        })
+    }
+
+    fn write(&mut self, name: &str, write: Write, part: &[u8]) -> io::Result<Progress> {
+        let volume = self.volume(name);
+        let import = match self.imports.remove(name) {
+            Some((session, import)) if session == write.session || import.is_err() => import,
+            _ if volumes::exists(&self.dir, name)? => return self.confirm(name),
+            _ => begin_import(&volume),
+        };
+        let import = import.and_then(|mut unpacker| {
+            if write.offset == unpacker.offset {
+                self.check_space()?;
+                unpacker.add(part)?;
+                if write.is_last {
+                    return complete(&volume, unpacker).map(|()| None);
+                }
+            }
+            Ok(Some(unpacker))
+        });
+        let Some(import) = import.transpose() else {
+            return self.confirm(name);
+        };
+        let progress = match &import {
+            Ok(unpacker) => Ok(Progress {
+                offset: unpacker.offset,
+                ..Progress::default()
+            }),
+            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+        };
+        self.imports
+            .insert(name.to_owned(), (write.session, import));
+        progress
+    }
+
+    /// A copy has its files. The process that has renamed them may have ended before the sync.
+    fn confirm(&self, name: &str) -> io::Result<Progress> {
+        if !self.dir.join(volumes::RECORDS).join(name).try_exists()? {
+            File::open(self.volume(name))?.sync_all()?;
+            volumes::record(&self.dir, name)?;
+        }
+        Ok(Progress::COMPLETE)
+    }
+
+    /// A new copy must not take the last space of running tasks.
+    fn check_space(&self) -> io::Result<()> {
+        match free_and_reserve(&self.dir.join("volumes")) {
+            Some((free, reserve)) if free < reserve => Err(io::Error::other(format!(
+                "the worker's disk has only {} MiB left",
+                free >> 20
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn delete(&mut self, name: &str) -> io::Result<()> {
+        self.imports.remove(name);
+        self.exports.retain(|export| export.name != name);
+        let (volume, all) = (self.volume(name), self.dir.join("volumes"));
+        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+        if device(&volume.join(FILES)).is_some_and(|own| Some(own) != device(&all)) {
+            tracing::warn!(volume = name, "not deleted: an operator has mounted it");
+            return Ok(());
+        }
+        unless_missing(fs::remove_file(image(&volume)))?;
+        remove_tree(&volume)?;
+        unless_missing(File::open(all).and_then(|all| all.sync_all()))?;
+        // Against late writes, and against a restored cluster that would start with it empty.
+        volumes::record(&self.dir, name)
+    }
+}
+
+fn begin_import(volume: &Path) -> io::Result<Unpacker> {
+    let partial = volume.join(PARTIAL);
+    remove_tree(&partial)?;
+    fs::create_dir_all(&partial)?;
+    fs::set_permissions(volume, Permissions::from_mode(CLOSED_MODE))?;
+    Unpacker::new(&partial)
+}
+
+fn complete(volume: &Path, mut unpacker: Unpacker) -> io::Result<()> {
+    if !unpacker.imported.is_empty() {
+        fs::write(volume.join(IMPORTED), &unpacker.imported)?;
+    }
+    unpacker.finish()?;
+    fs::rename(volume.join(PARTIAL), volume.join(FILES))?;
+    File::open(volume)?.sync_all()
+}
+
+/// Removes a directory that no task uses.
+fn remove_tree(top: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(top) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+        removed => return unless_missing(removed),
+    }
+    // Only root can empty a read-only directory.
+    let mut open = vec![top.to_owned()];
+    while let Some(dir) = open.pop() {
+        fs::set_permissions(&dir, Permissions::from_mode(CLOSED_MODE))?;
+        for entry in fs::read_dir(dir)?.flatten() {
+            open.extend(entry.file_type()?.is_dir().then(|| entry.path()));
+        }
+    }
+    fs::remove_dir_all(top)
+}
+
+fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        other => other,
+    }
+}
+
+fn interrupted() -> io::Error {
+    let message = "the export has ended, perhaps by a restart of the worker: begin it again";
+    io::Error::new(ErrorKind::ConnectionReset, message)
+}
+
+/// Adds the name of a file to an error.
+fn about(path: &Path, error: &io::Error) -> io::Error {
+    let path: String = path.to_string_lossy().chars().take(200).collect();
+    io::Error::new(error.kind(), format!("{path:?}: {error}"))
+}

@@ -1,0 +1,136 @@
+//! Tests of archives and sessions, on real files.
+
+use super::*;
+use std::os::unix::fs::symlink;
+use tar::EntryType;
+
+fn copies(dir: &tempfile::TempDir) -> Copies {
+    Copies {
+        dir: dir.path().to_owned(),
+        ..Copies::default()
+    }
+}
+
+fn begin() -> Read {
+    Read {
+        may_begin: true,
+        ..Read::default()
+    }
+}
+
+/// Reads each part twice.
+fn export(copies: &mut Copies, name: &str) -> Vec<u8> {
+    copies.read(name, begin(), 0).unwrap();
+    let mut archive = Vec::new();
+    loop {
+        let read = Read {
+            offset: archive.len() as u64,
+            ..Read::default()
+        };
+        let (progress, part) = copies.read(name, read, 0).unwrap();
+        assert!(copies.read(name, read, 0).unwrap().1 == part);
+        archive.extend_from_slice(&part);
+        if progress.is_complete {
+            return archive;
+        }
+    }
+}
+
+/// Writes each part twice.
+fn import(copies: &mut Copies, name: &str, archive: &[u8]) -> io::Result<()> {
+    let mut write = Write::default();
+    for part in archive.chunks(333) {
+        copies.write(name, write, part)?;
+        write.offset = copies.write(name, write, part)?.offset;
+    }
+    write.is_last = true;
+    assert!(copies.write(name, write, b"")?.is_complete);
+    Ok(())
+}
+
+fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (kind, path, link) in entries {
+        let mut header = tar::Header::new_ustar();
+        header.set_metadata(&fs::metadata("/").unwrap());
+        header.set_entry_type(*kind);
+        header.set_cksum();
+        let records = [("path", path.as_bytes()), ("linkpath", link.as_bytes())];
+        builder.append_pax_extensions(records).unwrap();
+        builder.append(&header, io::empty()).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+#[test]
+fn a_copy_has_the_same_files_modes_times_and_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut copies = copies(&dir);
+    let [old, new] = ["a.1", "a.2"].map(|name| copies.volume(name).join(FILES));
+    let long = "line\n".repeat(40);
+    let contents = [vec![7; 5_000], vec![0; PART_BYTES_MAX]].concat();
+    fs::create_dir_all(old.join(&long)).unwrap();
+    fs::write(old.join(&long).join(".wh.file"), &contents).unwrap();
+    fs::hard_link(old.join(&long).join(".wh.file"), old.join("second")).unwrap();
+    fs::set_permissions(old.join("second"), Permissions::from_mode(0o4751)).unwrap();
+    symlink("/etc", old.join("link")).unwrap();
+    fs::write(old.with_file_name(IMPORTED), "{}").unwrap();
+
+    let archive = export(&mut copies, "a.1");
+    assert_eq!(
+        tar::Archive::new(&archive[..])
+            .entries()
+            .unwrap()
+            .flatten()
+            .count(),
+        5
+    );
+    import(&mut copies, "a.2", &archive).unwrap();
+    assert!(export(&mut copies, "a.2") == archive);
+    assert!(fs::read(new.join("second")).unwrap() == contents);
+    let second = fs::metadata(new.join("second")).unwrap();
+    assert_eq!((second.nlink(), second.mode() & 0o7777), (2, 0o4751));
+    assert!(new.with_file_name(IMPORTED).exists());
+}
+
+#[test]
+fn hostile_archives_reach_nothing_outside() {
+    use EntryType::{Block, Link, Regular, Symlink};
+    let dir = tempfile::tempdir().unwrap();
+    let (mut copies, outside) = (copies(&dir), dir.path().to_str().unwrap());
+    let victim = format!("{outside}/victim");
+    fs::write(&victim, "intact").unwrap();
+    let cases: [(&[_], bool); 8] = [
+        (&[(Regular, "../../../victim", "")], false),
+        (&[(Regular, &victim, "")], false),
+        (&[(Block, "disk", "")], false),
+        (&[(Symlink, ".", outside)], false),
+        (&[(Link, "a", &victim)], false),
+        (&[(Symlink, "a", outside), (Link, "b", "a/victim")], false),
+        (&[(Symlink, "a", outside), (Regular, "a/victim", "")], true),
+        (&[(Symlink, "a", &victim), (Regular, "a", "")], true),
+    ];
+    for (number, (entries, is_accepted)) in cases.into_iter().enumerate() {
+        let result = import(&mut copies, &format!("a.{number}"), &archive(entries));
+        assert_eq!(result.is_ok(), is_accepted, "{entries:?}: {result:?}");
+        let metadata = fs::metadata(&victim).unwrap();
+        assert_eq!((metadata.len(), metadata.nlink()), (6, 1));
+    }
+}
+
+#[test]
+fn only_a_whole_archive_makes_a_copy_and_only_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut copies = copies(&dir);
+    let whole = archive(&[(EntryType::Regular, "file", "")]);
+    assert!(import(&mut copies, "a.1", &whole[..whole.len() - 1024]).is_err());
+    assert!(!copies.volume("a.1").join(FILES).exists());
+
+    import(&mut copies, "a.2", &whole).unwrap();
+    import(&mut copies, "a.2", &archive(&[])).unwrap();
+    assert!(copies.volume("a.2").join("_data/file").exists());
+    copies.delete("a.2").unwrap();
+    assert!(import(&mut copies, "a.2", &whole).is_err());
+    assert!(copies.read("a.2", begin(), 0).is_err());
+    assert!(!copies.volume("a.2").exists());
+}
