@@ -80,6 +80,8 @@ pub enum Checker {
     Canary,
     /// A volume has one writer at any time.
     Writers,
+    /// A task finds all that earlier tasks have written to its volumes, and no other copy stays.
+    VolumeData,
     /// A task that needs a lease runs only while its worker has one.
     VolumeLease,
     /// Attempts of a task run one after the other, on one worker.
@@ -237,6 +239,7 @@ impl Checker {
             Checker::Leases => "leases",
             Checker::Canary => "canary",
             Checker::Writers => "one writer per volume",
+            Checker::VolumeData => "data of volumes",
             Checker::VolumeLease => "leases of tasks",
             Checker::OneAttempt => "one attempt at a time",
             Checker::Slots => "one task per slot",

@@ -155,6 +155,7 @@ const FILES: &[(&str, &str)] = files![
     "short-managers",
     "short-members",
     "short-workers",
+    "short-volumes",
     "short-callers",
     "short-streams",
     "short-sites",

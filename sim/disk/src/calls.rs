@@ -343,6 +343,22 @@ impl Inner {
         Ok(())
     }
 
+    /// syncfs(2). Not recorded for checkers, which read only the logs of managers.
+    pub(crate) fn sync_disk(&mut self, fd: c_int) -> Res<()> {
+        let open = self.live_open(fd)?;
+        match self.decide(open.disk, &op(OpKind::Sync, "syncfs", &open.path, 0, 0))? {
+            Some(Fault::Lie) => {}
+            None | Some(Fault::Short) => {
+                let disk = &mut self.disks[open.disk];
+                for ino in Vec::from_iter(disk.inodes.keys().copied()) {
+                    disk.sync(ino);
+                }
+            }
+            Some(fault) => return Err(self.apply_fault(open.disk, fault)),
+        }
+        Ok(())
+    }
+
     /// fstat(2).
     pub(crate) fn stat_fd(&mut self, fd: c_int) -> Res<Stat> {
         let open = self.on_fd(fd, OpKind::Metadata, "fstat", 0, 0)?;

@@ -94,7 +94,7 @@ overrides! {
     fn sync_file_range(fd: c_int, _at: off_t, _n: off_t, _flags: c_uint) -> c_int;
         if is_fd(fd) => 0;
     fn syncfs(fd: c_int) -> c_int;
-        if is_fd(fd) => fail(libc::EOPNOTSUPP) as c_int;
+        if is_fd(fd) => done(|w| w.sync_disk(fd));
 
     fn fstat(fd: c_int, out: *mut StatBuf) -> c_int;
         if is_fd(fd) => put_stat(call(|w| w.stat_fd(fd), stat_value), out);

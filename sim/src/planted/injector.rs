@@ -149,6 +149,10 @@ impl BugInjector {
     pub fn on_workers_ready(&self, workers: &[String], clocks: &Clocks) {
         for name in workers {
             match self.injection {
+                Injection::UnsyncedVolumeCopy => {
+                    self.log(name, "does not sync new copies of volumes from now on");
+                    simdisk::disk(name).inject(Rule::always(OpKind::Sync, "partial", Fault::Lie));
+                }
                 Injection::UnsyncedWorkerFile => {
                     self.log(name, "writes its state file without a sync from now on");
                     let lie = Rule::always(OpKind::Sync, WORKER_FILE, Fault::Lie);

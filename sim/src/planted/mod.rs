@@ -107,6 +107,8 @@ enum Injection {
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
     UnsyncedWorkerFile,
+    /// The same for the files of a volume that has moved.
+    UnsyncedVolumeCopy,
     /// The workers' clocks run too slowly.
     WorkerClockDrift {
         /// Drift in parts per million, negative.

@@ -8,7 +8,16 @@ use super::{Bug, Injection};
 use scenarios::Checker;
 use simdisk::CrashMode;
 
-pub(super) static WORKER_BUGS: [Bug; 30] = [
+pub(super) static WORKER_BUGS: [Bug; 31] = [
+    Bug {
+        name: "unsynced-volume-copy",
+        description: "a volume moves before its new copy is durable",
+        injected_how: "disk: the sync of a new copy does nothing",
+        injection: Injection::UnsyncedVolumeCopy,
+        scenarios: &["short-volumes"],
+        checkers: &[Checker::VolumeData],
+        crash_mode: Some(CrashMode::LoseAll),
+    },
     Bug {
         name: "end-when-stop-requested",
         description: "a task counts as ended as soon as it was told to stop",

@@ -11,6 +11,7 @@
 //! ([`Behaviour`]); the rest is random, from one stream per machine.
 
 use super::process_log::ProcessLog;
+use super::volume_data::Dirs;
 use crate::cluster::Cluster;
 use crate::traffic::Programs;
 use base::types::TaskId;
@@ -98,6 +99,7 @@ struct Process {
     is_job: bool,
     /// Its index in the process log.
     log_index: usize,
+    volumes: Dirs,
     /// Its exit status, once it has exited.
     ended: watch::Sender<Option<Exit>>,
 }
@@ -286,6 +288,9 @@ impl Machine {
             }
         }
         drop(table);
+        if why == STOPPED {
+            self.0.process_log.volumes.write(&process.volumes);
+        }
         self.0.process_log.process_ended(process.log_index, why);
         process.ended.send_replace(Some(exit));
     }
@@ -297,6 +302,7 @@ impl Machine {
         attempt: u32,
         behaviour: Behaviour,
         parent: u64,
+        volumes: Dirs,
     ) -> ProcessHandle {
         let (spec, from) = (
             &assignment.spec,
@@ -340,6 +346,7 @@ impl Machine {
             is_tied: spec.lease,
             is_job: spec.restart.condition != RestartCondition::Always && spec.health.is_none(),
             log_index: place,
+            volumes,
             ended: watch::Sender::new(None),
         };
         if let Some(programs) = self.programs() {
@@ -517,13 +524,19 @@ impl Executor for SimExecutor {
                 return Err(temporary_error("the worker's lease has ended"));
             }
             let machine = &this.machine.0;
+            let volumes = machine.process_log.volumes.open(&machine.host, &assignment);
+            let volumes = volumes.map_err(|error| temporary_error(&error.to_string()))?;
             machine
                 .process_log
                 .secrets
                 .check_task(&machine.host, &assignment, &secrets);
-            let handle =
-                this.machine
-                    .start_process(&assignment, attempt, behaviour, this.worker_start);
+            let handle = this.machine.start_process(
+                &assignment,
+                attempt,
+                behaviour,
+                this.worker_start,
+                volumes,
+            );
             if let (true, Ok(number)) = (is_tied, handle.0.parse()) {
                 this.machine.start_watchdog(number, this.clock.clone());
             }

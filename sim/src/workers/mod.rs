@@ -4,7 +4,7 @@
 //! Reading order: `process_log`, the log of all processes; `machine`, the process table and its
 //! executor; `lease_tap`, leases that a worker received; `secrets`, checks for secrets; `worker`,
 //! the production worker on its host; `service_client`, clients of services; `alert`, monitoring.
-//! `known_processes` compares a worker with its machine.
+//! `known_processes` compares a worker with its machine; `volume_data` checks the files of volumes.
 //! This file starts workers and services, and checks them after the faults. The commands of tasks
 //! (`behaviour`) and the measures (`service_measures`) are shared with live runs, in `workloads`.
 
@@ -15,6 +15,7 @@ pub mod machine;
 pub mod process_log;
 pub mod secrets;
 pub mod service_client;
+pub mod volume_data;
 pub mod worker;
 
 pub use workloads::behaviour;
@@ -212,6 +213,10 @@ pub async fn check_stays_converged(cluster: &Cluster) {
             ));
         }
     }
+    cluster
+        .process_log
+        .volumes
+        .check_at_end(&cluster.worker_names());
     let begun = &cluster.process_log.runs()[starts..];
     if let Some(wrong) = service_measures::needless_start(&newest(cluster), begun) {
         cluster
@@ -226,9 +231,23 @@ fn not_converged(cluster: &Cluster) -> Vec<String> {
         return Vec::new();
     };
     let (runs, now) = (cluster.process_log.runs(), cluster.recorder.now());
-    service_measures::not_converged(&observer.newest(), &runs, now, |name| {
-        cluster.is_stopped(name)
-    })
+    let state = observer.newest();
+    let mut wrong =
+        service_measures::not_converged(&state, &runs, now, |name| cluster.is_stopped(name));
+    let moving = state
+        .fleet
+        .view
+        .volumes
+        .values()
+        .filter(|volume| volume.transfer.is_some());
+    wrong.extend(moving.map(|volume| format!("volume {} is being copied", volume.name)));
+    let discarded = state
+        .fleet
+        .worker_details
+        .values()
+        .flat_map(|details| &details.discarded);
+    wrong.extend(discarded.map(|dir| format!("volumes/{dir} is not deleted")));
+    wrong
 }
 
 /// Waits until `holds`; false if that takes longer than `longest`.

@@ -1,6 +1,7 @@
 //! The log of all task processes of a run, with the checks that are possible while it is written.
 
 use super::secrets::SecretChecker;
+use super::volume_data::VolumeData;
 use crate::trace::{Level, Recorder};
 use base::types::TaskId;
 use scenarios::{Failure, failure};
@@ -26,6 +27,7 @@ pub struct ProcessLog {
     capacity: Amounts,
     /// What is known about secrets.
     pub secrets: SecretChecker,
+    pub volumes: VolumeData,
     recorder: Recorder,
 }
 
@@ -39,6 +41,7 @@ impl ProcessLog {
             lease: lease + lease / DRIFT,
             capacity,
             secrets: SecretChecker::new(recorder.clone()),
+            volumes: VolumeData::new(recorder.clone()),
             recorder,
         }
     }
