@@ -119,6 +119,7 @@ def push_postgres():
     home = max(glob.glob("/usr/lib/postgresql/*"), default="/usr/lib/postgresql/VERSION")
     layer = Layer().add("entrypoint", POSTGRES).dirs("var/run/postgresql")
     layer.copy(*(f"{home}/bin/{name}" for name in ["postgres", "initdb", "psql", "pg_isready"]))
+    layer.copy(f"{home}/bin/pg_dump")
     layer.copy(f"{home}/lib/plpgsql.so", f"{home}/lib/dict_snowball.so", "/usr/bin/setpriv")
     layer.copy(home.replace("lib", "share") + "/**", "/usr/share/zoneinfo/UTC")
     layer.dirs("var/lib/postgresql/data", uid=70, gid=70)
