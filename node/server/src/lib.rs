@@ -193,6 +193,7 @@ pub async fn start_with_remote(
         peer_listener,
     });
     let handle = handle.with_snapshots(snapshots);
+    tasks.spawn(handle::watches::dispatch(handle.clone()));
     let broker_control = Arc::new(broker_control::BrokerControl::new(handle.clone()));
     let broker = kafka_listener.map(|listener| {
         let address = advertise_kafka.unwrap_or_else(|| listener.local_address());

@@ -1,5 +1,5 @@
-//! Reads of history. One commit wakes all watches, so their reads get only a part of the replica's
-//! queue: the rest stays free for other requests.
+//! Reads of history. Many watches can be behind at once, so their reads get only a part of the
+//! replica's queue: the rest stays free for other requests.
 
 use crate::{Handle, Request, overloaded};
 use base::error::Error;
@@ -13,7 +13,7 @@ pub(crate) fn places(queue: &mpsc::Sender<Request>) -> Arc<Semaphore> {
 }
 
 impl Handle {
-    /// History of a key range, as far as this node has applied it. [`Handle::subscribe_status`]
+    /// History of a key range, as far as this node has applied it. [`crate::watches`]
     /// shows when there is more.
     pub async fn history(&self, query: HistoryQuery) -> Result<WatchBatch, Error> {
         self.read_history(query, None).await

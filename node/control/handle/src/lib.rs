@@ -9,7 +9,7 @@
 //! value; [`key_distribution`], distribution of the data key to all managers; [`certificates`], the
 //! certificate authority and this manager's certificates. [`backup`]: what a backup needs.
 //! [`site`]: writes and reads of keys, which depend on the role of the site. `history`: reads for
-//! watches. [`memory`]: the same for clients. `members`: membership changes.
+//! [`watches`]. [`memory`]: the same for clients. `members`: membership changes.
 
 pub mod backup;
 pub mod certificates;
@@ -29,6 +29,7 @@ mod status_metrics;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod vault;
+pub mod watches;
 
 pub use keys::Checked;
 
@@ -323,6 +324,7 @@ pub struct Handle {
     requests: mpsc::Sender<Request>,
     /// Places in that queue for reads of history.
     history_places: Arc<Semaphore>,
+    watches: Arc<Mutex<watches::Registry>>,
     status: watch::Receiver<Status>,
     /// The applied state.
     cluster: Subscriber,
@@ -361,6 +363,7 @@ impl Handle {
     ) -> Self {
         Handle {
             history_places: history::places(&requests),
+            watches: Arc::default(),
             requests,
             status,
             cluster,

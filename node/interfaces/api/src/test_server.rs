@@ -148,6 +148,7 @@ impl TestServer {
         let home = tempfile::tempdir().unwrap();
         let vault = handle::vault::Vault::new(&env, home.path().to_owned());
         let handle = Handle::new(requests, picture, followed, clock, timeout, render);
+        tasks.spawn(handle::watches::dispatch(handle.clone()));
         // The file of the snapshot that the loop below reports.
         let snapshots = home.path().join("snapshots");
         std::fs::create_dir(&snapshots).unwrap();

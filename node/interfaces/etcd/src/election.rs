@@ -14,6 +14,7 @@ use ::kv::HistoryQuery;
 use base::error::Code;
 use base::types::Revision;
 use bytes::Bytes;
+use handle::watches::SingleWatch;
 
 /// Time to live of the lease for a caller that names none, seconds, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -202,32 +203,18 @@ async fn read(call: &mut Call, query: RangeRequest) -> Result<RangeResponse, Sta
 /// Waits for the first change of a range after a revision, and returns its revision. Returns 0,
 /// which means the latest one, if that part of the history is compacted.
 async fn next_change(call: &Call, key: Bytes, range_end: Bytes, after: i64) -> Result<i64, Status> {
-    let mut status = call.node.handle.subscribe_status();
-    let mut seen = Revision(after.unsigned_abs());
-    call.memory.force(0); // It may wait for long.
+    let query = HistoryQuery::new(Revision(after.unsigned_abs() + 1), key, range_end);
+    let watch = SingleWatch::new(&call.node.handle, query, call.memory.take());
     loop {
-        let newer = async {
-            status
-                .wait_for(|status| {
-                    status.revision > seen || call.node.handle.check_site_watch().is_err()
-                })
-                .await
-                .is_ok()
-        };
-        if call.node.closing.run_until_cancelled(newer).await != Some(true) {
-            return Err(STOPPED);
-        }
         call.node.handle.check_site_watch()?;
-        let query = HistoryQuery::new(Revision(seen.0 + 1), key.clone(), range_end.clone());
-        let reading = || call.node.handle.history_within(&call.memory, query.clone());
-        let batch = match call.retry_overloaded(reading).await {
+        let changed = call.node.closing.run_until_cancelled(watch.changed());
+        changed.await.ok_or(STOPPED)?;
+        let batch = match call.retry_overloaded(|| watch.read()).await {
             Err(error) if error.code == Code::Compacted => return Ok(0),
             batch => batch?,
         };
-        call.memory.force(0);
-        match batch.events.first() {
-            Some(event) => return Ok(kv::signed(event.kv.mod_revision)),
-            None => seen = seen.max(batch.through),
+        if let Some(event) = batch.events.first() {
+            return Ok(kv::signed(event.kv.mod_revision));
         }
     }
 }

@@ -1,10 +1,9 @@
 //! The service `Watch`: one stream with any number of watches.
 //!
-//! A watch reads the next batch of history only after the client has taken the last answer, so a
-//! slow client holds at most one batch in memory. If it is too slow, the history that it needs is
+//! Events come from the manager's dispatcher ([`handle::watches`]). A watch that is behind reads
+//! the next batch of history only after the client has taken the last answer, and shares that read
+//! with the others of its stream. If the client is too slow, the history that it needs is
 //! compacted, and the watch is cancelled with the revision from which it can start again.
-//!
-//! The watches of a stream share their reads, so a write costs little for those of other keys.
 //!
 //! All events of a revision are in one answer, unless the client accepts fragments.
 
@@ -22,6 +21,7 @@ use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
 use handle::Condition;
+use handle::watches::Subscription;
 use kv::{Access, HistoryQuery, PREVIOUS_BYTES_MAX};
 use prost::Message;
 use rt::budget::{Purpose, Reservation};
@@ -33,7 +33,7 @@ use tokio::sync::watch;
 /// Maximum number of watches of one stream.
 const WATCHES_MAX: usize = 10_000;
 /// The memory of a watch besides its keys, bytes.
-const WATCH_BYTES: usize = 512;
+const WATCH_BYTES: usize = 768;
 /// Other tasks run after so many events were selected for the watches of a stream.
 const YIELD_EVENTS: usize = 10_000;
 /// An answer ends after the event that makes it exceed this size, bytes. Several client libraries
@@ -51,7 +51,7 @@ struct Watch {
     key: Bytes,
     /// End of the key range, as in [`HistoryQuery`].
     range_end: Bytes,
-    /// First revision that was not read yet.
+    /// All events before this revision were sent. It follows the dispatcher only when needed.
     next: Revision,
     /// The client has everything up to this revision. It continues after a progress report, so an
     /// earlier one would repeat events.
@@ -69,6 +69,13 @@ struct Watch {
 }
 
 impl Watch {
+    fn query(&self) -> HistoryQuery {
+        HistoryQuery {
+            with_previous: self.with_previous,
+            ..HistoryQuery::new(self.next, self.key.clone(), self.range_end.clone())
+        }
+    }
+
     /// Whether the client has all events up to `revision`, and none after it.
     fn is_at(&self, revision: Revision) -> bool {
         (self.known..self.next).contains(&revision)
@@ -81,7 +88,8 @@ struct Watches {
     next_id: i64,
     /// The client wants to know when all watches have reached this revision.
     progress_requested: Option<Revision>,
-    /// Signals new revisions, and that the node stops.
+    subscription: Subscription,
+    /// Only read: to wait for it would wake this stream for each commit.
     status: watch::Receiver<handle::Status>,
 }
 
@@ -96,6 +104,10 @@ pub(crate) async fn watch(
     let interval = call.node.watch_progress;
     let mut watches = Watches {
         status: call.node.handle.subscribe_status(),
+        subscription: Subscription::new(
+            &call.node.handle,
+            call.account.reservation(Purpose::Answers),
+        ),
         call,
         all: BTreeMap::new(),
         next_id: 0,
@@ -109,8 +121,11 @@ pub(crate) async fn watch(
     let mut has_requests = true;
     loop {
         watches.call.node.handle.check_site_watch()?;
-        let is_behind = watches.is_behind()?;
-        watches.answer_progress_request(answer).await?;
+        watches.check_running()?;
+        if watches.progress_requested.is_some() {
+            watches.deliver(true, answer).await?;
+            watches.answer_progress_request(answer).await?;
+        }
         if watches.call.requires_leader && watches.status.borrow().leader.0 == 0 {
             leaderless.set_once(LEADERLESS_MAX);
         } else {
@@ -137,11 +152,11 @@ pub(crate) async fn watch(
             () = staleness_check.passed() => watches.check_not_stale().await?,
             () = ping.passed() => watches.progress_requested = Some(watches.revision()),
             () = &mut tick => {
+                watches.deliver(true, answer).await?;
                 watches.report_progress(answer).await?;
                 tick = clock.sleep(interval);
             }
-            () = std::future::ready(()), if is_behind => watches.deliver(answer).await?,
-            changed = watches.status.changed(), if !is_behind => changed.map_err(|_| STOPPED)?,
+            () = watches.subscription.changed() => watches.deliver(false, answer).await?,
         }
     }
 }
@@ -152,15 +167,12 @@ fn no_events() -> HistoryQuery {
 }
 
 impl Watches {
-    /// Whether there is something to send. An error if this node will publish no more changes.
-    fn is_behind(&mut self) -> Result<bool, Status> {
-        let status = self.status.borrow_and_update();
-        match status.condition {
+    /// An error if this node will publish no more changes.
+    fn check_running(&self) -> Result<(), Status> {
+        self.status.has_changed().map_err(|_| STOPPED)?;
+        match self.status.borrow().condition {
             Condition::Stopping | Condition::Removed | Condition::Poisoned { .. } => Err(STOPPED),
-            _ => {
-                let mut watches = self.all.values();
-                Ok(watches.any(|watch| watch.next <= status.revision))
-            }
+            _ => Ok(()),
         }
     }
 
@@ -168,6 +180,7 @@ impl Watches {
         match request.request {
             Some(WatchAction::Create(create)) => self.create(create, answer).await,
             Some(WatchAction::Cancel(cancel)) => {
+                self.subscription.remove(cancel.watch_id);
                 if self.all.remove(&cancel.watch_id).is_none() {
                     return Ok(());
                 }
@@ -197,6 +210,7 @@ impl Watches {
         self.call.check_again()?;
         let created = match self.new_watch(&request, revision) {
             Ok((id, watch)) => {
+                self.subscription.add(id, watch.query());
                 self.all.insert(id, watch);
                 WatchResponse {
                     created: true,
@@ -237,7 +251,7 @@ impl Watches {
         if self.all.len() >= WATCHES_MAX {
             return Err(TOO_MANY_REQUESTS.message);
         }
-        let bytes = WATCH_BYTES + key.len() + range_end.len();
+        let bytes = WATCH_BYTES + 2 * key.len() + range_end.len();
         let memory = self.call.account.try_reserve(Purpose::Calls, bytes);
         let memory = memory.map_err(|_| TOO_MANY_REQUESTS.message)?;
         if request.watch_id != 0 && self.all.contains_key(&request.watch_id) {
@@ -298,11 +312,41 @@ impl Watches {
         self.status.borrow().revision
     }
 
-    /// Sends the next events of each watch that is behind. Watches at nearby revisions share one
-    /// read of history.
-    async fn deliver(&mut self, answer: &mut Answer) -> Result<(), Status> {
-        let latest = self.revision();
-        let watches = self.all.iter().filter(|(_, watch)| watch.next <= latest);
+    /// Sends the events that are due. With `updates_silent`, the watches without events learn how
+    /// far they are, for a report of progress.
+    async fn deliver(&mut self, updates_silent: bool, answer: &mut Answer) -> Result<(), Status> {
+        let due = self.subscription.take(self.progress_requested.is_some());
+        self.call.check_again()?;
+        // Answers have their own memory.
+        due.memory.force(due.memory.bytes() / 2);
+        for (id, batch) in due.events {
+            self.deliver_batch(vec![id], Some(Batch::new(batch)), answer)
+                .await?;
+        }
+        drop(due.memory);
+        if updates_silent {
+            for (id, watch) in &mut self.all {
+                if !due.behind.contains_key(id) {
+                    watch.next = watch.next.max(Revision(due.through.0 + 1));
+                }
+            }
+        }
+        for (id, next) in &due.behind {
+            if let Some(watch) = self.all.get_mut(id) {
+                watch.next = watch.next.max(*next);
+            }
+        }
+        let behind = Vec::from_iter(due.behind.into_keys());
+        self.catch_up(&behind, answer).await?;
+        for (id, watch) in behind.iter().filter_map(|id| self.all.get_key_value(id)) {
+            self.subscription.advance(*id, Revision(watch.next.0 - 1));
+        }
+        Ok(())
+    }
+
+    /// Sends the next events of these watches from history. Those at nearby revisions share a read.
+    async fn catch_up(&mut self, ids: &[i64], answer: &mut Answer) -> Result<(), Status> {
+        let watches = ids.iter().filter_map(|id| self.all.get_key_value(id));
         let Some(covering) = covering(watches.clone().map(|(_, watch)| watch)) else {
             return Ok(());
         };
@@ -326,8 +370,7 @@ impl Watches {
             alone.extend(self.deliver_batch(ids, batch, answer).await?);
         }
         for id in alone {
-            let own = self::covering(self.all.get(&id).into_iter());
-            let Some(batch) = self.read(own.expect("it was not cancelled")).await? else {
+            let Some(batch) = self.read(self.all[&id].query()).await? else {
                 return Ok(());
             };
             if !self
@@ -424,6 +467,7 @@ impl Watches {
         answer: &mut Answer,
     ) -> Result<(), Status> {
         self.all.remove(&id);
+        self.subscription.remove(id);
         let response = WatchResponse {
             canceled: true,
             compact_revision: signed(compacted),

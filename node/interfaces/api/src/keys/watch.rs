@@ -1,7 +1,7 @@
 //! `GET /v1/watch`: changes of keys as server-sent events, from any revision that is not compacted.
 //!
-//! A watch reads the next batch of history only after the connection has taken the last one, so a
-//! slow client holds at most one batch in memory. If it is too slow, the history that it needs is
+//! Events come from [`handle::watches`], the next batch only after the connection has taken the
+//! last one. So a slow client holds little memory. If it is too slow, the history that it needs is
 //! compacted, and the stream ends with an error event. Only the last event of a revision carries an
 //! `id`: a client that disconnects within a revision resumes (`Last-Event-ID`) with the whole
 //! revision and misses nothing. While the watched keys do not change, `progress` events are sent,
@@ -20,12 +20,12 @@ use base::error::{Code, Error};
 use base::types::Revision;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use handle::watches::SingleWatch;
 use handle::{Condition, Status};
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, StatusCode};
 use kv::command::KeyEvent;
 use kv::{HistoryQuery, WatchBatch};
-use rt::Instant;
 use serde::Serialize;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,15 +33,10 @@ use tokio::sync::watch;
 
 struct Watch {
     api: Arc<Api>,
-    /// Covers the last batch, until the connection has taken its events.
-    memory: rt::budget::Reservation,
-    /// Start of the key range.
-    key: Bytes,
-    /// End of the key range; empty for one key.
-    range_end: Bytes,
+    events: SingleWatch,
     /// First revision that was not read yet.
     next: Revision,
-    /// Signals new revisions, and that the node stops.
+    /// Says whether the node stops.
     status: watch::Receiver<Status>,
     /// True after the last event.
     ended: bool,
@@ -53,18 +48,18 @@ pub(crate) async fn watch(call: ApiRequest) -> Result<Response, Error> {
         Some(next) => next,
         None => next_revision(&call, &key, &range_end).await?,
     };
-    let mut watch = Watch {
-        key,
-        range_end,
-        next,
-        status: call.api.handle.subscribe_status(),
-        ended: false,
-        memory: call.memory,
-        api: call.api,
-    };
     // Read before the response head is sent, so that a compacted start revision is an ordinary
     // error.
-    let batch = watch.history().await?;
+    let (handle, mut query) = (&call.api.handle, HistoryQuery::new(next, key, range_end));
+    let batch = handle.history_within(&call.memory, query.clone()).await?;
+    query.from = next.max(Revision(batch.through.0.saturating_add(1)));
+    let watch = Watch {
+        next: query.from,
+        events: SingleWatch::new(handle, query, call.memory),
+        status: handle.subscribe_status(),
+        ended: false,
+        api: call.api,
+    };
     let first = watch.format_events(batch, true);
     let stream = futures::stream::unfold(watch, async |mut watch| {
         let chunk = watch.chunk().await?;
@@ -133,7 +128,12 @@ impl Watch {
             if self.ended {
                 return None;
             }
-            let has_changed = self.wait_for_change(due).await;
+            let has_changed = tokio::select! {
+                biased; // Changes first: their events make a progress event unnecessary.
+                () = self.events.changed() => true,
+                () = std::future::ready(()), if self.shutdown_error().is_some() => true,
+                () = self.api.clock.sleep_until(due) => false,
+            };
             if let Some(error) = self.shutdown_error() {
                 return Some(self.end(&error));
             }
@@ -150,38 +150,15 @@ impl Watch {
         }
     }
 
-    /// Waits for a new revision (true) or until a progress event is due (false).
-    async fn wait_for_change(&mut self, due: Instant) -> bool {
-        let mut tick = self.api.clock.sleep_until(due);
-        loop {
-            {
-                let status = self.status.borrow_and_update();
-                if status.revision >= self.next || is_stopping(&status) {
-                    return true;
-                }
-            }
-            tokio::select! {
-                biased; // Changes first: their events make a progress event unnecessary.
-                changed = self.status.changed() => {
-                    if changed.is_err() {
-                        return true; // The replica has ended; the next request to it returns the error.
-                    }
-                }
-                () = &mut tick => return false,
-            }
-        }
-    }
-
     /// The reason why the watch must end, if any.
     fn shutdown_error(&self) -> Option<Error> {
         let status = self.status.borrow();
         is_stopping(&status).then(|| end_error(&status))
     }
 
-    /// Reads the next batch of history and advances the watch.
+    /// Reads the next batch and advances the watch.
     async fn history(&mut self) -> Result<WatchBatch, Error> {
-        let query = HistoryQuery::new(self.next, self.key.clone(), self.range_end.clone());
-        let batch = self.api.handle.history_within(&self.memory, query).await?;
+        let batch = self.events.read().await?;
         let after = Revision(batch.through.0.saturating_add(1));
         self.next = self.next.max(after);
         Ok(batch)

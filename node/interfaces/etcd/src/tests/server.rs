@@ -60,6 +60,7 @@ impl TestServer {
         let (clock, timeout) = (env.clock.clone(), Duration::from_secs(5));
         let render = Arc::new(String::new);
         let handle = Handle::new(requests, seen, subscriber, clock, timeout, render);
+        tasks.spawn(handle::watches::dispatch(handle.clone()));
         let reads = Arc::default();
         tasks.spawn(replica(queue, status_sender.clone(), Arc::clone(&reads)));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
