@@ -147,10 +147,10 @@ def assert_fails(reason, action, *arguments):
 
 
 def logins():
-    """PLAIN and SCRAM-SHA-256, with and without TLS; no access without a valid key"""
+    """PLAIN and SCRAM, with and without TLS; no access without a valid key"""
     key, topic, sent = key_with(*SHOP), new_topic(), []
     assert_fails("", Client(None, "SSL", seconds=3).send, topic, ["no-login"])
-    for mechanism in ["PLAIN", "SCRAM-SHA-256"]:
+    for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]:
         wrong = Client(key | {"key": "wrong"}, mechanism=mechanism, seconds=3)
         assert_fails("", wrong.send, topic, ["wrong-key"])
         for protocol in ["SASL_SSL", "SASL_PLAINTEXT"]:
@@ -158,7 +158,7 @@ def logins():
             Client(key, protocol, mechanism).send(topic, sent[-1:])
     admin = seaworthy("key", "admin", "--data-dir", os.path.join(DIR, "n0"), "--output", "json")
     Client(json.loads(admin) | {"id": "root"}, mechanism="PLAIN").send(topic, ["admin"])
-    assert Client(key).read(topic, name("shop"), 5) == sent + ["admin"]
+    assert Client(key).read(topic, name("shop"), 7) == sent + ["admin"]
 
 
 def rights():

@@ -7,6 +7,7 @@ use identity::ApiKey;
 use rt::net::BoxFuture;
 use std::sync::Arc;
 use tls::Tls;
+use tls::clients::ClientCertificate;
 
 pub(crate) struct ClusterAccounts(pub(crate) Handle);
 
@@ -25,6 +26,10 @@ impl kafka::access::Accounts for ClusterAccounts {
 
     fn key(&self, id: &str) -> Option<ApiKey> {
         self.0.cluster().access.api_keys.get(id).cloned()
+    }
+
+    fn key_of_certificate(&self, certificate: &ClientCertificate) -> Option<ApiKey> {
+        self.0.key_of_certificate(certificate)
     }
 
     fn is_admin_key(&self, text: &str) -> bool {

@@ -105,6 +105,8 @@ pub async fn start_with_remote(
         .map(open_remote)
         .transpose();
     let remote = remote.map_err(|why| StartError::Config(format!("storage.remote: {why}")))?;
+    let client_tls = tls::files::LoadedSettings::load(&env, &config.client_tls).await;
+    let client_tls = client_tls.map_err(|why| StartError::Config(format!("client_tls: {why}")))?;
     let knobs = apply_config(knobs, &config);
     let listen = async |what, address: &str| {
         env.net
@@ -193,6 +195,7 @@ pub async fn start_with_remote(
         peer_listener,
     });
     let handle = handle.with_snapshots(snapshots);
+    client_tls.install(&tls, &tasks);
     tasks.spawn(handle::watches::dispatch(handle.clone()));
     let broker_control = Arc::new(broker_control::BrokerControl::new(handle.clone()));
     let broker = kafka_listener.map(|listener| {

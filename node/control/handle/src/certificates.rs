@@ -43,8 +43,8 @@ struct CertificateKeeper {
     current: Option<Issued>,
     /// Whether the data directory has the current certificate.
     is_saved: bool,
-    /// The Kafka hosts for which `current` was issued in this run.
-    kafka: Vec<Host>,
+    /// The hosts for Kafka and etcd for which `current` was issued in this run.
+    for_clients: Vec<Host>,
 }
 
 /// A certificate of this manager.
@@ -166,7 +166,7 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
         tls,
         current: None,
         is_saved: false,
-        kafka: Vec::new(),
+        for_clients: Vec::new(),
     };
     keeper.load().await;
     let mut status = keeper.handle.subscribe_status();
@@ -243,12 +243,13 @@ impl CertificateKeeper {
         let now_ms = self.handle.clock().wall_ms();
         let mut names = hosts(&own.name, &own.http);
         let broker = state.streams.brokers.get(&status.id);
-        let kafka = broker.map_or_else(Vec::new, |broker| kafka_hosts(broker, &names));
-        names.extend(kafka.clone());
+        let for_clients = client_hosts(broker, &own.etcd, &names);
+        names.extend(for_clients.clone());
         let is_current = |issued: &Issued| {
             let certificate = issued.credentials.certificate();
             (certificate.valid_from_ms()..issued.renewal_ms).contains(&now_ms)
-                && (kafka == self.kafka || kafka.iter().all(|host| host.is_named_in(certificate)))
+                && (for_clients == self.for_clients
+                    || for_clients.iter().all(|host| host.is_named_in(certificate)))
                 && *issued.credentials.identity() == identity
                 && *issued.credentials.trust() == trust
         };
@@ -271,7 +272,7 @@ impl CertificateKeeper {
             .install(&issued.credentials)
             .map_err(|error| broken(error.to_string()))?;
         self.current = Some(issued);
-        self.kafka = kafka;
+        self.for_clients = for_clients;
         self.is_saved = false;
         self.save(state).await
     }
@@ -346,11 +347,12 @@ pub fn hosts(name: &str, http: &str) -> Vec<Host> {
     names.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
-/// The hosts of all listeners of a broker, besides those that are `known`.
-fn kafka_hosts(broker: &Broker, known: &[Host]) -> Vec<Host> {
-    let addresses = [&broker.address]
-        .into_iter()
-        .chain(broker.details.listeners.values());
+/// The hosts of all listeners for Kafka and etcd, besides those that are `known`.
+fn client_hosts(broker: Option<&Broker>, etcd: &str, known: &[Host]) -> Vec<Host> {
+    let listeners = broker.into_iter().flat_map(|broker| {
+        std::iter::once(&broker.address).chain(broker.details.listeners.values())
+    });
+    let addresses = listeners.map(String::as_str).chain([etcd]);
     let mut hosts = Vec::new();
     for host in addresses.filter_map(|address| host_of(address).parse().ok()) {
         if !known.contains(&host) && !hosts.contains(&host) {
@@ -381,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_has_the_host_of_each_kafka_listener_once() {
+    fn certificate_has_the_host_of_each_listener_once() {
         let mut broker = Broker {
             address: "inside:9092".to_owned(),
             ..Broker::default()
@@ -390,7 +392,8 @@ mod tests {
             let listeners = &mut broker.details.listeners;
             listeners.insert(address.to_owned(), address.to_owned());
         }
-        let found = kafka_hosts(&broker, &hosts("n1", "n1:8000"));
+        let found = client_hosts(Some(&broker), "", &hosts("n1", "n1:8000"));
         assert_eq!(found, hosts("outside", "inside:1"));
+        assert_eq!(client_hosts(None, "keys:1", &[]), hosts("keys", ""));
     }
 }

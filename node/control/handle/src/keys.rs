@@ -4,13 +4,15 @@ use crate::Handle;
 use access::AuthMode;
 use base::error::{Code, Error};
 use base::sync::lock;
-use base::types::Consistency;
+use base::types::{Consistency, LeaseId};
 use identity::admin_key::{self, AdminKeyRefused};
 use identity::api_key::id_of;
-use identity::{Grants, Rejection, Subject};
+use identity::rights::{Kind, Object, Role};
+use identity::{ApiKey, Grants, Needed, Rejection, Subject};
 use state::ClusterState;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::clients::ClientCertificate;
 
 /// How long a leader's confirmation that the rights are current lasts.
 const RIGHTS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -51,6 +53,32 @@ impl Handle {
         let key = id_of(text).and_then(|id| cluster.access.api_keys.get(id))?;
         key.check(text, self.log_time_ms()).ok()?;
         Some(key.user.to_string())
+    }
+
+    /// The API key whose rights a client certificate has; none if it is not accepted.
+    pub fn key_of_certificate(&self, certificate: &ClientCertificate) -> Option<ApiKey> {
+        if matches!(certificate, ClientCertificate::Cluster(peer) if self.is_revoked(peer)) {
+            return None;
+        }
+        let cluster = self.cluster();
+        certificate
+            .key(&cluster.access.api_keys, self.log_time_ms())
+            .cloned()
+    }
+
+    /// Whether `grants` permit the revocation of a lease, which deletes its keys.
+    pub async fn may_revoke(&self, grants: &Grants, lease: LeaseId) -> Result<bool, Error> {
+        let may_write = |key: &[u8]| {
+            let needed = Needed::Role(Role::Operate, Object::Named(Kind::Key, key));
+            grants.check(&needed).is_ok()
+        };
+        if may_write(b"") {
+            return Ok(true);
+        }
+        self.read_cluster(Consistency::Linearizable, None).await?;
+        let found = self.leases(Some(lease)).await?;
+        let mut keys = found.iter().flat_map(|lease| &lease.keys);
+        Ok(keys.all(|key| may_write(key)))
     }
 
     /// The manager that signed an admin key.

@@ -15,10 +15,6 @@ use serde::{Deserialize, Serialize};
 /// [`CommandResult::Nothing`]: base::records::CommandResult::Nothing
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "one command is decoded at a time"
-)]
 pub enum Command {
     /// Creates a join token. Returns `CommandResult::Token`.
     TokenCreate {

@@ -8,6 +8,7 @@
 //! environment and flags. [`check`] validates the result, with `listeners`, `site` and `requests`.
 
 pub mod check;
+mod client_tls;
 pub mod keys;
 mod listeners;
 pub mod load;
@@ -17,6 +18,7 @@ mod requests;
 mod site;
 
 pub use check::{Finding, Level, is_forbidden_ip, is_loopback_address, is_unspecified_address};
+pub use client_tls::TlsRequirement;
 pub use listeners::KafkaListener;
 pub use load::{Loaded, Origin, Sources, load};
 
@@ -73,6 +75,19 @@ settings! {
         /// address that clients of etcd are told to use, if it differs
         advertise_etcd: Option<String> = None;
     }
+    /// TLS on the ports for clients of etcd and Kafka. Changed files are read again.
+    client_tls: ClientTls {
+        /// certificate of the ports for etcd and Kafka, with its chain (PEM); if unset, that of the
+        /// cluster's authority
+        cert_file: Option<String> = None;
+        /// private key of that certificate (PEM)
+        key_file: Option<String> = None;
+        /// further authorities of client certificates (PEM); the common name is the user of an API
+        /// key
+        ca_file: Option<String> = None;
+        /// what clients must use; if unset, certificate with ca_file, otherwise tls with cert_file
+        require: Option<TlsRequirement> = None;
+    }
     /// The founding members, or the members through which this node joins.
     cluster: Cluster {
         /// founding members, the same list on each of them
@@ -98,7 +113,7 @@ settings! {
         /// longest key, bytes
         key_bytes_max: usize = 4 << 10;
         /// longest value, bytes
-        value_bytes_max: usize = 1 << 20;
+        value_bytes_max: usize = 3 << 19;
         /// longest request body, bytes
         body_bytes_max: usize = 3 << 19;
         /// most records in one range response

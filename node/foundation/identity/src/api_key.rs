@@ -9,7 +9,7 @@
 
 use crate::name::{Subject, UserName};
 use crate::rights::{Grants, MissingRight};
-use crate::scram::{ITERATIONS, ScramVerifier};
+use crate::scram::{ITERATIONS, ScramHash, ScramVerifier};
 use base16ct::lower::{decode_vec, encode_string};
 use rand_core::RngCore;
 use serde::{Deserialize, Serialize};
@@ -185,12 +185,13 @@ impl ApiKey {
     /// Checks the proof of a SCRAM client; returns the server's signature for it.
     pub fn check_scram(
         &self,
+        hash: ScramHash,
         messages: &[u8],
         proof: &[u8],
         now_ms: u64,
-    ) -> Result<[u8; 32], ApiKeyRefused> {
+    ) -> Result<Vec<u8>, ApiKeyRefused> {
         let mut secrets = self.secrets(now_ms);
-        let signature = secrets.find_map(|secret| secret.scram.check(messages, proof));
+        let signature = secrets.find_map(|secret| secret.scram.check(hash, messages, proof));
         let signature = signature.ok_or(ApiKeyRefused::Wrong)?;
         self.check_state(now_ms).map(|()| signature)
     }

@@ -113,6 +113,12 @@ impl Certificate {
         &self.0.subject
     }
 
+    /// The common name (CN), by which the certificates of other systems name their holder.
+    pub fn common_name(&self) -> Option<String> {
+        let subject = x509_cert::name::Name::from_der(self.subject_der()).ok()?;
+        subject.common_name().ok()?.map(String::from)
+    }
+
     /// Whether `signature` (DER) of `message` was made with the holder's private key.
     pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let Ok(parsed) = x509_cert::Certificate::from_der(self.der()) else {

@@ -244,6 +244,15 @@ impl Grants {
         Ok(())
     }
 
+    /// Whether they give the role for at least one object of a kind.
+    pub fn has_role_for_some(&self, least: Role, kind: Kind) -> bool {
+        self.known.iter().any(|grant| match grant {
+            Grant::Role(role) => *role >= least,
+            Grant::Scoped(role, of, _) => *role >= least && *of == kind,
+            _ => false,
+        })
+    }
+
     /// Checks whether the owner of these grants may give `others` to somebody: nobody can give more
     /// than they have.
     pub fn check_includes(&self, others: &Grants) -> Result<(), MissingRight> {

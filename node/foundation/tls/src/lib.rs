@@ -9,13 +9,19 @@
 //! node cannot come back with an old session. Streams, clock and random numbers are those of the
 //! runtime interface, so the simulator runs all of this. The random numbers of a handshake are
 //! drawn by `ring` from the operating system, whose call the simulator answers from the seed.
+//!
+//! The ports for clients of etcd and Kafka have other rules: [`clients`], with the operator's
+//! [`files`].
 
+pub mod clients;
+pub mod files;
 pub mod first_bytes;
 #[cfg(test)]
 mod tests;
 mod verified;
 mod verifier;
 
+use crate::clients::ClientRules;
 use crate::first_bytes::FirstBytes;
 use crate::verified::VerifiedStream;
 use crate::verifier::{ClientVerifier, NodeTime, ServerVerifier};
@@ -55,6 +61,7 @@ struct Shared {
     provider: Arc<CryptoProvider>,
     is_revoked: IsRevoked,
     current: watch::Sender<Current>,
+    client_rules: watch::Sender<ClientRules>,
 }
 
 /// What new connections use.
@@ -148,6 +155,7 @@ impl Tls {
             provider: Arc::new(rustls::crypto::ring::default_provider()),
             is_revoked,
             current: watch::Sender::default(),
+            client_rules: watch::Sender::default(),
         }))
     }
 
@@ -183,37 +191,7 @@ impl Tls {
 
     /// Accepts a connection. Its first bytes tell whether it uses TLS.
     pub async fn accept(&self, stream: Stream, policy: AcceptPolicy) -> Result<Accepted, Error> {
-        self.accept_protocols(stream, policy, &[]).await
-    }
-
-    /// As [`Tls::accept`], for a listener whose clients may connect long before they send. The
-    /// caller limits the time.
-    pub async fn accept_without_timeout(
-        &self,
-        stream: Stream,
-        policy: AcceptPolicy,
-    ) -> Result<Accepted, Error> {
-        self.accept_in_time(stream, policy, &[]).await
-    }
-
-    /// As [`Tls::accept`], for a listener that speaks HTTP/2: clients of gRPC insist that the
-    /// server says so. A client that also offers HTTP/1.1 gets that: it is not a client of gRPC.
-    pub async fn accept_http2(
-        &self,
-        stream: Stream,
-        policy: AcceptPolicy,
-    ) -> Result<Accepted, Error> {
-        self.accept_protocols(stream, policy, &[b"http/1.1", b"h2"])
-            .await
-    }
-
-    async fn accept_protocols(
-        &self,
-        stream: Stream,
-        policy: AcceptPolicy,
-        protocols: &[&[u8]],
-    ) -> Result<Accepted, Error> {
-        let accepting = self.accept_in_time(stream, policy, protocols);
+        let accepting = self.accept_in_time(stream, policy);
         let done = self.0.clock.timeout(HANDSHAKE_TIMEOUT, accepting).await;
         done.map_err(|_| Error::Timeout)?
     }
@@ -222,7 +200,6 @@ impl Tls {
         &self,
         stream: Stream,
         policy: AcceptPolicy,
-        protocols: &[&[u8]],
     ) -> Result<Accepted, Error> {
         let stream = FirstBytes::read(stream).await.map_err(Error::Failed)?;
         if !stream.is_tls() {
@@ -239,14 +216,10 @@ impl Tls {
         let mut current = self.0.current.subscribe();
         let servers = current.borrow_and_update().servers.clone();
         let (managers, anyone) = servers.ok_or(Error::NotReady)?;
-        let mut server = match policy.callers {
+        let server = match policy.callers {
             Callers::Managers => managers,
             Callers::Anyone => anyone,
         };
-        if !protocols.is_empty() {
-            let protocols = protocols.iter().map(|protocol| protocol.to_vec());
-            Arc::make_mut(&mut server).alpn_protocols = protocols.collect();
-        }
         let stream = TlsAcceptor::from(server)
             .accept(stream)
             .await
@@ -267,7 +240,7 @@ impl Tls {
                 .check(trust, &first, &others, clock.wall_ms());
             checked.map(drop)
         };
-        let stream = VerifiedStream::new(Box::new(stream), current, Box::new(verify));
+        let stream = VerifiedStream::new(Box::new(stream), current, verify);
         Ok(Accepted {
             stream: Box::new(stream),
             encrypted: true,
@@ -327,7 +300,7 @@ impl Tls {
             let checked = expected.check(Some(trust), &first, &others, clock.wall_ms());
             checked.map(drop)
         };
-        let stream = VerifiedStream::new(Box::new(stream), changes, Box::new(verify));
+        let stream = VerifiedStream::new(Box::new(stream), changes, verify);
         Ok((Box::new(stream), peer))
     }
 

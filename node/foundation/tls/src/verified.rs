@@ -11,33 +11,45 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// Verifies the certificates with which the connection was opened.
-pub(super) type Verify = Box<dyn Fn(&TrustBundle) -> Result<(), Rejection> + Send>;
+/// Whether the peer is still accepted. Asked before each read and write.
+type Verify = Box<dyn FnMut() -> Result<(), Rejection> + Send>;
 
 /// Reads and writes fail as soon as the peer is refused. An idle connection stays open until then.
 pub(super) struct VerifiedStream {
     stream: Stream,
-    current: watch::Receiver<Current>,
     verify: Verify,
     refused: Option<Rejection>,
 }
 
 impl VerifiedStream {
     /// `current` has seen the authorities with which the peer was verified.
-    pub(super) fn new(stream: Stream, current: watch::Receiver<Current>, verify: Verify) -> Self {
+    pub(super) fn new(
+        stream: Stream,
+        mut current: watch::Receiver<Current>,
+        verify: impl Fn(&TrustBundle) -> Result<(), Rejection> + Send + 'static,
+    ) -> Self {
+        let after_change = move || {
+            // An error means that this side is ending.
+            if !current.has_changed().unwrap_or(false) {
+                return Ok(());
+            }
+            let trust = current.borrow_and_update().trust.clone();
+            trust.map_or(Ok(()), |trust| verify(&trust))
+        };
+        Self::with_check(stream, Box::new(after_change))
+    }
+
+    pub(super) fn with_check(stream: Stream, verify: Verify) -> Self {
         VerifiedStream {
             stream,
-            current,
             verify,
             refused: None,
         }
     }
 
     fn check(&mut self) -> io::Result<()> {
-        // An error means that this side is ending.
-        if self.refused.is_none() && self.current.has_changed().unwrap_or(false) {
-            let trust = self.current.borrow_and_update().trust.clone();
-            self.refused = trust.and_then(|trust| (self.verify)(&trust).err());
+        if self.refused.is_none() {
+            self.refused = (self.verify)().err();
         }
         match &self.refused {
             None => Ok(()),

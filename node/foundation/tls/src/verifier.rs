@@ -145,7 +145,7 @@ fn ms(time: UnixTime) -> u64 {
 
 /// rustls chooses the alert that the other side receives by the kind of error. `Other` keeps the
 /// details for this side's log.
-fn to_rustls(rejection: Rejection) -> rustls::Error {
+pub(super) fn to_rustls(rejection: Rejection) -> rustls::Error {
     rustls::Error::InvalidCertificate(match rejection {
         Rejection::Revoked => CertificateError::Revoked,
         Rejection::Expired => CertificateError::Expired,

@@ -143,7 +143,11 @@ async fn invalid_requests_get_json_errors() {
 
 #[tokio::test]
 async fn keys_values_and_bodies_have_size_limits() {
-    let world = TestServer::new().await;
+    let limits = base::config::Limits {
+        value_bytes_max: 1 << 20,
+        ..Default::default()
+    };
+    let world = TestServer::with(limits).await;
     let long = "k".repeat(5 << 10);
     let (status, error) = world.json("PUT", &format!("/v1/kv/{long}"), "").await;
     assert_eq!((status, &error["code"]), (413, &json!("too_large")));

@@ -2,7 +2,7 @@
 //!
 //! The rights are those of the HTTP API: a role for the keys that a call reads or writes, or for
 //! the whole cluster. A client shows an API key in the metadata `token`, as etcd's clients do after
-//! `Authenticate`, or as `authorization: Bearer KEY`.
+//! `Authenticate`, or as `authorization: Bearer KEY`. Without one, its certificate counts.
 
 use crate::status::{Code, INVALID_AUTH_TOKEN, PERMISSION_DENIED, Status, USER_EMPTY};
 use crate::{Call, Node};
@@ -16,29 +16,61 @@ use identity::{Grants, Needed, admin_key, api_key};
 use kv::Access;
 use rt::budget::Account;
 use rt::serve::Connection;
+use std::sync::Arc;
+use tls::clients::{ClientCertificate, Handshake};
+
+/// How a caller proves who it is.
+pub(crate) enum Credential {
+    None,
+    /// The text of an API key or admin key.
+    Key(String),
+    Certificate(Arc<ClientCertificate>),
+}
+
+impl Credential {
+    pub(crate) fn of(headers: &HeaderMap, handshake: &Handshake) -> Self {
+        match (token(headers), &handshake.certificate) {
+            (Some(key), _) => Credential::Key(key.to_owned()),
+            (None, Some(certificate)) => Credential::Certificate(Arc::clone(certificate)),
+            (None, None) => Credential::None,
+        }
+    }
+}
 
 impl Node {
-    /// What the caller with this key may do. A wrong key is an error.
-    pub(crate) fn grants(&self, token: Option<&str>) -> Result<Grants, Status> {
+    /// What the caller with this credential may do. A wrong one is an error.
+    pub(crate) fn grants(&self, credential: &Credential) -> Result<Grants, Status> {
         if self.handle.auth_mode() != AuthMode::Required {
             return Ok(Grants::all());
         }
-        match token {
-            Some(token) => self.handle.grants_of(token).ok_or(INVALID_AUTH_TOKEN),
+        match credential {
+            Credential::Key(key) => self.handle.grants_of(key).ok_or(INVALID_AUTH_TOKEN),
+            Credential::Certificate(certificate) => {
+                let key = self.handle.key_of_certificate(certificate);
+                key.map(|key| key.grants).ok_or_else(|| {
+                    let message = format!("etcdserver: {}", certificate.refusal());
+                    Status::new(Code::PermissionDenied, message)
+                })
+            }
             // etcd's text for a call without a user.
-            None => Err(USER_EMPTY),
+            Credential::None => Err(USER_EMPTY),
         }
     }
 
-    /// Counts a connection for the holder of this valid key, and returns the account.
+    /// Counts a connection for the holder of this valid credential, and returns the account.
     pub(crate) fn identify(
         &self,
         client: &Connection,
-        key: Option<&str>,
+        credential: &Credential,
     ) -> Result<Account, Status> {
-        let owner = match key.filter(|_| self.handle.auth_mode() == AuthMode::Required) {
-            Some(key) => api_key::owner(api_key::id_of(key)),
-            None => client.address_as_owner(),
+        let is_required = self.handle.auth_mode() == AuthMode::Required;
+        let owner = match credential {
+            Credential::Key(key) if is_required => api_key::owner(api_key::id_of(key)),
+            Credential::Certificate(certificate) if is_required => {
+                let key = self.handle.key_of_certificate(certificate);
+                api_key::owner(Some(&key.ok_or(PERMISSION_DENIED)?.id))
+            }
+            _ => client.address_as_owner(),
         };
         let refused = |why| Status::new(Code::ResourceExhausted, format!("etcdserver: {why}"));
         client.identify(&owner).map_err(refused)
@@ -46,9 +78,15 @@ impl Node {
 
     /// A key that this node does not accept may be new. Waits for the newest state before it is
     /// refused; without a leader, the client may try again.
-    pub(crate) async fn catch_up_for(&self, key: &str) -> Result<(), Status> {
-        let is_well_formed = api_key::id_of(key).is_some() || key.starts_with(admin_key::PREFIX);
-        if !is_well_formed || self.grants(Some(key)).is_ok() {
+    pub(crate) async fn catch_up_for(&self, credential: &Credential) -> Result<(), Status> {
+        let may_be_new = match credential {
+            Credential::None => false,
+            Credential::Key(key) => {
+                api_key::id_of(key).is_some() || key.starts_with(admin_key::PREFIX)
+            }
+            Credential::Certificate(_) => true,
+        };
+        if !may_be_new || self.grants(credential).is_ok() {
             return Ok(());
         }
         let reading = self.handle.read_cluster(Consistency::Linearizable, None);
@@ -60,7 +98,7 @@ impl Node {
 }
 
 /// The key in the metadata of a call.
-pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
+fn token(headers: &HeaderMap) -> Option<&str> {
     let text = |name| headers.get(name)?.to_str().ok();
     text("token").or_else(|| {
         let value = text("authorization")?;
@@ -69,10 +107,22 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
 }
 
 impl Call {
+    /// The name of the caller in the audit log.
+    pub(crate) fn user(&self) -> Option<String> {
+        let handle = &self.node.handle;
+        match &self.credential {
+            Credential::None => None,
+            Credential::Key(key) => handle.user_of(key),
+            Credential::Certificate(certificate) => {
+                Some(handle.key_of_certificate(certificate)?.user.to_string())
+            }
+        }
+    }
+
     /// Finds out again what the caller may do: streams live longer than keys.
     pub(crate) fn check_again(&mut self) -> Result<(), Status> {
         self.checked = Checked::now(&self.node.handle);
-        self.grants = self.node.grants(self.token.as_deref())?;
+        self.grants = self.node.grants(&self.credential)?;
         Ok(())
     }
 
@@ -98,6 +148,17 @@ impl Call {
         self.check(&Needed::Role(role, Object::Named(Kind::Key, keys)))
     }
 
+    /// Refuses a caller that has this role for no key at all.
+    pub(crate) fn check_some_key(&self, role: Role) -> Result<(), Status> {
+        let has_role = self.grants.has_role_for_some(role, Kind::Key);
+        has_role.then_some(()).ok_or(PERMISSION_DENIED)
+    }
+
+    /// Refuses a caller that may not destroy the history of all keys.
+    pub(crate) fn check_history_admin(&self) -> Result<(), Status> {
+        self.check(&Needed::Role(Role::Admin, Object::Named(Kind::Key, b"")))
+    }
+
     /// Refuses a caller that may not see the cluster.
     pub(crate) fn check_reader(&self) -> Result<(), Status> {
         self.check(&Needed::Role(Role::Read, Object::Cluster))
@@ -108,7 +169,7 @@ impl Call {
         self.check(&Needed::Role(Role::Operate, Object::Cluster))
     }
 
-    /// Refuses a caller that may not change members or destroy history.
+    /// Refuses a caller that may not administer the cluster.
     pub(crate) fn check_admin(&self) -> Result<(), Status> {
         self.check(&Needed::Role(Role::Admin, Object::Cluster))
     }

@@ -21,7 +21,7 @@ use state::cluster::audit::AuditEntry;
 use std::time::Duration;
 
 /// The version of etcd whose API this is. Clients choose features by it.
-pub(crate) const VERSION: &str = "3.5.13";
+pub(crate) const VERSION: &str = "3.5.30";
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 /// How long a change of members waits for each of its entries in the audit log.
 const AUDIT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -38,16 +38,18 @@ pub(crate) async fn members(
 
 fn member_list(call: &Call) -> MembersResponse {
     let status = call.node.handle.status();
+    // Clients continue with these URLs, and must not leave TLS for them.
+    let scheme = if call.is_encrypted { "https" } else { "http" };
     let members = status.members.iter().map(|member| Member {
         id: member.member.id,
         name: member.member.name.clone(),
         peer_urls: vec![format!("http://{}", member.member.peer)],
         client_urls: if member.member.id == status.id.0 {
-            vec![call.node.client_url.clone()]
+            vec![format!("{scheme}://{}", call.node.address)]
         } else {
             let address = Some(&member.member.etcd).filter(|address| !address.is_empty());
             address
-                .map(|address| format!("http://{address}"))
+                .map(|address| format!("{scheme}://{address}"))
                 .into_iter()
                 .collect()
         },
@@ -116,7 +118,7 @@ async fn audit(call: &Call, kind: &str, text: &str) {
     let entry = AuditEntry {
         time_ms: call.node.clock.wall_ms(),
         kind: kind.to_owned(),
-        user: call.token.as_deref().and_then(|key| handle.user_of(key)),
+        user: call.user(),
         message: format!("from {from} at manager {manager}: etcd {text}"),
     };
     tracing::info!(kind, user = entry.user, request = entry.message, "audit");
@@ -172,7 +174,7 @@ pub(crate) async fn status(call: &Call, _: AnyRequest) -> Result<StatusResponse,
 }
 
 pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    call.check_reader()?;
+    // As the status, this needs no role: `etcdctl endpoint health` asks for it.
     let status = call.node.handle.status();
     let no_space = AlarmMember {
         member_id: status.id.0,

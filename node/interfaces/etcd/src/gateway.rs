@@ -3,14 +3,14 @@
 //! The body of a request has one JSON object for each message. It is read to its end before the
 //! first answer. A stream of answers has one line, and one chunk, for each message.
 
+use crate::access::Credential;
 use crate::cluster::{CLUSTER_VERSION, VERSION};
 use crate::encoding::{self, Received, Room, Transport};
 use crate::grpc::{TRANSFER_MAX, late};
 use crate::services::Metadata;
 use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, STOPPED, Status};
-use crate::{Node, services};
+use crate::{Node, health, services};
 use base::browsers::CrossSiteGuard;
-use base::types::Consistency;
 use bytes::{Bytes, BytesMut};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
@@ -32,6 +32,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tls::clients::Handshake;
 use tokio::sync::{mpsc, oneshot};
 
 /// A connection without a request is closed after this time. It is longer than the intervals at
@@ -43,8 +44,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(3_600);
 pub(crate) const WATCH_PING_INTERVAL: Duration = Duration::from_secs(600);
 /// Size of the buffers of a connection, and so the longest head of a request, bytes.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// `/health` fails if a linearizable read takes longer.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Response = http::Response<Either<Full<Bytes>, Lines>>;
 
@@ -110,13 +109,20 @@ fn method_of(path: &str) -> Option<&'static str> {
 pub(crate) async fn connection(
     node: Arc<Node>,
     client: Connection,
+    handshake: Handshake,
     tasks: TaskGroup,
     stream: Stream,
 ) -> Result<(), String> {
     let (clock, closing) = (node.clock.clone(), node.closing.clone());
     let stream = TokioIo::new(TimeoutStream::new(stream, clock.clone(), TRANSFER_MAX));
     let service = service_fn(move |request| {
-        let responding = respond(Arc::clone(&node), client.clone(), tasks.clone(), request);
+        let responding = respond(
+            Arc::clone(&node),
+            client.clone(),
+            handshake.clone(),
+            tasks.clone(),
+            request,
+        );
         async { Ok::<_, Infallible>(responding.await.unwrap_or_else(|status| error(&status))) }
     });
     let mut server = http1::Builder::new();
@@ -141,15 +147,39 @@ pub(crate) async fn connection(
 async fn respond(
     node: Arc<Node>,
     client: Connection,
+    handshake: Handshake,
     tasks: TaskGroup,
     request: Request<Incoming>,
 ) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
-    check_site(&node, &head)?;
+    // With TLS the client has verified the host name, so no page can have rebound it.
+    if !handshake.is_encrypted || head.headers.contains_key(header::ORIGIN) {
+        check_site(&node, &head)?;
+    }
     let path = head.uri.path();
     let method = match (&head.method, method_of(path)) {
         (&Method::POST, Some(method)) => method,
-        (&Method::GET, None) if path == "/health" => return Ok(health(&node).await),
+        (&Method::GET, None) if path == "/health" => {
+            let is_local = head
+                .uri
+                .query()
+                .is_some_and(|query| query.contains("serializable=true"));
+            return Ok(health_json(health::probe(&node, is_local).await));
+        }
+        (&Method::GET, None) if path == "/readyz" || path == "/livez" => {
+            return Ok(match health::probe(&node, path == "/livez").await {
+                Ok(()) => text(StatusCode::OK, "ok\n"),
+                Err(why) => text(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    format!("{}\n", why.message),
+                ),
+            });
+        }
+        (&Method::GET, None) if path == "/metrics" => {
+            let credential = Credential::of(&head.headers, &handshake);
+            let metrics = client.in_turns(health::metrics(&node, &client, &credential));
+            return Ok(text(StatusCode::OK, metrics.await?));
+        }
         (&Method::GET, None) if path == "/version" => {
             let versions = json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION });
             return Ok(whole(StatusCode::OK, versions.to_string()));
@@ -166,7 +196,7 @@ async fn respond(
         lines: None,
         silence: Deadline::new(&node.clock),
     });
-    let metadata = Metadata::new(method, &head.headers);
+    let metadata = Metadata::new(method, &head.headers, &handshake);
     services::start(&node, &client, &tasks, metadata, requests, transport);
     response.await.map_err(|_| STOPPED)
 }
@@ -179,20 +209,17 @@ fn check_site(node: &Node, head: &Parts) -> Result<(), Status> {
     let Err(error) = check(&node.guard) else {
         return Ok(());
     };
-    let advertised = CrossSiteGuard::new(node.client_url.strip_prefix("http://"));
+    let advertised = CrossSiteGuard::new(Some(node.address.as_str()));
     check(&advertised).map_err(|_| {
         let hint = error.hint.as_deref().unwrap_or_default();
         Status::new(Code::PermissionDenied, format!("{}: {hint}", error.message))
     })
 }
 
-async fn health(node: &Node) -> Response {
-    let reading = node
-        .handle
-        .read_cluster(Consistency::Linearizable, Some(HEALTH_TIMEOUT));
-    let (code, reason) = match reading.await {
-        Ok(_) => (StatusCode::OK, "".into()),
-        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, Status::from(error).message),
+fn health_json(probed: Result<(), Status>) -> Response {
+    let (code, reason) = match probed {
+        Ok(()) => (StatusCode::OK, "".into()),
+        Err(status) => (StatusCode::SERVICE_UNAVAILABLE, status.message),
     };
     let body = json!({ "health": code.is_success().to_string(), "reason": reason });
     whole(code, body.to_string())
@@ -391,6 +418,13 @@ fn response(code: StatusCode, body: Either<Full<Bytes>, Lines>) -> Response {
 
 fn whole(code: StatusCode, body: impl Into<Bytes>) -> Response {
     response(code, Either::Left(Full::new(body.into())))
+}
+
+fn text(code: StatusCode, body: impl Into<Bytes>) -> Response {
+    let mut response = whole(code, body);
+    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, plain);
+    response
 }
 
 fn error(Status { code, message }: &Status) -> Response {

@@ -272,4 +272,7 @@ messages! {
     ProclaimRequest { leader, value };
     LeaderRequest { name };
     LeaderResponse { header, kv };
+
+    HealthCheckRequest { service };
+    HealthCheckResponse { status };
 }

@@ -125,7 +125,7 @@ pub(crate) async fn compact(
     call: &Call,
     request: CompactionRequest,
 ) -> Result<HeaderResponse, Status> {
-    call.check_admin()?;
+    call.check_history_admin()?;
     let revision = u64::try_from(request.revision).map_err(|_| COMPACTED)?;
     if revision == 0 {
         return Err(COMPACTED);

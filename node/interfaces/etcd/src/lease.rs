@@ -1,4 +1,7 @@
 //! The service `Lease`.
+//!
+//! As in etcd, a lease has no owner. Whoever may write some key may grant and renew leases. To
+//! revoke one, or to see its keys, takes the right for each of them.
 
 use crate::Call;
 use crate::encoding::{Answer, Requests};
@@ -7,8 +10,10 @@ use crate::messages::{
     AnyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,
     LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, Status, TIMEOUT};
+use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, Status, TIMEOUT};
 use base::types::LeaseId;
+use identity::rights::Role;
+use kv::Access;
 use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use state::command::{Done, Op};
 
@@ -21,7 +26,7 @@ pub(crate) async fn grant(
     call: &Call,
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, Status> {
-    call.check_writer()?;
+    call.check_some_key(Role::Operate)?;
     if request.ttl > TTL_MAX {
         return Err(LEASE_TTL_TOO_LARGE);
     }
@@ -35,8 +40,12 @@ pub(crate) async fn grant(
 }
 
 pub(crate) async fn revoke(call: &Call, request: LeaseRequest) -> Result<HeaderResponse, Status> {
-    call.check_writer()?;
+    call.check_some_key(Role::Operate)?;
     let id = request.id.cast_unsigned();
+    let checking = || call.node.handle.may_revoke(&call.grants, LeaseId(id));
+    if !call.retry_overloaded(checking).await? {
+        return Err(PERMISSION_DENIED);
+    }
     let revoke = || call.commit(Op::LeaseRevoke(LeaseRevoke { id }));
     let (mut revision, mut done) = revoke().await?;
     // A lease with very many keys is revoked by several entries. If this node stops in between, the
@@ -64,7 +73,7 @@ pub(crate) async fn keep_alive(
         let LeaseRequest { id } = request.decode()?;
         call.node.handle.confirm_rights(call.timeout).await?;
         call.check_again()?;
-        call.check_writer()?;
+        call.check_some_key(Role::Operate)?;
         let alive = LeaseKeepAlive {
             id: id.cast_unsigned(),
         };
@@ -99,11 +108,15 @@ pub(crate) async fn time_to_live(
     call: &Call,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
-    call.check_reader()?;
+    call.check_some_key(Role::Read)?;
     call.read_cluster().await?;
     let id = LeaseId(request.id.cast_unsigned());
     let reading = || call.node.handle.leases(Some(id));
     let found = call.retry_overloaded(reading).await?.pop();
+    if request.keys {
+        let mut keys = found.iter().flat_map(|lease| &lease.keys);
+        keys.try_for_each(|key| call.check_keys(Access::Read, key, &[]))?;
+    }
     let header = call.current_header();
     Ok(match found {
         None => LeaseTimeToLiveResponse {

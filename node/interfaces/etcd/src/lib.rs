@@ -4,7 +4,7 @@
 //!
 //! 1. [`server`]: connections, their limits, and the way of a call to its handler in `services`.
 //!    `grpc`: messages and statuses on an HTTP/2 stream. `gateway`: the same as JSON over HTTP/1.1.
-//!    `encoding` hides the difference.
+//!    `encoding` hides the difference. `authority` repairs a header. `health`: probes.
 //! 2. `messages`: etcd's messages, also as `json`. `status`: its errors, word for word.
 //! 3. `kv` and `txn`, `watch` and `batch`, `lease`, `cluster` and `snapshot`, `election`, `auth`:
 //!    the services of etcd. `access`: who may do what.
@@ -24,12 +24,14 @@
 
 mod access;
 mod auth;
+mod authority;
 mod batch;
 mod cluster;
 mod election;
 mod encoding;
 mod gateway;
 mod grpc;
+mod health;
 mod json;
 mod kv;
 mod lease;
@@ -46,6 +48,7 @@ mod watch;
 pub use gateway::METHODS;
 pub use server::{Options, serve};
 
+use crate::access::Credential;
 use crate::messages::ResponseHeader;
 use crate::status::{Code, Status};
 use base::browsers::CrossSiteGuard;
@@ -54,12 +57,12 @@ use base::error::{self, Error};
 use base::types::Consistency;
 use handle::{Checked, Handle};
 use identity::Grants;
-use rt::Clock;
 use rt::budget::{Account, Budget, Reservation};
 use rt::pool::Pool;
+use rt::{Clock, Instant};
 use state::ClusterState;
 use state::command::{Command, Done, Op};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use telemetry::Metrics;
 use tokio_util::sync::CancellationToken;
@@ -74,14 +77,16 @@ struct Node {
     limits: Limits,
     message_bytes_max: usize,
     guard: CrossSiteGuard,
-    /// URL of this listener for clients.
-    client_url: String,
+    /// Address of this listener for clients, `host:port`.
+    address: String,
     /// Time without events after which a watch reports its progress, if the client wants that.
     watch_progress: Duration,
     metrics: Metrics,
     budget: Budget,
     /// Calls that have shown no valid key yet.
     anonymous_calls: Pool,
+    /// When a failed TLS handshake was last logged.
+    handshake_logged_at: Mutex<Option<Instant>>,
     /// Cancelled when the node is stopping. If each connection watched the status itself, each
     /// commit would wake all of them.
     closing: CancellationToken,
@@ -94,8 +99,8 @@ struct Call {
     timeout: Option<Duration>,
     /// Where it comes from, `host:port`.
     address: String,
-    /// The caller's key; none without one.
-    token: Option<String>,
+    credential: Credential,
+    is_encrypted: bool,
     /// What the caller may do.
     grants: Grants,
     /// The state that says so.

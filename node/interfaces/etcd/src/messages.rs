@@ -619,3 +619,16 @@ pub struct LeaderResponse {
     #[prost(message, optional, tag = "2")]
     pub kv: Option<KeyValue>,
 }
+
+/// From gRPC's `health.proto`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    pub service: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct HealthCheckResponse {
+    #[prost(uint32, tag = "1")]
+    pub status: u32,
+}

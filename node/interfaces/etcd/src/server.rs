@@ -1,6 +1,7 @@
 //! Connections, and the beginning of their calls.
 
-use crate::access::token;
+use crate::access::Credential;
+use crate::authority::AnyAuthority;
 use crate::encoding::{Requests, Transport};
 use crate::grpc;
 use crate::services::{self, Metadata};
@@ -17,11 +18,12 @@ use rt::net::Listener;
 use rt::pool::Pool;
 use rt::serve::{Connection as Client, Port};
 use rt::{Clock, Env, Stream, TaskGroup};
-use std::sync::Arc;
+use std::io::ErrorKind;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use telemetry::Metrics;
+use tls::clients::Handshake;
 use tls::first_bytes::FirstBytes;
-use tls::{AcceptPolicy, Callers};
 use tokio_util::sync::CancellationToken;
 
 /// Calls of a connection that are in progress at once. Each watch stream is one of them, but has
@@ -48,6 +50,8 @@ const MESSAGE_BYTES: usize = 512 << 10;
 /// answer.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// Failed handshakes are logged at most once in this time: clients can cause any number.
+const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Settings of the server.
 #[derive(Clone, Debug)]
@@ -79,7 +83,8 @@ pub fn serve(
         message_bytes_max: options.limits.value_bytes_max + MESSAGE_BYTES,
         limits: options.limits,
         guard: options.guard,
-        client_url: format!("http://{}", options.address),
+        address: options.address,
+        handshake_logged_at: Mutex::default(),
         watch_progress: options.watch_progress,
         metrics: options.metrics,
         budget: options.budget,
@@ -118,23 +123,25 @@ async fn connection(
 ) -> Result<(), String> {
     let timeout = Duration::from_millis(node.limits.slow_client_ms);
     let opening = async {
-        let stream = open_tls(&node, stream).await?;
-        FirstBytes::read(stream)
-            .await
-            .map_err(|error| error.to_string())
+        let (stream, handshake) = open_tls(&node, &client, stream).await?;
+        let stream = FirstBytes::read(stream).await.map_err(tls::Error::Failed)?;
+        Ok::<_, tls::Error>((stream, handshake))
     };
     let opened = node.clock.timeout(timeout, opening).await;
-    let stream = opened.map_err(|_| "no request in time")??;
+    let opened = opened.map_err(|_| "no request in time")?;
+    let (stream, handshake) = opened.map_err(|error| error.to_string())?;
     if stream.is_http2() {
-        grpc_connection(node, client, tasks, Box::new(stream), timeout).await
+        let stream = Box::new(AnyAuthority::new(stream));
+        grpc_connection(node, client, handshake, tasks, stream, timeout).await
     } else {
-        gateway::connection(node, client, tasks, Box::new(stream)).await
+        gateway::connection(node, client, handshake, tasks, Box::new(stream)).await
     }
 }
 
 async fn grpc_connection(
     node: Arc<Node>,
     client: Client,
+    handshake: Handshake,
     tasks: TaskGroup,
     stream: Stream,
     timeout: Duration,
@@ -156,30 +163,47 @@ async fn grpc_connection(
         () = node.closing.cancelled() => {
             connection.graceful_shutdown();
             // Calls in progress end by themselves: watches notice it, too.
-            serve_calls(&node, &client, &tasks, &mut connection).await
+            serve_calls(&node, &client, &handshake, &tasks, &mut connection).await
         }
-        ended = serve_calls(&node, &client, &tasks, &mut connection) => ended,
+        ended = serve_calls(&node, &client, &handshake, &tasks, &mut connection) => ended,
         () = silence(&node.clock, pings) => Err("the client does not respond".to_owned()),
     }
 }
 
 /// Opens TLS if the client begins with it.
-async fn open_tls(node: &Node, stream: Stream) -> Result<Stream, String> {
+async fn open_tls(
+    node: &Node,
+    client: &Client,
+    stream: Stream,
+) -> Result<(Stream, Handshake), tls::Error> {
     let Some(tls) = node.handle.tls() else {
-        return Ok(stream);
+        return Ok((stream, Handshake::default()));
     };
-    let policy = AcceptPolicy {
-        callers: Callers::Anyone,
-        allow_plaintext: true,
-    };
-    let accepted = tls.accept_http2(stream, policy).await;
-    let accepted = accepted.map_err(|error| error.to_string())?;
-    Ok(accepted.stream)
+    // Clients of gRPC insist on `h2`. One that also offers HTTP/1.1 wants the gateway.
+    let accepted = tls.accept_client(stream, &[b"http/1.1", b"h2"]).await;
+    match &accepted {
+        Ok(_) => {}
+        // A probe of the port.
+        Err(tls::Error::Failed(error)) if error.kind() != ErrorKind::InvalidData => {}
+        Err(error) => {
+            let (now, mut last) = (
+                node.clock.now(),
+                base::sync::lock(&node.handshake_logged_at),
+            );
+            if last.is_none_or(|last| now.since(last) >= LOG_PAUSE) {
+                *last = Some(now);
+                let peer = client.address();
+                tracing::info!("refused the etcd client {peer} (see client_tls): {error}");
+            }
+        }
+    }
+    accepted
 }
 
 async fn serve_calls(
     node: &Arc<Node>,
     client: &Client,
+    handshake: &Handshake,
     tasks: &TaskGroup,
     connection: &mut Connection<Stream, Bytes>,
 ) -> Result<(), String> {
@@ -188,13 +212,14 @@ async fn serve_calls(
     while let Some(call) = connection.accept().await {
         let (request, respond) = call.map_err(|error| error.to_string())?;
         // Before a call starts: that would keep the memory of all streams.
-        if client.is_stranger() && node.grants(token(request.headers())).is_err() {
+        let credential = || Credential::of(request.headers(), handshake);
+        if client.is_stranger() && node.grants(&credential()).is_err() {
             stranger_calls += 1;
             if connection.num_wired_streams().max(stranger_calls) > STRANGER_CALLS_MAX {
                 return Err("too many calls without a valid key".to_owned());
             }
         }
-        start_call(node, client, tasks, request, respond);
+        start_call(node, client, handshake, tasks, request, respond);
         let streams = connection.num_wired_streams().next_power_of_two();
         if streams > streams_max {
             // Apart from its calls: idle connections must not keep their owner from making any.
@@ -227,18 +252,24 @@ async fn silence(clock: &Clock, mut pings: PingPong) {
 fn start_call(
     node: &Arc<Node>,
     client: &Client,
+    handshake: &Handshake,
     tasks: &TaskGroup,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
 ) {
     let (head, body) = request.into_parts();
     let path = head.uri.path();
-    let packages = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
+    let packages = [
+        "/etcdserverpb.",
+        "/v3lockpb.",
+        "/v3electionpb.",
+        "/grpc.health.v1.",
+    ];
     let method = packages
         .iter()
         .find_map(|package| path.strip_prefix(package))
         .unwrap_or(path);
-    let metadata = Metadata::new(method, &head.headers);
+    let metadata = Metadata::new(method, &head.headers, handshake);
     let requests = grpc::Requests::new(body, node.message_bytes_max, node.clock.clone());
     let transport = Transport::Grpc(grpc::Answer::new(respond, node.clock.clone()));
     services::start(

@@ -1,11 +1,11 @@
 //! The way of a call to its handler.
 
-use crate::access::token;
+use crate::access::Credential;
 use crate::encoding::{Answer, Received, Requests, Transport};
 use crate::grpc::{late, timeout};
 use crate::messages::{AnyRequest, AuthenticateRequest};
 use crate::status::{CALL_EVICTED, Code, STOPPED, Status};
-use crate::{Call, Node, auth, cluster, election, kv, lease, snapshot, txn, watch};
+use crate::{Call, Node, auth, cluster, election, health, kv, lease, snapshot, txn, watch};
 use handle::Checked;
 use http::HeaderMap;
 use identity::Grants;
@@ -14,6 +14,7 @@ use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use rt::serve::Connection;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::clients::Handshake;
 use tokio_util::sync::CancellationToken;
 
 const MEMBERS: &str = "etcdserver: members join with a token here: use `seaworthy cluster token create --role manager`";
@@ -26,7 +27,8 @@ const LOGIN_BYTES_MAX: usize = 16 << 10;
 const CALL_BYTES: usize = SMALL_BYTES;
 
 /// The calls whose duration says nothing about the cluster.
-const WAITING: [&str; 6] = [
+const WAITING: [&str; 7] = [
+    health::WATCH,
     "Watch/Watch",
     "Lease/LeaseKeepAlive",
     "Maintenance/Snapshot",
@@ -55,16 +57,18 @@ const READS: [&str; 11] = [
 pub(crate) struct Metadata {
     method: String,
     timeout: Option<Duration>,
-    token: Option<String>,
+    credential: Credential,
+    is_encrypted: bool,
     requires_leader: bool,
 }
 
 impl Metadata {
-    pub(crate) fn new(method: &str, headers: &HeaderMap) -> Self {
+    pub(crate) fn new(method: &str, headers: &HeaderMap, handshake: &Handshake) -> Self {
         Metadata {
             method: method.to_owned(),
             timeout: timeout(headers),
-            token: token(headers).map(str::to_owned),
+            credential: Credential::of(headers, handshake),
+            is_encrypted: handshake.is_encrypted,
             requires_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .iter()
                 .any(|name| headers.get(*name).is_some_and(|value| value == "true")),
@@ -82,10 +86,13 @@ pub(crate) fn start(
     transport: Transport,
 ) {
     let (name, began) = (method_name(&metadata.method), node.clock.now());
-    let token = metadata.token.as_deref();
-    let grants = node.grants(token).ok().filter(|_| node.handle.is_loaded());
+    let credential = &metadata.credential;
+    let grants = node
+        .grants(credential)
+        .ok()
+        .filter(|_| node.handle.is_loaded());
     let account = match grants {
-        Some(_) => node.identify(client, token),
+        Some(_) => node.identify(client, credential),
         None => Ok(client.account()),
     };
     let answer = Answer::new(transport, client.account());
@@ -121,7 +128,8 @@ pub(crate) fn start(
 
 /// The name of a method in metrics. Clients can send any.
 fn method_name(method: &str) -> &'static str {
-    let mut names = crate::METHODS.iter().map(|(_, name)| *name);
+    let names = crate::METHODS.iter().map(|(_, name)| *name);
+    let mut names = names.chain([health::CHECK, health::WATCH]);
     names.find(|name| *name == method).unwrap_or("other")
 }
 
@@ -151,16 +159,26 @@ async fn dispatch(
         requests.limit(LOGIN_BYTES_MAX, &place.account);
         let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;
         let request: AuthenticateRequest = request.decode()?;
-        anonymous(&node, node.catch_up_for(&request.password)).await?;
+        let credential = Credential::Key(request.password.clone());
+        anonymous(&node, node.catch_up_for(&credential)).await?;
         let response = auth::authenticate(&node, request)?;
-        node.identify(client, Some(&response.token))?;
+        node.identify(client, &credential)?;
         return answer.send(&response).await;
+    }
+    if matches!(method, health::CHECK | health::WATCH) {
+        requests.limit(LOGIN_BYTES_MAX, &place.account);
+        let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;
+        return anonymous(
+            &node,
+            health::serve(&node, method, request.decode()?, answer),
+        )
+        .await;
     }
     let grants = match grants {
         Some(grants) => grants,
         None => {
             let grants = anonymous(&node, current_grants(&node, &metadata)).await?;
-            place = CallMemory::new(node.identify(client, metadata.token.as_deref())?)?;
+            place = CallMemory::new(node.identify(client, &metadata.credential)?)?;
             grants
         }
     };
@@ -170,7 +188,8 @@ async fn dispatch(
         checked: Checked::now(&node.handle),
         grants,
         address: client.address().to_owned(),
-        token: metadata.token,
+        credential: metadata.credential,
+        is_encrypted: metadata.is_encrypted,
         requires_leader: metadata.requires_leader,
         timeout: metadata.timeout,
         account: place.account.clone(),
@@ -236,9 +255,8 @@ async fn current_grants(node: &Node, metadata: &Metadata) -> Result<Grants, Stat
     if !READS.contains(&metadata.method.as_str()) {
         node.handle.confirm_rights(metadata.timeout).await?;
     }
-    let token = metadata.token.as_deref();
-    node.catch_up_for(token.unwrap_or_default()).await?;
-    node.grants(token)
+    node.catch_up_for(&metadata.credential).await?;
+    node.grants(&metadata.credential)
 }
 
 /// The only request of a call. The rights that count are those after it has arrived: the client

@@ -6,6 +6,7 @@
 use access::{AccessSettings, AuthMode};
 use identity::api_key::ApiKeyRefused;
 use identity::rights::{Kind, Object, Role};
+use identity::scram::ScramHash;
 use identity::{ApiKey, Grant, Grants, Needed, admin_key};
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
@@ -14,6 +15,7 @@ use std::time::Duration;
 use stream::ErrorCode;
 use stream::topics::Refusal;
 use tls::Tls;
+use tls::clients::ClientCertificate;
 
 /// The user name for admin keys (`seaworthy key admin`).
 const ADMIN: &str = "root";
@@ -27,6 +29,7 @@ pub trait Accounts: Send + Sync {
     /// The settings, with the quotas.
     fn access(&self) -> Arc<AccessSettings>;
     fn key(&self, id: &str) -> Option<ApiKey>;
+    fn key_of_certificate(&self, certificate: &ClientCertificate) -> Option<ApiKey>;
     fn is_admin_key(&self, text: &str) -> bool;
     /// The time by which keys expire, milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
@@ -45,14 +48,19 @@ pub(crate) struct Credential {
 
 pub(crate) enum Proof {
     Password(String),
-    Scram { messages: String, proof: Vec<u8> },
+    Scram {
+        hash: ScramHash,
+        messages: String,
+        proof: Vec<u8>,
+    },
+    Certificate(Arc<ClientCertificate>),
 }
 
 pub(crate) struct Principal {
     pub(crate) user: String,
     grants: Grants,
     /// The server's answer to a proof of SCRAM.
-    pub(crate) signature: Option<[u8; 32]>,
+    pub(crate) signature: Option<Vec<u8>>,
 }
 
 impl Credential {
@@ -73,13 +81,20 @@ impl Credential {
                 signature: None,
             });
         }
-        let key = accounts.key(&self.name).ok_or(ApiKeyRefused::Wrong)?;
+        let key = match &self.proof {
+            Proof::Certificate(certificate) => accounts.key_of_certificate(certificate),
+            Proof::Password(_) | Proof::Scram { .. } => accounts.key(&self.name),
+        };
+        let key = key.ok_or(ApiKeyRefused::Wrong)?;
         let now_ms = accounts.now_ms();
         let signature = match &self.proof {
             Proof::Password(text) => key.check(text, now_ms).map(|()| None)?,
-            Proof::Scram { messages, proof } => {
-                Some(key.check_scram(messages.as_bytes(), proof, now_ms)?)
-            }
+            Proof::Certificate(_) => None,
+            Proof::Scram {
+                hash,
+                messages,
+                proof,
+            } => Some(key.check_scram(*hash, messages.as_bytes(), proof, now_ms)?),
         };
         Ok(Principal {
             user: key.user.to_string(),
@@ -123,7 +138,7 @@ pub(crate) struct Caller {
 }
 
 pub(crate) const NO_LOGIN: &str =
-    "the cluster requires authentication: log in with SASL and an API key";
+    "the cluster requires authentication: log in with SASL and an API key, or a certificate";
 
 impl Caller {
     /// The rights of a connection now. An error says why it must be closed.

@@ -2,22 +2,24 @@
 //!
 //! Here a client can send only a few short requests. The server limits the time.
 
-use crate::access::{Credential, NO_LOGIN, Principal};
+use crate::access::{Credential, NO_LOGIN, Principal, Proof};
 use crate::apis::{API_VERSIONS, SASL_AUTHENTICATE, SASL_HANDSHAKE};
 use crate::messages::cluster::*;
 use crate::request::{ConnectionState, Envelope, Reply, read_envelope, versions};
-use crate::sasl::{self, PLAIN, SCRAM, Scram};
+use crate::sasl::{self, PLAIN, SCRAM_256, SCRAM_512, Scram};
 use crate::server::Context;
 use crate::wire::{Reader, Wire};
 use access::AuthMode;
 use bytes::{Buf, Bytes, BytesMut};
 use identity::api_key::ApiKeyRefused;
+use identity::scram::ScramHash;
 use rand_core::RngCore;
 use rt::Stream;
 use rt::serve::Connection;
 use std::io;
+use std::sync::Arc;
 use stream::ErrorCode;
-use tls::{AcceptPolicy, Callers};
+use tls::clients::{ClientCertificate, Handshake};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longest request before a login, bytes.
@@ -58,20 +60,22 @@ pub(crate) async fn open(
 ) -> Result<Opened, Failure> {
     let peer = connection.address();
     let mut session = ConnectionState::new(context, peer, connection.account());
-    let (stream, is_encrypted) = open_tls(context, stream).await?;
+    let (stream, handshake) = open_tls(context, stream).await?;
     let mut login = Login {
         context,
         stream,
-        is_private: is_encrypted || is_loopback(peer),
+        is_private: handshake.is_encrypted || is_loopback(peer),
         received: BytesMut::new(),
         is_wrapped: false,
         request: None,
     };
-    if login.negotiate().await? == SASL_HANDSHAKE {
-        let (credential, user) = login.authenticate().await?;
+    let known = if login.negotiate().await? == SASL_HANDSHAKE {
+        Some(login.authenticate().await?)
+    } else {
+        identify(context, handshake.certificate).await?
+    };
+    if let Some((credential, user)) = known {
         (session.credential, session.user) = (Some(credential), user);
-    } else if context.accounts.mode() == AuthMode::Required {
-        return Err(Failure::Closed(NO_LOGIN.to_owned()));
     }
     let owner = session.credential.as_ref().map(Credential::owner);
     session.account =
@@ -83,20 +87,39 @@ pub(crate) async fn open(
     })
 }
 
-/// Opens TLS if the client begins with it. Returns whether it does.
-async fn open_tls(context: &Context, stream: Stream) -> Result<(Stream, bool), Failure> {
+/// The credential and the user of a client that does not use SASL; none if it needs none.
+async fn identify(
+    context: &Context,
+    certificate: Option<Arc<ClientCertificate>>,
+) -> Result<Option<(Credential, String)>, Failure> {
+    let anonymous = |why: String| match context.accounts.mode() {
+        AuthMode::Required => Err(Failure::Closed(why)),
+        AuthMode::Off | AuthMode::Warn => Ok(None),
+    };
+    let Some(certificate) = certificate else {
+        return anonymous(NO_LOGIN.to_owned());
+    };
+    let find = || context.accounts.key_of_certificate(&certificate);
+    match with_newest_keys(context, || find().ok_or(ApiKeyRefused::Wrong)).await {
+        Ok(key) => {
+            let (name, proof) = (key.id, Proof::Certificate(certificate));
+            Ok(Some((Credential { name, proof }, key.user.to_string())))
+        }
+        Err(Failure::Closed(why)) => anonymous(why),
+        Err(_) => anonymous(certificate.refusal()),
+    }
+}
+
+/// Opens TLS if the client begins with it.
+async fn open_tls(context: &Context, stream: Stream) -> Result<(Stream, Handshake), Failure> {
     let Some(tls) = context.accounts.tls() else {
-        return Ok((stream, false));
+        return Ok((stream, Handshake::default()));
     };
-    let policy = AcceptPolicy {
-        callers: Callers::Anyone,
-        allow_plaintext: true,
-    };
-    match tls.accept_without_timeout(stream, policy).await {
+    match tls.accept_client(stream, &[]).await {
         Err(tls::Error::Failed(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(Failure::Gone)
         }
-        accepted => Ok(accepted.map(|accepted| (accepted.stream, accepted.encrypted))?),
+        accepted => Ok(accepted?),
     }
 }
 
@@ -166,12 +189,13 @@ impl Login<'_> {
         let mechanism = SaslHandshakeRequest::read(&mut body)?.mechanism;
         self.is_wrapped = envelope.version > 0;
         // PLAIN sends the key itself.
-        let mut mechanisms = vec![SCRAM.to_owned()];
+        let mut mechanisms = vec![SCRAM_256.to_owned(), SCRAM_512.to_owned()];
         mechanisms.extend(self.is_private.then(|| PLAIN.to_owned()));
         let (error_code, result) = if mechanisms.contains(&mechanism) {
             (0, Ok(mechanism))
         } else {
-            let why = format!("the SASL mechanism must be {SCRAM}, or {PLAIN} with TLS");
+            let why =
+                format!("the SASL mechanism must be {SCRAM_256}, {SCRAM_512}, or {PLAIN} with TLS");
             (
                 ErrorCode::UnsupportedSaslMechanism.number(),
                 Err(Failure::Closed(why)),
@@ -198,7 +222,11 @@ impl Login<'_> {
             let salt = key.salt_bytes().unwrap_or_default();
             self.send_message(scram.challenge(&nonce(context), &salt, key.iterations))
                 .await?;
-            scram.read_last(&self.message().await?)
+            let hash = match mechanism {
+                SCRAM_512 => ScramHash::Sha512,
+                _ => ScramHash::Sha256,
+            };
+            scram.read_last(hash, &self.message().await?)
         };
         let credential = credential.ok_or_else(malformed)?;
         let principal = with_newest_keys(context, || credential.check(accounts)).await?;

@@ -1,11 +1,13 @@
-//! The messages of the SASL mechanisms PLAIN (RFC 4616) and SCRAM-SHA-256 (RFC 5802). Pure.
+//! The messages of the SASL mechanisms PLAIN (RFC 4616) and SCRAM (RFC 5802). Pure.
 
 use crate::access::{Credential, Proof};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use identity::scram::ScramHash;
 
 pub(crate) const PLAIN: &str = "PLAIN";
-pub(crate) const SCRAM: &str = "SCRAM-SHA-256";
+pub(crate) const SCRAM_256: &str = "SCRAM-SHA-256";
+pub(crate) const SCRAM_512: &str = "SCRAM-SHA-512";
 
 /// Reads the only message of PLAIN. A client cannot act for another user.
 pub(crate) fn read_plain(message: &[u8]) -> Option<Credential> {
@@ -56,12 +58,13 @@ impl Scram {
         challenge
     }
 
-    pub(crate) fn read_last(self, message: &[u8]) -> Option<Credential> {
+    pub(crate) fn read_last(self, hash: ScramHash, message: &[u8]) -> Option<Credential> {
         let (signed, proof) = std::str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut fields = signed.split(',');
         let binding = fields.next()?.strip_prefix("c=")?;
         let nonce = fields.next()?.strip_prefix("r=")?;
         let proof = Proof::Scram {
+            hash,
             messages: format!("{},{signed}", self.messages),
             proof: STANDARD.decode(proof).ok()?,
         };
@@ -75,7 +78,7 @@ impl Scram {
 }
 
 /// The server's last message of SCRAM.
-pub(crate) fn verifier(signature: [u8; 32]) -> String {
+pub(crate) fn verifier(signature: Vec<u8>) -> String {
     format!("v={}", STANDARD.encode(signature))
 }
 
@@ -94,14 +97,21 @@ mod tests {
         let exchange = |nonce| {
             let mut scram = Scram::read_first(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
             scram.challenge(nonce, &salt, 4096);
-            scram.read_last(last.as_bytes()).map(|last| last.proof)
+            scram
+                .read_last(ScramHash::Sha256, last.as_bytes())
+                .map(|last| last.proof)
         };
         assert!(exchange("another").is_none());
-        let Some(Proof::Scram { messages, proof }) = exchange(nonce) else {
+        let Some(Proof::Scram {
+            hash,
+            messages,
+            proof,
+        }) = exchange(nonce)
+        else {
             panic!("the message is valid");
         };
         let stored = ScramVerifier::derive("pencil", &salt, 4096);
-        let signature = stored.check(messages.as_bytes(), &proof).unwrap();
+        let signature = stored.check(hash, messages.as_bytes(), &proof).unwrap();
         assert_eq!(
             verifier(signature),
             "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="

@@ -90,6 +90,7 @@ impl Config {
         self.check_names(&mut found);
         self.check_listen(&mut found);
         self.listen.check_kafka_listeners(&mut found);
+        self.client_tls.check(&mut found);
         self.check_members(&mut found);
         self.check_count(&mut found);
         self.check_zone(&mut found);

@@ -2,7 +2,7 @@
 //!
 //! Loading, messages about misspelt keys, `config show` and the documentation use the keys.
 
-use super::{KEYS, LogFormat, MemberConfig, NewClusterAuth, TokenText};
+use super::{KEYS, LogFormat, MemberConfig, NewClusterAuth, TlsRequirement, TokenText};
 use crate::knobs::Profile;
 use std::path::PathBuf;
 use strsim::osa_distance;
@@ -70,6 +70,7 @@ kinds! {
     bool => Kind::Flag;
     Profile => Kind::Word(&["lan", "edge", "wan"]);
     NewClusterAuth => Kind::Word(&["off", "required"]);
+    TlsRequirement => Kind::Word(&["nothing", "tls", "certificate"]);
     LogFormat => Kind::Word(&["text", "json"]);
     TokenText => Kind::Secret;
     Vec<MemberConfig> => Kind::Members;

@@ -55,7 +55,7 @@ pub(crate) use handle::Checked;
 use handle::Handle;
 use http::Method;
 use identity::rights::{self, Kind, Object, Right, prefix_of_keys};
-use identity::{Grant, Grants, MissingRight, Needed};
+use identity::{Grants, MissingRight, Needed};
 use kv::Access;
 use serde::Deserialize;
 use service::Spec;
@@ -246,6 +246,8 @@ fn check_role(
         Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
         // Whoever may write keys may also repeat writes safely.
         Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
+        // The handler of a revocation checks the keys of the lease.
+        Id::GrantLease | Id::KeepLease | Id::RevokeLease if caller.may_write_keys() => {}
         _ => match object(fleet, call)? {
             Some((kind, name)) => caller.check(&Needed::Role(role, Object::Named(kind, &name)))?,
             None => caller.check(&everything)?,
@@ -485,9 +487,8 @@ impl Caller<'_> {
     }
 
     fn may_write_keys(&self) -> bool {
-        self.grants.iter().any(|grant| {
-            matches!(grant, Grant::Scoped(role, Kind::Key, _) if *role >= rights::Role::Operate)
-        })
+        self.grants
+            .has_role_for_some(rights::Role::Operate, Kind::Key)
     }
 
     fn refusal(&self, missing: &MissingRight) -> Error {

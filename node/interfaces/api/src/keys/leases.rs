@@ -1,6 +1,7 @@
 //! Routes of leases and client sessions. Their ids are the index of the log entry that created
 //! them.
 
+use crate::access::caller_grants;
 use crate::keys::{commit, commit_outside_session, unexpected_outcome};
 use crate::server::request::{ApiRequest, invalid};
 use api_types::header::WriteHeader;
@@ -38,6 +39,11 @@ async fn lease(call: &ApiRequest, op: Op) -> Result<LeaseAnswer, Error> {
 
 pub(crate) async fn revoke(call: ApiRequest) -> Result<WriteHeader, Error> {
     let id = call.required(&LEASE_ID).0;
+    let grants = caller_grants(&call)?;
+    if !call.api.handle.may_revoke(&grants, LeaseId(id)).await? {
+        let message = "the lease has keys that the caller may not delete";
+        return Err(Error::new(Code::Forbidden, message));
+    }
     let revoke = Op::LeaseRevoke(LeaseRevoke { id });
     let (mut place, mut done) = commit(&call, revoke.clone()).await?;
     // A lease with very many keys is revoked by several entries. If this node stops in between, the

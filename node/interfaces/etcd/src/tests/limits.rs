@@ -314,7 +314,7 @@ async fn a_transaction_without_keys_needs_the_role_operate() {
 async fn the_watches_of_all_streams_share_a_limit() {
     // The two calls, and one watch.
     let server = TestServer::within(Limits {
-        memory_bytes: 8 * ((32 << 10) + 600),
+        memory_bytes: 8 * ((32 << 10) + 900),
         ..Limits::default()
     })
     .await;
@@ -351,6 +351,85 @@ async fn a_write_costs_one_read_for_all_watches_of_a_stream() {
         }
     }
     assert_eq!(server.reads.of_history.load(Ordering::Relaxed), 2);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn idle_streams_read_nothing_survive_a_compaction_and_know_their_progress() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let _: PutResponse = client.call("KV/Put", &put("busy", "")).await.unwrap();
+    let mut streams = Vec::new();
+    for key in ["a", "b", "c", "busy"] {
+        streams.push(client.open("etcdserverpb.Watch/Watch").await);
+        create_watch(streams.last_mut().unwrap(), key, "").await;
+    }
+    server.reads.of_history.store(0, Ordering::Relaxed);
+    for _ in 0..3 {
+        let _: PutResponse = client.call("KV/Put", &put("busy", "")).await.unwrap();
+        streams[3].next::<WatchResponse>().await.unwrap();
+    }
+    assert_eq!(server.reads.of_history.load(Ordering::Relaxed), 3);
+    let compact = CompactionRequest { revision: 4 };
+    let _: HeaderResponse = client.call("KV/Compact", &compact).await.unwrap();
+    let request = Some(WatchAction::Progress(AnyRequest {}));
+    streams[0].send(&WatchRequest { request });
+    let progress: WatchResponse = in_time(&server, streams[0].next()).await.unwrap();
+    assert_eq!(
+        (progress.watch_id, progress.header.unwrap().revision),
+        (-1, 4)
+    );
+    let _: PutResponse = client.call("KV/Put", &put("b", "")).await.unwrap();
+    let changed: WatchResponse = in_time(&server, streams[1].next()).await.unwrap();
+    assert_eq!(changed.events.len(), 1);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_key_for_a_prefix_takes_leases_but_ends_none_with_other_keys() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    for (id, key) in [(1, "bank/a"), (2, "shop/a")] {
+        if id == 2 {
+            client.token = require_key(&server, "operate:key/shop/");
+        }
+        let grant = LeaseGrantRequest { ttl: 60, id };
+        let _: LeaseResponse = client.call("Lease/LeaseGrant", &grant).await.unwrap();
+        let leased = PutRequest {
+            lease: id,
+            ..put(key, "")
+        };
+        let _: PutResponse = client.call("KV/Put", &leased).await.unwrap();
+    }
+    for (id, code) in [(1, Some(7)), (2, None)] {
+        let request = LeaseTimeToLiveRequest { id, keys: true };
+        for method in ["Lease/LeaseTimeToLive", "Lease/LeaseRevoke"] {
+            let done = client.call::<HeaderResponse>(method, &request).await;
+            assert_eq!(done.err().map(|failure| failure.0), code, "{method}");
+        }
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn the_health_service_needs_no_key_and_follows_the_leader() {
+    let server = TestServer::new().await;
+    require_key(&server, "read");
+    let mut stream = server
+        .client()
+        .await
+        .open("grpc.health.v1.Health/Watch")
+        .await;
+    stream.send_raw(vec![0; 5].into(), true);
+    assert_eq!(
+        stream.next::<HealthCheckResponse>().await.unwrap().status,
+        1
+    );
+    server.status.send_modify(|status| status.leader.0 = 0);
+    assert_eq!(
+        stream.next::<HealthCheckResponse>().await.unwrap().status,
+        2
+    );
     server.stop().await;
 }
 

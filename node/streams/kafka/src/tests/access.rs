@@ -356,6 +356,9 @@ async fn plain_is_not_offered_where_the_network_could_read_the_key() {
     let answer: SaslHandshakeResponse = decode(SASL_HANDSHAKE, 1, bytes.split_off(4).into());
     assert_eq!(
         (answer.error_code, answer.mechanisms),
-        (33, vec!["SCRAM-SHA-256".to_owned()])
+        (
+            33,
+            vec!["SCRAM-SHA-256".to_owned(), "SCRAM-SHA-512".to_owned()]
+        )
     );
 }

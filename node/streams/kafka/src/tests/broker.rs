@@ -294,6 +294,10 @@ impl Accounts for OneKey {
         self.key.lock().unwrap().clone().filter(|key| key.id == id)
     }
 
+    fn key_of_certificate(&self, _: &tls::clients::ClientCertificate) -> Option<ApiKey> {
+        None
+    }
+
     fn is_admin_key(&self, _: &str) -> bool {
         false
     }
