@@ -33,6 +33,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             etcd: plan.etcd.then(|| crate::etcd_clients::address(name)),
             advertise_etcd: None,
         },
+        client_tls: base::config::ClientTls::default(),
         cluster: ClusterConfig {
             members: names.iter().map(founder).collect(),
             auth: Some(if plan.auth {

@@ -70,11 +70,11 @@ impl Meta {
         self.site.as_ref().map_or(Phase::Idle, |site| site.phase())
     }
 
-    /// Whether this is a site other than the primary. Its leases do not expire.
+    /// Whether this is a site other than the primary, or imports keys. Its leases do not expire.
     pub fn is_passive(&self) -> bool {
         self.site
             .as_ref()
-            .is_some_and(|site| !site.refusal.is_empty())
+            .is_some_and(|site| !site.refusal.is_empty() || site.is_importing())
     }
 
     /// The feature level of the cluster.

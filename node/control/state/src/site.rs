@@ -11,7 +11,7 @@ use base::error::Refusal;
 use base::view::Error;
 use bytes::Bytes;
 use cluster_types::site::{REVISION_GAP, Site, SiteRole};
-use kv::site::{KeyBatch, LeaseChanges, Phase, SiteMeta};
+use kv::site::{Import, ImportAction, KeyBatch, LeaseChanges, Phase, SiteMeta};
 use kv::{Abort, refuse};
 
 /// Range of [`SiteMeta::id_offset`]. Ids stay exact in JSON.
@@ -20,6 +20,9 @@ const ID_SPREAD: u64 = 500 * REVISION_GAP;
 /// Why a primary in mode `lease` refuses a request.
 pub const NO_LEASE: &str =
     "this manager has no lease from the standby site or a witness: the standby may have taken over";
+
+const IMPORTING: &str =
+    "an import is not complete: wait for it, or run `seaworthy kv import` again or with --cancel";
 
 /// A command of a site.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -31,7 +34,7 @@ pub struct SiteCommand {
     /// With a term: the version of the site's role for which it was decided.
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    #[prost(oneof = "SiteStep", tags = "10, 11, 12, 13, 14, 45, 46")]
+    #[prost(oneof = "SiteStep", tags = "10, 11, 12, 13, 14, 45, 46, 47")]
     pub step: Option<SiteStep>,
 }
 
@@ -53,6 +56,9 @@ pub enum SiteStep {
     /// The next keys of that backup.
     #[prost(message, boxed, tag = "46")]
     Seed(Box<KeyBatch>),
+    /// A full copy from etcd, for a cluster that is not paired.
+    #[prost(message, boxed, tag = "47")]
+    Import(Box<Import>),
     /// Changes nothing itself. Each entry continues the local work of a [`kv::site::Phase`].
     #[prost(message, tag = "14")]
     Continue(Nothing),
@@ -74,6 +80,7 @@ impl Batch<'_> {
         };
         let has_lease = site.lease_epoch == 0 || site.lease_epoch == command.site_lease_epoch;
         let reason = match site.refusal.as_str() {
+            _ if site.is_importing() => IMPORTING,
             "" if has_lease => return Ok(()),
             "" => NO_LEASE,
             reason => reason,
@@ -84,6 +91,11 @@ impl Batch<'_> {
             Some(Op::LeaseExpire(_)) => self.meta.is_passive(),
             // The export of a fenced site needs the history.
             Some(Op::Compact(compact)) => !site.follows && compact.revision > self.meta.compacted,
+            Some(Op::Site(command)) => {
+                site.is_importing() && !matches!(command.step, Some(SiteStep::Import(_)))
+            }
+            // Services and topics go on.
+            _ if site.is_importing() => false,
             Some(Op::Cluster(command)) => crate::ClusterCommand::from_json(&command.json)
                 .is_ok_and(|command| command.needs_primary()),
             _ => false,
@@ -121,6 +133,12 @@ impl Batch<'_> {
                 let change = serde_json::from_slice(json)
                     .map_err(|why| context.unreadable(format!("cannot read the change: {why}")))?;
                 self.change_site(context, &change)?;
+            }
+            Some(SiteStep::Import(import)) => {
+                if matches!(import.action(), ImportAction::Start | ImportAction::Install) {
+                    self.check_writable(context)?;
+                }
+                self.key_command(context, |keys, at| keys.import(at, import))?;
             }
             None => return Err(context.unreadable("unknown step".to_owned())),
             Some(_) if !site.is_some_and(|site| site.follows) => {

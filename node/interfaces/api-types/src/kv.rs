@@ -154,6 +154,19 @@ pub struct CompactRequest {
     pub revision: u64,
 }
 
+/// A further step of an import. Each may be repeated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(example = KeyImportRequest::default())]
+pub struct KeyImportRequest {
+    /// The `index` in the response to its start.
+    pub id: u64,
+    /// Stages the next keys and leases: a protobuf message.
+    pub page_base64: Option<String>,
+    /// Installs what was staged. The cluster continues after this revision.
+    pub revision: Option<u64>,
+}
+
 /// A change of one key, as sent by a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WatchChange {

@@ -121,6 +121,16 @@ operations! {
     /// Compacts the history up to and including a revision.
     Compact: POST "/v1/compact" (Json<CompactRequest>) -> Json<WriteHeader>,
         SessionWrite, Admin, [], [Compacted, FutureRevision];
+    /// Starts an import from etcd into a cluster without keys. Until it ends, no key is written.
+    StartKeyImport: POST "/v1/import" -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// Stages or installs imported keys. A request for neither does some of the work that the start
+    /// or the installation has left, and fails with `precondition_failed` while there is any.
+    ContinueKeyImport: PUT "/v1/import" (Json<crate::kv::KeyImportRequest>) -> Json<WriteHeader>,
+        IdempotentWrite, Admin, [], [Conflict, PreconditionFailed];
+    /// Gives up an import that is not installed yet.
+    CancelKeyImport: DELETE "/v1/import" -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
     /// Watches keys. Streams server-sent events: `put`, `delete`, `progress`, `compacted` and
     /// `error`.
     WatchKeys: GET "/v1/watch" -> Events,

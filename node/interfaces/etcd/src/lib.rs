@@ -8,6 +8,7 @@
 //! 2. `messages`: etcd's messages, also as `json`. `status`: its errors, word for word.
 //! 3. `kv` and `txn`, `watch` and `batch`, `lease`, `cluster` and `snapshot`, `election`, `auth`:
 //!    the services of etcd. `access`: who may do what.
+//! 4. [`source`]: the other direction, a client that reads a real etcd for an import.
 //!
 //! # Rules
 //!
@@ -39,6 +40,7 @@ pub mod messages;
 pub mod server;
 mod services;
 mod snapshot;
+pub mod source;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -550,7 +550,10 @@ fn is_allowed_when_full(command: &Command) -> bool {
         );
     }
     if let Some(Op::Site(site)) = &command.op {
-        return matches!(site.step, Some(state::site::SiteStep::Change(_)));
+        return match &site.step {
+            Some(state::site::SiteStep::Import(import)) => import.page.keys.is_empty(),
+            step => matches!(step, Some(state::site::SiteStep::Change(_))),
+        };
     }
     if let Some(Op::Txn(txn)) = &command.op {
         return !txn.has_put();

@@ -1,6 +1,7 @@
 //! Two states as primary and standby.
 
 mod follower;
+mod import;
 mod malformed;
 mod seed;
 

@@ -171,6 +171,8 @@ pub(crate) fn kind_of(route: &Route) -> Option<&'static str> {
         Id::PromoteSite | Id::RejoinSite | Id::PairSite => "site.requested",
         Id::Compact => "history.compacted",
         Id::StartExport => "volume.exported",
+        Id::StartKeyImport => "import.started",
+        Id::CancelKeyImport => "import.cancelled",
         Id::StartExec => "exec.started",
         Id::ResetGroup => "group.reset",
         Id::DeleteGroup => "group.removed",

@@ -1,6 +1,7 @@
 //! Key-value routes: put, get, delete, range, transaction, compaction. Each builds a command or
 //! query, sends it to the replica, and converts the outcome to JSON.
 
+pub(crate) mod import;
 pub(crate) mod leases;
 pub(crate) mod responses;
 pub mod txn;

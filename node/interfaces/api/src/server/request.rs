@@ -12,6 +12,7 @@ use crate::workers::access::Connected;
 use api_types::Route;
 use api_types::header::{ConsistencyName, ReadHeader, WriteHeader};
 use api_types::operation::{RequestKind, Role};
+use api_types::operations::Id;
 use api_types::params::{
     CONSISTENCY, MAX_AGE_MS, Param, ParamInfo, ParamLocation, ParamValue, SEQ, SESSION, TIMEOUT_MS,
 };
@@ -41,6 +42,8 @@ const TIMEOUT_MS_MAX: u64 = 600_000;
 const AGE_MS_DEFAULT: u64 = 1_000;
 /// Most items in the JSON of a client.
 const ITEMS_MAX: usize = 100_000;
+/// The least limit for a page of a full copy, bytes: it may have the longest value, in base64.
+const PAGE_BYTES_MAX: usize = 3 << 20;
 /// The limits for a worker, unless `limits.body_bytes_max` is higher: a registration lists all its
 /// tasks, each with a message.
 const WORKER_BODY: BodyLimits = BodyLimits {
@@ -118,6 +121,10 @@ impl ApiRequest {
             Role::Worker => BodyLimits {
                 bytes_max: bytes_max.max(WORKER_BODY.bytes_max),
                 ..WORKER_BODY
+            },
+            _ if matches!(route.id, Id::ContinueKeyImport | Id::SeedSite) => BodyLimits {
+                bytes_max: bytes_max.saturating_mul(2).max(PAGE_BYTES_MAX),
+                items_max: ITEMS_MAX,
             },
             _ => BodyLimits {
                 bytes_max,

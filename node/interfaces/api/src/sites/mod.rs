@@ -190,7 +190,10 @@ pub(crate) async fn seed(call: ApiRequest, body: SeedRequest) -> Result<WriteHea
     }
 }
 
-async fn commit(call: &ApiRequest, step: impl Into<SiteStep>) -> Result<WriteHeader, Error> {
+pub(crate) async fn commit(
+    call: &ApiRequest,
+    step: impl Into<SiteStep>,
+) -> Result<WriteHeader, Error> {
     let command = SiteCommand {
         step: Some(step.into()),
         ..SiteCommand::default()

@@ -51,6 +51,39 @@ Examples:
         /// Last revision to discard
         revision: u64,
     },
+    /// Copy a running etcd into this cluster, with revisions, versions and leases
+    #[command(after_help = "\
+Example:
+  seaworthy kv import https://10.0.0.1:2379 --cacert ca.crt --cert client.crt --key client.key
+
+Stop the programs that write to etcd first. This cluster must have no keys. It shows none and
+accepts none until all have arrived. etcd is only read. After an interruption, run this again.")]
+    Import(Import),
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Import {
+    /// Client URL of one member of etcd
+    #[arg(required_unless_present = "cancel")]
+    pub url: Option<String>,
+    /// Authority of etcd's certificate
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<String>,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub cert: Option<String>,
+    /// Private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<String>,
+    /// User of etcd, whose password is in ETCDCTL_PASSWORD
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// For a trial: go on although etcd is written to; the copy lacks those writes
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Give up an interrupted import, so that this cluster accepts keys again
+    #[arg(long, conflicts_with = "url")]
+    pub cancel: bool,
 }
 
 #[derive(Clone, Debug, Default, Args)]

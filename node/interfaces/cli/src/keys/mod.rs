@@ -2,6 +2,7 @@
 
 pub mod args;
 
+mod import;
 pub mod lease;
 pub mod txn;
 pub mod watch;
@@ -40,6 +41,7 @@ pub async fn run(
         Kv::Range(options) => range(&options, remote).await?,
         Kv::Watch(options) => return watch::run(&options, remote, output, context).await,
         Kv::Txn { file } => txn::run(&file, remote, context).await?,
+        Kv::Import(options) => import::run(&options, remote, context).await?,
         Kv::Compact { revision } => compact(revision, remote).await?,
     };
     context.print(output, &answer)

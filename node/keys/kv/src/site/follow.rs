@@ -187,7 +187,7 @@ impl Batch<'_, '_> {
         Ok(())
     }
 
-    fn put_lease(&mut self, LeaseTtl { id, ttl_ms }: LeaseTtl) -> Result<(), Error> {
+    pub(super) fn put_lease(&mut self, LeaseTtl { id, ttl_ms }: LeaseTtl) -> Result<(), Error> {
         let lease = Lease {
             ttl_ms,
             ending: ttl_ms == 0,
@@ -229,6 +229,9 @@ impl Batch<'_, '_> {
                 let staged = self.take_records(&[keys::staged_range()])?;
                 if staged.is_empty() {
                     self.set_phase(Phase::Idle);
+                    if let Some(import) = &mut self.site_meta().import {
+                        import.is_complete = true;
+                    }
                 }
                 for (_, raw) in staged {
                     let CopiedKey { kv, sub } = decode("staged key", raw)?;
@@ -274,7 +277,7 @@ impl Batch<'_, '_> {
         (site.work_from, site.copied_key, site.copy_revision) = (Bytes::new(), Bytes::new(), 0);
     }
 
-    fn set_record(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), Error> {
+    pub(super) fn set_record(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), Error> {
         let old = self.over.get(&key)?;
         if old != value {
             self.over.replace(key, old.as_deref(), value);
@@ -301,8 +304,8 @@ fn is_well_formed(batch: &KeyBatch) -> bool {
         && events
             .iter()
             .all(|event| fits(&event.kv.key) && is_new(event.kv.mod_revision))
-        && keys.iter().all(|key| {
-            fits(&key.kv.key) && key.kv.mod_revision <= *revision && key.sub as usize <= CHANGES_MAX
-        })
+        && keys
+            .iter()
+            .all(|key| fits(&key.kv.key) && key.kv.mod_revision <= *revision && key.sub < u32::MAX)
         && (from.is_copying || keys.is_empty() && !batch.ends_copy)
 }

@@ -72,6 +72,9 @@ pub struct SiteMeta {
     /// Until this time, only that backup may continue the copy. Zero: there is no seed.
     #[prost(uint64, tag = "46")]
     pub seed_until_ms: u64,
+    /// The last import from etcd, unless it was cancelled.
+    #[prost(message, optional, tag = "47")]
+    pub import: Option<super::ImportMeta>,
 }
 
 /// What a standby has of the primary's keys.

@@ -75,7 +75,7 @@ fn standby_takes_only_valid_keys_and_only_in_a_copy() {
         (0, 3, 0),
         (KEY_BYTES_MAX + 1, 3, 0),
         (1, 4, 0),
-        (1, 3, CHANGES_MAX + 1),
+        (1, 3, u32::MAX as usize),
     ] {
         let keys = [key(bytes, revision, sub)];
         assert_eq!(check(&standby, &keys, false), INVALID);
