@@ -168,7 +168,7 @@ COMMANDS = [
     c("role", "list", differs="Refused: roles belong to API keys (`seaworthy key`)"),
     c("auth", "enable", differs="Refused: use `seaworthy cluster auth`"),
     # Others
-    background(["make-mirror", "{other}", "--prefix", "mirrored/"], ["put", "mirrored/1", "x"]),
+    background(["make-mirror", "{other}", "--dest-user", "{other_user}", "--prefix", "mirrored/"], ["put", "mirrored/1", "x"]),
     c("get", "--prefix", "mirrored/"),
     c(
         "check", "perf", ignores="its limits for latencies: this is a debug build",

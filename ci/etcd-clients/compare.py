@@ -5,13 +5,12 @@ import re
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 
 from commands import COMMANDS, Background
 from random_commands import generate
+from servers import Servers
 
-PORT = int(os.environ.get("ETCD_PORT", "12379"))
 PAGE = "docs/use/etcd.md"
 BEGIN, END = "<!-- table: ci/etcd-clients/run -->\n", "<!-- end of table -->\n"
 ENVIRONMENT = {**os.environ, "ETCDCTL_API": "3"}
@@ -20,26 +19,12 @@ ENVIRONMENT = {**os.environ, "ETCDCTL_API": "3"}
 class Side:
     """One of the two servers, and what the commands have learned from it."""
 
-    def __init__(self, name, port, command):
-        self.name, self.endpoint = name, f"127.0.0.1:{port}"
-        self.values = {}
-        self.log = open(os.path.join(DIR, f"{name}.log"), "w")
-        self.server = subprocess.Popen(command, stdout=self.log, stderr=self.log)
+    def __init__(self, endpoint):
+        self.endpoint, self.user, self.values = endpoint, servers.users[endpoint], {}
 
     def etcdctl(self, args):
         args = [arg.format(endpoint=self.endpoint, **self.values) for arg in args]
-        return ["etcdctl", "--endpoints", self.endpoint, *args]
-
-    def wait(self):
-        for _ in range(200):
-            done = subprocess.run(
-                self.etcdctl(["endpoint", "health"]), capture_output=True, env=ENVIRONMENT
-            )
-            if done.returncode == 0:
-                return
-            assert self.server.poll() is None, f"{self.name} has ended; see {self.log.name}"
-            time.sleep(0.1)
-        raise AssertionError(f"{self.name} does not answer; see {self.log.name}")
+        return ["etcdctl", "--endpoints", self.endpoint, "--user", self.user, *args]
 
     def run(self, command):
         """Runs a command. Returns its exit code and output, without what must differ."""
@@ -53,7 +38,7 @@ class Side:
                 text=True,
                 timeout=150,
                 env=ENVIRONMENT,
-                cwd=DIR,
+                cwd=servers.dir,
             )
             code, text = done.returncode, done.stdout + done.stderr
         for name, pattern in command.learns.items():
@@ -99,42 +84,18 @@ class Side:
 
 
 def main(only):
-    port = PORT
-    etcd = [
-        "etcd", "--name", "n1", "--data-dir", os.path.join(DIR, "etcd"), "--log-level", "error",
-        "--listen-client-urls", f"http://127.0.0.1:{port}",
-        "--advertise-client-urls", f"http://127.0.0.1:{port}",
-        "--listen-peer-urls", f"http://127.0.0.1:{port + 1}",
-        "--initial-advertise-peer-urls", f"http://127.0.0.1:{port + 1}",
-        "--initial-cluster", f"n1=http://127.0.0.1:{port + 1}",
-    ]  # fmt: skip
-    seaworthy = [
-        os.environ["SEAWORTHY"], "server", "--name", "n1", "--data-dir", os.path.join(DIR, "own"),
-        "--etcd", f"127.0.0.1:{port + 2}", "--http", f"127.0.0.1:{port + 3}",
-        "--peer", f"127.0.0.1:{port + 4}",
-    ]  # fmt: skip
-    sides = [Side("etcd", port, etcd), Side("seaworthy", port + 2, seaworthy)]
-    try:
-        for side in sides:
-            side.wait()
-        for side, other in zip(sides, reversed(sides)):
-            side.values["other"] = other.endpoint
-            for args in (["put", "x", ""], ["del", "x"]):
-                subprocess.run(side.etcdctl(args), capture_output=True, env=ENVIRONMENT)
-        if only == "--python":
-            checks = os.path.join(os.path.dirname(__file__), "with_python.py")
-            return subprocess.run([sys.executable, checks, sides[1].endpoint]).returncode
-        if only.startswith("--random"):
-            seed, count = (int(number) for number in only.split()[1:])
-            return compare_random(sides, seed, count)
-        return compare(sides, only)
-    finally:
-        for side in sides:
-            side.server.terminate()
-            try:
-                side.server.wait(20)
-            except subprocess.TimeoutExpired:
-                side.server.kill()
+    sides = [Side(servers.etcd("password")), Side(*servers.managers(1, security="password"))]
+    for side, other in zip(sides, reversed(sides)):
+        side.values.update(other=other.endpoint, other_user=other.user)
+        for args in (["get", "x"], ["put", "x", ""], ["del", "x"]):
+            subprocess.run(side.etcdctl(args), capture_output=True, env=ENVIRONMENT)
+    if only == "--python":
+        checks = os.path.join(os.path.dirname(__file__), "with_python.py")
+        return subprocess.run([sys.executable, checks, sides[1].endpoint, sides[1].user]).returncode
+    if only.startswith("--random"):
+        seed, count = (int(number) for number in only.split()[1:])
+        return compare_random(sides, seed, count)
+    return compare(sides, only)
 
 
 def compare(sides, only):
@@ -174,7 +135,7 @@ def compare_random(sides, seed, count):
 def write(rows):
     version = subprocess.run(["etcdctl", "version"], capture_output=True, text=True, env=ENVIRONMENT)
     version = version.stdout.split()[2]
-    table = f"With etcd and etcdctl {version}:\n\n| Command | Output |\n| --- | --- |\n" + "".join(rows)
+    table = f"With etcd and etcdctl {version}, and authentication required:\n\n| Command | Output |\n| --- | --- |\n" + "".join(rows)
     with open(PAGE) as page:
         before, rest = page.read().split(BEGIN)
     after = rest.split(END)[1]
@@ -182,6 +143,6 @@ def write(rows):
         page.write(f"{before}{BEGIN}\n{table}\n{END}{after}")
 
 
-with tempfile.TemporaryDirectory(prefix="etcd-clients-") as DIR:
+with Servers() as servers:
     failed = main(" ".join(sys.argv[1:]))
 sys.exit(1 if failed else 0)

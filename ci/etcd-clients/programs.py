@@ -29,6 +29,8 @@ CHECKS = {
     "requests": ([ETCD], "random_requests.py 1 3000", "The same 3,000 random JSON requests to etcd and to Seaworthy"),
     "snapshot": ([ETCDCTL], "with_snapshot.py", "`snapshot save`, then a restore from that file"),
     "curl": ([program("curl"), ETCDCTL], "with_curl.py", "JSON and gRPC over TLS; rights of an API key, also for locks and snapshots"),
+    "tls": ([ETCDCTL], "with_tls.py", "Mutual TLS 1.2 and 1.3 with an own authority, also for Kafka; rights by certificate; renewal"),
+    "import": ([ETCD], "with_import.py", "`kv import` with mutual TLS: interrupted, during writes, and complete; the way back"),
     "etcd3": ([package("etcd3")], "compare.py --python", "Keys, transactions, watches, leases and locks over gRPC"),
     "etcd3gw": ([package("etcd3gw")], "with_etcd3gw.py", "Keys, transactions, watches, leases and locks over JSON"),
     "crate": (
@@ -41,6 +43,11 @@ CHECKS = {
         "with_kubernetes.py",
         "Start on an empty cluster; create, update, delete, watch, pages, consistent reads from its cache, leases,"
         " compaction; `kill -9` of the leader",
+    ),
+    "move": (
+        [program("kube-apiserver"), ETCD],
+        "move_kubernetes.py",
+        "Import from etcd; mutual TLS; under load, `kill -9` of each manager and of the API server. No watch misses an event",
     ),
     "patroni": (
         [package("patroni"), program("postgres")],

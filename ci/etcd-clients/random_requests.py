@@ -118,6 +118,9 @@ def comparable(fields):
     """Without what differs between any two clusters."""
     for name in ("cluster_id", "member_id", "raft_term", *(["TTL"] if "grantedTTL" in fields else [])):
         fields.pop(name, None)
+    # Newer versions of the gateway's library, as in Debian's etcd, do not repeat the message.
+    if fields.get("error") == fields.get("message"):
+        fields.pop("error", None)
     fields.get("keys", []).sort()
     return fields
 
@@ -125,11 +128,12 @@ def comparable(fields):
 def answer(endpoint, path, body):
     with request(endpoint, path, body) as response:
         lines = [response.readline() for _ in range(2 if path == "watch" else 1)]
-        return response.status, [json.loads(line, object_hook=comparable) for line in lines]
+        # They also answer a failed precondition with 400.
+        return {412: 400}.get(response.status, response.status), [json.loads(line, object_hook=comparable) for line in lines]
 
 
 with Servers() as servers:
-    endpoints = [servers.etcd(), *servers.managers(1)]
+    endpoints = [servers.etcd("password"), *servers.managers(1, security="password")]
     # After a read, both are at revision 1.
     post(endpoints[1], "kv/range", key=key())
     refused = 0

@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import signal
+import ssl
 import subprocess
 import tempfile
 import time
@@ -13,15 +14,28 @@ import urllib.request
 
 PORT = int(os.environ.get("ETCD_PORT", "12379"))
 os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"
+# By endpoint: the token of requests, and the context of those that need TLS.
+TOKENS, CONTEXTS = {}, {}
 
 
 def b64(text):
     return base64.b64encode(text.encode()).decode()
 
 
+def url(endpoint):
+    return f"{'https' if endpoint in CONTEXTS else 'http'}://{endpoint}"
+
+
+def get(endpoint, path):
+    with urllib.request.urlopen(url(endpoint) + path, timeout=10, context=CONTEXTS.get(endpoint)) as response:
+        return response.read().decode()
+
+
 def request(endpoint, path, body):
+    headers = {"Authorization": TOKENS[endpoint]} if endpoint in TOKENS else {}
+    asked = urllib.request.Request(f"{url(endpoint)}/v3/{path}", json.dumps(body).encode(), headers)
     try:
-        return urllib.request.urlopen(f"http://{endpoint}/v3/{path}", json.dumps(body).encode(), 30)
+        return urllib.request.urlopen(asked, timeout=30, context=CONTEXTS.get(endpoint))
     except urllib.error.HTTPError as error:
         return error
 
@@ -52,7 +66,7 @@ class Servers:
     def __enter__(self):
         self.temporary = tempfile.TemporaryDirectory(prefix="etcd-clients-")
         self.dir, self.processes, self.commands = self.temporary.name, {}, {}
-        self.endpoints = {}
+        self.endpoints, self.variables, self.users = {}, {}, {}
         return self
 
     def __exit__(self, failure, *_):
@@ -67,7 +81,7 @@ class Servers:
 
     def start(self, name, *command):
         """Without a command, starts the process again."""
-        command = self.commands.setdefault(name, command)
+        command = self.commands[name] = command or self.commands[name]
         with open(f"{self.dir}/{name}.log", "a") as log:
             self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.dir)
         return self.processes[name]
@@ -85,18 +99,61 @@ class Servers:
             file.write(text)
         return file.name
 
-    def etcd(self):
-        client, peer = (f"http://127.0.0.1:{PORT + step}" for step in (0, 1))
-        self.start(
-            "etcd", "etcd", "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-            "--initial-cluster", f"default={peer}",
-        )  # fmt: skip
-        wait_for("etcd", lambda: urllib.request.urlopen(f"{client}/health", timeout=5))
-        return client.removeprefix("http://")
+    def certificate(self, name, authority="ca", common_name=None):
+        """Writes NAME.crt and NAME.key as kubeadm does: RSA, with the key in PKCS #1."""
+        if authority and not os.path.exists(f"{self.dir}/{authority}.crt"):
+            self.certificate(authority, None)
+        command = f"openssl req -x509 -key {name}.key -out {name}.crt -subj /CN={common_name or name} -config /dev/null"
+        if authority:
+            command += f" -CA {authority}.crt -CAkey {authority}.key -addext subjectAltName=IP:127.0.0.1"
+            command += " -addext extendedKeyUsage=serverAuth,clientAuth"
+        else:
+            command += " -addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign"
+        self.write(f"{name}.key", output("openssl", "genrsa", "-traditional", "2048"))
+        output(*command.split(), cwd=self.dir)
 
-    def managers(self, count, host=lambda _: "127.0.0.1", prefix=lambda _: ()):
+    def files(self, name):
+        """The authority, and the certificate and key of `name`."""
+        if not os.path.exists(f"{self.dir}/{name}.crt"):
+            self.certificate(name)
+        return [f"{self.dir}/{file}" for file in ("ca.crt", f"{name}.crt", f"{name}.key")]
+
+    def flags(self, name, flags="--cacert --cert --key"):
+        return [f"{flag}={file}" for flag, file in zip(flags.split(), self.files(name))]
+
+    def context(self, name):
+        authority, *own = self.files(name)
+        context = ssl.create_default_context(cafile=authority)
+        context.load_cert_chain(*own)
+        return context
+
+    def etcd(self, security=None):
+        """`security` is None, "password" or "certificate"."""
+        endpoint, peer, flags = f"127.0.0.1:{PORT + 2}", f"http://127.0.0.1:{PORT + 1}", []
+        if security == "certificate":
+            flags = ["--client-cert-auth", *self.flags("server", "--trusted-ca-file --cert-file --key-file")]
+            CONTEXTS[endpoint] = self.context("root")
+        self.start(
+            "etcd", "etcd", "--listen-client-urls", url(endpoint), "--advertise-client-urls", url(endpoint),
+            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+            "--name=n1", "--initial-cluster", f"n1={peer}", "--bcrypt-cost=4", *flags,
+        )  # fmt: skip
+        wait_for("etcd", lambda: get(endpoint, "/health"))
+        if security == "password":
+            for command in ("user add root:secret", "role add root", "user grant-role root root", "auth enable"):
+                output("etcdctl", "--endpoints", endpoint, *command.split())
+            self.log_in(endpoint, "root", "secret")
+        return endpoint
+
+    def log_in(self, endpoint, name, password):
+        TOKENS[endpoint] = post(endpoint, "auth/authenticate", name=name, password=password)["token"]
+        self.users[endpoint] = f"{name}:{password}"
+
+    def managers(self, count, host=lambda _: "127.0.0.1", prefix=lambda _: (), security=None, flags=()):
         """Starts the managers n1, n2, ... and returns their endpoints for etcd's clients."""
+        if security == "certificate":
+            settings = " ".join(f"--set=client_tls.{name}_file" for name in ("ca", "cert", "key"))
+            flags = [*flags, *self.flags("server", settings)]
         numbers = range(1, count + 1)
 
         def address(number, kind):
@@ -110,33 +167,49 @@ class Servers:
                 name = "n{n}"
                 data_dir = "{self.dir}/n{n}"
                 listen = {{ etcd = "{address(n, 0)}", http = "{address(n, 1)}", peer = "{address(n, 2)}" }}
-                cluster = {{ auth = "off", members = [{members}] }}
+                cluster = {{ auth = "{'required' if security else 'off'}", members = [{members}] }}
             """
             server = [os.environ["SEAWORTHY"], "server", "--config", self.write(f"n{n}.toml", config)]
-            self.start(f"n{n}", *prefix(n), *server)
+            self.start(f"n{n}", *prefix(n), *server, *flags)
             self.endpoints[f"n{n}"] = address(n, 0)
+            if security == "certificate":
+                CONTEXTS[address(n, 0)] = self.context("root")
         self.http = f"http://{address(1, 1)}"
         self.wait_until_healthy()
+        if security:
+            wait_for("an admin key", lambda: os.path.exists(f"{self.dir}/n1/credentials.pem"))
+            admin = json.loads(self.seaworthy("key", "admin", "--data-dir", f"{self.dir}/n1", "--output=json"))
+            self.variables["SEAWORTHY_API_KEY"] = admin["key"]
+            root = self.create_key("root", "--all")
+        if security == "password":
+            for endpoint in self.endpoints.values():
+                self.log_in(endpoint, root["id"], root["key"])
         return list(self.endpoints.values())
 
-    def kubernetes(self, endpoints, token):
+    def create_key(self, *words):
+        return json.loads(self.seaworthy("key", "create", *words, "--output=json"))
+
+    def kubernetes(self, endpoints, token, *flags):
         """Starts an API server of Kubernetes on PORT. `token` has all rights."""
         key = self.write("accounts.key", output("openssl", "genrsa", "2048"))
         self.start(
-            "kubernetes", "kube-apiserver", "--etcd-servers", ",".join(f"http://{one}" for one in endpoints),
+            "kubernetes", "kube-apiserver", "--etcd-servers", ",".join(map(url, endpoints)),
             "--etcd-compaction-interval=15s", "--event-ttl=3s", "--cert-dir=.", f"--secure-port={PORT}",
             "--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--authorization-mode=RBAC",
             "--service-cluster-ip-range=10.96.0.0/24", "--service-account-issuer=https://test",
             "--service-account-key-file", key, "--service-account-signing-key-file", key,
-            "--token-auth-file", self.write("tokens", f"{token},admin,1,system:masters\n"),
+            "--token-auth-file", self.write("tokens", f"{token},admin,1,system:masters\n"), *flags,
         )  # fmt: skip
 
     def wait_until_healthy(self):
         for name, endpoint in self.endpoints.items():
-            wait_for(name, lambda: urllib.request.urlopen(f"http://{endpoint}/health", timeout=5))
+            wait_for(name, lambda: get(endpoint, "/health"))
 
     def leader(self):
         return "n" + wait_for("a leader", lambda: post(self.endpoints["n1"], "maintenance/status").get("leader"))
 
+    def environment(self):
+        return {**os.environ, "SEAWORTHY_ENDPOINTS": self.http, **self.variables}
+
     def seaworthy(self, *words):
-        return output(os.environ["SEAWORTHY"], *words, env={**os.environ, "SEAWORTHY_ENDPOINTS": self.http})
+        return output(os.environ["SEAWORTHY"], *words, env=self.environment())

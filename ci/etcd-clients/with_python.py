@@ -7,7 +7,8 @@ import time
 import etcd3
 
 host, port = sys.argv[1].rsplit(":", 1)
-client = etcd3.client(host=host, port=int(port), timeout=10)
+user, password = sys.argv[2].split(":")
+client = etcd3.client(host=host, port=int(port), user=user, password=password, timeout=10)
 
 
 def keys():
