@@ -338,6 +338,15 @@ fn apply_config(mut knobs: Knobs, config: &Config) -> Knobs {
     if let Some(bytes) = config.storage.disk_low_bytes {
         knobs.disk_low_bytes = bytes;
     }
+    if let Some(ms) = config.storage.history_ms {
+        knobs.history_age = std::time::Duration::from_millis(ms);
+    }
+    if let Some(bytes) = config.storage.history_bytes {
+        knobs.history_bytes = bytes;
+    }
+    if let Some(bytes) = config.storage.cache_bytes {
+        knobs.store_cache_bytes = bytes;
+    }
     if let Some(ms) = config.workers.down_after_ms {
         knobs.worker_down = std::time::Duration::from_millis(ms);
     }

@@ -1,7 +1,7 @@
 //! What a manager asks the leader of the control group on behalf of a client, and the responses.
 
 use base::error::{Code, Error};
-use base::types::NodeId;
+use base::types::{LeaseId, NodeId};
 use bytes::Bytes;
 
 use prost::Message;
@@ -16,6 +16,8 @@ pub enum PeerRequest {
     Change(MemberChange),
     /// Pass a worker's request to the manager task.
     Dispatch(Box<worker_protocol::Call>),
+    /// Tell how long a lease still lives: as the outcome of a renewal for that time.
+    TimeLeft(LeaseId),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +36,7 @@ impl PeerRequest {
         match self {
             PeerRequest::Propose(command) => wire.command = Some(command),
             PeerRequest::Change(change) => wire.change = Some(change.into()),
+            PeerRequest::TimeLeft(id) => wire.lease = Some(id.0),
             PeerRequest::Dispatch(call) => wire.call = Some(to_json(&*call)),
         }
         wire.encode_to_vec().into()
@@ -50,6 +53,7 @@ impl PeerRequest {
             (Some(command), None, None) => Some(PeerRequest::Propose(command)),
             (None, Some(change), None) => change.open().map(PeerRequest::Change),
             (None, None, Some(json)) => serde_json::from_str(&json).ok().map(PeerRequest::Dispatch),
+            (None, None, None) => wire.lease.map(|id| PeerRequest::TimeLeft(LeaseId(id))),
             _ => None,
         });
         request.ok_or_else(|| {
@@ -99,6 +103,8 @@ struct WireRequest {
     /// JSON.
     #[prost(string, optional, tag = "3")]
     call: Option<String>,
+    #[prost(uint64, optional, tag = "4")]
+    lease: Option<u64>,
 }
 
 /// The wire format of a [`PeerResponse`]: one of the fields is set.

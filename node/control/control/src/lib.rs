@@ -338,6 +338,7 @@ fn initial_status(config: &Config) -> Status {
         first_index: Index(0),
         revision: Revision(0),
         compacted_revision: Revision(0),
+        history_from: Revision(1),
         key_count: 0,
         feature_level: 1,
         store_bytes: 0,

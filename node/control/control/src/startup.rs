@@ -642,14 +642,14 @@ fn load_snapshot(
     Ok(store)
 }
 
-/// Limits that every founding member writes identically. Operators change them through the log.
+/// Limits that every founding member writes identically. Only an entry changes them.
 ///
 /// These numbers must never change: a member that rebuilds its state from the whole log would get
 /// another state than the others. So they are not the defaults of the knobs.
 fn shared_limits() -> Limits {
     Limits {
         sessions_max: 10_000,
-        history_revisions: 100_000,
+        history_revisions: 1_000_000_000,
     }
 }
 

@@ -48,7 +48,7 @@ use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
 };
 use identity::{Peer, Subject, TrustBundle};
-use kv::command::{Get, GetDone, Refused};
+use kv::command::{Get, GetDone, Refused, Txn, TxnDone};
 use kv::site::{Feed, FeedQuery};
 use kv::{HistoryQuery, WatchBatch};
 use rt::budget::Reservation;
@@ -105,8 +105,8 @@ pub struct LeaseStatus {
     pub id: LeaseId,
     /// Time to live that was granted, milliseconds.
     pub ttl_ms: u64,
-    /// Time until it expires, milliseconds, if it is not renewed. Only the leader knows it exactly:
-    /// other managers may return more.
+    /// Time until it expires, milliseconds, if it is not renewed. The whole time to live in a
+    /// list of leases, and if the leader does not answer.
     pub remaining_ms: u64,
     /// Its keys, if a single lease was requested.
     pub keys: Vec<bytes::Bytes>,
@@ -159,6 +159,9 @@ pub struct Status {
     pub revision: Revision,
     /// History below this revision is compacted.
     pub compacted_revision: Revision,
+    /// The first revision that can be watched.
+    #[serde(skip)]
+    pub history_from: Revision,
     /// Number of keys in the applied state.
     pub key_count: u64,
     /// Feature level in the applied state.
@@ -256,6 +259,14 @@ pub enum Request {
         /// See [`memory::cover`].
         memory: Option<Reservation>,
         reply: Reply<(GetDone, ReadFreshness)>,
+    },
+    /// As `Read`, for a transaction that only reads.
+    ReadTxn {
+        query: Txn,
+        consistency: Consistency,
+        deadline: Instant,
+        memory: Option<Reservation>,
+        reply: Reply<(TxnDone, ReadFreshness)>,
     },
     /// Reads the history from a revision on, from this node's own store.
     History {

@@ -1,13 +1,13 @@
 //! Reads and writes for a client: their results count in its share of the memory.
 //!
-//! The size of a read's result is known only after the read. So the I/O thread reads first, and
-//! drops a result for which the client has no room. The client then waits for that much memory,
-//! and reads again. Each thread has only one result that no reservation covers.
+//! The size of a read's result is known only during the read. So the I/O thread reads a slice
+//! first, and drops a result for which the client has no room. The client then waits for that much
+//! memory, and reads again. Each thread has only one slice that no reservation covers.
 
-use crate::{Handle, ReadFreshness};
+use crate::{Handle, ReadFreshness, Request};
 use base::error::{Code, Error};
 use base::types::Consistency;
-use kv::command::{Get, GetDone};
+use kv::command::{Get, GetDone, Txn, TxnDone};
 use kv::{HistoryQuery, WatchBatch};
 use rt::Instant;
 use rt::budget::{Exhausted, Reservation};
@@ -33,10 +33,31 @@ impl Handle {
         let deadline = self.deadline(timeout);
         let mut timeout = timeout;
         let read = || {
-            let reading = self.read_keys(query.clone(), consistency, timeout, Some(memory.clone()));
+            let reading =
+                self.read_state(query.clone(), consistency, timeout, Some(memory.clone()));
             timeout = Some(deadline.since(self.clock.now()));
-            reading
+            self.read_keys(consistency, reading)
         };
+        repeat_with_room(memory, deadline, read).await
+    }
+
+    /// As [`Handle::read_within`], for a transaction that only reads.
+    pub async fn read_txn_within(
+        &self,
+        memory: &Reservation,
+        query: &Txn,
+        consistency: Consistency,
+        timeout: Option<Duration>,
+    ) -> Result<(TxnDone, ReadFreshness), Error> {
+        let deadline = self.deadline(timeout);
+        let request = |reply| Request::ReadTxn {
+            query: query.clone(),
+            consistency,
+            deadline,
+            memory: Some(memory.clone()),
+            reply,
+        };
+        let read = || self.read_keys(consistency, self.send_request(deadline, false, request));
         repeat_with_room(memory, deadline, read).await
     }
 

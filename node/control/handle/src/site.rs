@@ -11,7 +11,6 @@ use fleet::secret::Version;
 use kv::command::{Get, GetDone};
 use kv::site::{Feed, FeedQuery};
 use rt::Instant;
-use rt::budget::Reservation;
 use secrets::Plaintext;
 use state::ClusterState;
 use state::command::{Command, Done, Op, Outcome};
@@ -62,21 +61,24 @@ impl Handle {
         consistency: Consistency,
         timeout: Option<Duration>,
     ) -> Result<(GetDone, ReadFreshness), Error> {
-        self.read_keys(query, consistency, timeout, None).await
+        self.read_keys(
+            consistency,
+            self.read_state(query, consistency, timeout, None),
+        )
+        .await
     }
 
-    pub(crate) async fn read_keys(
+    /// Runs `reading`, if the role of the site allows its consistency.
+    pub(crate) async fn read_keys<T>(
         &self,
-        query: Get,
         consistency: Consistency,
-        timeout: Option<Duration>,
-        memory: Option<Reservation>,
-    ) -> Result<(GetDone, ReadFreshness), Error> {
+        reading: impl Future<Output = Result<(T, ReadFreshness), Error>>,
+    ) -> Result<(T, ReadFreshness), Error> {
         // Before the read, so that the keys are at least this new.
         let (synced_ms, refusal) = self
             .site()
             .map_or((None, None), |site| (site.synced_ms, site.refusal()));
-        let (done, mut fresh) = self.read_state(query, consistency, timeout, memory).await?;
+        let (done, mut fresh) = reading.await?;
         let Some(reason) = refusal.or_else(|| self.not_primary()) else {
             return Ok((done, fresh));
         };

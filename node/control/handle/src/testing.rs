@@ -53,6 +53,7 @@ pub fn status() -> Status {
         first_index: Index(1),
         revision: Revision(0),
         compacted_revision: Revision(0),
+        history_from: Revision(1),
         key_count: 0,
         feature_level: 1,
         store_bytes: 0,

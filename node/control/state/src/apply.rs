@@ -12,13 +12,15 @@ use base::types::{Index, Revision, Term};
 use base::view::{Applied, Error, Overlay, View, Writes, record_hash};
 use bytes::Bytes;
 use kv::record::encode;
-use kv::{Abort, Access, ReadBudget, TXN_READ_BUDGET, refuse};
+use kv::{Abort, TXN_READ_BUDGET, refuse};
 use prost::Message;
 use std::sync::Arc;
 
 pub(super) const NOTHING: Done = Done::Nothing(Nothing {});
 /// With debug assertions, the keys are checked if a batch begins at a multiple of this index.
 const CHECK_INTERVAL: u64 = 512;
+/// A batch ends when its transactions have read this many records.
+const READ_RECORDS_MAX: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -80,8 +82,8 @@ pub struct Batch<'a> {
     pub(super) must_sweep: bool,
     /// Bytes of records in the outcomes so far.
     result_bytes: usize,
-    /// Read budget of the batch's transactions.
-    read_budget: ReadBudget,
+    /// Records that the batch's transactions have read.
+    read_records: u64,
     /// Highest feature level that this replica reads.
     pub(super) level_max: u32,
 }
@@ -113,7 +115,7 @@ impl<'a> Batch<'a> {
             cluster_changed: false,
             must_sweep: false,
             result_bytes: 0,
-            read_budget: TXN_READ_BUDGET,
+            read_records: 0,
             level_max: u32::MAX,
         })
     }
@@ -144,11 +146,11 @@ impl<'a> Batch<'a> {
         self.over.bytes() + self.result_bytes
     }
 
-    /// Whether the batch has read as much as one transaction may. The batch should end then,
+    /// Whether the batch has read many records or bytes. The batch should end then,
     /// because the state is locked while it is applied. This includes reads that the budget of an
     /// entry does not count: where a batch ends changes no outcome.
     pub fn is_read_budget_used(&self) -> bool {
-        self.read_budget.is_exhausted() || self.over.read_bytes() >= TXN_READ_BUDGET.bytes
+        self.read_records >= READ_RECORDS_MAX || self.over.read_bytes() >= TXN_READ_BUDGET.bytes
     }
 
     pub fn applied_index(&self) -> Index {
@@ -313,7 +315,7 @@ impl<'a> Batch<'a> {
         let (result, used) =
             self.with_keys(|keys| keys.run(context.index, context.time_ms, command));
         self.result_bytes += used.result_bytes;
-        self.read_budget.charge(used.read_budget);
+        self.read_records += TXN_READ_BUDGET.records - used.read_budget.records;
         result
     }
 
@@ -327,6 +329,8 @@ impl<'a> Batch<'a> {
             sweep_revision: all.sweep_revision,
             sweep_sub: all.sweep_sub,
             keys: all.keys,
+            kept_revision: all.kept_revision,
+            history_bytes: all.history_bytes,
             site: all.site.take(),
         };
         let over = &mut self.over;
@@ -339,6 +343,8 @@ impl<'a> Batch<'a> {
             sweep_revision: all.sweep_revision,
             sweep_sub: all.sweep_sub,
             keys: all.keys,
+            kept_revision: all.kept_revision,
+            history_bytes: all.history_bytes,
             site: all.site,
         } = keys.meta;
         result
@@ -392,7 +398,7 @@ impl<'a> Batch<'a> {
 fn changes_keys(op: &Option<Op>) -> bool {
     match op {
         Some(Op::Put(_) | Op::Delete(_) | Op::LeaseRevoke(_)) => true,
-        Some(Op::Txn(txn)) => txn.ranges().any(|(access, ..)| access == Access::Write),
+        Some(Op::Txn(txn)) => !txn.only_reads(),
         _ => false,
     }
 }

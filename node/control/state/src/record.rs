@@ -22,7 +22,7 @@ pub struct Meta {
     /// Revision of the last command that changed a key.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// History up to and including this revision is no longer readable.
+    /// Earlier revisions are no longer readable.
     #[prost(uint64, tag = "4")]
     pub compacted: u64,
     /// Revision at which the removal of compacted history continues.
@@ -63,6 +63,12 @@ pub struct Meta {
     /// None if the cluster was never paired with another site.
     #[prost(message, optional, boxed, tag = "16")]
     pub site: Option<Box<SiteMeta>>,
+    /// The compacted revision, if its own events are still complete; otherwise zero or a lower one.
+    #[prost(uint64, tag = "20")]
+    pub kept_revision: u64,
+    /// Size of the replaced and deleted versions that are still stored, bytes.
+    #[prost(uint64, tag = "21")]
+    pub history_bytes: u64,
 }
 
 impl Meta {

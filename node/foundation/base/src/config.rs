@@ -147,6 +147,13 @@ settings! {
         /// free disk space, besides a copy of the data, below which writes are refused, bytes; 256
         /// MiB if unset
         disk_low_bytes: Option<u64> = None;
+        /// age at which the history of keys is compacted, milliseconds; one day if unset
+        history_ms: Option<u64> = None;
+        /// size of replaced and deleted values above which it is compacted earlier, bytes; 512 MiB
+        /// if unset
+        history_bytes: Option<u64> = None;
+        /// cache for the store's files, bytes; 32 MiB if unset
+        cache_bytes: Option<u64> = None;
         /// remote storage of topics, the same on all managers: s3://BUCKET/PREFIX or a shared
         /// directory
         remote: Option<String> = None;

@@ -131,16 +131,6 @@ pub struct Error {
     /// What to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// For callers in this process. It is not sent.
-    #[serde(skip)]
-    pub cause: Option<Cause>,
-}
-
-/// Tells apart errors with the same [`Code`] that another protocol reports differently.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// Too many keys have changed since the revision of a read.
-    RevisionTooOld,
 }
 
 impl Error {
@@ -154,7 +144,6 @@ impl Error {
             retry_after_s: None,
             leader: None,
             hint: None,
-            cause: None,
         }
     }
 

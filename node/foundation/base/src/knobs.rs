@@ -186,8 +186,14 @@ knobs! {
     stop_timeout: Duration = Duration::from_millis(5_000), (2_000, 5_000);
     /// Client sessions kept; beyond that the least recently used one is evicted.
     sessions_max: u64 = 10_000, (8, 64);
-    /// Revisions of history kept if nobody compacts manually.
-    history_revisions: u64 = 100_000, (200, 5_000);
+    /// Revisions of history kept at most, whatever their age and size.
+    history_revisions: u64 = 1_000_000_000, (200, 5_000);
+    /// Age at which the leader compacts history.
+    history_age: Duration = Duration::from_millis(86_400_000), (3_600_000, 86_400_000);
+    /// Size of replaced and deleted values above which the leader compacts history, bytes.
+    history_bytes: u64 = 512 << 20, (64 << 20, 512 << 20);
+    /// Records that a long read passes before the others get their turn.
+    read_slice_records: u64 = 2_000, (16, 256);
     /// Entries waiting to be applied at which the replica stops taking requests.
     apply_backlog_max: usize = 8_192, (64, 2_048);
     /// Block cache of the store, bytes.

@@ -175,6 +175,3 @@ pub enum Role {
     /// Receives the log without a vote.
     Learner,
 }
-
-/// Maximum number of keys that one entry changes. Clients split larger deletions.
-pub const KEY_CHANGES_MAX: usize = 10_000;

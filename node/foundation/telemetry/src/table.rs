@@ -132,6 +132,12 @@ unlabelled! {
     keys: Gauge "seaworthy_storage_keys_total";
     /// Size of the store on disk.
     store_bytes: Gauge "seaworthy_storage_size_bytes";
+    /// Size of the replaced and deleted values that the history of keys holds.
+    history_bytes: Gauge "seaworthy_storage_history_bytes";
+    /// Blocks of the store's files that were found in its cache.
+    cache_hits: Counter "seaworthy_storage_cache_hits_total";
+    /// Blocks that had to be read from the store's files.
+    cache_misses: Counter "seaworthy_storage_cache_misses_total";
     /// Total size of the segment files of the write-ahead log.
     wal_bytes: Gauge "seaworthy_wal_size_bytes";
     /// Number of segment files of the write-ahead log.

@@ -113,8 +113,7 @@ pub struct RangeResult {
     pub kvs: Vec<Record>,
     /// True if the limit cut the list short: continue with `after=` the last key.
     pub more: bool,
-    /// Number of keys in the whole range; exact if `more` is false. Counting stops after a million
-    /// keys: `kvs` then has the last counted key, for `after=`.
+    /// Number of keys in the whole range; exact if `more` is false.
     pub count: u64,
 }
 

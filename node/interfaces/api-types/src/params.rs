@@ -395,7 +395,7 @@ params! {
     /// Return only the number of keys.
     COUNT_ONLY: bool = Query "count_only";
     /// Delete at most this many keys, starting with the first. The response has `more` if keys are
-    /// left. Without a limit, a range of more than 10,000 keys is refused.
+    /// left. Without a limit, a range of more than 250,000 keys is refused.
     DELETE_LIMIT: u64 = Query "limit";
     /// One of the service's `versions`. By default, the previous one.
     TO_VERSION: u64 = Query "to_version";

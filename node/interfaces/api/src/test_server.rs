@@ -379,6 +379,16 @@ async fn run(
                 let (key, end) = (&query.key, &query.range_end);
                 reply.send(fake.watch(query.from.0, key, end)).ok();
             }
+            Request::ReadTxn { query, reply, .. } => {
+                let stamp = ReadFreshness {
+                    revision: Revision(fake.revision),
+                    applied_index: Index(fake.index),
+                    age_ms: None,
+                };
+                if let Done::Txn(done) = fake.txn(query) {
+                    reply.send(Ok((done, stamp))).ok();
+                }
+            }
             Request::SiteFeed { reply, .. } => drop(reply.send(Ok(Default::default()))),
             Request::Leases { reply, .. } => drop(reply.send(Ok(Vec::new()))),
             Request::Change { change, reply, .. } => {
@@ -669,8 +679,8 @@ impl FakeReplica {
             let version = self.kvs.get(&compare.key).map_or(0, |kv| kv.version);
             version == compare.number
         });
+        self.revision += u64::from(!txn.only_reads());
         let steps = if succeeded { txn.success } else { txn.failure };
-        self.revision += 1;
         let results = steps
             .into_iter()
             .map(|op| {

@@ -10,9 +10,8 @@ use crate::status::{
     COMPACTED, EMPTY_KEY, INVALID_SORT_OPTION, LEASE_PROVIDED, REQUEST_TOO_LARGE, Status,
     VALUE_PROVIDED,
 };
-use crate::txn::{txn_command, txn_response};
+use crate::txn::{is_serializable, txn_command, txn_response};
 use base::config::Limits;
-use base::error::Cause;
 use base::types::Consistency;
 use bytes::Bytes;
 use handle::ReadFreshness;
@@ -23,11 +22,7 @@ use state::command::{Done, Nothing, Op};
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     let query = get(&request, &call.node.limits)?;
     call.check_keys(Access::Read, &query.key, &query.range_end)?;
-    let consistency = if request.serializable {
-        Consistency::Local
-    } else {
-        Consistency::Linearizable
-    };
+    let consistency = consistency(request.serializable);
     let (mut done, mut fresh) = read(call, &query, consistency).await?;
     // For etcd's clients, revision 0 means "the latest". A Kubernetes API server does not start if
     // a list has it. If the cluster takes no writes, the first answer is still true.
@@ -37,24 +32,15 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
     {
         (done, fresh) = read(call, &query, Consistency::Linearizable).await?;
     }
-    // A long count continues after the last key that was counted, at the same revision.
-    while query.count_only && done.more {
-        let last = done.kvs.pop().ok_or(REQUEST_TOO_LARGE)?.key;
-        let rest = Get {
-            key: Bytes::from([&last[..], &[0]].concat()),
-            revision: match query.revision {
-                0 => fresh.revision.0,
-                revision => revision,
-            },
-            ..query.clone()
-        };
-        let (next, _) = read(call, &rest, Consistency::Local).await?;
-        done = GetDone {
-            count: done.count + next.count,
-            ..next
-        };
-    }
     Ok(range_response(call.header(fresh.revision.0), done))
+}
+
+fn consistency(is_serializable: bool) -> Consistency {
+    if is_serializable {
+        Consistency::Local
+    } else {
+        Consistency::Linearizable
+    }
 }
 
 async fn read(
@@ -67,15 +53,7 @@ async fn read(
             .handle
             .read_within(&call.memory, query.clone(), consistency, call.timeout)
     };
-    call.retry_overloaded(reading).await.map_err(|error| {
-        // After this error, clients begin again at the latest revision. They know no other one for
-        // a revision that is too old.
-        if error.cause == Some(Cause::RevisionTooOld) {
-            COMPACTED
-        } else {
-            error.into()
-        }
-    })
+    Ok(call.retry_overloaded(reading).await?)
 }
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
@@ -106,15 +84,14 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     for (access, key, range_end) in txn.ranges() {
         call.check_keys(access, key, range_end)?;
     }
-    if txn.success.is_empty() && txn.failure.is_empty() || txn.ranges().next().is_none() {
-        // It is an entry in the log, too.
-        call.check_writer()?;
-    }
-    let only_reads = txn.ranges().all(|(access, ..)| access == Access::Read);
-    let (revision, done) = call.commit(Op::Txn(txn)).await?;
-    if only_reads {
+    if txn.only_reads() {
+        let (handle, consistency) = (&call.node.handle, consistency(is_serializable(&request)));
+        let reading = || handle.read_txn_within(&call.memory, &txn, consistency, call.timeout);
+        let (done, fresh) = call.retry_overloaded(reading).await?;
         call.confirm_read()?;
+        return Ok(txn_response(call, done, fresh.revision.0));
     }
+    let (revision, done) = call.commit(Op::Txn(txn)).await?;
     match done {
         Done::Txn(done) => Ok(txn_response(call, done, revision)),
         other => Err(Call::unexpected(&other)),

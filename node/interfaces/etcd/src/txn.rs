@@ -71,11 +71,18 @@ pub(crate) fn txn_command(request: &TxnRequest, limits: &Limits) -> Result<Txn, 
     nested(request, limits, limits.txn_ops_max, 1)
 }
 
+/// Whether it has steps, and each is a range that accepts old data.
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut steps = request.success.iter().chain(&request.failure).peekable();
+    steps.peek().is_some()
+        && steps.all(|op| matches!(&op.request, Some(Operation::Range(get)) if get.serializable))
+}
+
 #[derive(Default)]
 struct Size {
     /// Comparisons and steps.
     items: usize,
-    /// Those of them with a `range_end` or a revision.
+    /// Those of them with a `range_end`.
     ranges: usize,
 }
 
@@ -90,8 +97,7 @@ impl Size {
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(Operation::Range(get)) => {
-                    // No budget counts the value that a read of one key at a revision finds.
-                    self.ranges += usize::from(!get.range_end.is_empty() || get.revision > 0)
+                    self.ranges += usize::from(!get.range_end.is_empty());
                 }
                 Some(Operation::DeleteRange(delete)) => {
                     self.ranges += usize::from(!delete.range_end.is_empty());

@@ -435,9 +435,9 @@ impl Watches {
                     .await?;
             } else {
                 // The first revision that can still be watched.
-                let compacted = self.status.borrow().compacted_revision;
+                let first = self.status.borrow().history_from;
                 let reason = crate::status::COMPACTED.message;
-                self.cancel(id, compacted.0 + 1, &reason, answer).await?;
+                self.cancel(id, first.0, &reason, answer).await?;
             }
             if selected >= YIELD_EVENTS {
                 selected = 0;

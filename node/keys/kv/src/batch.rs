@@ -1,11 +1,18 @@
 //! The keys while entries are applied, and what bounds the work of one command.
 
 use crate::command::Refused;
-use crate::read::{ReadBudget, TXN_READ_BUDGET};
+use crate::index::ReadBudget;
 use crate::record::Meta;
-use crate::{CHANGES_MAX, REMOVED_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::{CHANGED_KEY_BYTES_MAX, CHANGES_MAX, RESULT_BYTES_MAX};
 use base::error::Refusal;
 use base::view::{Error, Overlay};
+
+/// Budget for all reads of one entry; the same on every replica. No other entry is applied while it
+/// runs. A transaction that only reads needs no entry, and has no budget.
+pub const TXN_READ_BUDGET: ReadBudget = ReadBudget {
+    records: 1_000_000,
+    bytes: 64 << 20,
+};
 
 /// Why a command ends early.
 pub enum Abort {
@@ -87,8 +94,8 @@ impl Batch<'_, '_> {
 pub struct Usage {
     /// Keys changed, or about to be changed.
     changes: usize,
-    /// Bytes of records removed.
-    removed_bytes: usize,
+    /// Total length of these keys.
+    key_bytes: usize,
     /// Bytes of records in the outcome.
     pub result_bytes: usize,
     /// Remaining read budget.
@@ -98,38 +105,29 @@ pub struct Usage {
 impl Usage {
     const NONE: Usage = Usage {
         changes: 0,
-        removed_bytes: 0,
+        key_bytes: 0,
         result_bytes: 0,
         read_budget: TXN_READ_BUDGET,
     };
 
-    /// Number of keys that may still be changed.
-    pub(super) fn changes_left(self) -> usize {
-        CHANGES_MAX.saturating_sub(self.changes)
-    }
-
-    /// Counts the change of one more key, which removes a record of `removed_bytes`. Fails if a
-    /// limit is exceeded; the first change never exceeds the byte limit.
-    pub(super) fn change(&mut self, removed_bytes: usize) -> Result<(), Abort> {
+    /// Counts the change of one more key. Fails if a limit is exceeded.
+    pub(super) fn change(&mut self, key: &[u8]) -> Result<(), Abort> {
         self.changes += 1;
-        self.removed_bytes += removed_bytes;
-        let fits = self.removed_bytes <= REMOVED_BYTES_MAX || self.changes == 1;
-        if self.changes <= CHANGES_MAX && fits {
+        self.key_bytes += key.len();
+        if self.changes <= CHANGES_MAX && self.key_bytes <= CHANGED_KEY_BYTES_MAX {
             return Ok(());
         }
-        let mib = REMOVED_BYTES_MAX >> 20;
-        Err(refuse(
-            Refusal::TooLarge,
-            format!(
-                "one command changes at most {CHANGES_MAX} keys, and removes or copies at most {mib} MiB"
-            ),
-        ))
+        let mib = CHANGED_KEY_BYTES_MAX >> 20;
+        let message =
+            format!("one command changes at most {CHANGES_MAX} keys, with {mib} MiB of names");
+        Err(refuse(Refusal::TooLarge, message))
     }
 
     /// Counts the read of a record. Fails if the reads of the entry exceed their budget: all
     /// managers wait for them.
     pub(super) fn charge_read(&mut self, bytes: usize) -> Result<(), Abort> {
-        if !self.read_budget.charge_record(bytes) {
+        self.read_budget.charge(1, bytes);
+        if self.read_budget.is_exhausted() {
             return Err(super::txn::too_many_reads());
         }
         Ok(())

@@ -2,19 +2,25 @@
 
 use super::batch::{Abort, Batch, CommandContext, refuse};
 use super::command::{Delete, DeleteDone, Expect, KeyEvent, KeyValue, Put, PutDone, Refused};
-use super::read::{self, KeyRange};
-use super::record::{StoredEvent, StoredKey, decode, encode};
+use super::index::KeyRange;
+use super::read;
+use super::record::{StoredEvent, Version, decode, encode, fetch};
 use super::scans::SharedScans;
 use super::{VALUE_BYTES_MAX, keys};
 use base::error::Refusal;
 use base::view::{Error, View};
 use bytes::Bytes;
 
-/// A current record and its encoded bytes.
+/// An existing key with its current version.
 pub(super) struct CurrentRecord {
-    /// As stored.
-    pub(super) raw: Bytes,
-    pub(super) current: StoredKey,
+    key: Bytes,
+    version: Version,
+}
+
+impl CurrentRecord {
+    fn bytes(&self) -> usize {
+        self.version.bytes(&self.key)
+    }
 }
 
 impl<'a> Batch<'_, 'a> {
@@ -41,17 +47,18 @@ impl<'a> Batch<'_, 'a> {
     }
 
     pub(super) fn current_record(&self, key: &[u8]) -> Result<Option<CurrentRecord>, Error> {
-        let Some(raw) = self.over.get(&keys::current(key))? else {
-            return Ok(None);
-        };
-        let current = decode("current key", raw.clone())?;
-        Ok(Some(CurrentRecord { raw, current }))
+        let record_key = keys::current(key);
+        let version = fetch(&*self.over, "version", &record_key)?;
+        let key = keys::user_key(&record_key);
+        Ok(version.map(|version| CurrentRecord { key, version }))
     }
 
     /// Rejects the command if the condition does not hold.
     fn check_expect(&self, key: &[u8], expect: Option<Expect>) -> Result<(), Abort> {
         let Some(expect) = expect else { return Ok(()) };
-        let kv = self.current_record(key)?.map(|held| held.current.kv);
+        let kv = self
+            .current_record(key)?
+            .map(|held| held.version.without_value(held.key));
         let (version, mod_revision) = kv
             .as_ref()
             .map_or((0, 0), |kv| (kv.version, kv.mod_revision));
@@ -63,13 +70,10 @@ impl<'a> Batch<'_, 'a> {
         if holds {
             return Ok(());
         }
-        // Without the value, which was not requested.
-        let mut current = kv;
-        current.iter_mut().for_each(read::drop_value);
         Err(Abort::Refused(Box::new(Refused {
             reason: Refusal::Precondition.into(),
             message: "the key does not match the condition".to_owned(),
-            current,
+            current: kv,
         })))
     }
 
@@ -84,7 +88,9 @@ impl<'a> Batch<'_, 'a> {
                 let message = "there is no such key whose value or lease could be kept";
                 return Err(refuse(Refusal::NotFound, message));
             };
-            context.used.charge_read(held.raw.len())?;
+            if put.keep_value {
+                context.used.charge_read(held.bytes())?;
+            }
         }
         self.check_lease(put.lease)
     }
@@ -96,13 +102,16 @@ impl<'a> Batch<'_, 'a> {
         put: &Put,
     ) -> Result<PutDone, Abort> {
         let held = self.current_record(&put.key)?;
-        // A kept value is written again, although the command does not contain it.
-        let kept = held.as_ref().filter(|_| put.keep_value);
-        context.used.change(kept.map_or(0, |held| held.raw.len()))?;
-        let before = held.as_ref().map(|held| &held.current.kv);
+        context.used.change(&put.key)?;
+        if let Some(held) = held.as_ref().filter(|_| put.prev) {
+            context.used.add_result(held.bytes())?;
+        }
+        let before = held.as_ref().map(|held| held.version);
+        let needed = before.filter(|_| put.keep_value || put.prev);
+        let loaded = needed.map(|before| before.load(&*self.over)).transpose()?;
         let kv = KeyValue {
             key: put.key.clone(),
-            value: match before.filter(|_| put.keep_value) {
+            value: match loaded.as_ref().filter(|_| put.keep_value) {
                 Some(kv) => kv.value.clone(),
                 None => put.value.clone(),
             },
@@ -114,13 +123,10 @@ impl<'a> Batch<'_, 'a> {
                 None => put.lease,
             },
         };
-        if let Some(held) = held.as_ref().filter(|_| put.prev) {
-            context.used.add_result(held.raw.len())?;
-        }
         let done = PutDone {
             version: kv.version,
             create_revision: kv.create_revision,
-            prev: before.filter(|_| put.prev).cloned(),
+            prev: loaded.filter(|_| put.prev),
         };
         self.change(context, held, Some(kv));
         Ok(done)
@@ -138,16 +144,10 @@ impl<'a> Batch<'_, 'a> {
             more,
             ..DeleteDone::default()
         };
-        for key in keys {
-            let Some(held) = self.current_record(&key)? else {
-                continue;
-            };
+        for held in keys {
             done.deleted += 1;
             if delete.prev {
-                if delete.range_end.is_empty() {
-                    context.used.add_result(held.raw.len())?; // For a range, `keys_to_remove` did this.
-                }
-                done.prev.push(held.current.kv.clone());
+                done.prev.push(held.version.load(&*self.over)?);
             }
             self.change(context, Some(held), None);
         }
@@ -155,17 +155,25 @@ impl<'a> Batch<'_, 'a> {
     }
 
     /// The keys to delete, and whether keys of the range remain. A delete without a limit is
-    /// rejected if it is too large for one entry. A single key may be missing.
+    /// rejected if it is too large for one entry.
     fn keys_to_remove(
         &self,
         context: &mut CommandContext,
         scans: &SharedScans<'a>,
         del: &Delete,
-    ) -> Result<(Vec<Bytes>, bool), Abort> {
+    ) -> Result<(Vec<CurrentRecord>, bool), Abort> {
+        let mut count = |held: &CurrentRecord| {
+            context.used.change(&held.key)?;
+            if del.prev {
+                context.used.add_result(held.bytes())?;
+            }
+            Ok::<_, Abort>(())
+        };
         let span = KeyRange::new(&del.key, &del.range_end);
         if let Some(key) = span.single() {
-            context.used.change(0)?;
-            return Ok((vec![key.clone()], false));
+            let held = self.current_record(key)?;
+            held.iter().try_for_each(count)?;
+            return Ok((Vec::from_iter(held), false));
         }
         let (start, end) = span.bounds();
         let mut keys = Vec::new();
@@ -175,11 +183,13 @@ impl<'a> Batch<'_, 'a> {
             if del.limit > 0 && keys.len() as u64 >= del.limit {
                 return Ok((keys, true));
             }
-            self.over.count_read(raw.len());
-            let answered = if del.prev { raw.len() } else { 0 };
-            let fits = context.used.change(raw.len());
-            match fits.and_then(|()| context.used.add_result(answered)) {
-                Ok(()) => keys.push(keys::user_key(&key)),
+            self.over.count_read(key.len());
+            let held = CurrentRecord {
+                key: keys::user_key(&key),
+                version: decode("version", raw)?,
+            };
+            match count(&held) {
+                Ok(()) => keys.push(held),
                 Err(_) if del.limit > 0 && !keys.is_empty() => return Ok((keys, true)),
                 Err(stop) => return Err(stop),
             }
@@ -187,7 +197,7 @@ impl<'a> Batch<'_, 'a> {
         Ok((keys, false))
     }
 
-    /// Changes a key: current record, event, and lease links. All changes go through here. At least
+    /// Changes a key: its index, event, and lease links. All changes go through here. At least
     /// one of `before` and `after` must be given.
     pub(super) fn change(
         &mut self,
@@ -197,42 +207,43 @@ impl<'a> Batch<'_, 'a> {
     ) {
         let sub = context.events;
         context.events += 1;
-        let old = before.as_ref().map(|held| &held.current.kv);
-        let key = after.as_ref().or(old).map(|kv| kv.key.clone());
+        let old = before.as_ref().map(|held| held.version);
+        let key = after
+            .as_ref()
+            .map(|kv| kv.key.clone())
+            .or(before.map(|held| held.key));
         let key = key.expect("a change has a before or an after");
         match (old.is_some(), after.is_some()) {
             (false, true) => self.meta.keys += 1,
             (true, false) => self.meta.keys = self.meta.keys.saturating_sub(1),
             _ => {}
         }
-        self.move_to_lease(&key, old, after.as_ref());
+        let lease = after.as_ref().map_or(0, |kv| kv.lease);
+        self.move_to_lease(&key, old.map_or(0, |old| old.lease), lease);
         let past = StoredEvent {
-            prev_sub: before.as_ref().map_or(0, |held| held.current.sub),
-            prev_hash: before.as_ref().map_or(0, |held| held.current.event_hash),
+            former: old,
             event: KeyEvent {
                 deleted: after.is_none(),
-                prev_revision: old.map_or(0, |kv| kv.mod_revision),
+                prev_revision: old.map_or(0, |old| old.mod_revision),
                 time_ms: context.time_ms,
-                kv: after.clone().unwrap_or_else(|| tombstone(&key, context)),
+                kv: after.unwrap_or_else(|| tombstone(&key, context)),
             },
         };
         let event_key = keys::history(context.revision, sub);
         let event_hash = self.over.add(event_key, encode(&past));
-        let raw = before.as_ref().map(|held| &held.raw[..]);
-        let after = after.map(|kv| {
-            encode(&StoredKey {
-                kv,
-                sub,
-                event_hash,
-            })
-        });
-        self.over.replace(keys::current(&key), raw, after);
+        let new = Version::of(&past.event.kv, sub, event_hash);
+        let new = (!past.event.deleted).then(|| encode(&new));
+        let raw = old.as_ref().map(encode);
+        self.over.replace(keys::current(&key), raw.as_deref(), new);
+        if let Some((old, raw)) = old.zip(raw) {
+            self.over
+                .add(keys::former(&key, context.revision, sub), raw);
+            self.meta.history_bytes += old.stored_bytes(&key);
+        }
     }
 
     /// Moves a key from its old lease to its new one.
-    fn move_to_lease(&mut self, key: &[u8], old: Option<&KeyValue>, new: Option<&KeyValue>) {
-        let old = old.map_or(0, |kv| kv.lease);
-        let new = new.map_or(0, |kv| kv.lease);
+    fn move_to_lease(&mut self, key: &[u8], old: u64, new: u64) {
         if old == new {
             return;
         }

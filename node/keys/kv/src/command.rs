@@ -233,7 +233,7 @@ pub struct ExpiredLease {
 /// Compacts history.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Compact {
-    /// History up to and including this revision is removed, except what current keys need.
+    /// The oldest revision that can still be read and watched.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -305,11 +305,10 @@ pub struct GetDone {
     /// Records in key order.
     #[prost(message, repeated, tag = "1")]
     pub kvs: Vec<KeyValue>,
-    /// True if a limit truncated the result. For a truncated count, `kvs` holds the last key that
-    /// was counted.
+    /// True if a limit truncated the result.
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// Number of keys in the whole range; only the keys counted so far if `more` is true.
+    /// Number of keys in the whole range; without a selection, only those passed if `more` is true.
     #[prost(uint64, tag = "3")]
     pub count: u64,
 }

@@ -1,17 +1,21 @@
-//! Compaction of history, by a command or by age. Readers lose compacted history immediately; the
+//! Compaction of history, by a command or by count. Readers lose compacted history immediately; the
 //! store removes it in steps.
 //!
 //! Of the history below the compacted revision, one event is kept for each key that existed at that
 //! revision: its last write. Reads at the compacted revision and above need it once the key
 //! changes. So the sweep removes an event when it passes the event that *follows* it, and removes a
 //! deletion event when it passes that event itself.
+//!
+//! A watch may begin at the revision that a command has compacted. So the deletion events of that
+//! revision stay, and the sweep passes it again after the next compaction.
 
 use super::batch::{Abort, Batch, refuse};
 use super::command::Compact;
-use super::record::{StoredEvent, decode};
-use super::{CHANGES_MAX, keys};
+use super::keys;
+use super::record::{StoredEvent, Version, decode, encode};
 use base::error::Refusal;
 use base::view::{Error, Record, View, record_hash};
+use bytes::Bytes;
 
 /// The sweep starts when this many revisions are compacted but not removed, because seeking the
 /// start costs more than removing some events.
@@ -19,13 +23,11 @@ const SWEEP_REVISIONS: u64 = 128;
 /// Fewer revisions than [`SWEEP_REVISIONS`] are swept by entries whose index is a multiple of this,
 /// and by the command [`Compact`].
 const SWEEP_ENTRIES: u64 = 1024;
-/// Maximum number of events that one sweep reads. An entry creates fewer, and every entry sweeps
-/// while at least [`SWEEP_REVISIONS`] are waiting, so the sweep never falls behind.
-const SWEEP_EVENTS_MAX: usize = 10_240;
-const _: () = assert!(SWEEP_EVENTS_MAX > CHANGES_MAX);
-/// A sweep ends after the event that makes it exceed this size, bytes. An entry of the log is
-/// smaller, so the sweep does not fall behind in bytes either.
-const SWEEP_BYTES_MAX: usize = 64 << 20;
+/// Number of events and bytes after which the sweep of the command [`Compact`] ends. The leader
+/// repeats that command until nothing is left.
+const REQUESTED_SWEEP_MAX: (usize, usize) = (10_240, 64 << 20);
+/// The same for other entries, whose clients wait.
+const SWEEP_MAX: (usize, usize) = (256, 1 << 20);
 
 impl Batch<'_, '_> {
     /// Compacts history up to a revision. Even if it is already compacted, the caller requests a
@@ -44,7 +46,20 @@ impl Batch<'_, '_> {
             ));
         }
         self.meta.compacted = compact.revision;
+        self.release_kept_revision();
+        self.meta.kept_revision = compact.revision;
         Ok(())
+    }
+
+    /// Lets the sweep return to the revision that was kept, once a later one is compacted.
+    fn release_kept_revision(&mut self) {
+        let meta = &mut self.meta;
+        if (1..meta.compacted).contains(&meta.kept_revision) {
+            let kept = std::mem::take(&mut meta.kept_revision);
+            if meta.sweep_revision >= kept {
+                (meta.sweep_revision, meta.sweep_sub) = (kept, 0);
+            }
+        }
     }
 
     /// Runs after each entry: compacts all but `keep` revisions, and removes compacted history if
@@ -55,11 +70,17 @@ impl Batch<'_, '_> {
         }
         let oldest = self.meta.revision.saturating_sub(keep.max(1));
         self.meta.compacted = self.meta.compacted.max(oldest);
+        self.release_kept_revision();
         let waiting = (self.meta.compacted + 1).saturating_sub(self.meta.sweep_revision);
         let is_due = waiting >= SWEEP_REVISIONS || index.is_multiple_of(SWEEP_ENTRIES);
         if waiting == 0 || !(is_due || is_requested) {
             return Ok(());
         }
+        let (events_max, bytes_max) = if is_requested {
+            REQUESTED_SWEEP_MAX
+        } else {
+            SWEEP_MAX
+        };
         let from = (self.meta.sweep_revision, self.meta.sweep_sub);
         let (start, end) = keys::history_range(from.0, from.1, self.meta.compacted);
         let mut events: Vec<SweptEvent> = Vec::new();
@@ -71,7 +92,7 @@ impl Batch<'_, '_> {
             let event = SweptEvent::of(&record)?;
             let at = event.at;
             events.push(event);
-            if events.len() == SWEEP_EVENTS_MAX || bytes > SWEEP_BYTES_MAX {
+            if events.len() == events_max || bytes > bytes_max {
                 next = (at.0, at.1 + 1);
                 break;
             }
@@ -79,11 +100,22 @@ impl Batch<'_, '_> {
         self.over.count_read(bytes);
         (self.meta.sweep_revision, self.meta.sweep_sub) = next;
         for event in events {
-            if let Some(((revision, sub), share)) = event.before {
-                self.over.remove_unread(keys::history(revision, sub), share);
+            let (revision, sub) = event.at;
+            if let Some((key, former)) = event.former {
+                let place = keys::former(&key, revision, sub);
+                // Only the first revision can have been passed before.
+                if revision > from.0 || self.over.get(&place)?.is_some() {
+                    self.over.replace(place, Some(&encode(&former)), None);
+                    let value = keys::history(former.mod_revision, former.sub);
+                    self.over.remove_unread(value, former.event_hash);
+                    let bytes = &mut self.meta.history_bytes;
+                    *bytes = bytes.saturating_sub(former.stored_bytes(&key));
+                }
             }
-            if let Some(share) = event.deletion {
-                let (revision, sub) = event.at;
+            if let Some(share) = event
+                .deletion
+                .filter(|_| revision != self.meta.kept_revision)
+            {
                 self.over.remove_unread(keys::history(revision, sub), share);
             }
         }
@@ -96,8 +128,8 @@ impl Batch<'_, '_> {
 struct SweptEvent {
     /// Revision and sub number.
     at: (u64, u32),
-    /// Position and hash share of the previous event of the same key.
-    before: Option<((u64, u32), u64)>,
+    /// Its key, and the version that it has ended.
+    former: Option<(Bytes, Version)>,
     /// Hash share of this event if it deleted the key.
     deletion: Option<u64>,
 }
@@ -105,10 +137,10 @@ struct SweptEvent {
 impl SweptEvent {
     fn of((key, raw): &Record) -> Result<Self, Error> {
         let past: StoredEvent = decode("event", raw.clone())?;
-        let before = (past.event.prev_revision, past.prev_sub);
+        let user_key = || Bytes::copy_from_slice(&past.event.kv.key);
         Ok(SweptEvent {
             at: keys::history_position(key),
-            before: (before.0 != 0).then_some((before, past.prev_hash)),
+            former: past.former.map(|former| (user_key(), former)),
             deletion: past.event.deleted.then(|| record_hash(key, raw)),
         })
     }

@@ -1,7 +1,7 @@
 //! What holds between the records of keys, events and leases after every entry.
 
 use crate::keys;
-use crate::record::{self, StoredEvent, StoredKey, decode};
+use crate::record::{self, StoredEvent, Version, decode, encode};
 use base::view::{Bounds, Error, View, record_hash};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,29 +18,33 @@ pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
     if meta.phase().is_installing() {
         return Ok(());
     }
-    let [current, history, links] = keys::data_ranges().map(|range| read_family(view, range));
+    let [current, former, history, links] =
+        keys::data_ranges().map(|range| read_family(view, range));
     let leases = read_family(view, keys::lease_range());
-    let (Some(current), Some(history), Some(links), Some(leases)) =
-        (current?, history?, links?, leases?)
+    let (Some(current), Some(former), Some(history), Some(links), Some(leases)) =
+        (current?, former?, history?, links?, leases?)
     else {
         return Ok(());
     };
-    let event_hash = |revision, sub| {
-        let key = keys::history(revision, sub);
-        history.get(&key).map(|raw| record_hash(&key, raw))
+    let has_event = |key: &Bytes, version: Version| {
+        let place = keys::history(version.mod_revision, version.sub);
+        let Some(raw) = history.get(&place) else {
+            return Ok(false);
+        };
+        let kv = decode::<StoredEvent>("event", raw.clone())?.event.kv;
+        let written = Version::of(&kv, version.sub, record_hash(&place, raw));
+        Ok::<_, Error>(kv.key == key && written == version)
     };
 
     assert_eq!(current.len() as u64, meta.keys, "all keys are counted");
     let mut needed_links = BTreeSet::new();
     for (key, raw) in current {
-        let stored: StoredKey = decode("current key", raw)?;
-        let kv = &stored.kv;
-        assert_eq!(key, keys::current(&kv.key), "a record is under its key");
-        assert_eq!(
-            event_hash(kv.mod_revision, stored.sub),
-            Some(stored.event_hash),
+        let (key, version) = (keys::user_key(&key), decode("version", raw)?);
+        assert!(
+            has_event(&key, version)?,
             "the last write of a key stays in history"
         );
+        let kv = version.without_value(key);
         if kv.lease != 0 {
             let lease = keys::lease(kv.lease);
             assert!(leases.contains_key(&lease), "the lease of a key exists");
@@ -52,16 +56,35 @@ pub fn check_invariants(view: &dyn View) -> Result<(), Error> {
         "a lease is linked to exactly its keys"
     );
 
+    let mut history_bytes = 0;
+    for (key, raw) in &former {
+        let (key, version) = (keys::former_user_key(key), decode("version", raw.clone())?);
+        assert!(
+            has_event(&key, version)?,
+            "a former version has its value in history"
+        );
+        history_bytes += version.stored_bytes(&key);
+    }
+    assert_eq!(history_bytes, meta.history_bytes, "all history is counted");
+
     for (key, raw) in &history {
-        let (revision, _) = keys::history_position(key);
+        let (revision, sub) = keys::history_position(key);
         let past: StoredEvent = decode("event", raw.clone())?;
         assert_eq!(past.event.kv.mod_revision, revision);
         assert!(revision <= meta.revision, "no event is in the future");
-        if revision > meta.compacted && past.event.prev_revision != 0 {
+        let indexed = former.get(&keys::former(&past.event.kv.key, revision, sub));
+        if revision > meta.compacted {
+            let ended = past.former.as_ref().map(encode);
             assert_eq!(
-                event_hash(past.event.prev_revision, past.prev_sub),
-                Some(past.prev_hash),
-                "the record before a readable event is in history"
+                indexed,
+                ended.as_ref(),
+                "the index has each readable version"
+            );
+        } else if (revision, sub) < (meta.sweep_revision, meta.sweep_sub) {
+            let is_needless = past.event.deleted && revision != meta.kept_revision;
+            assert!(
+                indexed.is_none() && !is_needless,
+                "the sweep leaves nothing behind"
             );
         }
     }
@@ -87,7 +110,7 @@ mod tests {
     use super::*;
     use crate::Batch;
     use crate::command::{LeaseGrant, Put};
-    use crate::record::{Meta, encode};
+    use crate::record::Meta;
     use base::view::{APPLIED_KEY, Applied, FORMAT, META_KEY, Memory, Overlay};
 
     /// Checks a state with one key, written twice and with a lease, that lacks the record `lost`.
@@ -146,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic = "the record before a readable event is in history"]
+    #[should_panic = "a former version has its value in history"]
     fn a_lost_event_is_found() {
         check_without(keys::history(1, 0));
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 // `base::view::is_data` names the families with the data of users.
 const CURRENT: u8 = 0x10;
+const FORMER: u8 = 0x11;
 const HISTORY: u8 = 0x20;
 const LEASE: u8 = 0x30;
 const LEASE_KEY: u8 = 0x31;
@@ -29,6 +30,62 @@ pub(super) fn user_key(record_key: &Bytes) -> Bytes {
 pub(super) fn current_range(start: &[u8], end: Option<&[u8]>) -> Bounds {
     let end = end.map_or_else(|| key(CURRENT + 1, &[], &[]), current);
     (current(start), end)
+}
+
+/// Follows a user's key in the key of a former version. A zero byte within the user's key is
+/// followed by `0xff`, so versions are ordered by key first, also if one key begins with another.
+const KEY_END: [u8; 2] = [0, 0];
+/// Length of the revision and the sub number after it.
+const POSITION_LEN: usize = 12;
+
+fn escaped(user_key: &[u8], tail: &[&[u8]]) -> Bytes {
+    let mut out = Vec::with_capacity(1 + user_key.len() + KEY_END.len() + POSITION_LEN);
+    out.push(FORMER);
+    if user_key.contains(&0) {
+        for byte in user_key {
+            out.push(*byte);
+            out.extend((*byte == 0).then_some(0xff));
+        }
+    } else {
+        out.extend_from_slice(user_key);
+    }
+    tail.iter().for_each(|part| out.extend_from_slice(part));
+    out.into()
+}
+
+/// The version of a key that the event with this revision and sub number has replaced or deleted.
+pub(super) fn former(user_key: &[u8], revision: u64, sub: u32) -> Bytes {
+    escaped(
+        user_key,
+        &[&KEY_END, &revision.to_be_bytes(), &sub.to_be_bytes()],
+    )
+}
+
+/// Above all former versions of a key, and below those of the next key.
+pub(super) fn former_end(user_key: &[u8]) -> Bytes {
+    escaped(user_key, &[&[0, 1]])
+}
+
+/// The former versions of a range of user keys, as in [`current_range`].
+pub(super) fn former_range(start: &[u8], end: Option<&[u8]>) -> Bounds {
+    let end = end.map_or_else(|| key(FORMER + 1, &[], &[]), |end| escaped(end, &[]));
+    (escaped(start, &[]), end)
+}
+
+/// The user's key in the key of a former version.
+pub(super) fn former_user_key(record_key: &Bytes) -> Bytes {
+    let end = record_key
+        .len()
+        .saturating_sub(KEY_END.len() + POSITION_LEN);
+    let escaped = record_key.slice(end.min(1)..end);
+    if !escaped.contains(&0) {
+        return escaped;
+    }
+    let mut previous = 1;
+    let bytes = escaped.iter().copied();
+    bytes
+        .filter(|byte| std::mem::replace(&mut previous, *byte) != 0)
+        .collect()
 }
 
 /// The event with this revision and sub number.
@@ -95,8 +152,8 @@ pub(super) fn held_event(number: u32) -> Bytes {
 }
 
 /// Everything that a full copy replaces.
-pub(super) fn data_ranges() -> [Bounds; 3] {
-    [CURRENT, HISTORY, LEASE_KEY].map(family_range)
+pub(super) fn data_ranges() -> [Bounds; 4] {
+    [CURRENT, FORMER, HISTORY, LEASE_KEY].map(family_range)
 }
 
 fn family_range(family: u8) -> Bounds {

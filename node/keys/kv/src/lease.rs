@@ -1,12 +1,13 @@
 //! Leases: keys that are deleted together. The leader detects expired leases; an entry ends them.
 //!
-//! An expiry names the number of renewals that the leader had seen. A renewal that comes first in
-//! the log cancels it. So a client whose renewal succeeded never loses the lease to an expiry that
-//! was already proposed.
+//! The leader answers most renewals without an entry, but not while an expiry of that lease is in
+//! its log. An expiry names the number of renewals in the log that the leader had seen, and one
+//! more that comes before it cancels it. So a client whose renewal succeeded never loses the lease
+//! to an expiry that was already proposed.
 //!
-//! A lease with more keys than one entry may change ends over several entries. The first one marks
-//! it as ending. The leader treats such a lease as expired and proposes its expiry again until it
-//! is deleted.
+//! The keys of a lease are deleted at one revision. If an entry has no room left for them, it only
+//! marks the lease as ending. The leader treats such a lease as expired and proposes its expiry
+//! again. Only a lease with more keys than any entry may change ends over several revisions.
 
 use super::batch::{Abort, Batch, CommandContext, refuse};
 use super::command::{LeaseDone, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke};
@@ -120,24 +121,31 @@ impl Batch<'_, '_> {
         id: u64,
         lease: Lease,
     ) -> Result<bool, Error> {
-        let key = keys::lease(id);
-        let raw = encode(&lease);
-        for tied in first_keys(&*self.over, id, context.used.changes_left() + 1)? {
-            let Some(held) = self.current_record(&tied)? else {
-                continue;
-            };
-            if context.used.change(held.raw.len()).is_err() {
-                let ending = Lease {
-                    ending: true,
-                    ..lease
-                };
-                self.over.replace(key, Some(&raw), Some(encode(&ending)));
-                return Ok(false);
+        let (start, end) = keys::lease_key_range(id);
+        let (mut tied, mut is_complete) = (Vec::new(), true);
+        for link in self.over.scan(&start, &end) {
+            let key = keys::lease_key_user_key(&link?.0);
+            is_complete = context.used.change(&key).is_ok();
+            if !is_complete {
+                break;
             }
-            self.change(context, Some(held), None);
+            tied.push(key);
         }
-        self.over.replace(key, Some(&raw), None);
-        Ok(true)
+        if is_complete || context.events == 0 {
+            for key in tied {
+                if let Some(held) = self.current_record(&key)? {
+                    self.change(context, Some(held), None);
+                }
+            }
+        }
+        let ending = Lease {
+            ending: true,
+            ..lease
+        };
+        let left = (!is_complete).then(|| encode(&ending));
+        self.over
+            .replace(keys::lease(id), Some(&encode(&lease)), left);
+        Ok(is_complete)
     }
 }
 
@@ -166,14 +174,8 @@ pub fn leases(view: &dyn View) -> Result<Vec<(LeaseId, Lease)>, Error> {
 
 /// The keys of a lease, in key order.
 pub fn lease_keys(view: &dyn View, id: LeaseId) -> Result<Vec<Bytes>, Error> {
-    first_keys(view, id.0, usize::MAX)
-}
-
-/// The first keys of a lease, at most `most`.
-fn first_keys(view: &dyn View, id: u64, most: usize) -> Result<Vec<Bytes>, Error> {
-    let (start, end) = keys::lease_key_range(id);
-    let links = view.scan(&start, &end).take(most);
-    links
+    let (start, end) = keys::lease_key_range(id.0);
+    view.scan(&start, &end)
         .map(|link| Ok(keys::lease_key_user_key(&link?.0)))
         .collect()
 }

@@ -3,10 +3,13 @@
 //! They are records in an ordered map of bytes ([`base::view`]). Nothing is kept in memory between
 //! batches.
 //!
+//! Each value is stored once, in the event that wrote it. An index without values leads from a key
+//! and a revision to that event.
+//!
 //! Reading order: [`command`], commands and results; `keys` and [`record`], the stored records;
-//! `batch`, one command and its limits; `change`, `txn` with `scans`, `lease` and `compact`, one
-//! kind of command each; [`read()`] with `select`, and [`history()`], queries; [`site`], the copy
-//! on a standby; `invariants`, what holds between the records.
+//! `index`, the keys at a revision; `batch`, one command and its limits; `change`, `txn` with
+//! `scans`, `lease` and `compact`, one kind of command each; `read`, queries; [`site`], the copy on
+//! a standby; `invariants`, what holds between the records.
 //!
 //! Invariants:
 //! - A command that changes a key takes the next revision; other commands take none.
@@ -21,22 +24,23 @@ mod batch;
 mod change;
 pub mod command;
 mod compact;
+mod index;
 mod invariants;
 mod keys;
 mod lease;
 mod read;
 pub mod record;
 mod scans;
-mod select;
 pub mod site;
 mod txn;
 
-pub use batch::{Abort, Batch, CommandContext, Usage, refuse};
+pub use batch::{Abort, Batch, CommandContext, TXN_READ_BUDGET, Usage, refuse};
+pub use index::ReadBudget;
 pub use invariants::check_invariants;
 pub use lease::{lease, lease_keys, leases};
 pub use read::{
-    HistoryQuery, PREVIOUS_BYTES_MAX, ReadBudget, ReadError, TXN_READ_BUDGET, WatchBatch, history,
-    read,
+    Cursor, HistoryQuery, PREVIOUS_BYTES_MAX, RangeCursor, ReadError, TxnCursor, WatchBatch,
+    history, read,
 };
 pub use record::Lease;
 pub use txn::{Access, TXN_DEPTH_MAX};
@@ -53,11 +57,10 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of keys that one entry changes. A command that would change more is rejected, or
 /// executed partially and reports that. Part of the replicated state machine: all replicas must use
 /// the same number.
-pub const CHANGES_MAX: usize = base::types::KEY_CHANGES_MAX;
+pub const CHANGES_MAX: usize = 250_000;
 
-/// Maximum bytes of records that one entry deletes from ranges and leases. The record that exceeds
-/// it is still deleted.
-const REMOVED_BYTES_MAX: usize = 64 << 20;
+/// Maximum total length of these keys, bytes. Their values do not count: a deletion reads none.
+pub const CHANGED_KEY_BYTES_MAX: usize = 32 << 20;
 
 /// Maximum bytes of records in one outcome, unless it holds a single record.
 pub const RESULT_BYTES_MAX: usize = 4 << 20;

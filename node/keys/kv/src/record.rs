@@ -18,7 +18,7 @@ pub struct Meta {
     /// Revision of the last command that changed a key.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// History up to and including this revision is no longer readable.
+    /// Earlier revisions are no longer readable.
     #[prost(uint64, tag = "4")]
     pub compacted: u64,
     /// Revision at which the removal of compacted history continues.
@@ -33,6 +33,17 @@ pub struct Meta {
     /// None if the cluster was never paired with another site.
     #[prost(message, optional, boxed, tag = "16")]
     pub site: Option<Box<SiteMeta>>,
+    /// The compacted revision, if its own events are still complete; otherwise zero or a lower one.
+    #[prost(uint64, tag = "20")]
+    pub kept_revision: u64,
+    /// Size of the replaced and deleted versions that are still stored, bytes.
+    #[prost(uint64, tag = "21")]
+    pub history_bytes: u64,
+}
+
+/// The first revision that can be watched, by these fields of [`Meta`].
+pub fn history_from(compacted: u64, kept_revision: u64) -> u64 {
+    (compacted + u64::from(kept_revision != compacted)).max(1)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -43,7 +54,7 @@ pub struct Lease {
     /// Latest revision when the lease was granted.
     #[prost(uint64, tag = "2")]
     pub granted_revision: u64,
-    /// Number of renewals. With a chosen id, it begins at the index of the grant.
+    /// Number of renewals in the log. With a chosen id, it begins at the index of the grant.
     #[prost(uint64, tag = "3")]
     pub renewals: u64,
     /// True if the lease has ended but had too many keys for one entry. It cannot be renewed, and
@@ -52,17 +63,74 @@ pub struct Lease {
     pub ending: bool,
 }
 
-/// Stored form of a current key.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct StoredKey {
-    #[prost(message, required, tag = "1")]
-    pub(super) kv: KeyValue,
-    /// Sub number of its event in `kv.mod_revision`.
-    #[prost(uint32, tag = "2")]
+/// A record of the index: one version of a key, without its value. See [`KeyValue`].
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Version {
+    #[prost(uint64, tag = "1")]
+    pub(super) version: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) create_revision: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) mod_revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) lease: u64,
+    /// Sub number, in `mod_revision`, of the event that has the value.
+    #[prost(uint32, tag = "5")]
     pub(super) sub: u32,
+    /// Length of the value, so that the size of an answer is known before it is read.
+    #[prost(uint32, tag = "6")]
+    pub(super) value_len: u32,
     /// Hash share of that event's record, so that the event can be deleted without reading it.
-    #[prost(fixed64, tag = "3")]
+    #[prost(fixed64, tag = "7")]
     pub(super) event_hash: u64,
+}
+
+impl Version {
+    pub(super) fn of(kv: &KeyValue, sub: u32, event_hash: u64) -> Self {
+        Version {
+            version: kv.version,
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            lease: kv.lease,
+            sub,
+            value_len: kv.value.len() as u32,
+            event_hash,
+        }
+    }
+
+    pub(super) fn without_value(&self, key: Bytes) -> KeyValue {
+        KeyValue {
+            key,
+            value: Bytes::new(),
+            version: self.version,
+            create_revision: self.create_revision,
+            mod_revision: self.mod_revision,
+            lease: self.lease,
+        }
+    }
+
+    /// Reads the key with its value.
+    pub(super) fn load(&self, view: &dyn View) -> Result<KeyValue, Error> {
+        written_by(view, self.mod_revision, self.sub)
+    }
+
+    /// What it takes in the index and in history together, bytes, about.
+    pub(super) fn stored_bytes(&self, key: &[u8]) -> u64 {
+        const NUMBERS_BYTES: u64 = 128;
+        2 * key.len() as u64 + u64::from(self.value_len) + NUMBERS_BYTES
+    }
+
+    /// Size of the encoded key with its value, about.
+    pub(super) fn bytes(&self, key: &[u8]) -> usize {
+        key.len() + self.value_len as usize + self.encoded_len()
+    }
+}
+
+/// Reads what an event has written. The event must exist.
+pub(super) fn written_by(view: &dyn View, revision: u64, sub: u32) -> Result<KeyValue, Error> {
+    let stored: Option<StoredEvent> = fetch(view, "event", &crate::keys::history(revision, sub))?;
+    let missing = || Error::corrupt(format!("event {revision}.{sub} is missing"));
+    Ok(stored.ok_or_else(missing)?.event.kv)
 }
 
 /// Stored form of an event.
@@ -70,12 +138,9 @@ pub(super) struct StoredKey {
 pub(super) struct StoredEvent {
     #[prost(message, required, tag = "1")]
     pub(super) event: KeyEvent,
-    /// Sub number, in `event.prev_revision`, of the event that wrote the previous record.
-    #[prost(uint32, tag = "2")]
-    pub(super) prev_sub: u32,
-    /// Hash share of that event's record; zero if there is none.
-    #[prost(fixed64, tag = "3")]
-    pub(super) prev_hash: u64,
+    /// The version that it has replaced or deleted, as in the index.
+    #[prost(message, optional, tag = "2")]
+    pub(super) former: Option<Version>,
 }
 
 /// Decodes a stored record. An error means damage.

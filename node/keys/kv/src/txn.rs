@@ -4,21 +4,18 @@
 //! branches are chosen first, then executed. So a transaction is rejected before its first write,
 //! except if it reads or changes too much.
 
-use super::batch::{Abort, Batch, CommandContext, refuse};
+use super::batch::{Abort, Batch, CommandContext, TXN_READ_BUDGET, refuse};
 use super::change::{check_delete, check_put, check_span, invalid};
-use super::command::{
-    Compare, Delete, Get, GetDone, KeyValue, Relation, Step, StepDone, Target, Txn, TxnDone, TxnOp,
-    TxnStep,
-};
-use super::read::{self, KeyRange, ReadError, TXN_READ_BUDGET};
-use super::record::{StoredKey, decode};
+use super::command::{Compare, Delete, Get, GetDone, Step, StepDone, Txn, TxnDone, TxnOp, TxnStep};
+use super::index::KeyRange;
+use super::read::{Comparison, RangeCursor};
 use super::scans::SharedScans;
-use super::select;
 use base::error::Refusal;
-use base::view::View;
 use bytes::Bytes;
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
+
+/// Maximum number of records in a page that an entry reads.
+const PAGE_RECORDS_MAX: u64 = 1_000;
 
 /// Maximum number of transactions inside each other.
 pub const TXN_DEPTH_MAX: usize = 16;
@@ -76,6 +73,11 @@ impl Txn {
         Box::new(compares.chain(steps))
     }
 
+    /// Whether no branch changes a key. Then it needs no entry: see [`crate::TxnCursor`].
+    pub fn only_reads(&self) -> bool {
+        self.ranges().all(|(access, ..)| access == Access::Read)
+    }
+
     /// Whether any branch puts a key.
     pub fn has_put(&self) -> bool {
         let mut steps = self.success.iter().chain(&self.failure);
@@ -101,7 +103,7 @@ impl<'a> Batch<'_, 'a> {
         context: &mut CommandContext,
         txn: &Txn,
     ) -> Result<TxnDone, Abort> {
-        check_txn(txn, 1)?;
+        check(txn)?;
         let mut choices = Choices::new();
         // A comparison with an invalid range is refused later. No other one may scan up to its key.
         let ranges = txn.ranges();
@@ -110,12 +112,12 @@ impl<'a> Batch<'_, 'a> {
         let scans = SharedScans::new(ranges.map(|range| range.bounds()).collect());
         self.choose(context, &scans, txn, &mut choices)?;
         // The number of changes and the size of the outcome are only known afterwards.
-        let (keys, used) = (self.meta.keys, context.used);
+        let (counts, used) = ((self.meta.keys, self.meta.history_bytes), context.used);
         self.over.begin();
         let done = self.execute_txn(context, &scans, txn, &mut choices.into_iter());
         if let Err(Abort::Refused(_)) = &done {
             self.over.roll_back();
-            self.meta.keys = keys;
+            (self.meta.keys, self.meta.history_bytes) = counts;
             // The read budget stays used, because the reads took time.
             let budget = context.used.read_budget;
             (context.events, context.used) = (0, used);
@@ -184,14 +186,11 @@ impl<'a> Batch<'_, 'a> {
     ) -> Result<GetDone, Abort> {
         let budget = &mut context.used.read_budget;
         let view = scans.view(&*self.over);
-        let done = read::lookup(&view, get, budget).map_err(|error| match error {
-            ReadError::State(error) => Abort::Error(error),
-            other => refuse(Refusal::TooLarge, other.to_string()),
-        })?;
-        if done.more && budget.is_exhausted() {
-            return Err(too_many_reads());
-        }
-        let bytes = done.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+        let mut cursor = RangeCursor::new(get, context.revision, PAGE_RECORDS_MAX);
+        let done = cursor
+            .read_slice(&view, budget)?
+            .ok_or_else(too_many_reads)?;
+        let bytes = done.kvs.iter().map(prost::Message::encoded_len);
         context.used.add_result(bytes.sum())?;
         Ok(done)
     }
@@ -217,34 +216,9 @@ impl<'a> Batch<'_, 'a> {
         scans: &SharedScans<'a>,
         compare: &Compare,
     ) -> Result<bool, Abort> {
-        let (Ok(target), Ok(relation)) = (
-            Target::try_from(compare.target),
-            Relation::try_from(compare.relation),
-        ) else {
-            return Err(invalid("unknown target or relation in a comparison"));
-        };
-        check_span(&compare.key, &compare.range_end)?;
-        let holds = |kv: Option<&KeyValue>| holds(kv, target, relation, compare);
-        let span = KeyRange::new(&compare.key, &compare.range_end);
-        if let Some(key) = span.single() {
-            let held = self.current_record(key)?;
-            context
-                .used
-                .charge_read(held.as_ref().map_or(0, |held| held.raw.len()))?;
-            return Ok(holds(held.as_ref().map(|held| &held.current.kv)));
-        }
-        let (start, end) = span.bounds();
-        let mut is_empty = true;
-        let view = scans.view(&*self.over);
-        for record in view.scan(&start, &end) {
-            let (_, raw) = record?;
-            context.used.charge_read(raw.len())?;
-            is_empty = false;
-            if !holds(Some(&decode::<StoredKey>("current key", raw)?.kv)) {
-                return Ok(false);
-            }
-        }
-        Ok(!is_empty || holds(None))
+        let mut comparison = Comparison::new(compare).map_err(invalid)?;
+        let holds = comparison.advance(&scans.view(&*self.over), &mut context.used.read_budget)?;
+        holds.ok_or_else(too_many_reads)
     }
 }
 
@@ -259,25 +233,8 @@ fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
 
 pub(super) fn too_many_reads() -> Abort {
     let (most, mib) = (TXN_READ_BUDGET.records, TXN_READ_BUDGET.bytes >> 20);
-    let message =
-        format!("the reads of one transaction may scan at most {most} keys and {mib} MiB");
+    let message = format!("a transaction that writes may read at most {most} keys and {mib} MiB");
     refuse(Refusal::TooLarge, message)
-}
-
-/// Whether a comparison holds for a key; `None` if it does not exist.
-fn holds(kv: Option<&KeyValue>, target: Target, relation: Relation, compare: &Compare) -> bool {
-    // A missing key has no value: it satisfies only `NotEqual`, for any value.
-    let order = match (kv, target) {
-        (None, Target::Value) => return relation == Relation::NotEqual,
-        (Some(kv), Target::Value) => kv.value.cmp(&compare.value),
-        (kv, target) => select::number(kv, target).cmp(&compare.number),
-    };
-    match relation {
-        Relation::Equal => order == Ordering::Equal,
-        Relation::NotEqual => order != Ordering::Equal,
-        Relation::Greater => order == Ordering::Greater,
-        Relation::Less => order == Ordering::Less,
-    }
 }
 
 /// The keys that a branch writes.
@@ -318,6 +275,10 @@ impl<'t> Written<'t> {
 }
 
 /// Rejects a transaction with a malformed step, or with two writes to one key in a branch.
+pub(super) fn check(txn: &Txn) -> Result<(), Abort> {
+    check_txn(txn, 1).map(drop)
+}
+
 fn check_txn(txn: &Txn, depth: usize) -> Result<Written<'_>, Abort> {
     if depth > TXN_DEPTH_MAX {
         let message = format!("more than {TXN_DEPTH_MAX} transactions are inside each other");

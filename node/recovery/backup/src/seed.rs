@@ -7,11 +7,13 @@
 
 use super::Error;
 use super::file::{append, damaged, io};
+use base::knobs::Knobs;
 use kv::site::{KeyBatch, Seed, SeedReader};
 use prost::Message;
 use std::path::{Path, PathBuf};
+use store::Store;
 
-/// Pages in files, because a snapshot can only be read at once, and may not fit into memory.
+/// Pages in files, because they may not fit into memory.
 pub struct Pages {
     pub seed: Seed,
     pub count: usize,
@@ -21,25 +23,21 @@ pub struct Pages {
 impl Pages {
     /// Writes the pages next to the snapshot.
     pub fn write(snapshot: &Path) -> Result<Self, Error> {
-        let (mut reader, mut count, mut result) = (SeedReader::default(), 0, Ok(()));
-        let mut save = |page: KeyBatch| {
-            count += 1;
-            append(&page_path(snapshot, count - 1), &page.encode_to_vec())
+        let dir = snapshot.with_extension("store");
+        let failed = |error: &dyn std::error::Error| {
+            io("unpack the backup into", &dir)(std::io::Error::other(error.to_string()))
         };
-        let read = store::snapshot::read_records(snapshot, |key, value| {
-            if result.is_ok() {
-                result = match reader.add(key, value) {
-                    Ok(page) => page.map_or(Ok(()), &mut save),
-                    Err(error) => Err(damaged(snapshot, error.to_string())),
-                };
-            }
-        });
-        read.map_err(|error| damaged(snapshot, error.to_string()))?;
-        result?;
-        let (rest, seed) = reader.finish();
-        rest.into_iter().try_for_each(save)?;
+        // A snapshot has the values by revision, and pages need them by key.
+        let store = Store::create(&dir, &Knobs::default()).map_err(|error| failed(&error))?;
+        store::snapshot::load(snapshot, &store).map_err(|error| failed(&error))?;
+        let mut reader = SeedReader::new(&store).map_err(|error| failed(&error))?;
+        let mut count = 0;
+        while let Some(page) = reader.next_page().map_err(|error| failed(&error))? {
+            append(&page_path(snapshot, count), &page.encode_to_vec())?;
+            count += 1;
+        }
         Ok(Pages {
-            seed,
+            seed: reader.seed,
             count,
             snapshot: snapshot.to_owned(),
         })
@@ -48,10 +46,7 @@ impl Pages {
     pub fn read(&self, number: usize) -> Result<KeyBatch, Error> {
         let path = page_path(&self.snapshot, number);
         let bytes = std::fs::read(&path).map_err(io("read", &path))?;
-        let page = KeyBatch::decode(&bytes[..]);
-        let mut page = page.map_err(|error| damaged(&path, error.to_string()))?;
-        self.seed.add_leases(&mut page);
-        Ok(page)
+        KeyBatch::decode(&bytes[..]).map_err(|error| damaged(&path, error.to_string()))
     }
 }
 

@@ -6,7 +6,7 @@ use super::view::Flushed;
 use super::{Error, disk_space, marker};
 use base::sync::lock;
 use base::types::Index;
-use base::view::{Scan, overlay};
+use base::view::{Scan, is_current_key, overlay};
 use bytes::Bytes;
 use fjall::{AbstractTree, Database, Keyspace, SeqNo};
 use std::collections::BTreeMap;
@@ -22,6 +22,8 @@ pub(super) const RUNS_MAX: usize = 20;
 /// The same while the space of deleted records is being freed. That merges all tables, and writes
 /// must not wait for it.
 const RUNS_MAX_RECLAIMING: usize = 100;
+/// A purge rewrites at most this much of the store for each deleted key that it drops, bytes.
+const PURGE_BYTES_PER_KEY: u64 = 16 << 10;
 
 /// The tables in memory.
 #[derive(Clone, Default)]
@@ -38,6 +40,8 @@ pub(super) struct MemoryTables {
     flushed: Option<Arc<MemoryTable>>,
     /// Last entry in fjall.
     pub(super) durable: Option<Index>,
+    /// Keys of users that were deleted in `active`.
+    deleted_keys: u64,
 }
 
 impl MemoryTables {
@@ -96,6 +100,10 @@ pub(super) struct Layers {
     /// Deletions of keys and events whose space no merge has freed yet. Changed while the tables in
     /// memory are locked.
     deletions: AtomicU64,
+    /// Deletions of keys of users that were written to fjall since the last purge.
+    flushed_deleted_keys: AtomicU64,
+    /// True while a purge waits for its thread.
+    pub(super) is_purge_queued: AtomicBool,
     /// True if the store was dropped: a running flush ends early.
     dropped: AtomicBool,
     /// True if the records match the state hash.
@@ -122,6 +130,8 @@ impl Layers {
             flushing: Mutex::default(),
             merger: Merger::new(keyspace.clone(), limit),
             deletions: AtomicU64::new(deletions.sum()),
+            flushed_deleted_keys: AtomicU64::new(0),
+            is_purge_queued: AtomicBool::new(false),
             keyspace,
             dropped: AtomicBool::new(false),
             verified: AtomicBool::new(false),
@@ -156,11 +166,13 @@ impl Layers {
 
     /// Writes a batch to memory. Returns whether the active table now uses more than `bytes_max`.
     pub(super) fn write(&self, writes: base::view::Writes, bytes_max: usize) -> bool {
-        let deletions = writes.iter();
-        let deletions =
-            deletions.filter(|(key, value)| value.is_none() && base::view::is_data(key));
-        let deletions = deletions.count() as u64;
+        let (mut deletions, mut deleted_keys) = (0, 0);
+        for (key, _) in writes.iter().filter(|(_, value)| value.is_none()) {
+            deletions += u64::from(base::view::is_data(key));
+            deleted_keys += u64::from(is_current_key(key));
+        }
         let mut memory = self.memory();
+        memory.deleted_keys += deleted_keys;
         self.deletions.fetch_add(deletions, Ordering::Relaxed);
         // No view can be added while the tables are locked.
         let views: Vec<u64> = lock(&self.views).keys().copied().collect();
@@ -181,6 +193,7 @@ impl Layers {
         }
         memory.full = Some(std::mem::take(&mut memory.active));
         memory.is_flush_due = true;
+        memory.deleted_keys = 0;
         true
     }
 
@@ -211,10 +224,16 @@ impl Layers {
             let mut records = table.scan(Bound::Unbounded, Bound::Unbounded, u64::MAX);
             records.try_for_each(|(key, value)| {
                 if self.is_dropped() {
-                    Err(Error::unusable("it was dropped"))
-                } else {
-                    sink(&key, value.as_deref())
+                    return Err(Error::unusable("it was dropped"));
                 }
+                if value.is_none() && is_current_key(&key) {
+                    // A key that came and went in memory, as those of locks do, leaves no trace.
+                    if matches!(self.keyspace.contains_key(&key), Ok(false)) {
+                        return Ok(());
+                    }
+                    self.flushed_deleted_keys.fetch_add(1, Ordering::Relaxed);
+                }
+                sink(&key, value.as_deref())
             })
         });
         if self.is_dropped() {
@@ -287,6 +306,31 @@ impl Layers {
                 return Ok(());
             }
         }
+    }
+
+    /// Drops the marks of deleted keys from memory and from fjall, where there are `keys_min`.
+    pub(super) fn purge(&self, keys_min: u64) -> Result<(), Error> {
+        self.is_purge_queued.store(false, Ordering::Relaxed);
+        if self.memory().deleted_keys >= keys_min {
+            self.flush_everything()?;
+        } else {
+            self.flush()?;
+        }
+        let keys = self.flushed_deleted_keys.load(Ordering::Relaxed);
+        if keys < keys_min.max(self.keyspace.disk_space() / PURGE_BYTES_PER_KEY) {
+            return self.merge_due();
+        }
+        if self.merger.is_reclaiming() {
+            return Ok(());
+        }
+        // Without room for a copy, this merge would only fill the disk.
+        self.check_space(2 * self.keyspace.disk_space() as usize)?;
+        self.merger.set_reclaiming(true);
+        let merged = self.merge(Extent::All);
+        self.merger.set_reclaiming(false);
+        merged?;
+        self.flushed_deleted_keys.fetch_sub(keys, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Merges tables once. Returns whether no view reads a state that some of them had replaced.

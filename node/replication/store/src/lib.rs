@@ -58,13 +58,15 @@ use layers::{Layers, RecordSink};
 use merges::{Filters, Limit};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// Files that fjall may hold open.
 const CACHED_FILES_MAX: usize = 100;
 /// Name of the only keyspace.
 const KEYSPACE: &str = "state";
+/// Deleted keys are worth a purge if there is one for this many bytes of a table in memory.
+const TABLE_BYTES_PER_PURGED_KEY: usize = 64 << 10;
 /// Starts that may use a store before one of them has verified it.
 const UNVERIFIED_STARTS_MAX: u32 = 3;
 
@@ -195,6 +197,8 @@ pub struct Store {
     unverified_starts: u32,
     /// True after [`Store::close`].
     closed: AtomicBool,
+    /// Hits and misses that [`Store::take_cache_counts`] has returned.
+    cache_counts: Mutex<(usize, usize)>,
 }
 
 impl Store {
@@ -305,6 +309,7 @@ impl Store {
             table_bytes: knobs.store_memtable_bytes,
             unverified_starts,
             closed: AtomicBool::new(false),
+            cache_counts: Mutex::default(),
         })
     }
 
@@ -363,6 +368,16 @@ impl Store {
         Merges(Arc::clone(&self.layers))
     }
 
+    /// Makes ranges stop passing deleted keys; none if the last purge has not begun yet. Run it
+    /// where the merges run.
+    pub fn purge(&self) -> Option<Purge> {
+        let is_queued = self.layers.is_purge_queued.swap(true, Ordering::Relaxed);
+        (!is_queued).then(|| Purge {
+            layers: Arc::clone(&self.layers),
+            keys_min: (self.table_bytes / TABLE_BYTES_PER_PURGED_KEY).max(1) as u64,
+        })
+    }
+
     /// Lets `keeper` watch and free the space of this store.
     pub fn set_keeper(&self, keeper: &SpaceKeeper) {
         keeper.follow(&self.layers);
@@ -391,6 +406,18 @@ impl Store {
     /// Approximate size on disk, bytes.
     pub fn disk_bytes(&self) -> u64 {
         self.layers.keyspace.disk_space()
+    }
+
+    /// The blocks that were found in the cache since the last call, and those that were not.
+    pub fn take_cache_counts(&self) -> (u64, u64) {
+        let metrics = self.layers.keyspace.metrics();
+        let mut taken = base::sync::lock(&self.cache_counts);
+        let now = (
+            metrics.block_load_cached_count(),
+            metrics.block_load_io_count(),
+        );
+        let before = std::mem::replace(&mut *taken, now);
+        ((now.0 - before.0) as u64, (now.1 - before.1) as u64)
     }
 
     /// The check that remains to be done after [`Store::open`], if any.
@@ -449,6 +476,18 @@ impl Merges {
     /// Merges what makes reads slow. After a shortage, a later run continues.
     pub fn run(&self) -> Result<(), Error> {
         self.0.merge_due()
+    }
+}
+
+/// Drops the marks that deleted keys have left, if there are enough to pay for that.
+pub struct Purge {
+    layers: Arc<Layers>,
+    keys_min: u64,
+}
+
+impl Purge {
+    pub fn run(&self) -> Result<(), Error> {
+        self.layers.purge(self.keys_min)
     }
 }
 

@@ -683,3 +683,27 @@ fn a_failed_creation_does_not_free_the_number_of_the_old_store() {
     let _store = Store::create(dir.path(), &small()).unwrap();
     assert_eq!(marker::names(dir.path()).unwrap(), ["db-2"]);
 }
+
+#[test]
+fn a_purge_leaves_nothing_of_deleted_keys() {
+    for is_flushed in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::create(dir.path(), &Knobs::default()).unwrap();
+        store.write(genesis()).unwrap();
+        let before = everything(&store);
+        for value in [Some(Bytes::new()), None] {
+            let mut writes = Writes::default();
+            for number in 0..1_000 {
+                writes.set(base::view::record_key(0x10, &[number], &[]), value.clone());
+            }
+            store.write(writes).unwrap();
+            if is_flushed {
+                store.flush().unwrap();
+            }
+        }
+        store.purge().unwrap().run().unwrap();
+        assert!(!store.layers.has_unflushed());
+        assert_eq!(store.layers.keyspace.approximate_len(), before.len());
+        assert_eq!(everything(&store), before);
+    }
+}

@@ -1,5 +1,6 @@
 //! The state machine of the control group: keys, leases, members and subjects, in the store.
 
+use super::retention::History;
 use base::knobs::Knobs;
 use base::member::Member;
 use base::types::{Index, LeaseId, NodeId, Revision, Term};
@@ -36,10 +37,7 @@ pub(crate) struct Changes {
     pub members: Option<Vec<Member>>,
     /// Revision of the state.
     pub revision: Revision,
-    /// History below this revision is compacted.
-    pub compacted: Revision,
-    /// Whether some of that history is still stored.
-    pub has_compacted_history: bool,
+    pub history: History,
     pub key_count: u64,
     /// Size of the state on disk, bytes.
     pub store_bytes: u64,
@@ -166,6 +164,16 @@ impl ControlState {
         });
         // The jobs run although nothing waits for them.
         drop((flushed, merged));
+    }
+
+    /// After a compaction, ranges must not pay for the keys that were deleted before it.
+    fn start_purge(&self, store: &Store) {
+        let Some(purge) = store.purge() else { return };
+        drop(self.threads.merge.run(move || {
+            if let Err(error) = purge.run() {
+                tracing::warn!(%error, "deleted keys stay in the store until a later merge");
+            }
+        }));
     }
 
     /// The result of a task that can be repeated. A shortage is no error.
@@ -307,6 +315,7 @@ impl ControlState {
             .with_cluster(Arc::clone(cluster))
             .with_level_max(self.knobs.feature_level_max);
         let level = batch.meta().level();
+        let swept = swept_compaction(batch.meta());
         let mut touched = Vec::new();
         let (mut members_changed, mut conf_changed) = (false, false);
         let mut entries = entries.iter();
@@ -357,8 +366,12 @@ impl ControlState {
         if batch.meta().level() != level {
             level::record(&self.dir, batch.meta().level())?;
         }
+        let has_swept = swept_compaction(batch.meta()) > swept;
         let writes = batch.finish();
         store.write(writes)?;
+        if has_swept {
+            self.start_purge(store);
+        }
         if let Some(changed) = changed {
             // After a crash this node accepts connections before it has applied the log again. It
             // must not do that by settings that are days old.
@@ -440,8 +453,14 @@ impl ControlState {
     /// Adds the global data of the state. Fails if this version does not read its feature level.
     fn add_meta(&self, meta: &state::Meta, changes: &mut Changes) -> Result<(), store::Error> {
         changes.revision = Revision(meta.revision);
-        changes.compacted = Revision(meta.compacted);
-        changes.has_compacted_history = meta.sweep_revision <= meta.compacted;
+        let has_compacted = meta.sweep_revision <= meta.compacted;
+        changes.history = History {
+            compacted: Revision(meta.compacted),
+            from: Revision(kv::record::history_from(meta.compacted, meta.kept_revision)),
+            bytes: meta.history_bytes,
+            has_compacted,
+            is_sweeping: has_compacted && meta.sweep_sub > 0,
+        };
         changes.key_count = meta.keys;
         changes.is_passive = Some(meta.is_passive());
         changes.next_member_id = meta.next_node_id;
@@ -449,6 +468,13 @@ impl ControlState {
         level::check_state(meta.level(), self.knobs.feature_level_max)?;
         Ok(())
     }
+}
+
+/// The revision of the last command `Compact`, once its history is removed.
+fn swept_compaction(meta: &state::Meta) -> Option<u64> {
+    (1..meta.sweep_revision)
+        .contains(&meta.kept_revision)
+        .then_some(meta.kept_revision)
 }
 
 fn add_position(position: base::view::Applied, applied: &mut Applied<ControlState>) {
@@ -642,14 +668,13 @@ mod tests {
         let (mut done, mut batches) = (0, 0);
         while !items.is_empty() {
             let applied = machine.apply(items).unwrap();
-            // Each value is written twice: as a record and as an event.
-            assert!((1..=9).contains(&applied.entries.len()));
+            assert!((1..=16).contains(&applied.entries.len()));
             done += applied.entries.len();
             batches += 1;
             assert_eq!(applied.position.0, Index(done as u64));
             items = applied.rest;
         }
-        assert_eq!((done, batches), (40, 5));
+        assert_eq!((done, batches), (40, 3));
     }
 
     /// Otherwise the log could not remove what the snapshot covers.
@@ -690,14 +715,14 @@ mod tests {
         let mut machine = founded(&dir.path().join("store"));
         let put = |number: u64| TxnOp {
             step: Some(TxnStep::Put(Put {
-                key: format!("k{number}").into(),
+                key: format!("{number}{}", "k".repeat(16_000)).into(),
                 lease: 1,
                 ..Put::default()
             })),
         };
         let puts = |from: u64| {
             Op::Txn(Txn {
-                success: (from..from + 9_000).map(put).collect(),
+                success: (from..from + 1_100).map(put).collect(),
                 ..Txn::default()
             })
         };
@@ -709,8 +734,9 @@ mod tests {
             ttl_ms: 60_000,
             id: 0,
         });
-        let items = vec![entry(1, grant), entry(2, puts(0)), entry(3, puts(9_000))];
-        machine.apply(items).unwrap();
+        for item in [entry(1, grant), entry(2, puts(0)), entry(3, puts(1_100))] {
+            machine.apply(vec![item]).unwrap();
+        }
         let applied = machine.apply(vec![entry(4, expire())]).unwrap();
         assert_eq!(applied.changes.leases[0].alive, Some((Duration::ZERO, 0)));
         // A new leader continues with the expiry, too.

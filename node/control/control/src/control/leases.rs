@@ -1,7 +1,5 @@
 //! The leader's timers of leases. Expiry is a log entry; only its timing is local.
 //!
-//! Other managers have timers, too, but only to tell clients about them.
-//!
 //! Deadlines run on the leader's monotonic clock and are never stored: a new leader gives every
 //! lease its full time again. So a lease may live longer than its time to live (by at most one time
 //! to live per change of leader), but never shorter by more than the clocks' drift. Wall clocks are
@@ -9,7 +7,7 @@
 
 use super::control_state::LeaseChange;
 use base::error::{Code, Error};
-use base::types::LeaseId;
+use base::types::{Index, LeaseId};
 use kv::command::ExpiredLease;
 use rt::Instant;
 use state::command::{Command, Op};
@@ -24,16 +22,21 @@ const LEASES_MAX: usize = 200_000;
 struct Timer {
     /// Time at which the lease expires.
     deadline: Instant,
-    /// Number of renewals so far.
+    /// Zero if the lease is ending.
+    ttl: Duration,
+    /// Number of renewals in the log.
     renewals: u64,
     /// True if an expiry was proposed and is not applied yet.
     proposed: bool,
 }
 
-/// Timers of all leases, on a leader. On other managers some may be missing.
+/// Timers of all leases, on a leader. Those of other managers are not used.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     timers: BTreeMap<LeaseId, Timer>,
+    /// Leases whose expiry this node has proposed and not applied, with the index of that entry.
+    /// Unlike [`Timer::proposed`], this survives when the timers are loaded again.
+    expiring: BTreeMap<LeaseId, Index>,
     /// True if the timers must be loaded as soon as this leader's state is complete.
     pub(super) must_load: bool,
     /// True while another site is the primary, which decides when leases expire.
@@ -78,30 +81,36 @@ impl Leases {
             id,
             Timer {
                 deadline: now.plus(ttl),
+                ttl,
                 renewals,
                 proposed: false,
             },
         );
     }
 
-    /// The time until a lease expires, or for all leases; without those whose timer is unknown.
-    pub(super) fn remaining(
-        &self,
-        id: Option<LeaseId>,
-        now: Instant,
-    ) -> BTreeMap<LeaseId, Duration> {
-        let left = |timer: &Timer| timer.deadline.since(now);
-        match id {
-            Some(id) => {
-                let timer = self.timers.get(&id);
-                timer.into_iter().map(|timer| (id, left(timer))).collect()
-            }
-            None => self
-                .timers
-                .iter()
-                .map(|(id, timer)| (*id, left(timer)))
-                .collect(),
+    /// Gives a lease its full time from `now`, and returns that time. None if the log may end it.
+    pub(super) fn renew(&mut self, id: LeaseId, now: Instant) -> Option<Duration> {
+        let timer = self.timers.get_mut(&id)?;
+        if timer.proposed || timer.ttl.is_zero() || self.expiring.contains_key(&id) {
+            return None;
         }
+        timer.deadline = now.plus(timer.ttl);
+        Some(timer.ttl)
+    }
+
+    /// The time until a lease expires.
+    pub(super) fn remaining(&self, id: LeaseId, now: Instant) -> Option<Duration> {
+        Some(self.timers.get(&id)?.deadline.since(now))
+    }
+
+    /// The expiry of these leases is the entry `index`.
+    pub(super) fn set_expiring(&mut self, leases: &[ExpiredLease], index: Index) {
+        self.expiring
+            .extend(leases.iter().map(|lease| (LeaseId(lease.id), index)));
+    }
+
+    pub(super) fn forget_expiries(&mut self, applied: Index) {
+        self.expiring.retain(|_, index| *index > applied);
     }
 
     /// Takes expired leases whose expiry is not proposed yet, at most `limit`.
@@ -149,6 +158,22 @@ mod tests {
         assert!(leases.take_expired(at(200), 10).is_empty());
         leases.reset_proposed(&due);
         assert_eq!(leases.take_expired(at(200), 10).len(), 1);
+    }
+
+    #[test]
+    fn a_renewal_needs_an_entry_while_an_expiry_is_in_the_log() {
+        let (mut leases, id, ttl) = (Leases::default(), LeaseId(5), Duration::from_millis(100));
+        leases.set(id, ttl, 0, at(0));
+        assert_eq!(leases.renew(id, at(90)), Some(ttl));
+        assert!(leases.take_expired(at(189), 10).is_empty());
+        let due = leases.take_expired(at(190), 10);
+        leases.set_expiring(&due, Index(7));
+        leases.reset(true);
+        leases.set(id, ttl, 0, at(200));
+        for (applied, renewed) in [(6, None), (7, Some(ttl))] {
+            leases.forget_expiries(Index(applied));
+            assert_eq!(leases.renew(id, at(210)), renewed);
+        }
     }
 
     #[test]

@@ -1,27 +1,35 @@
-//! Reads that may take long: ranges, old revisions, and watches that are far behind. They run on an
-//! I/O thread of their own, each as a separate job, so that they delay each other but not reads of
-//! single keys.
+//! Reads that may take long: ranges, transactions, and watches that are far behind. They run on an
+//! I/O thread of their own, so that they do not delay reads of single keys. Each job reads one
+//! slice, and the next slice queues behind the other reads: a small range waits for no large one.
 
-use super::reads::{
-    HistoryRead, Read, ReadResponse, current_view, execute_history_query, execute_read,
-};
+use super::reads::{HistoryRead, ReadOptions, current_view, execute_history_query};
+use super::responder::Responder;
 use super::{Control, respond_error};
+use crate::forwarded::PeerRequest;
 use base::error::{Code, Error};
 use base::types::{GroupId, LeaseId};
-use handle::LeaseStatus;
+use handle::memory::cover;
+use handle::{LeaseStatus, ReadFreshness};
 use host::group::GroupResult;
 use host::{Host, TaskResult};
-use kv::ReadError;
 use kv::site::{Feed, FeedQuery};
+use kv::{Cursor, ReadBudget, ReadError};
 use rt::{IoThread, IoThreads, Reply};
-use std::collections::BTreeMap;
+use state::command::Done;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{StoreView, Verification};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Long reads that may wait; more are rejected.
 const WAITING_MAX: usize = 256;
+/// A slice ends with the record that reaches this size, bytes.
+const SLICE_BYTES: usize = 1 << 20;
+/// Bounds for the memory of one result, bytes. The lower one lets a small budget serve every value;
+/// no message of gRPC can exceed the upper one.
+const RESULT_BYTES: (usize, usize) = (64 << 20, 2 << 30);
+/// How long the leader is asked for the time that a lease has left.
+const TIME_LEFT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A watch that lags by more revisions than this counts as a long read.
 const LAG_MAX: u64 = 1_000;
 /// Pause before the store is verified again, after memory or file descriptors ran out.
@@ -60,7 +68,7 @@ impl DamageReporter {
 
 /// I/O threads for reads.
 pub(super) struct ReadThreads {
-    /// For current values of single keys.
+    /// For single keys.
     pub(super) keys: IoThread,
     /// For the newest events.
     pub(super) history: IoThread,
@@ -86,10 +94,48 @@ impl ReadThreads {
     }
 }
 
-impl Read {
-    /// Whether the read may access many records.
-    fn is_long(&self) -> bool {
-        !self.query.range_end.is_empty() || self.query.revision != 0
+/// A read between two slices.
+struct SlicedRead<C: Cursor> {
+    cursor: C,
+    view: StoreView,
+    freshness: ReadFreshness,
+    options: ReadOptions,
+    slice: ReadBudget,
+    /// A larger result would not fit into the memory for all clients.
+    bytes_max: usize,
+    alarm: DamageReporter,
+    reply: Reply<(C::Done, ReadFreshness)>,
+}
+
+impl<C: Cursor> SlicedRead<C> {
+    /// Reads one slice. Returns the read unless it has ended.
+    fn take_turn(mut self) -> Option<Self> {
+        if self.reply.is_closed() {
+            return None;
+        }
+        let Some(answer) = self.read_slice().transpose() else {
+            return Some(self);
+        };
+        drop(self.reply.send(answer.map(|done| (done, self.freshness))));
+        None
+    }
+
+    fn read_slice(&mut self) -> Result<Option<C::Done>, Error> {
+        let mut budget = self.slice;
+        let done = self.cursor.advance(&self.view, &mut budget);
+        self.alarm.check(&done);
+        let (done, bytes) = (done?, self.cursor.bytes());
+        if bytes > self.bytes_max {
+            let mib = self.bytes_max >> 20;
+            let message =
+                format!("the answer needs more than the {mib} MiB that this manager has for it");
+            let error = Error::new(Code::TooLarge, message);
+            return Err(error.hint("read it in pages, or raise `limits.memory_bytes`"));
+        }
+        // A repeated read keeps the memory that it has waited for.
+        let memory = self.options.memory.as_ref();
+        let memory = memory.filter(|memory| done.is_some() || memory.bytes() < 2 * bytes);
+        Ok(cover(memory, done, bytes)?)
     }
 }
 
@@ -123,14 +169,6 @@ impl Control {
         });
     }
 
-    /// Starts the long ones of `reads`, and returns the others.
-    pub(super) fn start_long(&mut self, host: &Host, reads: Vec<Read>) -> Vec<Read> {
-        let (long, short): (Vec<Read>, _) = reads.into_iter().partition(Read::is_long);
-        long.into_iter()
-            .for_each(|read| self.start_range(host, read));
-        short
-    }
-
     /// Starts those of `queries` that begin far back, and returns the others.
     pub(super) fn start_far_history(
         &mut self,
@@ -145,35 +183,69 @@ impl Control {
         near
     }
 
-    /// Queues a long read.
-    fn start_range(&mut self, host: &Host, read: Read) {
+    /// Queues a read that takes turns with the others.
+    pub(super) fn start_cursor<C: Cursor>(
+        &self,
+        host: &Host,
+        query: C::Query,
+        options: ReadOptions,
+        reply: Reply<(C::Done, ReadFreshness)>,
+    ) {
         let Some(place) = self.reads.threads.reserve() else {
-            return respond_error(read.reply, too_many());
+            return respond_error(reply, too_many());
         };
         let (machine, clock) = (self.group.applier.machine(), host.shared.env.clock.clone());
-        let range_max = host.shared.config.limits.range_max as u64;
+        let (limits, records) = (
+            &host.shared.config.limits,
+            host.shared.knobs.read_slice_records,
+        );
+        let range_max = limits.range_max as u64;
+        let memory_bytes = limits.memory_bytes_or(rt::budget::DEFAULT_BYTES);
         let (due, age) = (host.now(), self.group.replica.age(host.now()));
-        let metrics = host.shared.metrics.clone();
-        let timer = clock.clone();
-        let alarm = self.damage_reporter(host);
-        let job = self.reads.threads.ranges.run(move || {
-            if read.reply.is_closed() {
-                return None; // The requester has given up.
+        let (metrics, timer) = (host.shared.metrics.clone(), clock.clone());
+        let (thread, alarm) = (
+            self.reads.threads.ranges.clone(),
+            self.damage_reporter(host),
+        );
+        let mut job = thread.run(move || {
+            let opened = current_view(&machine).and_then(|view| {
+                let age = age.map(|age| age + clock.now().since(due));
+                too_old(&options, age).map_or(Ok(()), Err)?;
+                let opened = C::open(&view, &query, range_max);
+                alarm.check(&opened);
+                let (cursor, revision, index) = opened?;
+                Ok((cursor, view, options.freshness(revision, index, age)))
+            });
+            let (cursor, view, freshness) = match opened {
+                Ok(opened) => opened,
+                Err(error) => {
+                    respond_error(reply, error);
+                    return None;
+                }
+            };
+            let slice = ReadBudget {
+                records,
+                bytes: SLICE_BYTES,
+            };
+            let bytes_max = memory_bytes.clamp(RESULT_BYTES.0, RESULT_BYTES.1);
+            SlicedRead {
+                cursor,
+                view,
+                freshness,
+                options,
+                slice,
+                bytes_max,
+                alarm,
+                reply,
             }
-            let view = current_view(&machine);
-            let age = age.map(|age| age + clock.now().since(due));
-            Some(match too_old(&read, age) {
-                Some(error) => (read.reply, Err(error)),
-                None => execute_read(&view, read, range_max, age.map(millis), &alarm),
-            })
+            .take_turn()
         });
         host.shared.tasks.spawn(async move {
             // A closed I/O thread returns no result: the node is stopping.
-            if let Ok(Some(answered)) = job.await {
-                let (reply, answer): ReadResponse = answered;
-                drop(reply.send(answer));
-                metrics.observe_storage("read", "ok", timer.now().since(due));
+            while let Ok(Some(read)) = job.await {
+                job = thread.run(move || read.take_turn());
             }
+            metrics.observe_storage("read", "ok", timer.now().since(due));
             drop(place);
         });
     }
@@ -181,13 +253,31 @@ impl Control {
     /// Handles a client's request for one lease or all of them.
     pub(super) fn read_leases(
         &mut self,
-        host: &Host,
+        host: &mut Host,
         id: Option<LeaseId>,
         reply: Reply<Vec<LeaseStatus>>,
     ) {
-        let remaining = self.leases.remaining(id, host.now());
-        self.read_view(host, reply, move |view| {
-            Ok(lease_status(view, id, &remaining)?)
+        let read = move |view: &StoreView| Ok(lease_status(view, id)?);
+        let Some(id) = id else {
+            return self.read_view(host, reply, read);
+        };
+        let ((found_reply, found), (left_reply, left)) = (oneshot::channel(), oneshot::channel());
+        self.read_view(host, found_reply, read);
+        // Only the leader knows of renewals.
+        let (ask, deadline) = (
+            PeerRequest::TimeLeft(id),
+            host.now().plus(TIME_LEFT_TIMEOUT),
+        );
+        self.handle_or_forward(host, ask, Responder::Command(left_reply), deadline);
+        host.shared.tasks.spawn(async move {
+            let Ok(mut found) = found.await else { return };
+            if let Ok([lease]) = found.as_deref_mut()
+                && let Ok(Ok(outcome)) = left.await
+                && let Some(Done::Lease(left)) = outcome.done
+            {
+                lease.remaining_ms = left.ttl_ms;
+            }
+            drop(reply.send(found));
         });
     }
 
@@ -244,12 +334,10 @@ impl Control {
     }
 }
 
-/// One lease with its keys, or all leases without them. A lease whose remaining time is unknown has
-/// its full time.
+/// One lease with its keys, or all leases without them. Each has its full time.
 fn lease_status(
     view: &StoreView,
     id: Option<LeaseId>,
-    remaining: &BTreeMap<LeaseId, Duration>,
 ) -> Result<Vec<LeaseStatus>, base::view::Error> {
     let leases = match id {
         None => kv::leases(view)?,
@@ -263,9 +351,7 @@ fn lease_status(
         Ok(LeaseStatus {
             id: lease_id,
             ttl_ms: lease.ttl_ms,
-            remaining_ms: remaining
-                .get(&lease_id)
-                .map_or(lease.ttl_ms, |left| millis(*left)),
+            remaining_ms: lease.ttl_ms,
             keys: match id {
                 Some(id) => kv::lease_keys(view, id)?,
                 None => Vec::new(),
@@ -280,8 +366,8 @@ pub(super) fn millis(age: Duration) -> u64 {
 }
 
 /// An error if the state may have become older than the read allows while the read waited.
-fn too_old(read: &Read, age: Option<Duration>) -> Option<Error> {
-    let max_age = read.max_age?;
+fn too_old(options: &ReadOptions, age: Option<Duration>) -> Option<Error> {
+    let max_age = options.max_age?;
     let age = age.filter(|age| *age > max_age)?;
     let message = format!("the read had to wait, and the data may be {age:.1?} old by now");
     Some(Error::new(Code::TooStale, message).hint("try again, or allow a greater age"))
@@ -351,12 +437,13 @@ mod tests {
             revision: 1,
             ..key.clone()
         };
-        let long = [&range, &past].into_iter().cycle().take(WAITING_MAX);
+        let long = std::iter::repeat_n(&range, WAITING_MAX);
         let long = long.map(|query| count(&node.handle, query));
         for late in futures::future::join_all(long).await {
             assert_eq!(late.unwrap_err().code, Code::Timeout);
         }
         assert_eq!(count(&node.handle, &key).await, Ok(1));
+        assert_eq!(count(&node.handle, &past).await, Ok(1));
         let query = HistoryQuery::new(Revision(1), "a", "b");
         let looked = node.handle.history(query).await;
         assert_eq!(looked.unwrap().events.len(), 1);

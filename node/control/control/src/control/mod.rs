@@ -2,8 +2,8 @@
 //! and the status of the node.
 //!
 //! Reading order: [`Control`], here; `control_state`, the state machine; `requests` with
-//! `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`; `leases` and
-//! `periodic`; `status`; `repair`.
+//! `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`; `leases` with
+//! `renewals`; `periodic` with `retention`; `status`; `repair`.
 
 pub mod control_state;
 mod demotion;
@@ -14,9 +14,11 @@ mod members;
 mod periodic;
 mod reads;
 mod removal;
+mod renewals;
 mod repair;
 mod requests;
 mod responder;
+mod retention;
 mod status;
 
 pub(crate) use reads::{Reads, ReadsDone};
@@ -38,12 +40,13 @@ use members::Members;
 use prost::Message as _;
 use removal::Refusals;
 use replica::raft::Core;
-use replica::{Answer, DiskReport, Effect, Input, Notice};
+use replica::{Answer, DiskReport, Effect, Input, Notice, RequestId};
 use requests::{PendingRequest, Requests};
 
 use rt::{Event, Instant, Reply};
 use state::command::{Command, Op, WRITER};
 use status::StatusPublisher;
+use std::collections::BTreeMap;
 use store::Store;
 use tokio::sync::mpsc;
 
@@ -77,12 +80,12 @@ pub(crate) struct Control {
     /// Refusals of this node by its peers.
     refusals: Refusals,
     leases: Leases,
+    renewals: BTreeMap<RequestId, renewals::Renewal>,
     status: StatusPublisher,
     verifier: repair::Verifier,
     /// Revision of the applied state.
     revision: Revision,
-    /// Whether the state still contains history that was compacted.
-    has_compacted_history: bool,
+    retention: retention::Retention,
     level: FeatureLevel,
     /// Time and value of the timestamp from which those of later cluster commands count.
     timestamp_base: (Instant, u64),
@@ -115,7 +118,8 @@ impl Control {
             status: StatusPublisher::default(),
             verifier: repair::Verifier::new(),
             revision: Revision(0),
-            has_compacted_history: false,
+            retention: retention::Retention::default(),
+            renewals: BTreeMap::new(),
             level: FeatureLevel::new(),
             timestamp_base: (host.now(), 0),
             is_loading: true,
@@ -182,10 +186,14 @@ impl Control {
                     }
                 }
             }
-            Notice::ReadsReady(reads) => self.reads.set_ready(reads),
+            Notice::ReadsReady(reads) => {
+                self.finish_renewals(host, &reads);
+                self.reads.set_ready(reads);
+            }
             Notice::ReadFailed(read, _) => {
                 let leader = self.leader_info();
                 self.reads.time_out(read, leader);
+                self.fail_renewal(read);
             }
         }
     }
@@ -235,8 +243,7 @@ impl Control {
     /// Handles changes of the applied state.
     fn on_changes(&mut self, host: &mut Host, changes: Changes) {
         self.revision = changes.revision;
-        self.status.compacted = changes.compacted;
-        self.has_compacted_history = changes.has_compacted_history;
+        self.retention.history = changes.history;
         self.status.key_count = changes.key_count;
         self.status.store_bytes = changes.store_bytes;
         self.members.next_id = changes.next_member_id;
@@ -265,6 +272,7 @@ impl Control {
             self.leases.reset(role == Role::Leader);
             if role == Role::Leader {
                 self.level.begin_term(self.raft().log().last().0);
+                self.retention.proposed = self.raft().log().last().0;
             }
         }
     }
@@ -275,6 +283,10 @@ impl Control {
             op: Some(op),
             ..Command::default()
         };
+        self.propose_own_command(host, command)
+    }
+
+    fn propose_own_command(&mut self, host: &mut Host, command: Command) -> bool {
         let command = self.stamp(host, command);
         let input = Input::Propose {
             request: None,
@@ -348,7 +360,10 @@ impl Control {
                         responder.fail(error.clone().with_unknown_outcome());
                     }
                 }
-                Effect::Notify(Notice::ReadFailed(read, _)) => self.reads.fail(read, error),
+                Effect::Notify(Notice::ReadFailed(read, _)) => {
+                    self.reads.fail(read, error);
+                    self.fail_renewal(read);
+                }
                 _ => {}
             }
         }

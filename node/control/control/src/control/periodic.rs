@@ -1,5 +1,5 @@
-//! Periodic tasks of the control group: late requests, expired leases, and a disk that is full or
-//! stalls.
+//! Periodic tasks of the control group: late requests, expired leases, old history, and a disk
+//! that is full or stalls.
 
 use super::Control;
 use super::control_state::Question;
@@ -10,10 +10,10 @@ use host::limits::stall::{Pace, STALLED};
 use kv::command::{Compact, LeaseExpire};
 use replica::Input;
 use rt::Instant;
-use state::command::Op;
+use state::command::{Command, Op};
 
 /// Maximum number of leases that one entry expires.
-const EXPIRE_MAX: usize = 64;
+const EXPIRE_MAX: usize = 2_048;
 
 impl Control {
     pub(crate) fn run_periodic_tasks(&mut self, host: &mut Host, now: Instant) {
@@ -23,7 +23,7 @@ impl Control {
         self.reads.drop_abandoned();
         self.retry_pending(host, now);
         self.expire_leases(host, now);
-        self.remove_compacted_history(host);
+        self.compact_history(host, now);
         if let Some(reason) = self.yield_reason(host, now) {
             self.step(host, Input::YieldLeadership { reason });
         }
@@ -42,21 +42,42 @@ impl Control {
         }
     }
 
-    /// Frees space on a nearly full disk. Otherwise later commands remove compacted history, but
-    /// then there are hardly any.
-    fn remove_compacted_history(&mut self, host: &mut Host) {
-        let leads = self.raft().role() == Role::Leader;
-        let is_idle = self.raft().log().last().0 == self.group.replica.applied().0;
-        let can_free = host.disk.read_only && host.has_reserve_space(CONTROL_GROUP);
-        if self.has_compacted_history && leads && is_idle && can_free {
-            let revision = self.status.compacted.0;
-            // Raft may refuse it: the next run tries again.
-            self.propose_own(host, Op::Compact(Compact { revision }));
+    /// Compacts history that is too old or too large, and has compacted history removed.
+    fn compact_history(&mut self, host: &mut Host, now: Instant) {
+        let (retention, knobs) = (&mut self.retention, &host.shared.knobs);
+        retention.observe(self.revision, now, knobs);
+        let history = retention.history;
+        // On a nearly full disk there are hardly any other entries that would remove the rest.
+        let rest = (host.disk.read_only && history.has_compacted).then_some(history.compacted);
+        let Some(revision) = rest.or(retention.due(self.revision, knobs)) else {
+            return;
+        };
+        let site = self.shared.cluster.cluster().site.clone();
+        // The export of a fenced site needs its history.
+        let is_fenced = (site.as_ref())
+            .is_some_and(|site| site.refusal().is_some() && !site.state.role.follows());
+        if self.raft().role() != Role::Leader
+            || self.group.replica.applied().0 < self.retention.proposed
+            || host.disk.read_only && !host.has_reserve_space(CONTROL_GROUP)
+            || is_fenced && revision > history.compacted
+        {
+            return;
         }
+        let command = Command {
+            op: Some(Op::Compact(Compact {
+                revision: revision.0,
+            })),
+            site_lease_epoch: site.map_or(0, |site| site.state.epoch),
+            ..Command::default()
+        };
+        // Raft may refuse it: the next run tries again.
+        self.propose_own_command(host, command);
+        self.retention.proposed = self.raft().log().last().0;
     }
 
     /// Proposes the expiry of leases.
     fn expire_leases(&mut self, host: &mut Host, now: Instant) {
+        self.leases.forget_expiries(self.group.replica.applied().0);
         if self.leases.is_paused {
             return;
         }
@@ -81,7 +102,10 @@ impl Control {
         let op = Op::LeaseExpire(LeaseExpire {
             leases: leases.clone(),
         });
-        if !self.propose_own(host, op) {
+        if self.propose_own(host, op) {
+            let index = self.raft().log().last().0;
+            self.leases.set_expiring(&leases, index);
+        } else {
             self.leases.reset_proposed(&leases);
         }
     }
@@ -294,6 +318,31 @@ mod tests {
             }
         });
         assert!(ended.await.is_ok(), "the lease has no timer");
+        node.handle.stop("test").await;
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn renewals_write_no_entries() {
+        let (home, env) = (tempfile::tempdir().unwrap(), real::env("n1").unwrap());
+        let node = crate::testing::start(env, Config::single_node(home.path()), Knobs::default());
+        let node = node.await.unwrap();
+        lead(&node.handle).await;
+        let (id, ttl_ms) = (7, 600_000);
+        let granted = ask(&node.handle, Op::LeaseGrant(LeaseGrant { ttl_ms, id }))
+            .await
+            .unwrap();
+        let renew = || ask(&node.handle, Op::LeaseKeepAlive(LeaseKeepAlive { id }));
+        for _ in 0..100 {
+            assert_eq!(renew().await.unwrap().done, granted.done);
+        }
+        let revoke = Op::LeaseRevoke(kv::command::LeaseRevoke { id });
+        // A new node writes some entries of its own.
+        assert!(ask(&node.handle, revoke).await.unwrap().index < granted.index + 20);
+        assert!(matches!(
+            renew().await.unwrap().done,
+            Some(Done::Refused(_))
+        ));
         node.handle.stop("test").await;
     }
 

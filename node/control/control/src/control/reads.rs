@@ -5,13 +5,13 @@ use super::long_reads::{DamageReporter, ReadThreads, millis};
 use super::{Control, respond_error};
 use base::error::{Code, Error, Leader};
 use base::sync::lock;
-use base::types::{Consistency, Role};
+use base::types::{Consistency, Index, Revision, Role};
 use handle::ReadFreshness;
 use handle::memory::cover;
 use host::Host;
 use host::limits::stall::Pace;
-use kv::command::{Get, GetDone};
-use kv::{HistoryQuery, WatchBatch};
+use kv::command::{Get, GetDone, Txn, TxnDone};
+use kv::{HistoryQuery, RangeCursor, TxnCursor, WatchBatch};
 use replica::{Input, RequestId};
 use rt::budget::Reservation;
 use rt::net::BoxFuture;
@@ -24,15 +24,56 @@ use store::{Store, StoreView};
 /// Maximum number of events in the response to one history request.
 const HISTORY_EVENTS_MAX: usize = 1_000;
 
-/// A read.
-pub(super) struct Read {
-    pub(super) query: Get,
+/// What a read asks for, with the channel for the response.
+pub(super) enum Query {
+    Get(Get, Reply<(GetDone, ReadFreshness)>),
+    Txn(Txn, Reply<(TxnDone, ReadFreshness)>),
+}
+
+impl Query {
+    fn fail(self, error: Error) {
+        match self {
+            Query::Get(_, reply) => respond_error(reply, error),
+            Query::Txn(_, reply) => respond_error(reply, error),
+        }
+    }
+
+    fn is_abandoned(&self) -> bool {
+        match self {
+            Query::Get(_, reply) => reply.is_closed(),
+            Query::Txn(_, reply) => reply.is_closed(),
+        }
+    }
+}
+
+struct Read {
+    query: Query,
+    options: ReadOptions,
+}
+
+pub(super) struct ReadOptions {
     pub(super) consistency: Consistency,
     /// Limit of a bounded read that does not ask the leader. One that does is linearizable, however
     /// long that takes.
     pub(super) max_age: Option<Duration>,
     pub(super) memory: Option<Reservation>,
-    pub(super) reply: Reply<(GetDone, ReadFreshness)>,
+}
+
+impl ReadOptions {
+    /// For a view at this position and of this age.
+    pub(super) fn freshness(
+        &self,
+        revision: Revision,
+        applied_index: Index,
+        age: Option<Duration>,
+    ) -> ReadFreshness {
+        let is_linearizable = matches!(self.consistency, Consistency::Linearizable);
+        ReadFreshness {
+            revision,
+            applied_index,
+            age_ms: age.filter(|_| !is_linearizable).map(millis),
+        }
+    }
 }
 
 /// A history request.
@@ -46,7 +87,7 @@ pub(super) struct HistoryRead {
 type ReadResult = Result<(GetDone, ReadFreshness), Error>;
 
 /// Result of a read, with the channel for the response.
-pub(super) type ReadResponse = (Reply<(GetDone, ReadFreshness)>, ReadResult);
+type ReadResponse = (Reply<(GetDone, ReadFreshness)>, ReadResult);
 
 /// Results of a batch of reads.
 #[derive(Default)]
@@ -99,21 +140,21 @@ impl Reads {
 
     pub(super) fn fail(&mut self, read: RequestId, error: &Error) {
         if let Some(read) = self.waiting.remove(&read) {
-            respond_error(read.reply, error.clone());
+            read.query.fail(error.clone());
         }
     }
 
     /// Fails the reads that could be served now.
     pub(super) fn fail_ready(&mut self, error: &Error) {
         for read in std::mem::take(&mut self.ready) {
-            respond_error(read.reply, error.clone());
+            read.query.fail(error.clone());
         }
     }
 
     /// Drops the queued reads whose requester has given up. A batch can block for minutes, and
     /// clients that repeat their reads meanwhile would fill the memory.
     pub(super) fn drop_abandoned(&mut self) {
-        self.ready.retain(|read| !read.reply.is_closed());
+        self.ready.retain(|read| !read.query.is_abandoned());
         self.history.retain(|query| !query.reply.is_closed());
     }
 
@@ -141,19 +182,17 @@ impl Control {
     pub(super) fn read(
         &mut self,
         host: &mut Host,
-        query: Get,
+        query: Query,
         consistency: Consistency,
-        reply: Reply<(GetDone, ReadFreshness)>,
         memory: Option<Reservation>,
         deadline: Instant,
     ) {
         if let Some(error) = self.shared.removed_error() {
-            return respond_error(reply, error);
+            return query.fail(error);
         }
         let request = self.requests.responders.next_id();
         let age = self.group.replica.age(host.now());
-        let read = Read {
-            query,
+        let options = ReadOptions {
             consistency,
             max_age: match consistency {
                 Consistency::Bounded { max_age } => {
@@ -162,9 +201,8 @@ impl Control {
                 Consistency::Linearizable | Consistency::Local => None,
             },
             memory,
-            reply,
         };
-        self.reads.waiting.insert(request, read);
+        self.reads.waiting.insert(request, Read { query, options });
         let input = Input::Read {
             request,
             consistency,
@@ -255,23 +293,33 @@ impl Control {
     }
 
     fn serve_keys(&mut self, host: &Host) {
-        let reads = std::mem::take(&mut self.reads.ready);
-        let reads = self.start_long(host, reads);
+        let mut reads = Vec::new();
+        for Read { query, options } in std::mem::take(&mut self.reads.ready) {
+            match query {
+                Query::Get(get, reply) if get.range_end.is_empty() => {
+                    reads.push((get, options, reply))
+                }
+                Query::Get(get, reply) => {
+                    self.start_cursor::<RangeCursor>(host, get, options, reply)
+                }
+                Query::Txn(txn, reply) => self.start_cursor::<TxnCursor>(host, txn, options, reply),
+            }
+        }
         if reads.is_empty() {
             return;
         }
         let now = host.now();
-        let age_ms = self.group.replica.age(now).map(millis);
+        let age = self.group.replica.age(now);
         let machine = self.group.applier.machine();
-        let range_max = host.shared.config.limits.range_max as u64;
         let count = reads.len();
         let clock = host.shared.env.clock.clone();
         let alarm = self.damage_reporter(host);
         let job = self.reads.threads.keys.run(move || {
             let view = current_view(&machine);
-            let answer = |read| execute_read(&view, read, range_max, age_ms, &alarm);
+            let answer =
+                |(get, options, reply)| (reply, read_key(&view, &get, &options, age, &alarm));
             // Requesters may have given up while this job waited for the view or the disk.
-            let reads = reads.into_iter().filter(|read| !read.reply.is_closed());
+            let reads = reads.into_iter().filter(|(.., reply)| !reply.is_closed());
             reads.map(answer).collect()
         });
         self.reads.running = Some(Box::pin(async move {
@@ -328,33 +376,19 @@ pub(super) fn current_view(machine: &Mutex<ControlState>) -> Result<StoreView, E
     found.ok_or_else(|| Error::new(Code::NoLeader, "this node has no state yet"))
 }
 
-/// Executes a read.
-pub(super) fn execute_read(
+fn read_key(
     view: &Result<StoreView, Error>,
-    read: Read,
-    range_max: u64,
-    age_ms: Option<u64>,
+    get: &Get,
+    options: &ReadOptions,
+    age: Option<Duration>,
     alarm: &DamageReporter,
-) -> ReadResponse {
-    let view = match view {
-        Ok(view) => view,
-        Err(error) => return (read.reply, Err(error.clone())),
-    };
-    let linearizable = matches!(read.consistency, base::types::Consistency::Linearizable);
-    let answer = kv::read(view, &read.query, range_max);
+) -> ReadResult {
+    let answer = kv::read(view.as_ref().map_err(Error::clone)?, get, 1);
     alarm.check(&answer);
-    let answer = answer
-        .map_err(Error::from)
-        .and_then(|(done, revision, applied_index)| {
-            let (age_ms, bytes) = (age_ms.filter(|_| !linearizable), done.bytes());
-            let freshness = ReadFreshness {
-                revision,
-                applied_index,
-                age_ms,
-            };
-            Ok((cover(read.memory.as_ref(), done, bytes)?, freshness))
-        });
-    (read.reply, answer)
+    let (done, revision, index) = answer?;
+    let bytes = done.bytes();
+    let done = cover(options.memory.as_ref(), done, bytes)?;
+    Ok((done, options.freshness(revision, index, age)))
 }
 
 /// No majority confirmed the leader in time.

@@ -4,6 +4,7 @@
 mod retry_tests;
 
 use super::level::FeatureLevel;
+use super::reads::Query;
 use super::responder::Responder;
 use super::{Control, ControlResult, respond_error};
 use crate::forwarded::{PeerRequest, PeerResponse};
@@ -103,7 +104,26 @@ impl Control {
                 deadline,
                 memory,
                 reply,
-            } => self.read(host, query, consistency, reply, memory, deadline),
+            } => self.read(
+                host,
+                Query::Get(query, reply),
+                consistency,
+                memory,
+                deadline,
+            ),
+            Request::ReadTxn {
+                query,
+                consistency,
+                deadline,
+                memory,
+                reply,
+            } => self.read(
+                host,
+                Query::Txn(query, reply),
+                consistency,
+                memory,
+                deadline,
+            ),
             Request::Repair(request) => self.on_repair_request(host, request),
             Request::History {
                 query,
@@ -291,7 +311,7 @@ impl Control {
     }
 
     /// Handles `request` if this node leads. Otherwise forwards it to the leader, or waits for one.
-    fn handle_or_forward(
+    pub(super) fn handle_or_forward(
         &mut self,
         host: &mut Host,
         ask: PeerRequest,
@@ -311,16 +331,29 @@ impl Control {
         if leader == host.identity.id {
             self.handle_as_leader(host, ask, responder, deadline);
         } else if leader.0 == 0 {
-            let not_before = host.now().plus(RETRY_PAUSE);
-            self.requests.pending.push(PendingRequest {
-                request: ask,
-                responder,
-                deadline,
-                not_before,
-            });
+            self.retry_later(host, ask, responder, deadline);
         } else {
             self.forward(host, leader, ask, responder, deadline);
         }
+    }
+
+    /// Repeats a request that was not executed. One from a peer is repeated by that peer.
+    pub(super) fn retry_later(
+        &mut self,
+        host: &Host,
+        request: PeerRequest,
+        responder: Responder,
+        deadline: Instant,
+    ) {
+        if let Responder::Remote(_) = responder {
+            return responder.fail(no_leader());
+        }
+        self.requests.pending.push(PendingRequest {
+            request,
+            responder,
+            deadline,
+            not_before: host.now().plus(RETRY_PAUSE),
+        });
     }
 
     /// Handles `request` as the leader.
@@ -339,6 +372,7 @@ impl Control {
                 self.propose_member_change(host, change, responder, deadline)
             }
             PeerRequest::Dispatch(call) => self.call_manager(*call, responder),
+            PeerRequest::TimeLeft(id) => self.tell_time_left(host, id, responder),
         }
     }
 
@@ -416,6 +450,9 @@ impl Control {
             .leader(self.leader_info())
             .hint("the command was not executed; upgrade all members first");
             return responder.fail(error);
+        }
+        if self.renew(host, &command).is_some() {
+            return self.confirm_renewal(host, command, responder, deadline);
         }
         let checked = self.leases.check_room(&command);
         let checked = checked.and_then(|()| self.level.check(&command));

@@ -2,7 +2,7 @@
 //! metrics.
 
 use super::Control;
-use base::types::{Index, NodeId, Revision, Role, Term};
+use base::types::{Index, NodeId, Role, Term};
 use handle::MemberStatus;
 use host::Host;
 use host::limits::stall::SLOW;
@@ -18,8 +18,6 @@ const DETAIL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct StatusPublisher {
     /// Elections since the start of this node.
     pub(super) elections: u64,
-    /// History below this revision is compacted.
-    pub(super) compacted: Revision,
     pub(super) key_count: u64,
     /// Size of the state on disk, bytes.
     pub(super) store_bytes: u64,
@@ -109,7 +107,9 @@ impl Control {
             status.incarnation = host.identity.incarnation;
             (status.role, status.term, status.leader) = (role, term, leader);
             (status.commit_index, status.last_index, status.first_index) = (commit, last, first);
-            (status.revision, status.compacted_revision) = (self.revision, self.status.compacted);
+            (status.revision, status.compacted_revision) =
+                (self.revision, self.retention.history.compacted);
+            status.history_from = self.retention.history.from;
             status.key_count = self.status.key_count;
             status.store_bytes = self.status.store_bytes;
             status.feature_level = self.level.current;
@@ -172,6 +172,17 @@ impl Control {
     fn publish_metrics(&self, host: &Host) {
         let metrics = &host.shared.metrics;
         self.shared.status.borrow().report(metrics);
+        metrics
+            .history_bytes
+            .set(self.retention.history.bytes as f64);
+        // The counts wait in the store while entries are applied.
+        if let Ok(state) = self.group.applier.machine().try_lock()
+            && let Some(store) = state.store()
+        {
+            let (hits, misses) = store.take_cache_counts();
+            metrics.cache_hits.increment(hits);
+            metrics.cache_misses.increment(misses);
+        }
         if let (Some(own), Some(others)) = (host.writer.stats(), host.groups_log.stats()) {
             let segments = own.segments + others.segments;
             metrics.set_wal(own.bytes + others.bytes, segments as u64);

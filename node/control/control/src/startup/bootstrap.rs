@@ -531,6 +531,7 @@ pub(crate) fn reject_during_startup(request: Option<Request>) -> Result<(), Star
         Some(Request::Stop { reason }) => return Err(StartupAborted::Stopped(reason)),
         Some(Request::Propose { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Read { reply, .. }) => drop(reply.send(Err(error()))),
+        Some(Request::ReadTxn { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::History { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::SiteFeed { reply, .. }) => drop(reply.send(Err(error()))),
         Some(Request::Leases { reply, .. }) => drop(reply.send(Err(error()))),

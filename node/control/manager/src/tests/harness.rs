@@ -319,6 +319,7 @@ async fn serve(
                 reply.send(Ok(NodeId(2))).ok();
             }
             Request::History { .. }
+            | Request::ReadTxn { .. }
             | Request::SiteFeed { .. }
             | Request::Repair(_)
             | Request::Leases { .. }

@@ -6,10 +6,21 @@ use base::error::Refusal;
 
 /// Writes `count` keys `k/0000000`, attached to a lease, 1,000 per entry.
 fn fill(m: &mut TestState, count: usize, lease: u64) {
+    fill_padded(m, count, lease, "");
+}
+
+/// So many of the longest keys can be changed by one entry.
+const LONG_KEYS_MAX: usize = kv::CHANGED_KEY_BYTES_MAX / KEY_BYTES_MAX;
+
+fn fill_long(m: &mut TestState, count: usize, lease: u64) {
+    fill_padded(m, count, lease, &"x".repeat(KEY_BYTES_MAX - 9));
+}
+
+fn fill_padded(m: &mut TestState, count: usize, lease: u64, padding: &str) {
     for first in (0..count).step_by(1_000) {
         let puts = (first..count.min(first + 1_000)).map(|number| {
             TxnStep::Put(Put {
-                key: format!("k/{number:07}").into(),
+                key: format!("k/{number:07}{padding}").into(),
                 value: "v".into(),
                 lease,
                 ..Put::default()
@@ -42,21 +53,18 @@ fn deleted(outcome: &Outcome) -> (u64, bool) {
 #[test]
 fn a_range_that_is_too_large_is_deleted_in_parts() {
     let mut m = TestState::new();
-    fill(&mut m, CHANGES_MAX + 10, 0);
+    fill_long(&mut m, LONG_KEYS_MAX + 10, 0);
     let revision = m.op(Op::SetLimits(Limits::default())).revision;
     let outcome = m.op(Op::Delete(range(0)));
     assert_eq!(refusal(&outcome), Some(Refusal::TooLarge));
     assert_eq!(outcome.revision, revision, "nothing changed");
-    assert_eq!(keys(&m), CHANGES_MAX as u64 + 10);
+    assert_eq!(keys(&m), LONG_KEYS_MAX as u64 + 10);
     // A higher limit is reduced to the bound.
     let outcome = m.op(Op::Delete(range(u64::MAX)));
-    assert_eq!(deleted(&outcome), (CHANGES_MAX as u64, true));
+    assert_eq!(deleted(&outcome), (LONG_KEYS_MAX as u64, true));
     assert_eq!(deleted(&m.op(Op::Delete(range(7)))), (7, true));
     assert_eq!(deleted(&m.op(Op::Delete(range(7)))), (3, false));
     assert_eq!(keys(&m), 0);
-    fill(&mut m, CHANGES_MAX, 0);
-    let outcome = m.op(Op::Delete(range(0)));
-    assert_eq!(deleted(&outcome), (CHANGES_MAX as u64, false));
 }
 
 #[test]
@@ -84,7 +92,7 @@ fn values_returned_by_a_range_delete_are_bounded() {
 #[test]
 fn a_transaction_beyond_its_limits_changes_nothing() {
     let mut m = TestState::new();
-    fill(&mut m, CHANGES_MAX, 0);
+    fill_long(&mut m, LONG_KEYS_MAX, 0);
     m.op(Op::Put(put("b", "before")));
     let before = m.0.clone();
     let too_many = vec![
@@ -94,11 +102,11 @@ fn a_transaction_beyond_its_limits_changes_nothing() {
     ];
     let outcome = m.op(txn(too_many));
     assert_eq!(refusal(&outcome), Some(Refusal::TooLarge));
-    assert_eq!((m.get("a", 0), keys(&m)), (None, CHANGES_MAX as u64 + 1));
+    assert_eq!((m.get("a", 0), keys(&m)), (None, LONG_KEYS_MAX as u64 + 1));
     assert_eq!(m.get("b", 0).unwrap().value, "before");
     assert_eq!(m.0.len(), before.len(), "no record was added");
     // Commands after a rolled back transaction work.
-    assert_eq!(deleted(&m.op(Op::Delete(range(0)))).0, CHANGES_MAX as u64);
+    assert_eq!(deleted(&m.op(Op::Delete(range(0)))).0, LONG_KEYS_MAX as u64);
 }
 
 #[test]
@@ -126,13 +134,15 @@ fn the_reads_of_a_transaction_are_bounded() {
         count_only: true,
         ..Get::default()
     });
-    assert_eq!(refusal(&m.op(txn(vec![count]))), Some(Refusal::TooLarge));
+    // These need only the index.
+    assert_eq!(refusal(&m.op(txn(vec![count]))), None);
+    assert_eq!(deleted(&m.op(Op::Delete(range(0)))), (12_000, false));
 }
 
 #[test]
 fn the_reads_of_a_transaction_share_one_bound() {
     let mut m = TestState::new();
-    fill(&mut m, 3_000, 0);
+    fill_long(&mut m, 1_200, 0);
     let count = |range_end: &str| {
         TxnStep::Get(Get {
             key: "k/".into(),
@@ -147,7 +157,7 @@ fn the_reads_of_a_transaction_share_one_bound() {
     let put = TxnStep::Put(put("k/0000000", "other"));
     let refused = m.op(txn([vec![put], counts(4)].concat()));
     assert_eq!(refusal(&refused), Some(Refusal::TooLarge));
-    assert_eq!(m.get("k/0000000", 0).unwrap().value, "v");
+    assert_eq!(m.get("k/0000000", 0), None);
     // A read that ends at its own limit is not a reason to reject the transaction.
     let page = |_| {
         TxnStep::Get(Get {
@@ -157,7 +167,7 @@ fn the_reads_of_a_transaction_share_one_bound() {
             ..Get::default()
         })
     };
-    assert_eq!(refusal(&m.op(txn((0..128).map(page).collect()))), None);
+    assert_eq!(refusal(&m.op(txn((0..20).map(page).collect()))), None);
 }
 
 #[test]
@@ -196,8 +206,8 @@ fn a_lease_with_very_many_keys_ends_over_several_entries() {
             ttl_ms: 1_000,
             id: 0,
         })));
-        let count = 2 * CHANGES_MAX + 5;
-        fill(&mut m, count, id);
+        let count = LONG_KEYS_MAX + 5;
+        fill_long(&mut m, count, id);
         let end = || {
             if revoked {
                 Op::LeaseRevoke(LeaseRevoke { id })
@@ -208,7 +218,7 @@ fn a_lease_with_very_many_keys_ends_over_several_entries() {
             }
         };
         m.op(end());
-        assert_eq!(keys(&m), (count - CHANGES_MAX) as u64);
+        assert_eq!(keys(&m), (count - LONG_KEYS_MAX) as u64);
         // The lease has ended: it cannot be renewed, and no key can be attached to it.
         let renewed = m.op(Op::LeaseKeepAlive(LeaseKeepAlive { id }));
         assert_eq!(refusal(&renewed), Some(Refusal::LeaseNotFound));
@@ -219,14 +229,12 @@ fn a_lease_with_very_many_keys_ends_over_several_entries() {
         assert_eq!(refusal(&tied), Some(Refusal::LeaseNotFound));
         assert!(lease(&m.0, LeaseId(id)).unwrap().unwrap().ending);
         m.op(end());
-        assert_eq!(keys(&m), 5);
-        m.op(end());
         assert_eq!((keys(&m), lease(&m.0, LeaseId(id)).unwrap()), (0, None));
     }
 }
 
 #[test]
-fn leases_that_expire_together_share_one_entrys_bound() {
+fn a_lease_waits_for_an_entry_with_room_for_all_its_keys() {
     let mut m = TestState::new();
     let mut leases = Vec::new();
     for _ in 0..3 {
@@ -236,18 +244,18 @@ fn leases_that_expire_together_share_one_entrys_bound() {
         })));
         leases.push(ExpiredLease { id, renewals: 0 });
     }
-    fill(&mut m, CHANGES_MAX + 1, leases[0].id);
+    fill_long(&mut m, LONG_KEYS_MAX, leases[1].id);
     m.op(Op::Put(Put {
-        lease: leases[1].id,
+        lease: leases[0].id,
         ..put("other", "1")
     }));
     m.op(Op::LeaseExpire(LeaseExpire {
         leases: leases.clone(),
     }));
-    assert_eq!(keys(&m), 2);
+    assert_eq!(keys(&m), LONG_KEYS_MAX as u64);
     let state = |id| lease(&m.0, LeaseId(id)).unwrap().map(|lease| lease.ending);
     let states = leases.iter().map(|lease| state(lease.id));
-    assert_eq!(states.collect::<Vec<_>>(), [Some(true), Some(true), None]);
+    assert_eq!(states.collect::<Vec<_>>(), [None, Some(true), None]);
     m.op(Op::LeaseExpire(LeaseExpire { leases }));
     assert_eq!(keys(&m), 0);
 }
@@ -285,11 +293,11 @@ fn a_session_does_not_keep_large_previous_values() {
 fn removing_compacted_history_keeps_up() {
     let mut m = TestState(founded(3, 1));
     for _ in 0..300 {
-        fill(&mut m, 100, 0);
+        fill(&mut m, 5, 0);
     }
     let records = m.0.len();
-    // At most 128 revisions of 100 events wait for the sweep, and the last revision is kept.
-    assert!(records < 13_500, "{records} records are left");
+    // At most 128 revisions of 5 events wait for the sweep, and the last revision is kept.
+    assert!(records < 1_400, "{records} records are left");
     for number in 0..40 {
         m.op(Op::LeaseGrant(LeaseGrant {
             ttl_ms: number + 1,
@@ -297,27 +305,26 @@ fn removing_compacted_history_keeps_up() {
         }));
     }
     let records = m.0.len();
-    assert!(records < 13_500, "{records} records are left");
+    assert!(records < 1_400, "{records} records are left");
 }
 
 #[test]
 fn a_repeated_compaction_removes_the_rest_of_the_history() {
     let mut m = TestState::new();
     // Too few revisions for a sweep, and too many events for one.
-    for _ in 0..101 {
-        fill(&mut m, 250, 0);
+    for _ in 0..26 {
+        fill(&mut m, 500, 0);
     }
     let records = m.0.len();
     let revision = meta(&m.0).unwrap().unwrap().revision;
     let compact = || Op::Compact(Compact { revision });
     m.op(compact());
-    assert!((records - 10_240..records - 9_900).contains(&m.0.len()));
+    assert!((records - 20_480..records - 19_000).contains(&m.0.len()));
     m.run_bytes(Bytes::new());
     assert!(
-        m.0.len() > records - 10_240,
+        m.0.len() > records - 20_480,
         "other commands leave the rest"
     );
-    m.op(compact());
     m.op(compact());
     assert_eq!(m.0.len(), records - 25_000);
     let meta = meta(&m.0).unwrap().unwrap();
@@ -326,20 +333,8 @@ fn a_repeated_compaction_removes_the_rest_of_the_history() {
 
 /// All managers wait while an entry is applied, and apply it again after a crash.
 #[test]
-fn reads_of_old_revisions_and_kept_values_count_in_a_transaction() {
+fn kept_values_count_in_a_transaction() {
     let mut m = TestState::new();
-    for _ in 0..200 {
-        m.op(Op::Put(put("a", "1")));
-    }
-    let revision = meta(&m.0).unwrap().unwrap().revision - 199;
-    let old = Get {
-        key: "a".into(),
-        revision,
-        ..Get::default()
-    };
-    let reads = |count: usize| txn(vec![TxnStep::Get(old.clone()); count]);
-    assert_eq!(refusal(&m.op(reads(10))), None);
-    assert_eq!(refusal(&m.op(reads(60))), Some(Refusal::TooLarge));
     let keys = ["b", "c", "d", "e", "f"];
     for key in keys {
         m.op(Op::Put(Put {

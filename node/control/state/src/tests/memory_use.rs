@@ -112,36 +112,30 @@ fn an_outcome_without_values_keeps_none_in_memory() {
 }
 
 #[test]
-fn reads_that_no_budget_of_an_entry_counts_end_the_batch() {
+fn many_or_large_reads_end_the_batch() {
     let m = large_values();
     let missing = Get {
         key: "missing".into(),
         ..Get::default()
     };
-    let too_large = Op::Delete(Delete {
-        range_end: "m".into(),
-        prev: true,
-        ..delete("k")
+    let by_value = Op::Txn(Txn {
+        compare: vec![Compare {
+            key: "k".into(),
+            range_end: "m".into(),
+            target: Target::Value.into(),
+            relation: Relation::NotEqual.into(),
+            ..Compare::default()
+        }],
+        ..Txn::default()
     });
-    let mut more = large_values();
-    for key in ["k1", "k2", "k3"] {
-        let value = vec![b'v'; LARGE].into();
-        more.op(Op::Put(Put {
-            value,
-            ..put(key, "")
-        }));
-    }
-    for (state, op, refused, entries) in [
-        // Earlier versions execute it, so it must not be refused.
-        (&m, txn(vec![TxnStep::Get(key_at(2)); 100]), None, 1),
-        (&m, txn(vec![TxnStep::Get(missing); 1_000]), None, 66),
-        (&m, unmet_condition(), Some(Refusal::Precondition), 64),
-        (&more, too_large, Some(Refusal::TooLarge), 16),
+    for (op, entries) in [
+        (txn(vec![TxnStep::Get(missing); 1_000]), 10),
+        (by_value, 32),
     ] {
-        let mut batch = Batch::new(&state.0).unwrap();
+        let mut batch = Batch::new(&m.0).unwrap();
         for _ in 0..entries {
             assert!(!batch.is_read_budget_used());
-            assert_eq!(refusal(&apply(&mut batch, &op)), refused);
+            assert_eq!(refusal(&apply(&mut batch, &op)), None);
         }
         assert!(batch.is_read_budget_used(), "after {entries} entries");
     }

@@ -2,6 +2,7 @@
 //! reference.
 
 mod bounds;
+mod cursors;
 mod etcd;
 #[path = "fleet/mod.rs"]
 mod fleet_tests;
@@ -496,7 +497,7 @@ fn compaction_removes_history_except_what_later_reads_need() {
     assert_eq!(refusal(&m.op(compact(99))), Some(Refusal::FutureRevision));
     let size = m.0.len();
     m.op(compact(3));
-    assert_eq!(m.0.len(), size - 2, "revisions 1 and 2 of `a` are gone");
+    assert_eq!(m.0.len(), size - 4, "revisions 1 and 2 of `a` are gone");
     assert_eq!(refusal(&m.op(compact(3))), Some(Refusal::Compacted));
     assert_eq!(m.get("a", 3).unwrap().value, "3");
     let get = Get {
@@ -510,8 +511,8 @@ fn compaction_removes_history_except_what_later_reads_need() {
     };
     assert_eq!(read(&m.0, &get, 1), Err(compacted));
     let watch = |from| history(&m.0, &HistoryQuery::new(Revision(from), "a", ""), 9);
-    assert!(matches!(watch(3), Err(ReadError::Compacted { .. })));
-    assert_eq!(watch(4).unwrap().events[0].kv.value, "4");
+    assert!(matches!(watch(2), Err(ReadError::Compacted { .. })));
+    assert_eq!(watch(3).unwrap().events[0].kv.value, "3");
 }
 
 #[test]

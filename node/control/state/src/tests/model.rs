@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SESSIONS_MAX: u64 = 3;
 const HISTORY_REVISIONS: u64 = 12;
-const KEYS: [&str; 6] = ["a", "aa", "b", "ba", "c", "d"];
+const KEYS: [&str; 6] = ["a", "a\0", "a\0\0b", "aa", "b", "c"];
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -35,6 +35,8 @@ struct Model {
     leases: BTreeMap<u64, u64>,
     sessions: BTreeMap<u64, (u64, u64, Option<Outcome>)>,
     compacted: u64,
+    /// The first revision that can be watched.
+    history_from: u64,
 }
 
 impl Model {
@@ -82,7 +84,9 @@ impl Model {
             session.2 = Some(outcome.clone());
         }
         let oldest = self.revision().saturating_sub(HISTORY_REVISIONS);
-        self.compacted = self.compacted.max(oldest);
+        if oldest > self.compacted {
+            (self.compacted, self.history_from) = (oldest, oldest + 1);
+        }
         outcome
     }
 
@@ -171,6 +175,7 @@ impl Model {
                     return Err(refused(Refusal::Compacted));
                 }
                 self.compacted = compact.revision;
+                self.history_from = compact.revision;
                 Done::Nothing(Nothing {})
             }
             other => panic!("not generated: {other:?}"),
@@ -616,9 +621,9 @@ fn compare(memory: &Memory, model: &Model) {
 
 /// Reads history page by page.
 fn compare_history(memory: &Memory, model: &Model, events_max: usize) {
-    let wanted = |event: &&KeyEvent| event.kv.mod_revision > model.compacted;
+    let wanted = |event: &&KeyEvent| event.kv.mod_revision >= model.history_from;
     let expected: Vec<_> = model.events.iter().filter(wanted).cloned().collect();
-    let (mut found, mut from) = (Vec::new(), model.compacted + 1);
+    let (mut found, mut from) = (Vec::new(), model.history_from);
     while from <= model.revision() {
         let query = HistoryQuery::new(Revision(from), &b"\0"[..], &b"\0"[..]);
         let batch = history(memory, &query, events_max).unwrap();
@@ -643,6 +648,7 @@ proptest! {
             leases: BTreeMap::new(),
             sessions: BTreeMap::new(),
             compacted: 0,
+            history_from: 1,
         };
         let mut memory = founded(SESSIONS_MAX, HISTORY_REVISIONS);
         let mut log = Vec::new();

@@ -157,9 +157,12 @@ proptest! {
         let (revision, keys) = standby.all_keys().unwrap();
         prop_assert_eq!(&keys, &primary.all_keys().unwrap().1);
         prop_assert_eq!(meta(&standby.0).unwrap().unwrap().keys, keys.len() as u64);
-        // Nothing is left over: one event for each key, and nothing staged.
+        // Nothing is left over: one event for each key, the last deletions, and nothing staged.
         standby.op(Op::Compact(Compact { revision }));
-        prop_assert_eq!(standby.0.scan(&[0x20], &[0x21]).count(), keys.len());
+        let last = kv::history(&standby.0, &HistoryQuery::new(Revision(revision), "", "\0"), 1);
+        let deletions = last.iter().flat_map(|last| &last.events).filter(|event| event.deleted);
+        prop_assert_eq!(standby.0.scan(&[0x20], &[0x21]).count(), keys.len() + deletions.count());
+        prop_assert_eq!(standby.0.scan(&[0x11], &[0x12]).count(), 0);
         prop_assert_eq!(standby.0.scan(&[0x38], &[0x40]).count(), 0);
     }
 }

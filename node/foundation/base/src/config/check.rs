@@ -416,6 +416,16 @@ impl Config {
                 "remove it to have no quota",
             ));
         }
+        for (key, value, least) in [
+            ("storage.history_ms", self.storage.history_ms, 1_000),
+            ("storage.history_bytes", self.storage.history_bytes, 1 << 20),
+            ("storage.cache_bytes", self.storage.cache_bytes, 1 << 20),
+        ] {
+            if value.is_some_and(|value| value < least) {
+                let message = format!("it must be at least {least}");
+                found.push(Finding::error(key, message, "remove it to use the default"));
+            }
+        }
         if self.storage.snapshot_entries == Some(0) {
             found.push(Finding::error(
                 "storage.snapshot_entries",

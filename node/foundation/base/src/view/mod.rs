@@ -8,7 +8,8 @@ mod writes;
 
 pub use memory::Memory;
 pub use position::{
-    APPLIED_KEY, Applied, END_KEY, FORMAT, META_KEY, applied, check_format, full_hash, is_data,
+    APPLIED_KEY, Applied, END_KEY, FORMAT, META_KEY, applied, check_format, full_hash,
+    is_current_key, is_data,
 };
 pub use writes::{Overlay, Writes, record_hash};
 

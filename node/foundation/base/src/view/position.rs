@@ -12,7 +12,7 @@ pub const META_KEY: [u8; 2] = [0x01, 0x02];
 pub const END_KEY: [u8; 1] = [0xff];
 
 /// Format of the records. Stores and snapshots with another format are refused.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 
 /// The applied position and the state hash there.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -48,7 +48,13 @@ pub fn check_format(format: u32) -> Result<(), Error> {
 /// Whether the record is in one of the families for the data of users. These records may be large,
 /// so the store counts their deletions to decide when a merge frees space.
 pub fn is_data(record_key: &[u8]) -> bool {
-    matches!(record_key.first(), Some(0x10 | 0x20 | 0x38 | 0x39))
+    matches!(record_key.first(), Some(0x10 | 0x11 | 0x20 | 0x38 | 0x39))
+}
+
+/// Whether the record stands for an existing key of a user. Ranges scan these records, and pass the
+/// deleted ones until the store has dropped them.
+pub fn is_current_key(record_key: &[u8]) -> bool {
+    record_key.first() == Some(&0x10)
 }
 
 /// Computes the state hash from scratch by reading every record.

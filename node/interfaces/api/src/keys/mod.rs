@@ -190,8 +190,20 @@ fn range_after((key, range_end): (Bytes, Bytes), after: &[u8]) -> (Bytes, Bytes)
 }
 
 pub(crate) async fn txn(call: ApiRequest, request: TxnRequest) -> Result<TxnAnswer, Error> {
-    let op = Op::Txn(txn_command(&request, &call.api.options.limits)?);
-    let (place, done) = commit(&call, op).await?;
+    let txn = txn_command(&request, &call.api.options.limits)?;
+    if txn.only_reads() {
+        let (handle, consistency) = (&call.api.handle, base::types::Consistency::Linearizable);
+        let reading = handle.read_txn_within(&call.memory, &txn, consistency, call.timeout());
+        let (done, fresh) = reading.await?;
+        let place = WriteHeader {
+            revision: fresh.revision,
+            index: fresh.applied_index,
+            replayed: false,
+            partial: false,
+        };
+        return Ok(txn_answer(place, done, &request));
+    }
+    let (place, done) = commit(&call, Op::Txn(txn)).await?;
     match done {
         Done::Txn(done) => Ok(txn_answer(place, done, &request)),
         other => Err(unexpected_outcome(&other)),

@@ -26,7 +26,7 @@ use client::remote::Remote;
 use serde_json::Value;
 
 /// Keys per request when a range is too large to be deleted with one log entry.
-const KEYS_PER_REQUEST: u64 = kv::CHANGES_MAX as u64;
+const KEYS_PER_REQUEST: u64 = kv::CHANGES_MAX as u64 / 25;
 
 pub async fn run(
     verb: Kv,
@@ -183,34 +183,17 @@ async fn delete_in_parts(call: Call<DeleteRange>, remote: &Remote) -> Result<Val
 }
 
 async fn range(options: &Range, remote: &Remote) -> Result<CommandOutput, Error> {
-    let mut after = options.after.clone();
-    let mut json = page(options, after.as_deref(), remote).await?;
-    // A count of very many keys is returned in parts.
-    while options.count_only && json.get("more").and_then(Value::as_bool) == Some(true) {
-        let last = json
-            .pointer("/kvs/0")
-            .and_then(|kv| table::bytes(kv, "key"));
-        let last = last.and_then(|key| String::from_utf8(key).ok());
-        if last.is_none() || last <= after {
-            break; // No progress: stop instead of looping.
-        }
-        after = last;
-        let counted = json.get("count").and_then(Value::as_u64).unwrap_or(0);
-        json = page(options, after.as_deref(), remote).await?;
-        let count = json.get("count").and_then(Value::as_u64).unwrap_or(0);
-        json["count"] = (counted + count).into();
-    }
+    let json = page(options, remote).await?;
     let text = listing(&json, options);
     Ok(CommandOutput::new(json, text))
 }
 
-/// One page of a range, starting after the key `after`.
-async fn page(options: &Range, after: Option<&str>, remote: &Remote) -> Result<Value, Error> {
+async fn page(options: &Range, remote: &Remote) -> Result<Value, Error> {
     let call = Call::<GetRange>::new()
         .with_some(&PREFIX, options.prefix.clone())
         .with_some(&START, options.start.clone())
         .with_some(&END, options.end.clone())
-        .with_some(&AFTER_KEY, after.map(str::to_owned))
+        .with_some(&AFTER_KEY, options.after.clone())
         .with_some(&RANGE_LIMIT, options.limit)
         .with_some(&REVISION, options.revision.map(Revision))
         .with(&KEYS_ONLY, options.keys_only)

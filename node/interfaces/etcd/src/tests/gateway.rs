@@ -251,12 +251,12 @@ async fn a_transaction_that_reads_a_compacted_revision_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_watch_from_a_compacted_deletion_is_cancelled() {
+async fn a_watch_from_the_compacted_revision_gets_its_deletion() {
     let server = compacted_at_a_deletion().await;
     let create = json!({ "create_request": { "key": "YQ==", "start_revision": 2 } });
     let mut watch = open(&server, "watch", create).await;
     assert_eq!(watch.next().await["result"]["created"], true);
-    assert_eq!(watch.next().await["result"]["compact_revision"], "3");
+    assert_eq!(watch.next().await["result"]["events"][0]["type"], "DELETE");
     server.stop().await;
 }
 

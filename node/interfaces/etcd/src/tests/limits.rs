@@ -76,30 +76,6 @@ async fn nested_transactions_do_not_multiply_the_limit() {
 }
 
 #[tokio::test]
-async fn reads_at_a_revision_count_as_ranges() {
-    let server = TestServer::new().await;
-    let mut client = server.client().await;
-    let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
-    for (revision, count, is_refused) in [(0, 5, false), (1, 4, false), (1, 5, true)] {
-        let get = RangeRequest {
-            key: "a".into(),
-            revision,
-            ..RangeRequest::default()
-        };
-        let repeat = |step, count| TxnRequest {
-            success: vec![op(step); count],
-            ..TxnRequest::default()
-        };
-        let txn = repeat(Operation::Txn(repeat(Operation::Range(get), 32)), count);
-        let done: Result<TxnResponse, _> = client.call("KV/Txn", &txn).await;
-        let refusal = done.err().map(|(_, message)| message);
-        let expected = is_refused.then_some("etcdserver: too many operations in txn request");
-        assert_eq!(refusal.as_deref(), expected);
-    }
-    server.stop().await;
-}
-
-#[tokio::test]
 async fn other_calls_are_answered_between_the_requests_of_a_watch() {
     let server = TestServer::new().await;
     let mut client = server.client().await;
@@ -490,7 +466,7 @@ async fn watches_that_share_a_read_get_only_their_own_events() {
 }
 
 #[tokio::test]
-async fn a_range_waits_for_room_and_a_revision_that_is_too_old_counts_as_compacted() {
+async fn a_range_waits_for_room() {
     let server = TestServer::new().await;
     let mut client = server.client().await;
     let _: PutResponse = client.call("KV/Put", &put("a", "")).await.unwrap();
@@ -501,9 +477,5 @@ async fn a_range_waits_for_room_and_a_revision_that_is_too_old_counts_as_compact
     let overloaded = || Error::new(Code::Overloaded, "too many long reads");
     *server.reads.errors.lock().unwrap() = vec![overloaded(), overloaded()];
     let _: RangeResponse = client.call("KV/Range", &old).await.unwrap();
-    let wanted = Revision(1);
-    *server.reads.errors.lock().unwrap() = vec![kv::ReadError::TooFar { wanted }.into()];
-    let refused = client.call::<RangeResponse>("KV/Range", &old).await;
-    assert!(refused.unwrap_err().1.ends_with("has been compacted"));
     server.stop().await;
 }

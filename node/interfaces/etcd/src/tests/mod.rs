@@ -236,7 +236,7 @@ async fn watches_return_history_and_end_when_it_is_compacted() {
     let created: WatchResponse = stream.next().await.unwrap();
     assert_eq!((created.created, created.watch_id), (true, 1));
     let ended: WatchResponse = stream.next().await.unwrap();
-    assert_eq!((ended.canceled, ended.compact_revision), (true, 3));
+    assert_eq!((ended.canceled, ended.compact_revision), (true, 2));
     server.stop().await;
 }
 

@@ -139,11 +139,13 @@ async fn replica(
                 };
                 let outcome = batch.apply(&entry).unwrap();
                 let compacted = batch.meta().compacted;
+                let from = kv::record::history_from(compacted, batch.meta().kept_revision);
                 let writes = batch.finish();
                 memory.write(&writes);
                 status_sender.send_modify(|status| {
                     status.revision = Revision(outcome.revision);
                     status.compacted_revision = Revision(compacted);
+                    status.history_from = Revision(from);
                 });
                 reply.send(Ok(outcome)).ok();
             }
@@ -188,6 +190,19 @@ async fn replica(
                     .min(Revision(status_sender.borrow().revision.0 + 1));
                 let found = kv::history(&memory, &query, 1_000);
                 reply.send(found.map_err(Into::into)).ok();
+            }
+            Request::ReadTxn { query, reply, .. } => {
+                use kv::Cursor;
+                let opened = kv::TxnCursor::open(&memory, &query, 1_000);
+                let answer = opened.and_then(|(cursor, revision, applied_index)| {
+                    let fresh = ReadFreshness {
+                        revision,
+                        applied_index,
+                        age_ms: None,
+                    };
+                    Ok((cursor.read_all(&memory)?, fresh))
+                });
+                reply.send(answer.map_err(Into::into)).ok();
             }
             Request::Leases { id, reply } => {
                 let leases = kv::leases(&memory).unwrap().into_iter();

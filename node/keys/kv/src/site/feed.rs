@@ -4,7 +4,7 @@
 //! before. So it may take longer than the primary keeps its history.
 
 use super::messages::{CopiedKey, Cursor, Feed, KeyBatch, LeaseTtl};
-use crate::record::{self, Lease, Meta, StoredEvent, StoredKey, decode};
+use crate::record::{self, Lease, Meta, StoredEvent, Version, decode};
 use crate::{ReadError, keys};
 use base::types::{LeaseId, Revision};
 use base::view::{Error, View};
@@ -60,7 +60,10 @@ fn backlog(view: &dyn View, meta: &Meta, after: Option<u64>) -> Result<u64, Erro
     let mut bytes = 0;
     for (count, record) in (1..).zip(view.scan(&start, &end)) {
         let (key, raw) = record?;
-        bytes += raw.len() as u64;
+        bytes += match after {
+            Some(_) => raw.len(),
+            None => decode::<Version>("version", raw)?.bytes(&key),
+        } as u64;
         if bytes >= COUNTED_BYTES_MAX {
             let counted = after.map_or(count, |after| keys::history_position(&key).0 - after);
             return Ok(bytes.saturating_mul(total) / counted);
@@ -114,6 +117,12 @@ fn batch(
     if from.is_copying && batch.revision == meta.revision {
         read_keys(view, &mut batch, &mut capacity)?;
     }
+    add_leases(view, &mut batch)?;
+    Ok(batch)
+}
+
+/// Adds the leases of its events and keys to a batch.
+pub(super) fn add_leases(view: &dyn View, batch: &mut KeyBatch) -> Result<(), Error> {
     let events = batch.events.iter().map(|event| event.kv.lease);
     let leases: BTreeSet<u64> = events
         .chain(batch.keys.iter().map(|key| key.kv.lease))
@@ -123,7 +132,7 @@ fn batch(
             .leases
             .push(lease_ttl(id, crate::lease(view, LeaseId(id))?));
     }
-    Ok(batch)
+    Ok(())
 }
 
 fn read_events(
@@ -159,11 +168,12 @@ fn read_keys(view: &dyn View, batch: &mut KeyBatch, capacity: &mut Capacity) -> 
     let next = [&batch.from.copied_key[..], &[0]].concat();
     let (start, end) = keys::current_range(&next, None);
     for record in view.scan(&start, &end) {
-        let (_, raw) = record?;
-        if !capacity.take(raw.len()) {
+        let (key, raw) = record?;
+        let version: Version = decode("version", raw)?;
+        if !capacity.take(version.bytes(&key)) {
             return Ok(());
         }
-        let StoredKey { kv, sub, .. } = decode("current key", raw)?;
+        let (kv, sub) = (version.load(view)?, version.sub);
         batch.keys.push(CopiedKey { kv, sub });
     }
     batch.ends_copy = true;

@@ -14,6 +14,8 @@ use base::error::Refusal;
 use base::view::{Bounds, Error, Record, View};
 use bytes::Bytes;
 
+/// Maximum number of events and keys that a standby takes in one entry.
+const BATCH_RECORDS_MAX: usize = 10_000;
 /// Maximum number of records that one entry removes or moves for a full copy.
 const WORK_RECORDS_MAX: usize = 2_000;
 /// The work of an entry ends with the record that reaches this size, bytes.
@@ -116,6 +118,7 @@ impl Batch<'_, '_> {
         }
         if batch.ends_copy {
             self.set_phase(Phase::Clearing);
+            (self.meta.kept_revision, self.meta.history_bytes) = (0, 0);
         }
         match self.meta.phase() {
             Phase::Copying => self.site_meta().copy_revision = batch.revision,
@@ -299,7 +302,7 @@ fn is_well_formed(batch: &KeyBatch) -> bool {
     let is_new = |at: u64| at > from.revision && at <= revision + 1;
     (from.revision..1 << 62).contains(revision)
         && from.held_events as usize <= CHANGES_MAX
-        && events.len() + keys.len() <= CHANGES_MAX
+        && events.len() + keys.len() <= BATCH_RECORDS_MAX
         && events.is_sorted_by_key(|event| event.kv.mod_revision)
         && events
             .iter()
@@ -308,4 +311,14 @@ fn is_well_formed(batch: &KeyBatch) -> bool {
             .iter()
             .all(|key| fits(&key.kv.key) && key.kv.mod_revision <= *revision && key.sub < u32::MAX)
         && (from.is_copying || keys.is_empty() && !batch.ends_copy)
+}
+
+#[test]
+fn a_standby_holds_back_no_more_than_one_entry_can_change() {
+    let accepted = [CHANGES_MAX, CHANGES_MAX + 1].map(|held| {
+        let mut batch = KeyBatch::default();
+        batch.from.held_events = held as u32;
+        is_well_formed(&batch)
+    });
+    assert_eq!(accepted, [true, false]);
 }

@@ -3,15 +3,13 @@
 //! The pages are those that the primary would have sent at the revision of the backup. So they are
 //! staged and installed as in any full copy, and the primary can continue a seed that was given up.
 
-use super::feed::lease_ttl;
-use super::messages::{CopiedKey, Cursor, KeyBatch, LeaseTtl, Phase};
+use super::feed::add_leases;
+use super::messages::{CopiedKey, Cursor, KeyBatch, Phase};
 use crate::batch::{Abort, Batch, CommandContext, refuse};
 use crate::keys;
-use crate::record::{Meta, StoredKey, decode};
+use crate::record::{self, Version, decode};
 use base::error::Refusal;
-use base::view::{Bounds, Error};
-use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use base::view::{Error, View};
 
 /// How long a seed keeps the standby from reading the primary after each step, milliseconds.
 const HOLD_MS: u64 = 60_000;
@@ -62,80 +60,68 @@ impl Batch<'_, '_> {
     }
 }
 
-/// Turns the records of a snapshot into pages.
-#[derive(Default)]
-pub struct SeedReader {
-    seed: Seed,
-    page: KeyBatch,
-    page_bytes: usize,
-}
-
-/// What a snapshot has besides its keys.
-#[derive(Default)]
+/// What a state has besides its keys.
 pub struct Seed {
     pub revision: u64,
     pub keys: u64,
     /// [`super::Feed::history_id`]. None if the site was in a full copy.
     pub history_id: Option<u64>,
-    leases: BTreeMap<u64, LeaseTtl>,
 }
 
-impl SeedReader {
-    /// Takes the records in order. Returns a page when it is full.
-    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Option<KeyBatch>, Error> {
-        let is_in = |(start, end): Bounds| start <= key && end > key;
-        let raw = || Bytes::copy_from_slice(value);
-        if key == base::view::META_KEY {
-            let meta: Meta = decode("meta", raw())?;
-            (self.seed.revision, self.seed.keys) = (meta.revision, meta.keys);
-            self.seed.history_id = (meta.phase() == Phase::Idle).then(|| meta.history_id());
-        } else if is_in(keys::current_range(&[], None)) {
-            let is_full = self.page_bytes + value.len() > PAGE_BYTES_MAX
-                || self.page.keys.len() == PAGE_KEYS_MAX;
-            let page = if is_full { self.take_page() } else { None };
-            let StoredKey { kv, sub, .. } = decode("current key", raw())?;
-            self.page.keys.push(CopiedKey { kv, sub });
-            self.page_bytes += value.len();
-            return Ok(page);
-        } else if is_in(keys::lease_range()) {
-            let lease = lease_ttl(keys::id(key), Some(decode("lease", raw())?));
-            self.seed.leases.insert(lease.id, lease);
+/// Turns the keys of a state into pages.
+pub struct SeedReader<'v> {
+    pub seed: Seed,
+    view: &'v dyn View,
+    /// None after the last page.
+    next: Option<Cursor>,
+}
+
+impl<'v> SeedReader<'v> {
+    pub fn new(view: &'v dyn View) -> Result<Self, Error> {
+        let (meta, _) = record::founded(view)?;
+        let seed = Seed {
+            revision: meta.revision,
+            keys: meta.keys,
+            history_id: (meta.phase() == Phase::Idle).then(|| meta.history_id()),
+        };
+        let next = Some(Cursor {
+            is_copying: true,
+            ..Cursor::default()
+        });
+        Ok(SeedReader { seed, view, next })
+    }
+
+    /// The last page has no keys, and ends the copy.
+    pub fn next_page(&mut self) -> Result<Option<KeyBatch>, Error> {
+        let Some(from) = self.next.take() else {
+            return Ok(None);
+        };
+        let (start, end) = keys::current_range(&[&from.copied_key[..], &[0]].concat(), None);
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for record in self.view.scan(&start, &end).take(PAGE_KEYS_MAX) {
+            let (key, raw) = record?;
+            let version: Version = decode("version", raw)?;
+            bytes += version.bytes(&key);
+            if bytes > PAGE_BYTES_MAX && !keys.is_empty() {
+                break;
+            }
+            let (kv, sub) = (version.load(self.view)?, version.sub);
+            keys.push(CopiedKey { kv, sub });
         }
-        Ok(None)
-    }
-
-    /// Returns the remaining pages. The last one has no keys, and ends the copy.
-    pub fn finish(mut self) -> (Vec<KeyBatch>, Seed) {
-        let mut pages = Vec::from_iter(self.take_page());
-        (self.page.revision, self.page.ends_copy) = (self.seed.revision, true);
-        self.page.from.is_copying = true;
-        pages.push(self.page);
-        (pages, self.seed)
-    }
-
-    fn take_page(&mut self) -> Option<KeyBatch> {
-        let from = Cursor {
+        self.next = keys.last().map(|last| Cursor {
             revision: self.seed.revision,
             held_events: 0,
             is_copying: true,
-            copied_key: self.page.keys.last()?.kv.key.clone(),
-        };
-        let next = KeyBatch {
+            copied_key: last.kv.key.clone(),
+        });
+        let mut page = KeyBatch {
             from,
+            revision: self.seed.revision,
+            ends_copy: keys.is_empty(),
+            keys,
             ..KeyBatch::default()
         };
-        let mut page = std::mem::replace(&mut self.page, next);
-        (page.revision, page.from.is_copying) = (self.seed.revision, true);
-        self.page_bytes = 0;
-        Some(page)
-    }
-}
-
-impl Seed {
-    /// Adds the leases of its keys to a page. In a snapshot, they come after all keys.
-    pub fn add_leases(&self, page: &mut KeyBatch) {
-        let ids: BTreeSet<u64> = page.keys.iter().map(|key| key.kv.lease).collect();
-        let leases = ids.iter().filter_map(|id| self.leases.get(id));
-        page.leases = leases.copied().collect();
+        add_leases(self.view, &mut page)?;
+        Ok(Some(page))
     }
 }

@@ -4,15 +4,8 @@ use super::*;
 use kv::site::{KeyBatch, SeedReader};
 
 fn pages(primary: &TestState) -> Vec<KeyBatch> {
-    let (mut reader, mut pages) = (SeedReader::default(), Vec::new());
-    for record in primary.0.scan(&[], &base::view::END_KEY) {
-        let (key, value) = record.unwrap();
-        pages.extend(reader.add(&key, &value).unwrap());
-    }
-    let (rest, seed) = reader.finish();
-    pages.extend(rest);
-    pages.iter_mut().for_each(|page| seed.add_leases(page));
-    pages
+    let mut reader = SeedReader::new(&primary.0).unwrap();
+    std::iter::from_fn(|| reader.next_page().unwrap()).collect()
 }
 
 /// A primary that has changed since these pages, and a standby that has started their seed.
@@ -79,12 +72,7 @@ fn primary_continues_a_seed_that_was_given_up() {
 #[test]
 fn history_id_changes_when_a_site_drops_its_keys() {
     let current = |site: &TestState| feed(&site.0, &FeedQuery::Position).unwrap().history_id;
-    let of_snapshot = |site: &TestState| {
-        let mut reader = SeedReader::default();
-        let key = &base::view::META_KEY;
-        reader.add(key, &site.0.get(key).unwrap().unwrap()).unwrap();
-        reader.finish().1.history_id
-    };
+    let of_snapshot = |site: &TestState| SeedReader::new(&site.0).unwrap().seed.history_id;
     let unpaired = current(&TestState::new());
     let (mut primary, mut standby) = synced_pair(None);
     let (old, copied) = (current(&primary), current(&standby));

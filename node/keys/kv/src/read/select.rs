@@ -1,6 +1,6 @@
 //! Selections: the keys of a range that a read returns, and their order.
 
-use super::command::{KeyValue, Selection, Target};
+use crate::command::{KeyValue, Selection, Target};
 use std::cmp::Ordering;
 
 impl Selection {
@@ -28,21 +28,22 @@ impl Selection {
         )
     }
 
-    /// Sorts keys that are in key order. Keys with the same field stay in this order.
-    pub(super) fn sort(&self, kvs: &mut [KeyValue]) {
-        let target = self
+    /// The order of two keys. Those with the same field are in ascending key order.
+    pub(super) fn compare(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
+        let order = match self
             .sort_by
-            .and_then(|target| Target::try_from(target).ok());
-        let compare = |a: &KeyValue, b: &KeyValue| match target {
+            .and_then(|target| Target::try_from(target).ok())
+        {
             None => a.key.cmp(&b.key),
             Some(Target::Value) => a.value.cmp(&b.value),
             Some(target) => number(Some(a), target).cmp(&number(Some(b), target)),
         };
-        if self.is_descending {
-            kvs.sort_by(|a, b| Ordering::reverse(compare(a, b)));
+        let order = if self.is_descending {
+            order.reverse()
         } else {
-            kvs.sort_by(compare);
-        }
+            order
+        };
+        order.then_with(|| a.key.cmp(&b.key))
     }
 }
 

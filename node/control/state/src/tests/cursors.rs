@@ -1,0 +1,151 @@
+//! What reads cost, and that their slices do not change their results.
+
+use super::*;
+use base::view::{Scan, View};
+use kv::{Cursor, RangeCursor, ReadBudget, TxnCursor};
+use std::cell::Cell;
+
+/// Counts the records that are read: all, and those with values.
+struct Counted<'m>(&'m Memory, Cell<(usize, usize)>);
+
+impl Counted<'_> {
+    fn count(&self, key: &[u8]) {
+        let (all, values) = self.1.get();
+        self.1.set((all + 1, values + usize::from(key[0] == 0x20)));
+    }
+}
+
+impl View for Counted<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.count(key);
+        self.0.get(key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8]) -> Scan<'_> {
+        let records = self.0.scan(start, end);
+        Box::new(records.inspect(|record| self.count(&record.as_ref().unwrap().0)))
+    }
+}
+
+/// Seven keys, of which `b` has the revisions 8 to 207. Then `c` is deleted.
+fn state() -> TestState {
+    let mut m = TestState::new();
+    for (key, value) in ["g", "a", "f", "b", "e", "c", "d"]
+        .into_iter()
+        .zip("3 1 3 2 5 4 0".split(' '))
+    {
+        m.op(Op::Put(put(key, value)));
+    }
+    for _ in 0..200 {
+        m.op(Op::Put(put("b", "9")));
+    }
+    m.op(Op::Delete(delete("c")));
+    m
+}
+
+fn range(revision: u64, limit: u64, sort_by: Option<Target>) -> Get {
+    Get {
+        key: "a".into(),
+        range_end: "z".into(),
+        revision,
+        limit,
+        selection: Some(Selection {
+            sort_by: sort_by.map(Into::into),
+            ..Selection::default()
+        }),
+        ..Get::default()
+    }
+}
+
+fn in_slices<C: Cursor>(m: &TestState, query: &C::Query) -> C::Done {
+    let (mut cursor, ..) = C::open(&m.0, query, 1_000).unwrap();
+    let slice = || ReadBudget {
+        records: 1,
+        bytes: 1,
+    };
+    (0..999)
+        .find_map(|_| cursor.advance(&m.0, &mut slice()).unwrap())
+        .unwrap()
+}
+
+#[test]
+fn a_read_passes_no_needless_values_or_versions() {
+    let m = state();
+    for (get, values) in [
+        (range(0, 1, None), 1),
+        (range(100, 0, None), 7),
+        (range(100, 2, Some(Target::CreateRevision)), 2),
+        (
+            Get {
+                keys_only: true,
+                ..range(5, 0, None)
+            },
+            0,
+        ),
+        (
+            Get {
+                count_only: true,
+                ..range(0, 0, None)
+            },
+            0,
+        ),
+    ] {
+        let view = Counted(&m.0, Cell::default());
+        read(&view, &get, 1).unwrap();
+        let (all, read_values) = view.1.get();
+        assert!(
+            all < 60 && read_values == values,
+            "{all}, {read_values}: {get:?}"
+        );
+    }
+    for revision in 8..=207 {
+        let found = read(&m.0, &range(revision, 0, None), 1).unwrap().0;
+        assert_eq!((found.count, found.kvs[1].mod_revision), (7, revision));
+    }
+}
+
+#[test]
+fn a_limit_in_slices_gives_the_beginning_of_the_whole_answer() {
+    let m = state();
+    for sort_by in [None, Some(Target::Version), Some(Target::Value)] {
+        for (revision, limit) in [(0, 1), (0, 3), (0, 6), (5, 2), (100, 7)] {
+            let mut whole = read(&m.0, &range(revision, 0, sort_by), 1).unwrap().0;
+            whole.more = whole.count > limit;
+            whole.kvs.truncate(limit as usize);
+            assert_eq!(
+                in_slices::<RangeCursor>(&m, &range(revision, limit, sort_by)),
+                whole
+            );
+        }
+    }
+}
+
+#[test]
+fn a_transaction_reads_from_a_view_what_it_would_in_an_entry() {
+    let mut m = state();
+    let below = |number, success, failure| Txn {
+        compare: vec![Compare {
+            key: "a".into(),
+            range_end: "z".into(),
+            relation: Relation::Less.into(),
+            number,
+            ..Compare::default()
+        }],
+        success: vec![
+            TxnOp {
+                step: Some(success)
+            };
+            2
+        ],
+        failure: vec![TxnOp {
+            step: Some(failure),
+        }],
+    };
+    let get = |revision| TxnStep::Get(range(revision, 3, None));
+    for (outer, inner) in [(9, 9), (999, 9), (999, 999)] {
+        let txn = below(outer, TxnStep::Txn(below(inner, get(0), get(3))), get(50));
+        let done = in_slices::<TxnCursor>(&m, &txn);
+        assert_eq!(done.succeeded, outer == 999);
+        assert_eq!(Some(Done::Txn(done)), m.op(Op::Txn(txn)).done);
+    }
+}

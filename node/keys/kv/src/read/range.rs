@@ -1,0 +1,208 @@
+//! Reads a key or a range: first chooses the keys in the index, then reads only their values.
+
+use super::{Cursor, ReadError, check_revision, check_span, invalid};
+use crate::command::{Get, GetDone, KeyValue, Selection};
+use crate::index::{KeyRange, ReadBudget};
+use crate::record::{self, Version};
+use base::types::{Index, Revision};
+use base::view::{Error, View};
+use bytes::Bytes;
+
+/// A page ends with the record that makes it reach this size, bytes. Selections have no pages.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
+pub struct RangeCursor {
+    /// The part of the index that is not read yet.
+    rest: Option<KeyRange>,
+    /// Zero for the latest.
+    revision: u64,
+    choice: Choice,
+    /// Number of chosen keys whose values were read.
+    loaded: usize,
+}
+
+/// The keys of a result.
+#[derive(Default)]
+struct Choice {
+    selection: Option<Selection>,
+    limit: usize,
+    keys_only: bool,
+    count_only: bool,
+    keys: Vec<Chosen>,
+    /// Length of their keys and of the values that are needed.
+    bytes: usize,
+    count: u64,
+    more: bool,
+}
+
+struct Chosen {
+    kv: KeyValue,
+    /// As in [`Version`].
+    sub: u32,
+    /// Zero if the value is not needed.
+    value_len: u32,
+}
+
+impl RangeCursor {
+    /// For a query that was checked. `latest` is the revision that the current versions have.
+    pub(crate) fn new(get: &Get, latest: u64, range_max: u64) -> Self {
+        let most = if get.selection.is_some() {
+            u64::MAX
+        } else {
+            range_max
+        };
+        let limit = if get.limit == 0 {
+            most
+        } else {
+            get.limit.min(most)
+        };
+        RangeCursor {
+            rest: Some(KeyRange::new(&get.key, &get.range_end)),
+            revision: if get.revision == latest {
+                0
+            } else {
+                get.revision
+            },
+            choice: Choice {
+                selection: get.selection,
+                limit: usize::try_from(limit).unwrap_or(usize::MAX),
+                keys_only: get.keys_only,
+                count_only: get.count_only,
+                ..Choice::default()
+            },
+            loaded: 0,
+        }
+    }
+
+    /// As [`Cursor::advance`].
+    pub(crate) fn read_slice(
+        &mut self,
+        view: &dyn View,
+        budget: &mut ReadBudget,
+    ) -> Result<Option<GetDone>, Error> {
+        let choice = &mut self.choice;
+        if let Some(rest) = &mut self.rest {
+            let is_complete = rest.walk(view, self.revision, budget, |key, version, budget| {
+                choice.add(view, key, version, budget)
+            })?;
+            if !is_complete {
+                return Ok(None);
+            }
+            self.rest = None;
+            choice.keep_first();
+        }
+        for chosen in &mut choice.keys[self.loaded..] {
+            if choice.keys_only {
+                chosen.kv.value = Bytes::new();
+            } else if chosen.value_len > 0 && chosen.kv.value.is_empty() {
+                if budget.is_exhausted() {
+                    return Ok(None);
+                }
+                budget.charge_value(chosen.value_len as usize);
+                chosen.kv = record::written_by(view, chosen.kv.mod_revision, chosen.sub)?;
+            }
+            self.loaded += 1;
+        }
+        Ok(Some(GetDone {
+            kvs: choice.keys.drain(..).map(|chosen| chosen.kv).collect(),
+            more: choice.more,
+            count: choice.count,
+        }))
+    }
+}
+
+impl Cursor for RangeCursor {
+    type Query = Get;
+    type Done = GetDone;
+
+    fn open(
+        view: &dyn View,
+        get: &Get,
+        range_max: u64,
+    ) -> Result<(Self, Revision, Index), ReadError> {
+        let (meta, applied) = record::founded(view)?;
+        check_span(&get.key, &get.range_end).map_err(invalid)?;
+        // Readers of the state in memory count this key, only to wait for it.
+        let is_barrier = || get.count_only && get.key[..] == [0] && get.range_end.is_empty();
+        if meta.phase().is_installing() && !is_barrier() {
+            return Err(ReadError::Installing);
+        }
+        check_revision(get.revision, &meta)?;
+        let cursor = RangeCursor::new(get, meta.revision, range_max);
+        Ok((cursor, Revision(meta.revision), Index(applied.index)))
+    }
+
+    fn advance(
+        &mut self,
+        view: &dyn View,
+        budget: &mut ReadBudget,
+    ) -> Result<Option<GetDone>, ReadError> {
+        Ok(self.read_slice(view, budget)?)
+    }
+
+    fn bytes(&self) -> usize {
+        self.choice.bytes + self.choice.keys.len().max(self.loaded) * size_of::<Chosen>()
+    }
+}
+
+impl Choice {
+    /// Takes the next key of the range. Returns false if no more are needed.
+    fn add(
+        &mut self,
+        view: &dyn View,
+        key: &Bytes,
+        version: Version,
+        budget: &mut ReadBudget,
+    ) -> Result<bool, Error> {
+        self.count += 1;
+        let selection = self.selection.unwrap_or_default();
+        if self.count_only || self.more && selection.is_in_key_order() {
+            return Ok(true);
+        }
+        let mut kv = version.without_value(key.clone());
+        if !selection.includes(&kv) {
+            return Ok(true);
+        }
+        let is_page = self.selection.is_none();
+        let is_full = self.keys.len() >= self.limit || is_page && self.bytes >= PAGE_BYTES_MAX;
+        if is_full && selection.is_in_key_order() {
+            self.more = true;
+            return Ok(!is_page);
+        }
+        if selection.needs_values() {
+            budget.charge_value(version.value_len as usize);
+            kv.value = version.load(view)?.value;
+        }
+        let needs_value = selection.needs_values() || !self.keys_only;
+        let chosen = Chosen {
+            kv,
+            sub: version.sub,
+            value_len: if needs_value { version.value_len } else { 0 },
+        };
+        self.bytes += chosen.bytes();
+        self.keys.push(chosen);
+        // So the memory of a sort depends on its limit, not on its range.
+        if self.keys.len() / 2 >= self.limit {
+            self.keep_first();
+        }
+        Ok(true)
+    }
+
+    /// Sorts the keys, and drops those beyond the limit.
+    fn keep_first(&mut self) {
+        let Some(order) = self.selection.filter(|order| !order.is_in_key_order()) else {
+            return;
+        };
+        self.keys.sort_by(|a, b| order.compare(&a.kv, &b.kv));
+        for dropped in self.keys.drain(self.limit.min(self.keys.len())..) {
+            self.bytes -= dropped.bytes();
+            self.more = true;
+        }
+    }
+}
+
+impl Chosen {
+    fn bytes(&self) -> usize {
+        self.kv.key.len() + self.value_len as usize
+    }
+}
