@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use workloads::clients::{Driver, HistoryRecorder, SharedClock, watch_all};
+use workloads::clients::{Driver, HistoryRecorder, SharedClock, watch_keys};
 use workloads::history::Output;
 use workloads::nemesis::Nemesis;
 
@@ -613,7 +613,7 @@ fn start_watchers(
                     endpoints(&client_endpoint_names(&cluster)),
                     options,
                 );
-                watch_all(client, host, recorder, env.clock.clone(), || false).await;
+                watch_keys(client, host, recorder, env.clone(), || false).await;
             })
         })
         .chain(plan.etcd.then(|| {

@@ -13,7 +13,7 @@ mod watcher;
 
 pub use grpc::GrpcClient;
 pub use through_etcd::watch_through_etcd;
-pub use watcher::{to_watch_step, watch_all};
+pub use watcher::{to_watch_step, watch_keys};
 
 use crate::check::WatchRecord;
 use crate::history::{
@@ -58,7 +58,7 @@ pub enum Kind {
     LocalGet,
     /// A key with a lease: granted, renewed a few times, then left to expire.
     Lease,
-    /// A range read in pages, all at one revision.
+    /// A range read in pages, all at one revision; then again at an earlier one.
     Pages,
     /// A transaction that writes many large values.
     Batch,

@@ -7,7 +7,9 @@
 
 use crate::check::{self, Finding, StaleRules, Verdict, WatchStep};
 use crate::clients::{ClientHistory, LeaseRecord};
-use crate::history::{Entry, Event, History, Input, Key, Operation, Output, TxnResult};
+use crate::history::{
+    Consistency, Entry, Event, History, Input, Key, Operation, Output, TxnResult,
+};
 use scenarios::{Checker, Failure, failure};
 use std::collections::BTreeMap;
 
@@ -143,7 +145,20 @@ fn rare_answers(history: &ClientHistory) -> Vec<&'static str> {
         }
         _ => false,
     };
+    let is_old_read = |operation: &Operation| {
+        matches!(
+            operation.input,
+            Input::Range {
+                consistency: Consistency::Local,
+                ..
+            }
+        )
+    };
     let probes = [
+        (
+            history.operations.iter().any(is_old_read),
+            "a range was read at an old revision",
+        ),
         (
             history.operations.iter().any(has_previous),
             "a write returned a previous value",

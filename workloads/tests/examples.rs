@@ -370,6 +370,7 @@ fn watch_shows_the_log_without_gap_or_duplicate() {
             name: "w".into(),
             start_revision,
             prefix: prefix.into(),
+            is_single_key: false,
             steps,
         };
         rules(&check::watch(&record, &log, 2))

@@ -53,6 +53,7 @@ fn watch_of(run: &Run) -> WatchRecord {
         name: "w".into(),
         start_revision: 1,
         prefix: String::new(),
+        is_single_key: false,
         steps,
     }
 }

@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use workloads::check::WatchStep;
 use workloads::clients::{
     ClientHistory, Driver, HistoryRecorder, SharedClock, StartCounts, to_entry, to_watch_step,
-    watch_all,
+    watch_keys,
 };
 use workloads::history::{Entry, Event, Key};
 use workloads::measure::{self, JournalEvent, MEASURES, RunObservations};
@@ -272,10 +272,10 @@ fn start_watchers(
     let watcher = |number| {
         let name = format!("w{number}");
         let client = reader(context, &name, context.cluster.endpoints());
-        let (recorder, clock) = (recorder.clone(), context.env.clock.clone());
+        let (recorder, env) = (recorder.clone(), context.env.clone());
         // The watcher is aborted after the clients have ended, so that it receives their last
         // changes.
-        tokio::spawn(watch_all(client, name, recorder, clock, || false))
+        tokio::spawn(watch_keys(client, name, recorder, env, || false))
     };
     (1..=plan.watchers).map(watcher).collect()
 }

@@ -31,6 +31,8 @@ pub struct WatchRecord {
     pub start_revision: u64,
     /// Prefix of the watched keys.
     pub prefix: String,
+    /// Whether only the key that equals the prefix is watched.
+    pub is_single_key: bool,
     /// Messages, in order.
     pub steps: Vec<WatchStep>,
 }
@@ -39,9 +41,8 @@ pub struct WatchRecord {
 /// compact, 0 if none. Events up to it may be missing.
 #[must_use]
 pub fn watch(record: &WatchRecord, log: &[Event], compacted_revision: u64) -> Vec<Finding> {
-    let watched = |event: &&Event| {
-        event.revision >= record.start_revision && starts_with(&event.key, &record.prefix)
-    };
+    let watched =
+        |event: &&Event| event.revision >= record.start_revision && record.covers(&event.key);
     let due: Vec<&Event> = log.iter().filter(watched).collect();
     let mut cursor = Cursor {
         record,
@@ -54,8 +55,11 @@ pub fn watch(record: &WatchRecord, log: &[Event], compacted_revision: u64) -> Ve
     cursor.findings
 }
 
-fn starts_with(key: &Key, prefix: &str) -> bool {
-    key.0.starts_with(prefix)
+impl WatchRecord {
+    fn covers(&self, key: &Key) -> bool {
+        let rest = key.0.strip_prefix(&self.prefix);
+        rest.is_some_and(|rest| rest.is_empty() || !self.is_single_key)
+    }
 }
 
 struct Cursor<'a> {

@@ -16,59 +16,87 @@ use std::time::Duration;
 const BATCH_KEYS: u32 = 48;
 /// Maximum length of a value in a batch, bytes. A whole batch stays below the request limit.
 const BATCH_VALUE_MAX: usize = 16 << 10;
-/// Maximum number of records in a page.
-const PAGE_MAX: u64 = 5;
+/// Maximum number of records in the first page. Each further one has twice as many.
+pub(super) const PAGE_MAX: u64 = 5;
+/// How many revisions an old read goes back at most.
+const REVISIONS_BACK_MAX: u64 = 40;
 /// Maximum number of pages in a read.
-const PAGES_MAX: u32 = 64;
+const PAGES_MAX: u32 = 16;
 
 impl Driver {
-    /// Reads all keys with a prefix in pages, each at the revision of the first page. Together the
-    /// pages must show the state at that revision.
     pub(super) async fn pages(&mut self) {
-        let (id, _, call_ns) = self.begin();
-        let prefix = if self.rng.random_bool(0.7) {
-            "k".to_owned()
-        } else {
-            format!("batch-{}-", self.number)
-        };
+        if let Some(latest) = self.pages_at(None).await
+            && let Some(old) = self.draw_old_revision(latest)
+        {
+            self.pages_at(Some(old)).await;
+        }
+    }
+
+    pub(super) fn draw_old_revision(&mut self, latest: Revision) -> Option<Revision> {
+        let back = self.rng.random_range(1..=REVISIONS_BACK_MAX);
+        (latest.0 > back).then(|| Revision(latest.0 - back))
+    }
+
+    pub(super) fn draw_prefix(&mut self) -> String {
+        match self.rng.random_range(0..10) {
+            0..7 => "k".to_owned(),
+            7 => "batch-".to_owned(),
+            _ => format!("batch-{}-", self.number),
+        }
+    }
+
+    /// Reads all keys with a prefix in pages, each at the revision `old`, or at that of the first
+    /// page. Together the pages must show the state at that revision, which is returned.
+    async fn pages_at(&mut self, old: Option<Revision>) -> Option<Revision> {
+        let ((id, _, call_ns), prefix) = (self.begin(), self.draw_prefix());
         let range = Range::Prefix(Bytes::from(prefix.clone()));
         let mut page = Page {
             limit: Some(self.rng.random_range(1..=PAGE_MAX)),
             ..Page::default()
         };
-        let mut reading = ReadOptions::default();
+        let mut reading = ReadOptions {
+            revision: old,
+            ..ReadOptions::default()
+        };
         let mut entries: Vec<(Key, Entry)> = Vec::new();
         for _ in 0..PAGES_MAX {
             let answer: RangeAnswer = match self.plain.range(&range, &page, reading).await {
                 Ok(answer) => answer,
                 // A failed read proves nothing. Its revision may have been compacted meanwhile.
-                Err(error) => return self.count_error(&error),
+                Err(error) => {
+                    self.count_error(&error);
+                    break;
+                }
             };
             let revision = *reading.revision.get_or_insert(answer.fresh.revision);
             entries.extend(answer.found.kvs.iter().filter_map(keyed));
             if !answer.found.more {
-                return self.end_pages(id, call_ns, prefix, (entries, revision));
+                self.end_pages(id, call_ns, prefix, old, (entries, revision));
+                return Some(revision);
             }
             let last = answer.found.kvs.last().and_then(|kv| kv.key.clone());
             page.after = last.map(Bytes::from);
+            page.limit = page.limit.map(|limit| 2 * limit);
             self.clock
                 .sleep(Duration::from_millis(self.rng.random_range(0..30)))
                 .await;
         }
+        None
     }
 
     /// Records a read in pages.
-    fn end_pages(
+    pub(super) fn end_pages(
         &self,
         id: u64,
         call_ns: u64,
         prefix: String,
+        old: Option<Revision>,
         (entries, revision): (Vec<(Key, Entry)>, Revision),
     ) {
         let input = Input::Range {
             prefix,
             limit: None,
-            consistency: Consistency::Linearizable,
+            consistency: old.map_or(Consistency::Linearizable, |_| Consistency::Local),
         };
         let revision = revision.0;
         self.end(id, call_ns, input, Output::Entries { entries, revision });

@@ -1,15 +1,19 @@
 //! Operations and a watcher that use etcd's protocol. They record what those over HTTP record.
 
 use super::grpc::{Failure, GrpcClient};
+use super::large::PAGE_MAX;
+use super::watcher::draw_watch;
 use super::{Driver, HistoryRecorder, Kind, value_id};
 use crate::check::{WatchRecord, WatchStep};
 use crate::history::{
     Compare, Consistency, Entry, Event, EventKind, Expect, Input, Key, Output, ReadMark, TxnOp,
     TxnResult, ValueId,
 };
+use base::types::Revision;
 use bytes::Bytes;
 use etcd::messages as pb;
 use prost::Message;
+use rand::Rng;
 use std::time::Duration;
 
 /// A watcher connects again after this time without an answer.
@@ -34,9 +38,8 @@ impl Driver {
         let (id, value, call_ns) = self.begin();
         let (input, output) = match kind {
             Kind::Put | Kind::SessionPut | Kind::Swap => self.etcd_put(client, key, value).await,
-            Kind::Get | Kind::Lease | Kind::Pages => {
-                self.etcd_get(client, key, Consistency::Linearizable).await
-            }
+            Kind::Pages => return self.etcd_pages(client).await,
+            Kind::Get | Kind::Lease => self.etcd_get(client, key, Consistency::Linearizable).await,
             Kind::BoundedGet | Kind::LocalGet => {
                 self.etcd_get(client, key, Consistency::Local).await
             }
@@ -53,6 +56,66 @@ impl Driver {
         }
         if has_failed {
             self.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// As [`Driver::pages`].
+    async fn etcd_pages(&mut self, client: &mut GrpcClient) {
+        let Some(latest) = self.etcd_pages_at(client, None).await else {
+            return self.clock.sleep(RETRY_PAUSE).await;
+        };
+        if let Some(old) = self.draw_old_revision(latest) {
+            self.etcd_pages_at(client, Some(old)).await;
+        }
+    }
+
+    async fn etcd_pages_at(
+        &mut self,
+        client: &mut GrpcClient,
+        old: Option<Revision>,
+    ) -> Option<Revision> {
+        let ((id, _, call_ns), prefix) = (self.begin(), self.draw_prefix());
+        let mut request = pb::RangeRequest {
+            key: prefix.clone().into(),
+            range_end: prefix_end(&prefix),
+            limit: self.rng.random_range(1..=PAGE_MAX).cast_signed(),
+            ..Default::default()
+        };
+        let (mut at, mut entries) = (old, Vec::new());
+        loop {
+            request.revision = at.map_or(0, |at| at.0.cast_signed());
+            let page = self.etcd_read(client, request.clone()).await.ok()?;
+            let at = *at.get_or_insert(Revision(revision(page.header)));
+            let key = |kv: &pb::KeyValue| Key(String::from_utf8_lossy(&kv.key).into_owned());
+            entries.extend(page.kvs.iter().map(|kv| (key(kv), to_entry(kv))));
+            let has_more = page.more && page.count > request.limit;
+            let Some(last) = page.kvs.last().filter(|_| has_more) else {
+                self.end_pages(id, call_ns, prefix, old, (entries, at));
+                return Some(at);
+            };
+            request.key = [&last.key[..], &[0]].concat().into();
+            request.limit *= 2;
+        }
+    }
+
+    /// Sends a read, sometimes as the only step of a transaction.
+    async fn etcd_read(
+        &mut self,
+        client: &mut GrpcClient,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, Failure> {
+        if self.rng.random_bool(0.7) {
+            return client.call("KV/Range", &request, self.config.timeout).await;
+        }
+        let request = Some(pb::Operation::Range(request));
+        let txn = pb::TxnRequest {
+            success: vec![pb::RequestOp { request }],
+            ..Default::default()
+        };
+        let mut answer: pb::TxnResponse = client.call("KV/Txn", &txn, self.config.timeout).await?;
+        match answer.responses.pop().and_then(|result| result.response) {
+            Some(pb::OperationResult::Range(found)) => Ok(found),
+            _ => panic!("a transaction has not answered its range"),
         }
     }
 
@@ -83,7 +146,7 @@ impl Driver {
             limit: 1,
             ..range_request(&key)
         };
-        let answer = client.call("KV/Range", &request, self.config.timeout).await;
+        let answer = self.etcd_read(client, request).await;
         let output = answer.map(|answer: pb::RangeResponse| Output::Value {
             entry: self.remember(&key, &answer),
             mark: serializable.then_some(ReadMark {
@@ -180,22 +243,18 @@ impl Driver {
 
 type Done = (Input, Result<Output, Failure>);
 
-/// Watches all changes from the first revision. Like etcd's own client, it continues on a new
+/// Watches some keys from the first revision. Like etcd's own client, it continues on a new
 /// connection after the last event or progress report. So a report that is too early causes a gap,
 /// and one that goes back causes duplicates.
 pub async fn watch_through_etcd(mut client: GrpcClient, name: &str, recorder: HistoryRecorder) {
+    let record = draw_watch(&client.env, name);
     let place = recorder.write(|history| {
-        history.watches.push(WatchRecord {
-            name: name.to_owned(),
-            start_revision: 1,
-            prefix: String::new(),
-            steps: Vec::new(),
-        });
+        history.watches.push(record.clone());
         history.watches.len() - 1
     });
     let (clock, mut from) = (client.env.clock.clone(), 1);
     loop {
-        let requests = watch_requests(from);
+        let requests = watch_requests(&record, from);
         if let Ok(Ok(mut answers)) = clock
             .timeout(SILENCE_MAX, client.open("Watch/Watch", &requests))
             .await
@@ -216,9 +275,14 @@ pub async fn watch_through_etcd(mut client: GrpcClient, name: &str, recorder: Hi
     }
 }
 
-fn watch_requests(from: u64) -> [Vec<u8>; 2] {
+fn watch_requests(record: &WatchRecord, from: u64) -> [Vec<u8>; 2] {
     let create = pb::WatchAction::Create(pb::WatchCreateRequest {
-        range_end: Bytes::from_static(&[0]),
+        key: record.prefix.clone().into(),
+        range_end: if record.is_single_key {
+            Bytes::new()
+        } else {
+            prefix_end(&record.prefix)
+        },
         start_revision: from.cast_signed(),
         progress_notify: true,
         ..Default::default()
@@ -266,6 +330,14 @@ fn to_entry(kv: &pb::KeyValue) -> Entry {
         version: kv.version.unsigned_abs(),
         create_revision: kv.create_revision.unsigned_abs(),
         mod_revision: kv.mod_revision.unsigned_abs(),
+    }
+}
+
+/// No text has the byte `0xff`.
+fn prefix_end(prefix: &str) -> Bytes {
+    match prefix {
+        "" => Bytes::from_static(&[0]),
+        _ => [prefix.as_bytes(), &[0xff]].concat().into(),
     }
 }
 

@@ -8,22 +8,41 @@ use base::error::Code;
 use base::types::Revision;
 use client::watch::WatchUpdate;
 use client::{Client, Range};
-use rt::Clock;
+use rand::Rng;
+use rt::Env;
 use std::time::Duration;
 
-/// Watches all changes from the first revision until `until` returns true.
-pub async fn watch_all(
+/// Draws what a watcher watches: all keys, a prefix, or one key that is the prefix of others.
+pub(super) fn draw_watch(env: &Env, name: &str) -> WatchRecord {
+    let mut rng = env.rngs.stream(&format!("watcher {name}"));
+    let (prefix, is_single_key) = match rng.random_range(0..6) {
+        0 => ("k", false),
+        1 => ("k0", false),
+        2 => ("k0", true),
+        _ => ("", false),
+    };
+    WatchRecord {
+        name: name.to_owned(),
+        start_revision: 1,
+        prefix: prefix.to_owned(),
+        is_single_key,
+        steps: Vec::new(),
+    }
+}
+
+/// Watches some keys from the first revision until `until` returns true.
+pub async fn watch_keys(
     client: Client,
     name: String,
     recorder: HistoryRecorder,
-    clock: Clock,
+    env: Env,
     until: impl Fn() -> bool,
 ) {
-    let record = WatchRecord {
-        name,
-        start_revision: 1,
-        prefix: String::new(),
-        steps: Vec::new(),
+    let record = draw_watch(&env, &name);
+    let range = match record.prefix.clone() {
+        key if record.is_single_key => Range::Key(key.into()),
+        prefix if prefix.is_empty() => Range::All,
+        prefix => Range::Prefix(prefix.into()),
     };
     let place = recorder.write(|history| {
         history.watches.push(record);
@@ -42,11 +61,11 @@ pub async fn watch_all(
         recorder.write(|history| history.watches[place].steps.push(step));
     };
     while !until() {
-        let mut watch = match client.watch(&Range::All, Some(from)).await {
+        let mut watch = match client.watch(&range, Some(from)).await {
             Ok(watch) => watch,
             Err(error) if error.code == Code::Compacted => return gone(from, last.0),
             Err(_) => {
-                clock.sleep(Duration::from_millis(200)).await;
+                env.clock.sleep(Duration::from_millis(200)).await;
                 continue;
             }
         };
