@@ -21,6 +21,7 @@ mod members;
 pub mod memory;
 pub mod publisher;
 mod put_secret;
+mod refusal;
 pub mod repair;
 mod restart;
 mod rotation;
@@ -32,13 +33,14 @@ pub mod vault;
 pub mod watches;
 
 pub use keys::Checked;
+pub use refusal::refusal;
 
 use crate::backup::SnapshotReader;
 use crate::last_seen::LastSeen;
 use crate::publisher::Subscriber;
 use crate::vault::Vault;
 use access::AuthMode;
-use base::error::{Code, Error, Leader, Refusal};
+use base::error::{Code, Error, Leader};
 use base::feature_level::Release;
 use base::member::Member;
 use base::records::JsonCommand;
@@ -48,7 +50,7 @@ use base::types::{
     ClusterId, ClusterOrigin, Incarnation, Index, LeaseId, NodeId, Revision, Role, Term,
 };
 use identity::{Peer, Subject, TrustBundle};
-use kv::command::{Get, GetDone, Refused, Txn, TxnDone};
+use kv::command::{Get, GetDone, Txn, TxnDone};
 use kv::site::{Feed, FeedQuery};
 use kv::{HistoryQuery, WatchBatch};
 use rt::budget::Reservation;
@@ -688,46 +690,6 @@ impl Handle {
             Err(_) => Err(timeout_error(wait, writes)),
         }
     }
-}
-
-/// Hint for a command that is too large for one entry.
-const SPLIT_HINT: &str = "split it into parts; DELETE /v1/kv removes at most `limit` keys, and returns whether there are `more`";
-
-/// Hint while an operator keeps the cluster read-only.
-const READ_ONLY_HINT: &str = "`seaworthy cluster read-only` says for how long; end it with `seaworthy cluster read-only off`";
-
-/// Converts a deterministic refusal: nothing changed, and a retry would change nothing.
-pub fn refusal(refused: Refused) -> Error {
-    let (code, hint) = match refused.reason() {
-        Refusal::Invalid | Refusal::DuplicateKey => (Code::InvalidArgument, None),
-        Refusal::Precondition => (Code::PreconditionFailed, None),
-        Refusal::LeaseNotFound => (Code::LeaseNotFound, Some("grant a new lease")),
-        Refusal::SessionUnknown => (Code::SessionUnknown, Some("open a new session")),
-        Refusal::SessionStale => (
-            Code::SessionStale,
-            Some("use a higher number for each write"),
-        ),
-        Refusal::Compacted => (Code::Compacted, Some("read the keys again")),
-        Refusal::FutureRevision => (Code::FutureRevision, None),
-        Refusal::NotFound => (Code::NotFound, None),
-        Refusal::Conflict => (Code::Conflict, None),
-        Refusal::Forbidden => (Code::Forbidden, None),
-        Refusal::TooLarge => (Code::TooLarge, Some(SPLIT_HINT)),
-        Refusal::NotPrimary => (Code::ReadOnly, Some(site::STATUS_HINT)),
-        Refusal::ReadOnly => (Code::ReadOnly, Some(READ_ONLY_HINT)),
-    };
-    let mut error = Error::new(code, refused.message);
-    error.hint = hint.map(str::to_owned);
-    if let Some(current) = refused.current {
-        error.hint = Some(match current.version {
-            0 => "the key does not exist".to_owned(),
-            version => format!(
-                "the key has version {version} and modify revision {}",
-                current.mod_revision
-            ),
-        });
-    }
-    error
 }
 
 /// The request queue is full.
