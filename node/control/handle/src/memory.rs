@@ -11,8 +11,12 @@ use kv::command::{Get, GetDone, Txn, TxnDone};
 use kv::{HistoryQuery, WatchBatch};
 use rt::Instant;
 use rt::budget::{Exhausted, Reservation};
-use state::command::{Command, Outcome};
+use state::command::{Command, Op, Outcome};
 use std::time::Duration;
+
+/// A client's compaction waits this long, so that all managers have passed the events before it to
+/// their watches. Otherwise a follower may apply both at once, and cancel watches that kept up.
+const COMPACTION_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps the result of a read if `memory` has room for it and for its encoded form. `bytes` is its
 /// size.
@@ -80,6 +84,10 @@ impl Handle {
         value_bytes_max: usize,
         timeout: Option<Duration>,
     ) -> Result<Outcome, Error> {
+        let compacted = || self.status.borrow().compacted_revision.0;
+        if matches!(&command.op, Some(Op::Compact(compact)) if compact.revision > compacted()) {
+            self.clock.sleep(COMPACTION_DELAY).await;
+        }
         let bytes = command.result_bytes_max(value_bytes_max);
         memory.resize(bytes, self.deadline(timeout)).await?;
         self.propose(command, timeout).await

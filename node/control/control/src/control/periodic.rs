@@ -53,9 +53,9 @@ impl Control {
             return;
         };
         let site = self.shared.cluster.cluster().site.clone();
-        // The export of a fenced site needs its history.
-        let is_fenced = (site.as_ref())
-            .is_some_and(|site| site.refusal().is_some() && !site.state.role.follows());
+        // A fenced site refuses it, because its export needs the history. So does an import.
+        let follows = site.as_ref().is_some_and(|site| site.state.role.follows());
+        let is_fenced = self.leases.is_paused && !follows;
         if self.raft().role() != Role::Leader
             || self.group.replica.applied().0 < self.retention.proposed
             || host.disk.read_only && !host.has_reserve_space(CONTROL_GROUP)
