@@ -142,7 +142,7 @@ COMMANDS = [
     background(["watch", "a", "--rev", "5"]),
     # Cluster
     c("member", "list", learns={"member": r"^([0-9a-f]+),"}, varies=[(r"^[0-9a-f]+, ", "ID, "), (r"http://127[^,]*", "URL")], needed=True),
-    c("member", "list", "-w", "table", varies=[(r"http://127[^ ]*", "URL"), (r"\| +[0-9a-f]+ ", "| ID "), (r"[-+]+\n?", "-\n"), (r" +", " ")]),
+    c("member", "list", "-w", "table", varies=[(r"http://127[^ ]*", "URL"), (r"[|│] +[0-9a-f]+ ", "| ID "), (r"[-+─]+\n?", "-\n"), (r" +", " ")]),
     c("member", "promote", "99"),
     c("member", "remove", "99"),
     c("endpoint", "health", varies=[(r"took = .*", "took")]),
