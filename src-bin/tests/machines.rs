@@ -111,6 +111,7 @@ fn one_command_on_each_machine_makes_a_cluster() {
     );
     fourth.expect("node ls --output json", "\"forbidden\"");
 
+    moves_and_restores_a_volume(&first);
     first.expect("init --data-dir data", "already runs");
     first.stop();
     second.expect("kv put without first --output json", "\"revision\"");
@@ -135,5 +136,17 @@ fn names_a_taken_port_and_volumes_without_backup(machine: &Machine) {
     machine.expect(
         create,
         "not in the backup: the files of these volumes: rows",
+    );
+}
+
+fn moves_and_restores_a_volume(machine: &Machine) {
+    machine.expect("volume import files --empty --node b", "imported on b");
+    machine.expect("volume move files c", "volume files is on c");
+    let create = "backup create --without-secrets --storage ./backups --volume files";
+    machine.expect(create, "in the backup: volume files");
+    machine.expect("volume rm files", "volume files removed");
+    machine.expect(
+        "backup restore-volumes --storage ./backups",
+        "files: restored",
     );
 }

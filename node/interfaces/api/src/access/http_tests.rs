@@ -279,6 +279,8 @@ async fn refusals_name_the_missing_right() {
         ("POST", "/v1/services", path, "host-paths:/srv/a.tar"),
         ("POST", "/v1/services", secret, "secret-values:db"),
         ("POST", "/v1/services", volume, "operate:volume/bank"),
+        ("POST", "/v1/volumes/a/exports", "", "operate:volume/a"),
+        ("POST", "/v1/volumes/a/move", "{}", "operate:volume/a"),
         (
             "POST",
             "/v1/volumes",

@@ -129,8 +129,10 @@ pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
                 )));
             }
             fs::create_dir_all(&path).map_err(|error| io_error("create", &path, &error))?;
+        }
+        if known.is_none() {
             // Before the record: after a power loss there must be no record without a directory.
-            for parent in [&volume, &dir.join("volumes")] {
+            for parent in [volume.as_path(), &dir.join("volumes"), dir] {
                 disk::sync_dir(parent).map_err(|error| temporary_error(error.to_string()))?;
             }
         }
