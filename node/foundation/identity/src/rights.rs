@@ -6,6 +6,7 @@
 //! operate                        every service, key, topic, ... and the cluster itself
 //! operate:service/web-           services whose names start with `web-`
 //! read:key/                      all keys
+//! write:topic/logs-              append records to these topics, and nothing else
 //! host-paths:/srv/data           tasks may use this directory of their worker, and what is below
 //! ```
 //!
@@ -86,6 +87,8 @@ pub enum Object<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed<'a> {
     Role(Role, Object<'a>),
+    /// To append records to this topic. `operate` for it is sufficient, too.
+    Write(&'a [u8]),
     /// The right for this service, path or secret; empty if the right has no limits.
     Right(Right, &'a [u8]),
 }
@@ -97,6 +100,8 @@ pub enum Grant {
     Role(Role),
     /// The role for the objects of a kind whose names start with a prefix.
     Scoped(Role, Kind, String),
+    /// Appending records to the topics whose names start with a prefix.
+    Write(String),
     /// A right, limited to names with this prefix, or to what is below this path.
     Right(Right, String),
 }
@@ -158,6 +163,11 @@ impl Grant {
             (Grant::Scoped(role, kind, prefix), Needed::Role(least, Object::Named(of, name))) => {
                 role >= least && kind == of && name.starts_with(prefix.as_bytes())
             }
+            (Grant::Write(prefix), Needed::Write(name)) => name.starts_with(prefix.as_bytes()),
+            (_, Needed::Write(name)) => self.permits(&Needed::Role(
+                Role::Operate,
+                Object::Named(Kind::Topic, name),
+            )),
             (Grant::Right(Right::HostPaths, top), Needed::Right(Right::HostPaths, path)) => {
                 is_below(path, top.as_bytes())
             }
@@ -174,6 +184,7 @@ impl Grant {
             Needed::Role(role, Object::Named(kind, name)) => {
                 Grant::Scoped(role, kind, text_prefix(name))
             }
+            Needed::Write(name) => Grant::Write(text_prefix(name)),
             Needed::Right(Right::HostPaths, path) if !is_plain_path(path) => {
                 Grant::Right(Right::HostPaths, String::new())
             }
@@ -196,6 +207,7 @@ impl Grant {
             Grant::Scoped(role, kind, prefix) => {
                 Needed::Role(*role, Object::Named(*kind, prefix.as_bytes()))
             }
+            Grant::Write(prefix) => Needed::Write(prefix.as_bytes()),
             Grant::Right(right, prefix) => Needed::Right(*right, prefix.as_bytes()),
         }
     }
@@ -293,6 +305,7 @@ impl fmt::Display for Grant {
         match self {
             Grant::Role(role) => write!(out, "{role}"),
             Grant::Scoped(role, kind, prefix) => write!(out, "{role}:{kind}/{prefix}"),
+            Grant::Write(prefix) => write!(out, "write:topic/{prefix}"),
             Grant::Right(right, prefix) if prefix.is_empty() => write!(out, "{right}"),
             Grant::Right(right, prefix) => write!(out, "{right}:{prefix}"),
         }
@@ -310,6 +323,14 @@ impl FromStr for Grant {
             Some((name, limit)) => (name, Some(limit)),
             None => (text, None),
         };
+        if name == "write" {
+            return match limit.and_then(|limit| limit.strip_prefix("topic/")) {
+                Some(prefix) => Ok(Grant::Write(prefix.to_owned())),
+                None => Err(InvalidGrant(format!(
+                    "{text:?} is not a right; use `write:topic/PREFIX`, or the role `operate`"
+                ))),
+            };
+        }
         if let Ok(role) = name.parse() {
             let Some(limit) = limit else {
                 return Ok(Grant::Role(role));

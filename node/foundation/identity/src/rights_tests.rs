@@ -55,6 +55,21 @@ fn refusal_names_the_missing_right() {
 }
 
 #[test]
+fn writing_to_a_topic_is_a_part_of_operating_it() {
+    let writer = grants(&["write:topic/a"]);
+    assert_eq!(writer.check(&Needed::Write(b"ab")), Ok(()));
+    let refusal = writer.check(&Needed::Write(b"b")).unwrap_err();
+    assert_eq!(refusal.missing.to_string(), "write:topic/b");
+    assert!(writer.check_includes(&grants(&["read:topic/a"])).is_err());
+    assert!(
+        grants(&["read", "admin:key/"])
+            .check_includes(&writer)
+            .is_err()
+    );
+    assert_eq!(grants(&["operate:topic/"]).check_includes(&writer), Ok(()));
+}
+
+#[test]
 fn roles_and_kinds_keep_their_words() {
     for (role, word) in ROLES {
         assert_eq!(role.to_string(), word);

@@ -244,6 +244,12 @@ fn check_role(
         Id::ShowCluster if caller.is_known() => {}
         // They give nothing that the caller does not have.
         Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
+        // A producer needs the partitions of its topic.
+        Id::ProduceRecords | Id::ShowTopic
+            if caller
+                .grants
+                .check(&Needed::Write(call.required(&TOPIC).as_bytes()))
+                .is_ok() => {}
         // Whoever may write keys may also repeat writes safely.
         Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
         // The handler of a revocation checks the keys of the lease.
