@@ -21,9 +21,11 @@ spec:
   ports:
     - {name: http, port: 8001}
     - {name: peer, port: 8101}
+    - {name: kafka, port: 9092}
 ---
 # For clients: SEAWORTHY_ENDPOINTS=http://seaworthy-client:8001, from other namespaces
 # http://seaworthy-client.NAMESPACE:8001. Only managers that are ready.
+# Kafka clients: bootstrap.servers=seaworthy-client.NAMESPACE:9092.
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,6 +35,7 @@ spec:
   selector: {app: seaworthy}
   ports:
     - {name: http, port: 8001}
+    - {name: kafka, port: 9092}
 ---
 # A drain of Kubernetes nodes stops one manager at a time, so a majority keeps running.
 apiVersion: policy/v1
@@ -98,9 +101,14 @@ spec:
             - name: SEAWORTHY_LISTEN__HOSTS
               value: "seaworthy-client.$(NAMESPACE),seaworthy-client.$(NAMESPACE).svc,\
                 seaworthy-client.$(NAMESPACE).svc.cluster.local"
+            - name: SEAWORTHY_LISTEN__KAFKA
+              value: "0.0.0.0:9092"
+            - name: SEAWORTHY_LISTEN__ADVERTISE_KAFKA
+              value: "$(SEAWORTHY_NAME).seaworthy.$(NAMESPACE).svc:9092"
           ports:
             - {name: http, containerPort: 8001}
             - {name: peer, containerPort: 8101}
+            - {name: kafka, containerPort: 9092}
           # Reading a long log takes time.
           startupProbe:
             httpGet: {path: /health/live, port: http}
