@@ -8,7 +8,7 @@ use crate::{RUNTIME, parts};
 use base::config::Config;
 use base::knobs::Knobs;
 use bytes::Bytes;
-use kafka::apis::APIS;
+use kafka::apis::{APIS, Api};
 use kafka::messages::records::{ProducePartition, ProduceRequest, ProduceTopic};
 use kafka::wire::{Wire, Writer};
 use rt::Env;
@@ -72,12 +72,12 @@ fn send_all(input: &[u8], send: impl AsyncFn(&Manager, &[u8]) -> Option<()>) -> 
     is_answered
 }
 
-/// Each part is a byte for the kind of request, one for its version, and its message. After the
-/// kind 255 come a byte for the name of a topic, and a batch for it.
+/// Each part is a byte for the key of a request, one for its version, and its message. After the
+/// key 255 come a byte for the name of a topic, and a batch for it.
 pub fn kafka(input: &[u8]) -> bool {
     send_all(input, async |manager, part| {
         let (&[kind, version], body) = part.split_first_chunk()?;
-        let (api, version, body) = match APIS.get(usize::from(kind)) {
+        let (api, version, body) = match Api::find(i16::from(kind)) {
             Some(api) => (api, i16::from(version) % (api.max + 1), body.to_vec()),
             None => (&APIS[0], 7, produce(char::from(version), body)),
         };
@@ -100,6 +100,7 @@ fn produce(topic: char, batch: &[u8]) -> Vec<u8> {
         acks: -1,
         timeout_ms: 1_000,
         topic_data: vec![ProduceTopic {
+            topic_id: Default::default(),
             name,
             partition_data,
         }],

@@ -69,6 +69,14 @@ impl Clocks {
         self.of(host).for_new_process()
     }
 
+    /// Whether no clock has ever drifted, jumped or stood still.
+    pub fn have_always_agreed(&self) -> bool {
+        let hosts = self.hosts.lock().expect("no panic under this lock");
+        hosts
+            .values()
+            .all(|clock| clock.with_state(|state| !state.had_fault))
+    }
+
     /// Virtual time since the runtime started.
     pub fn global(&self) -> Duration {
         self.time.elapsed()
@@ -131,6 +139,7 @@ struct State {
     anchor_mono_ns: i128,
     /// Rate: parts per million faster than virtual time.
     ppm: i64,
+    had_fault: bool,
     /// Wall clock minus epoch and monotonic clock, in nanoseconds.
     wall_offset_ns: i128,
     /// While frozen: the wall clock's reading, and the virtual time at which it continues, in
@@ -271,6 +280,7 @@ impl SimClock {
         let wakers = self.with(|state, now| {
             state.set_anchor(now);
             state.ppm = ppm;
+            state.had_fault |= ppm != 0;
             state.all_wakers()
         });
         self.changes.fetch_add(1, Ordering::Relaxed);
@@ -283,6 +293,7 @@ impl SimClock {
         self.with(|state, now| {
             state.wall_ns(now);
             state.wall_offset_ns += by_ns;
+            state.had_fault |= by_ms != 0;
             if let Some((reading, _)) = &mut state.frozen {
                 *reading += by_ns;
             }
@@ -294,6 +305,7 @@ impl SimClock {
         self.with(|state, now| {
             let reading = state.wall_ns(now);
             state.frozen = Some((reading, now + ns(span)));
+            state.had_fault = true;
         });
     }
 
@@ -301,6 +313,7 @@ impl SimClock {
         let wakers = self.with(|state, now| {
             state.set_anchor(now);
             state.anchor_mono_ns += ns(by);
+            state.had_fault = true;
             state.all_wakers()
         });
         self.changes.fetch_add(1, Ordering::Relaxed);

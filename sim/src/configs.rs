@@ -63,6 +63,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
                 .as_ref()
                 .and_then(|sites| sites.copy_bytes_per_s),
         },
+        topics: base::config::Topics::default(),
         log: Log::default(),
     }
 }

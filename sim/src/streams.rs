@@ -42,7 +42,9 @@ use workloads::streams::client::Client;
 use workloads::streams::committed::CommittedReader;
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish;
-use workloads::streams::history::{RecordId, StreamRecorder, TIERED, TopicPartition};
+use workloads::streams::history::{
+    AGING, RESIZED, RecordId, StreamRecorder, TIERED, TopicPartition,
+};
 use workloads::streams::member::Member;
 use workloads::streams::producer::Producer;
 use workloads::streams::transactional::{PARTITIONS, TOPIC, TransactionalProducer};
@@ -57,6 +59,8 @@ const WRITE_MAX: Duration = Duration::from_secs(30);
 const READ_MAX: Duration = Duration::from_secs(60);
 /// Longest time until all copies of a partition are equal.
 const EQUAL_MAX: Duration = Duration::from_secs(30);
+/// Time for the removal of expired records, besides two rounds of retention.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 /// Pause between two comparisons.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 /// Length of the group's sessions, milliseconds.
@@ -266,7 +270,9 @@ impl StreamClients {
                     let most = |nodes: &[NodeId]| {
                         2 * nodes.iter().filter(|id| ids.contains(id)).count() > nodes.len()
                     };
-                    most(&partition.voters) && most(&partition.replicas)
+                    // Between its steps, a change of several replicas has still other voters.
+                    let is_known = place.topic != RESIZED || !partition.is_moving();
+                    is_known && most(&partition.voters) && most(&partition.replicas)
                 });
                 if has_majority
                     && finish::write(&mut producer, &place, longest)
@@ -317,6 +323,11 @@ impl StreamClients {
                     continue;
                 };
                 slowest = slowest.max(took);
+                // Its records vanish while they are read.
+                if place.topic == AGING {
+                    self.check_expiry(&mut producer, &mut fetcher, &place).await;
+                    continue;
+                }
                 // Otherwise the next leader could lack the tombstone of a key that was read.
                 if place.is_compacted()
                     && let Err(why) = self.compare_copies(group, &replicas, 0).await
@@ -352,6 +363,25 @@ impl StreamClients {
             .measures
             .insert("partition_write_ms".to_owned(), slowest_ms);
         partitions
+    }
+
+    async fn check_expiry(
+        &self,
+        producer: &mut Producer,
+        fetcher: &mut Fetcher,
+        place: &TopicPartition,
+    ) {
+        if !self.cluster.world.clocks.have_always_agreed() {
+            return;
+        }
+        let longest = self.cluster.plan.knobs.stream_compaction_interval * 2 + EXPIRY_MARGIN;
+        match finish::await_expiry(producer, fetcher, place, longest).await {
+            Ok(()) => self
+                .cluster
+                .recorder
+                .sometimes("retention by age was judged"),
+            Err(why) => self.fail(failure!(Retention, "retention_by_age: {place}: {why}")),
+        }
     }
 
     /// Compares what clients were told with `partitions`.

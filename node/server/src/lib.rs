@@ -159,6 +159,7 @@ pub async fn start_with_remote(
     let (name, site_settings) = (config.name.clone(), config.site.clone());
     let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
+    let create_on_use = config.topics.create_on_use;
     let bytes_max = config.storage.stream_bytes_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
     let (peer_address, http_address) =
@@ -204,6 +205,7 @@ pub async fn start_with_remote(
             broker::Options {
                 listeners: named_addresses,
                 bytes_max,
+                create_on_use,
                 zone,
                 address,
                 remote,

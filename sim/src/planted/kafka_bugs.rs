@@ -41,6 +41,15 @@ pub(super) static KAFKA_BUGS: [Bug; 11] = [
         crash_mode: None,
     },
     Bug {
+        name: "retention-ignores-age",
+        description: "old records stay while a topic gets new ones",
+        injected_how: "proxy of Kafka clients: a new topic loses its age limit",
+        injection: Injection::Broker(BrokerBug::NoExpiry),
+        scenarios: &["short-streams"],
+        checkers: &[Checker::Retention],
+        crash_mode: None,
+    },
+    Bug {
         name: "compact-whole-batches",
         description: "compaction removes a whole batch if one of its records is superseded",
         injected_how: "proxy of Kafka clients: batches that lack a record become empty in answers",

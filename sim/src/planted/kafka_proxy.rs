@@ -41,6 +41,8 @@ pub(super) enum BrokerBug {
     ShiftedIndex,
     /// Retention also removes the segment that is written to.
     ActiveSegment,
+    /// Retention by age removes nothing.
+    NoExpiry,
     /// Compaction removes all records of a batch, or none.
     WholeBatches,
     /// Offsets that were refused are acknowledged.
@@ -189,6 +191,7 @@ impl ConnectionEditor {
             (BrokerBug::ActiveSegment, CREATE_TOPICS) => {
                 edit(&request, head, (key, version), keep_nothing)
             }
+            (BrokerBug::NoExpiry, CREATE_TOPICS) => edit(&request, head, (key, version), keep_all),
             (BrokerBug::NoIsolation, FETCH) => {
                 let change = |fetch: &mut FetchRequest| fetch.isolation_level = 0;
                 edit(&request, head, (key, version), change)
@@ -295,6 +298,12 @@ fn keep_nothing(request: &mut CreateTopicsRequest) {
     for config in configs.filter(|config| config.name == "retention.bytes") {
         config.name = "retention.ms".to_owned();
         config.value = Some("1".to_owned());
+    }
+}
+
+fn keep_all(request: &mut CreateTopicsRequest) {
+    for topic in &mut request.topics {
+        topic.configs.retain(|config| config.name != "retention.ms");
     }
 }
 

@@ -1,13 +1,17 @@
 //! Creates topics, and removes and creates one of them again and again.
 
 use super::client::{Client, error};
-use super::history::{COMPACTED, StreamRecorder, TIERED, Topic};
-use kafka::apis::{CREATE_TOPICS, DELETE_TOPICS, METADATA};
+use super::history::{AGING, AGING_RETENTION, COMPACTED, RESIZED, StreamRecorder, TIERED, Topic};
+use kafka::apis::{ALTER_REASSIGNMENTS, CREATE_TOPICS, DELETE_TOPICS, METADATA};
 use kafka::messages::admin::{
     ConfigValue, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
     DeleteTopicsResponse, NewTopic,
 };
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use kafka::messages::replicas::{
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignPartition,
+    ReassignTopic,
+};
 use rand::Rng;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
@@ -29,6 +33,25 @@ const REMOTE_STORAGE: [(&str, &str); 2] = [
     ("remote.storage.enable", "true"),
     ("local.retention.bytes", "0"),
 ];
+
+/// Settings that change no result for clients. In short runs, each topic draws some of them.
+const DRAWN: [(&str, &str); 3] = [
+    ("segment.ms", "300"),
+    ("max.compaction.lag.ms", "500"),
+    ("message.timestamp.type", "LogAppendTime"),
+];
+
+/// Lets a topic accept records while the clock of its leader is far behind.
+pub(super) fn any_time() -> ConfigValue {
+    config(("message.timestamp.after.max.ms", &i64::MAX.to_string()))
+}
+
+fn config((name, value): (&str, &str)) -> ConfigValue {
+    ConfigValue {
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
+    }
+}
 
 pub struct Admin {
     pub client: Client,
@@ -55,14 +78,26 @@ impl Admin {
             (TIERED, 1, self.replicas, None),
         ];
         if self.speedup > 1 {
+            topics.extend([
+                (AGING, 1, self.replicas, Some(0)),
+                (RESIZED, 1, self.replicas, None),
+            ]);
             // A short run would spend half of its time on creating them all.
             topics[1..].shuffle(&mut self.rng);
             topics.truncate(SHORT_TOPICS);
         }
         let replaces = topics.iter().any(|(name, ..)| *name == REPLACED);
+        let resizes = topics.iter().any(|(name, ..)| *name == RESIZED);
         for (name, partitions, replicas, retention) in topics {
             self.create((name, partitions, replicas), retention, &is_done)
                 .await;
+        }
+        while resizes && !is_done() {
+            self.resize().await;
+            if replaces {
+                break;
+            }
+            self.client.clock.sleep(2 * RETRY_PAUSE).await;
         }
         while replaces && !is_done() {
             let pause = Duration::from_millis(self.rng.random_range(2_000..15_000));
@@ -84,16 +119,25 @@ impl Admin {
         retention_bytes: Option<u64>,
         is_done: &impl Fn() -> bool,
     ) {
-        let config = |(name, value): (&str, &str)| ConfigValue {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-        };
-        let configs = match retention_bytes {
+        let mut configs = match retention_bytes {
+            _ if name == AGING => vec![config((
+                "retention.ms",
+                &AGING_RETENTION.as_millis().to_string(),
+            ))],
             Some(bytes) => vec![config(("retention.bytes", &bytes.to_string()))],
             None if name == COMPACTED => COMPACTION.map(config).into(),
             None if name == TIERED => REMOTE_STORAGE.map(config).into(),
             None => Vec::new(),
         };
+        configs.push(any_time());
+        if self.speedup > 1 {
+            configs.extend(
+                DRAWN
+                    .into_iter()
+                    .filter(|_| self.rng.random_bool(0.25))
+                    .map(config),
+            );
+        }
         let request = CreateTopicsRequest {
             topics: vec![NewTopic {
                 name: name.to_owned(),
@@ -136,7 +180,7 @@ impl Admin {
         // This broker knows the new topic. Others may still know an earlier one of the name.
         let name = created.topics[0].name.clone();
         let wanted = MetadataRequest {
-            topics: Some(vec![MetadataRequestTopic { name }]),
+            topics: Some(vec![MetadataRequestTopic::named(&name)]),
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
@@ -159,6 +203,7 @@ impl Admin {
             topic.removed = Some(now);
         }
         let request = DeleteTopicsRequest {
+            topics: Vec::new(),
             topic_names: vec![name.to_owned()],
             timeout_ms: 10_000,
         };
@@ -173,6 +218,33 @@ impl Admin {
         let removed: Option<DeleteTopicsResponse> = removed.ok();
         let code = removed.map(|removed| removed.responses[0].error_code);
         code == Some(0) && !is_done()
+    }
+
+    /// Gives [`RESIZED`] one to three replicas on any brokers, or ends their move.
+    async fn resize(&mut self) -> Option<()> {
+        let brokers = self.client.refresh(&[]).await.ok()?.brokers;
+        let mut ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id).collect();
+        ids.shuffle(&mut self.rng);
+        let address = self.client.broker(*ids.last()?)?;
+        ids.truncate(self.rng.random_range(0..=3));
+        let partitions = vec![ReassignPartition {
+            partition_index: 0,
+            replicas: (!ids.is_empty()).then_some(ids),
+        }];
+        let request = AlterPartitionReassignmentsRequest {
+            topics: vec![ReassignTopic {
+                name: RESIZED.to_owned(),
+                partitions,
+            }],
+            ..AlterPartitionReassignmentsRequest::default()
+        };
+        let answer = self
+            .client
+            .call(&address, ALTER_REASSIGNMENTS, &request)
+            .await;
+        let answer: AlterPartitionReassignmentsResponse = answer.ok()?;
+        let is_accepted = answer.responses[0].partitions[0].error_code == 0;
+        is_accepted.then(|| self.recorder.sometimes("a partition was reassigned"))
     }
 
     async fn any_broker(&mut self) -> Option<String> {

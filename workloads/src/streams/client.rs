@@ -5,13 +5,14 @@
 
 use super::history::TopicPartition;
 use bytes::Bytes;
-use kafka::apis::{API_VERSIONS, Api, METADATA};
+use kafka::apis::{API_VERSIONS, Api, FETCH, METADATA, PRODUCE};
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use kafka::wire::{Reader, Wire, Writer};
 use rt::{Clock, Env, Net, Stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
+use stream::topics::TopicId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longest answer that a client accepts, bytes.
@@ -27,6 +28,7 @@ pub struct Leader {
     /// None during an election.
     pub node: Option<i32>,
     pub epoch: i32,
+    pub topic_id: TopicId,
 }
 
 struct Connection {
@@ -46,6 +48,8 @@ pub struct Client {
     turn: usize,
     /// Longest wait for an answer.
     pub timeout: Duration,
+    /// Whether it writes and reads records by the ids of topics, and not by their names.
+    pub uses_ids: bool,
     brokers: BTreeMap<i32, String>,
     connections: BTreeMap<String, Connection>,
     leaders: BTreeMap<TopicPartition, Leader>,
@@ -59,6 +63,7 @@ impl Client {
             net: env.net.clone(),
             seeds,
             turn: 0,
+            uses_ids: false,
             timeout,
             brokers: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -93,11 +98,30 @@ impl Client {
     /// The answer to the oldest request without one.
     pub async fn receive<A: Wire>(&mut self, address: &str, key: i16) -> Result<A, NoAnswer> {
         let (clock, timeout) = (self.clock.clone(), self.timeout);
+        let version = self.version(key);
         let received = match self.connections.get_mut(address) {
-            Some(connection) => clock.timeout(timeout, receive(connection, key)).await,
+            Some(connection) => {
+                clock
+                    .timeout(timeout, receive(connection, key, version))
+                    .await
+            }
             None => return Err(NoAnswer),
         };
         self.keep_connection(address, received.ok().flatten())
+    }
+
+    fn version(&self, key: i16) -> i16 {
+        match key {
+            PRODUCE | FETCH if !self.uses_ids => 12,
+            _ => Api::find(key).map_or(0, |api| api.max),
+        }
+    }
+
+    /// The id that came with the leader of a partition.
+    pub fn topic_id(&self, place: &TopicPartition) -> TopicId {
+        self.leaders
+            .get(place)
+            .map_or(TopicId::NONE, |leader| leader.topic_id)
     }
 
     /// Drops the connection after a failure: a later answer would be taken for another one.
@@ -118,16 +142,17 @@ impl Client {
             };
             self.connections.insert(address.to_owned(), connection);
         }
+        let version = self.version(key);
         let connection = self.connections.get_mut(address)?;
         connection.sent += 1;
         let api = Api::find(key)?;
-        let mut out = Writer::new(api.max, false);
+        let mut out = Writer::new(version, false);
         0_i32.write(&mut out);
         key.write(&mut out);
-        api.max.write(&mut out);
+        version.write(&mut out);
         connection.sent.write(&mut out);
         self.name.clone().write(&mut out);
-        out.is_flexible = api.is_flexible(api.max);
+        out.is_flexible = api.is_flexible(version);
         out.no_tags();
         request.write(&mut out);
         let length = i32::try_from(out.bytes.len() - 4).ok()?;
@@ -142,9 +167,7 @@ impl Client {
         let known: Vec<String> = known.cloned().collect();
         self.turn += 1;
         let address = known[self.turn % known.len()].clone();
-        let names = topics
-            .iter()
-            .map(|name| MetadataRequestTopic { name: name.clone() });
+        let names = topics.iter().map(|name| MetadataRequestTopic::named(name));
         let request = MetadataRequest {
             topics: (!topics.is_empty()).then(|| names.collect()),
             allow_auto_topic_creation: false,
@@ -157,10 +180,14 @@ impl Client {
             .collect();
         for topic in &answer.topics {
             for partition in &topic.partitions {
-                let place = TopicPartition::new(&topic.name, partition.partition_index);
+                let place = TopicPartition::new(
+                    topic.name.as_ref().ok_or(NoAnswer)?,
+                    partition.partition_index,
+                );
                 let leader = Leader {
                     node: (partition.leader_id >= 0).then_some(partition.leader_id),
                     epoch: partition.leader_epoch,
+                    topic_id: topic.topic_id,
                 };
                 let known = self.leaders.get(&place);
                 // Some brokers know only an older leader.
@@ -205,7 +232,7 @@ impl Client {
     }
 }
 
-async fn receive<A: Wire>(connection: &mut Connection, key: i16) -> Option<A> {
+async fn receive<A: Wire>(connection: &mut Connection, key: i16, version: i16) -> Option<A> {
     let length = connection.stream.read_i32().await.ok()?;
     let length = usize::try_from(length).ok()?;
     if length > ANSWER_BYTES_MAX {
@@ -214,7 +241,7 @@ async fn receive<A: Wire>(connection: &mut Connection, key: i16) -> Option<A> {
     let mut bytes = vec![0; length];
     connection.stream.read_exact(&mut bytes).await.ok()?;
     let api = Api::find(key)?;
-    let mut reader = Reader::new(Bytes::from(bytes), api.max, api.is_flexible(api.max));
+    let mut reader = Reader::new(Bytes::from(bytes), version, api.is_flexible(version));
     connection.received += 1;
     let number = i32::read(&mut reader).ok()?;
     assert_eq!(number, connection.received, "answers are in order");

@@ -77,6 +77,7 @@ impl CommittedReader {
             min_bytes: 1,
             isolation_level: 1,
             topics: vec![FetchTopic {
+                topic_id: Default::default(),
                 topic: TOPIC.to_owned(),
                 partitions,
             }],

@@ -49,7 +49,8 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    pub fn new(client: Client, recorder: StreamRecorder, group: Option<String>) -> Fetcher {
+    pub fn new(mut client: Client, recorder: StreamRecorder, group: Option<String>) -> Fetcher {
+        client.uses_ids = group.is_none();
         Fetcher {
             client,
             recorder,
@@ -92,6 +93,7 @@ impl Fetcher {
     ) -> usize {
         let places: Vec<TopicPartition> = wanted.iter().map(|(place, _)| place.clone()).collect();
         let topics = wanted.into_iter().map(|(place, partition)| FetchTopic {
+            topic_id: self.client.topic_id(&place),
             topic: place.topic,
             partitions: vec![partition],
         });

@@ -1,7 +1,7 @@
 //! The end of a run: each partition must accept a record, and is read completely.
 
 use super::fetch::{Fetcher, Position};
-use super::history::{RecordId, TopicPartition};
+use super::history::{AGING_RETENTION, RecordId, TopicPartition};
 use super::producer::Producer;
 use std::time::Duration;
 
@@ -45,6 +45,45 @@ pub async fn write(
             return Some(took);
         }
         producer.client.clock.sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Waits until the records of a partition that are older than [`AGING_RETENTION`] now are gone,
+/// while it gets new ones. No younger record may be gone. All clocks must agree.
+pub async fn await_expiry(
+    producer: &mut Producer,
+    fetcher: &mut Fetcher,
+    place: &TopicPartition,
+    longest: Duration,
+) -> Result<(), String> {
+    let recorder = fetcher.recorder.clone();
+    let began = recorder.now();
+    loop {
+        let (start, now) = (fetcher.find(place, -2).await, recorder.now());
+        let mut late = None;
+        for sent in recorder
+            .edit()
+            .sent
+            .values()
+            .filter(|sent| sent.place == *place)
+        {
+            let Some((offset, acknowledged)) = sent.offset.zip(sent.acknowledged) else {
+                continue;
+            };
+            let (is_gone, age) = (start.is_some_and(|start| offset < start), now - sent.began);
+            if is_gone && age < AGING_RETENTION {
+                return Err(format!("record {offset} is gone after {age:?}"));
+            }
+            if !is_gone && acknowledged + AGING_RETENTION < began {
+                late = Some(format!("record {offset} is still there after {age:?}"));
+            }
+        }
+        match late {
+            None => return Ok(()),
+            Some(late) if now - began > longest => return Err(late),
+            Some(_) => _ = producer.produce(place, 1).await,
+        }
+        fetcher.client.clock.sleep(2 * RETRY_PAUSE).await;
     }
 }
 

@@ -10,6 +10,11 @@ use stream_log::records::Record;
 pub const COMPACTED: &str = "compacted";
 /// Name of the topic whose closed segments are only in remote storage.
 pub const TIERED: &str = "tiered";
+/// Name of the topic that keeps records for [`AGING_RETENTION`].
+pub const AGING: &str = "aging";
+pub const AGING_RETENTION: Duration = Duration::from_millis(1_500);
+/// Name of the topic that gets other replicas again and again.
+pub const RESIZED: &str = "resized";
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,7 +175,7 @@ pub struct Loss {
 pub struct Topic {
     pub name: String,
     pub partitions: i32,
-    /// `retention.bytes`, if the topic has it.
+    /// The bytes that retention leaves at least. None if it removes nothing.
     pub retention_bytes: Option<u64>,
     /// The first leader epoch of each partition. Records with lower ones belong to an earlier topic
     /// of the name: a broker that is cut off serves it for a while.

@@ -2,7 +2,7 @@
 
 use super::admin::REPLACED;
 use super::client::{Client, error};
-use super::history::{Loss, RecordId, Sent, StreamRecorder, TopicPartition};
+use super::history::{AGING, Loss, RecordId, Sent, StreamRecorder, TopicPartition};
 use kafka::apis::{INIT_PRODUCER_ID, PRODUCE};
 use kafka::messages::records::{
     InitProducerIdRequest, InitProducerIdResponse, ProducePartition, ProduceRequest,
@@ -61,12 +61,13 @@ pub struct Producer {
 
 impl Producer {
     pub fn new(
-        client: Client,
+        mut client: Client,
         recorder: StreamRecorder,
         rng: ChaCha8Rng,
         (number, is_idempotent): (u32, bool),
         value_bytes: usize,
     ) -> Producer {
+        client.uses_ids = number.is_multiple_of(2);
         Producer {
             client,
             recorder,
@@ -214,8 +215,11 @@ impl Producer {
 
     fn request(&self, place: &TopicPartition, producer: i64, batch: &Batch) -> ProduceRequest {
         let now_ms = i64::try_from(self.client.clock.wall_ms()).unwrap_or(i64::MAX);
+        // Such a time must not keep records from expiring.
+        let is_ahead = |id: &RecordId| place.topic == AGING && id.number.is_multiple_of(5);
+        let time_ms = |id| if is_ahead(id) { 2 * now_ms } else { now_ms };
         let records = batch.ids.iter();
-        let records = records.map(|id| id.record(place, self.value_bytes, now_ms));
+        let records = records.map(|id| id.record(place, self.value_bytes, time_ms(id)));
         let stamp = match producer {
             -1 => ProducerStamp::NONE,
             id => ProducerStamp {
@@ -230,6 +234,7 @@ impl Producer {
             acks: if self.is_idempotent { -1 } else { 1 },
             timeout_ms: 10_000,
             topic_data: vec![ProduceTopic {
+                topic_id: self.client.topic_id(place),
                 name: place.topic.clone(),
                 partition_data: vec![ProducePartition {
                     index: place.partition,

@@ -125,6 +125,7 @@ impl TransactionalProducer {
             name: TOPIC.to_owned(),
             num_partitions: PARTITIONS,
             replication_factor,
+            configs: vec![super::admin::any_time()],
             ..NewTopic::default()
         };
         let request = CreateTopicsRequest {
@@ -224,6 +225,7 @@ impl TransactionalProducer {
             acks: -1,
             timeout_ms: 10_000,
             topic_data: vec![ProduceTopic {
+                topic_id: Default::default(),
                 name: TOPIC.to_owned(),
                 partition_data,
             }],

@@ -160,6 +160,11 @@ settings! {
         /// quota for the partitions on this manager, bytes; records are refused from 90 % of it
         stream_bytes_max: Option<u64> = None;
     }
+    /// The manager that a client asks decides, so all managers should have the same.
+    topics: Topics {
+        /// create a topic when a Kafka client asks for one that does not exist
+        create_on_use: bool = true;
+    }
     /// Detection of failed workers. The leader's settings apply, so all managers should have the
     /// same.
     workers: Workers {

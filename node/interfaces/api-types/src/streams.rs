@@ -33,7 +33,11 @@ pub struct TopicRequest {
 #[schemars(example = SettingsRequest::example())]
 pub struct SettingsRequest {
     /// New values by name. `null` returns a setting to its default. Others stay unchanged.
+    #[serde(default)]
     pub settings: BTreeMap<String, Option<String>>,
+    /// Instead of settings: the new number of replicas. They move after the response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u32>,
 }
 
 impl SettingsRequest {
@@ -41,6 +45,7 @@ impl SettingsRequest {
         let settings = [("retention.ms".to_owned(), Some("86400000".to_owned()))];
         SettingsRequest {
             settings: settings.into(),
+            replicas: None,
         }
     }
 }

@@ -101,7 +101,11 @@ fn fetch_everything() -> Request {
     let topic = BIG.to_owned();
     let fetch = FetchRequest {
         max_bytes: i32::MAX,
-        topics: vec![FetchTopic { topic, partitions }],
+        topics: vec![FetchTopic {
+            topic_id: Default::default(),
+            topic,
+            partitions,
+        }],
         ..FetchRequest::default()
     };
     let api = Api::find(FETCH).unwrap();

@@ -12,12 +12,17 @@ use rt::objects::Objects;
 use rt::{Env, Stream};
 use server::Running;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 use stream_log::records::{ProducerStamp, Record, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longer than any step here takes.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A time for records that topics accept, and that retention keeps.
+pub(crate) static START_MS: LazyLock<i64> =
+    LazyLock::new(|| rt::real::env("test").unwrap().clock.wall_ms().cast_signed());
 
 /// Listens on a port that no other test gets: a manager that was stopped must find it free again.
 pub(crate) async fn listen(env: &Env) -> Box<dyn Listener> {
@@ -154,8 +159,7 @@ impl Client {
 /// A batch with one record for each text.
 pub(crate) fn batch(texts: &[&str], producer: ProducerStamp) -> Bytes {
     let records = texts.iter().map(|text| Record {
-        // Far in the future: retention does not delete them.
-        timestamp: 4_000_000_000_000,
+        timestamp: *START_MS,
         value: Some(Bytes::from(text.to_string())),
         ..Record::default()
     });
@@ -167,6 +171,7 @@ pub(crate) fn produce(topic: &str, records: Bytes) -> ProduceRequest {
         acks: -1,
         timeout_ms: 10_000,
         topic_data: vec![ProduceTopic {
+            topic_id: Default::default(),
             name: topic.to_owned(),
             partition_data: vec![ProducePartition {
                 index: 0,
@@ -188,6 +193,7 @@ pub(crate) fn fetch(topic: &str, offset: i64, wait_ms: i32) -> FetchRequest {
         max_wait_ms: wait_ms,
         min_bytes: 1,
         topics: vec![FetchTopic {
+            topic_id: Default::default(),
             topic: topic.to_owned(),
             partitions: vec![FetchPartition {
                 fetch_offset: offset,

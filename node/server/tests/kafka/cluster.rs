@@ -168,9 +168,7 @@ impl<'h> Cluster<'h> {
 
     async fn metadata(&self, topic: &str) -> MetadataTopic {
         let request = MetadataRequest {
-            topics: Some(vec![MetadataRequestTopic {
-                name: topic.to_owned(),
-            }]),
+            topics: Some(vec![MetadataRequestTopic::named(topic)]),
             ..MetadataRequest::default()
         };
         let mut client = self.any().connect().await;
@@ -359,6 +357,7 @@ async fn partitions_are_spread_and_serve_only_at_their_leader() {
     assert_eq!(codes, [ErrorCode::NotLeaderOrFollower.number(); 2]);
     // All managers remove the files of a deleted topic.
     let request = DeleteTopicsRequest {
+        topics: Vec::new(),
         topic_names: vec!["a".to_owned()],
         timeout_ms: 1_000,
     };
@@ -396,6 +395,7 @@ async fn a_new_topic_of_an_old_name_begins_anew() {
     assert_eq!(committed.topics[0].partitions[0].committed_offset, 1);
 
     let delete = DeleteTopicsRequest {
+        topics: Vec::new(),
         topic_names: vec!["a".to_owned()],
         timeout_ms: 1_000,
     };

@@ -41,7 +41,7 @@ async fn change(cluster: &Cluster<'_>, changes: &[(&str, i8, &str)]) {
 /// Writes a record, or a tombstone. Returns its offset, or the error.
 async fn write(cluster: &Cluster<'_>, key: Option<u8>, has_value: bool) -> (i16, i64) {
     let record = Record {
-        timestamp: 4_000_000_000_000,
+        timestamp: *crate::client::START_MS,
         key: key.map(|key| vec![key].into()),
         value: has_value.then(|| vec![b'x'; 10_000].into()),
         ..Record::default()

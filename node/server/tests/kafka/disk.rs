@@ -97,6 +97,7 @@ async fn topics_can_be_read_and_removed_while_the_disk_is_nearly_full() {
         .await
         .unwrap();
     let request = DeleteTopicsRequest {
+        topics: Vec::new(),
         topic_names: vec!["a".to_owned()],
         timeout_ms: 1_000,
     };

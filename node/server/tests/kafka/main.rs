@@ -12,6 +12,7 @@ mod compaction;
 mod disk;
 mod http;
 mod store;
+mod topic_rules;
 mod transactions;
 
 use crate::client::*;
@@ -33,9 +34,7 @@ const NONE: ProducerStamp = ProducerStamp::NONE;
 /// Asks for a topic, which creates it, until it has a leader.
 async fn create(client: &mut Client, topic: &str) -> MetadataTopic {
     let request = MetadataRequest {
-        topics: Some(vec![MetadataRequestTopic {
-            name: topic.to_owned(),
-        }]),
+        topics: Some(vec![MetadataRequestTopic::named(topic)]),
         ..MetadataRequest::default()
     };
     loop {
@@ -312,6 +311,7 @@ async fn everything_survives_a_trimmed_log() {
             expected += 1;
             if at == 12 {
                 let request = DeleteTopicsRequest {
+                    topics: Vec::new(),
                     topic_names: vec![deleted.clone()],
                     timeout_ms: 1_000,
                 };
@@ -385,7 +385,10 @@ async fn a_manager_without_its_listener_does_not_block_the_name_of_a_topic() {
         .wait_for(|status| status.leader.0 != 0)
         .await
         .unwrap();
-    let remove = topics::Command::TopicRemove { name: "a".into() };
+    let remove = topics::Command::TopicRemove {
+        name: "a".into(),
+        id: None,
+    };
     running.handle.command(&remove, None).await.unwrap();
     let mut states = running.handle.subscribe_cluster();
     let is_free =

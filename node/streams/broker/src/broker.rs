@@ -1,21 +1,20 @@
 //! The broker: answers the requests of Kafka clients from the partitions that this node leads, and
 //! administrates topics through the control group.
 
-use crate::command::{Commits, Op, Outcome};
+use crate::command::{Commits, Op};
 use crate::compaction::Compactor;
 use crate::control::ControlGroup;
 use crate::coordinator::Coordinator;
 use crate::coordinator_check::CoordinatorCheck;
-use crate::key_check::KeyCheck;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
 use crate::options::Options;
 use crate::reads::Reads;
 use crate::reconcile::Reconciler;
-use crate::shared::{Led, Shared, broker_id, find_group, leader_of, settings_of};
-use crate::topics::info;
-use crate::{remote, retention, scrub, space};
+use crate::shared::{Led, Shared, broker_id, leader_of, settings_of};
+use crate::topics::{PARTITIONS_DEFAULT, info};
+use crate::{remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use bytes::Bytes;
@@ -28,16 +27,17 @@ use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
-use stream::partition::{self, AdvanceStart, Append};
+use stream::partition::{self, AdvanceStart};
 use stream::topics::{Refusal, TopicId};
 use stream_log::batch;
+use stream_log::validation::ValidBatch;
 use telemetry::Metrics;
 use tokio::sync::watch;
 use topics::Command;
@@ -49,7 +49,7 @@ const PRODUCER_IDS: u32 = 1_000;
 pub struct ClusterBroker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) reads: Reads,
-    keys: KeyCheck,
+    create_on_use: bool,
     pub(crate) coordinator: Coordinator,
     pub(crate) coordinator_check: CoordinatorCheck,
     pub(crate) markers: Arc<Markers>,
@@ -89,6 +89,7 @@ impl ClusterBroker {
         let reads = env.io_threads.open("stream-read");
         let retention = retention::run(Arc::clone(&shared), coordinator.clone(), reads.clone());
         tasks.spawn(retention);
+        tasks.spawn(rolling::run(Arc::clone(&shared), reads.clone()));
         tasks.spawn(scrub::run(Arc::clone(&shared), reads.clone()));
         let compactor = Compactor {
             shared: Arc::clone(&shared),
@@ -150,7 +151,7 @@ impl ClusterBroker {
                 env.clock.clone(),
                 tasks,
             ),
-            keys: KeyCheck::default(),
+            create_on_use: options.create_on_use,
             shared,
             reads,
             coordinator,
@@ -244,6 +245,18 @@ impl Broker for ClusterBroker {
             .collect()
     }
 
+    fn defaults(&self) -> Defaults {
+        Defaults {
+            partitions: PARTITIONS_DEFAULT,
+            replicas: self.shared.control.view().streams().default_replicas() as usize,
+            create_on_use: self.create_on_use,
+        }
+    }
+
+    fn replica_admin(&self) -> &dyn ReplicaAdmin {
+        self
+    }
+
     fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {
         Box::pin(self.create_missing(user, name))
     }
@@ -272,61 +285,11 @@ impl Broker for ClusterBroker {
     fn produce(
         &self,
         place: &TopicPartition,
-        batch: Bytes,
-    ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
-        let prepare = || {
-            if self.shared.is_full.load(Ordering::Relaxed) {
-                return Err(ErrorCode::KafkaStorageError);
-            }
-            let view = self.shared.control.view();
-            self.shared.check_writable()?;
-            let group = find_group(view.streams(), place)?;
-            if space::is_exhausted(&self.shared, view.streams(), group) {
-                return Err(ErrorCode::KafkaStorageError);
-            }
-            let led = self.shared.led(group)?;
-            if self.shared.is_at_quota.load(Ordering::Relaxed) {
-                return Err(ErrorCode::KafkaStorageError);
-            }
-            let settings = settings_of(view.streams(), &place.topic);
-            let settings = settings.ok_or(ErrorCode::InvalidConfig)?;
-            if batch.len() > settings.message_bytes_max {
-                return Err(ErrorCode::MessageTooLarge);
-            }
-            if settings.is_compacted {
-                self.keys.check(&batch, self.shared.clock.now())?;
-            }
-            Ok((led, settings.has_append_time))
-        };
-        let (led, has_append_time) = match prepare() {
-            Ok(prepared) => prepared,
-            Err(code) => return Box::pin(std::future::ready(Err(code))),
-        };
-        let (mut batch, mut append_time_ms) = (batch, -1);
-        // Records without a time would look as old as 1970, and retention would remove them at
-        // once.
-        let has_time = batch::Header::parse(&batch).is_ok_and(|header| header.max_timestamp >= 0);
-        if has_append_time || !has_time {
-            append_time_ms = self.shared.wall_ms();
-            let mut changed = batch.to_vec();
-            batch::set_append_time(&mut changed, append_time_ms);
-            batch = changed.into();
-        }
-        let (metrics, topic) = (self.shared.metrics.clone(), place.topic.clone());
-        let (records, bytes) = (batch::count_records(&batch), batch.len());
-        let append = partition::Op::Append(Append { batch });
-        let appended = self.shared.propose_to(led.group, append);
-        Box::pin(async move {
-            let Outcome::Appended(base_offset) = appended.await? else {
-                return Err(ErrorCode::UnknownServerError);
-            };
-            metrics.count_records_in(&topic, records, bytes);
-            Ok(Produced {
-                base_offset,
-                append_time_ms,
-                start: lock(&led.local.state).partition.start,
-            })
-        })
+        id: TopicId,
+        batch: ValidBatch,
+    ) -> Pending<'static, Produced> {
+        let appending = crate::produce::append(&self.shared, place, id, batch);
+        Box::pin(async move { appending?.await })
     }
 
     fn read<'a>(
@@ -412,6 +375,9 @@ impl Broker for ClusterBroker {
                 At::Start => Some((position.start, -1)),
                 At::End => Some((position.end, -1)),
                 At::Stable => Some((position.stable, -1)),
+                At::LocalStart | At::LastRemote | At::NextUpload => {
+                    self.reads.find_tier(place, at)?
+                }
                 At::Time(time) => self.reads.find_time(place, time).await?,
                 At::LatestTime => self.reads.find_latest(place).await?,
             };
@@ -670,9 +636,15 @@ impl Broker for ClusterBroker {
         Box::pin(self.create(user, name, shape, settings, check_only))
     }
 
-    fn delete_topic<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {
+    fn delete_topic<'a>(
+        &'a self,
+        user: &'a str,
+        name: &'a str,
+        id: TopicId,
+    ) -> Pending<'a, (), Refusal> {
         let name = name.to_owned();
-        Box::pin(self.administrate(user, Command::TopicRemove { name }))
+        let id = (id != TopicId::NONE).then(|| id.created());
+        Box::pin(self.administrate(user, Command::TopicRemove { name, id }))
     }
 
     fn grow_topic<'a>(
@@ -687,7 +659,8 @@ impl Broker for ClusterBroker {
 
     fn settings(&self, topic: &str) -> Result<Vec<Setting>, Refusal> {
         let view = self.shared.control.view();
-        Ok(Setting::all(&view.streams().topic(topic)?.settings))
+        let topic = view.streams().topic(topic)?;
+        Ok(Setting::all(&topic.settings, topic.replicas as usize))
     }
 
     fn set_settings<'a>(

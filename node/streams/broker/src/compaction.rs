@@ -29,8 +29,6 @@ const LOOKS: u32 = 8;
 /// The state machine is asked to take a segment so many times, with this pause.
 const HANDOVER_ATTEMPTS: u32 = 10;
 const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
-/// Merged segments delay retention by at most this fraction of `retention.ms`: one in so many.
-const PERIODS: i64 = 8;
 
 pub(crate) struct Compactor {
     pub(crate) shared: Arc<Shared>,
@@ -236,12 +234,21 @@ fn next_compaction(
         let log = log.as_mut().ok_or(Stopped::Interrupted)?;
         let young = match settings.compaction_lag_ms {
             0 => None,
-            lag_ms => log.find_time(now_ms.saturating_sub(lag_ms))?,
+            lag_ms => log.find_time_from(wanted.end, now_ms.saturating_sub(lag_ms))?,
         };
         let end = young.map_or(stable, |(offset, _)| offset.clamp(wanted.end, stable));
         let bytes = log.bytes_before(end);
         let new_bytes = bytes - log.bytes_before(wanted.end);
-        if is_urgent || new_bytes * 1_000 >= bytes * settings.dirty_permille {
+        let is_overdue = match settings.compaction_lag_ms_max {
+            Some(lag_ms) => {
+                let since_ms = now_ms.saturating_sub(lag_ms);
+                let arrived = lock(&local.state).partition.arrivals.end_before(since_ms);
+                let first = log.find_time_from(wanted.end, 0)?;
+                arrived > Some(wanted.end) || first.is_some_and(|(_, time_ms)| time_ms < since_ms)
+            }
+            None => false,
+        };
+        if is_urgent || is_overdue || new_bytes * 1_000 >= bytes * settings.dirty_permille {
             next.end = end;
         }
     }
@@ -287,13 +294,12 @@ impl Job {
                 transaction.first_offset..transaction.marker_offset,
             )
         });
-        let age_ms = settings.retention_ms.filter(|_| settings.has_retention);
         let plan = Plan {
             offsets: done.end..wanted.end,
             tombstones_end,
             aborted: aborted.collect(),
             keys_max,
-            period_ms: age_ms.map(|age_ms| age_ms / PERIODS),
+            period_ms: settings.period_ms(),
         };
         Some(Job {
             local: Arc::clone(local),

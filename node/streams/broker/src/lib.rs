@@ -6,17 +6,18 @@
 //! groups are in a partition of their own, whose leader is the coordinator of all groups.
 //!
 //! ```text
-//! produce ──▶ leader of the partition ──▶ log of its group on a majority ──▶ segment files ──▶ answer
-//! topics ───▶ control group ──▶ reconcile, on every broker: open and remove groups, leader epochs
-//! ```
+//! produce ──▶ leader of the partition ──▶ log of its group on a majority ──▶ segment files ──▶
+//! answer topics ───▶ control group ──▶ reconcile, on every broker: open and remove groups, leader
+//! epochs ```
 //!
 //! Reading order: [`control`], what a broker needs of the control group;
 //! `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
-//! `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer groups;
-//! `broker`, the implementation of the trait, with `reads`, `topics`, `key_check` and `epochs`;
-//! `coordinator_check`; `transactions` with `markers`; `backup` and [`restore`]; `verify`;
-//! `no_listener`, a former broker; `site_feed`, `follow` and `fences`, topics that two sites share.
+//! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer
+//! groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
+//! `replicas`, `epochs`; `coordinator_check`; `transactions` with `markers`; `backup` and
+//! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
+//! topics that two sites share.
 //!
 //! # Safety
 //!
@@ -37,19 +38,21 @@ mod epochs;
 mod fences;
 mod files;
 mod follow;
-mod key_check;
 mod local;
 mod machine;
 mod markers;
 mod moves;
 mod no_listener;
 mod options;
+mod produce;
 mod reads;
 mod reconcile;
 mod remote;
 mod removals;
+mod replicas;
 pub mod restore;
 mod retention;
+mod rolling;
 mod scrub;
 mod shared;
 mod site_feed;

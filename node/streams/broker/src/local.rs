@@ -1,6 +1,7 @@
 //! A partition on this node, as its state machine and the requests share it.
 
 use crate::remote::Problems;
+use crate::rolling::Rolling;
 use base::types::{GroupId, Index, NodeId};
 use bytes::Bytes;
 use kafka::broker::{Fetched, Position};
@@ -27,6 +28,7 @@ pub(crate) struct LocalPartition {
     pub(crate) is_unsaved: AtomicBool,
     /// Whether commands were applied since `retention` has looked.
     pub(crate) is_busy: AtomicBool,
+    pub(crate) rolling: Mutex<Rolling>,
     /// A compacted segment, which the state machine puts into the log.
     pub(crate) handover: Mutex<Option<Handover>>,
     /// Each snapshot that is being written has a clone.

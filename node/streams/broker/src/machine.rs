@@ -149,8 +149,9 @@ impl Machine {
     }
 
     fn options(&self) -> stream_log::Options {
+        let of_topic = lock(&self.local.rolling).bytes_max.unwrap_or(u64::MAX);
         stream_log::Options {
-            segment_bytes: self.sizes.segment_bytes,
+            segment_bytes: self.sizes.segment_bytes.min(of_topic),
         }
     }
 
@@ -173,6 +174,7 @@ impl Machine {
         };
         let mut records = lock(&self.local.log);
         let log = records.as_mut().ok_or("the partition is not open")?;
+        log.set_options(self.options());
         let written = match &unwritten.batch {
             Some(batch) => log.append(batch),
             None => follow::write(log, &mut unwritten.copied)
@@ -339,6 +341,9 @@ impl Machine {
         debug_assert_eq!(log.end(), state.partition.end);
         debug_assert!(log.start() <= state.partition.local_start());
         log.close_before(state.partition.compaction.end)?;
+        if std::mem::take(&mut lock(&self.local.rolling).is_due) {
+            log.close_before(log.end())?;
+        }
         log.sync()?;
         files::save(&self.dir, &state).map_err(Failure::io("saving the state of a partition"))?;
         lock(&self.local.state).saved_compaction = state.compaction();
@@ -360,6 +365,7 @@ impl Machine {
 
     fn try_save(&mut self) -> Result<(), String> {
         let is_saved = self.unsaved_bytes == 0 && lock(&self.local.state).is_compaction_saved();
+        let is_saved = is_saved && !lock(&self.local.rolling).is_due;
         if is_saved || self.unwritten.is_some() || self.has_failed_save {
             return Ok(());
         }

@@ -9,6 +9,8 @@ pub struct Options {
     pub address: String,
     /// The same for the clients of named listeners, by name.
     pub listeners: BTreeMap<String, String>,
+    /// Whether a client that asks for an unknown topic creates it.
+    pub create_on_use: bool,
     /// The failure domain of this broker.
     pub zone: Option<String>,
     /// The remote storage of topics.

@@ -7,14 +7,17 @@ use crate::local::lock;
 use crate::remote::{NOT_CONFIGURED, Reader};
 use crate::shared::{Led, Shared};
 use bytes::Bytes;
-use kafka::broker::RemoteInfo;
+use kafka::broker::{At, RemoteInfo};
 use rt::IoThread;
 use std::ops::Range;
 use std::sync::Arc;
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::topics::is_remote;
-use stream_log::StreamLog;
+use stream_log::{StreamLog, batch, records};
+
+/// Bytes of one read while a segment is searched.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// Offset and timestamp of a record, if there is one.
 type Found = Result<Option<(i64, i64)>, ErrorCode>;
@@ -51,7 +54,9 @@ impl Reads {
         loop {
             let remote = only_remote(&led);
             if !remote.is_empty() {
-                let finding = self.reader()?.find_time(&led, remote.clone(), time_ms);
+                let finding = self
+                    .reader()?
+                    .find_time(&led, remote.clone(), time_ms, &self.thread);
                 if let Some(found) = finding.await? {
                     return Ok(Some(found));
                 }
@@ -68,16 +73,57 @@ impl Reads {
     /// The record with the latest timestamp.
     pub(crate) async fn find_latest(&self, place: &TopicPartition) -> Found {
         let led = self.shared.find(place)?;
-        let local = self.with_log(place, |log| Ok(log.latest_time())).await?;
-        let remote = {
-            let state = lock(&led.local.state);
-            let segments = state.partition.remote.segments().iter();
-            segments.map(|segment| segment.max_time).max()
+        let mut segments = self.with_log(place, |log| Ok(log.latest_times())).await?;
+        let start = {
+            let partition = &lock(&led.local.state).partition;
+            let remote = partition.remote.segments().iter();
+            segments
+                .extend(remote.map(|segment| (segment.id.base..segment.id.next, segment.max_time)));
+            partition.start
         };
-        match local.max(remote) {
+        let whole = segments
+            .iter()
+            .filter(|(offsets, _)| offsets.start >= start);
+        let mut latest = whole.map(|(_, time_ms)| *time_ms).max();
+        // The latest record of the segment with the start may be a deleted one.
+        let cut = segments
+            .iter()
+            .filter(|(_, time_ms)| Some(*time_ms) > latest);
+        let (mut from, end) = (
+            start,
+            cut.map(|(offsets, _)| offsets.end).max().unwrap_or(start),
+        );
+        while from < end {
+            let batches = match self.read(place, from, PIECE_BYTES).await {
+                // The start has moved on. Clients ask again after this error.
+                Err(ErrorCode::OffsetOutOfRange) => return Err(ErrorCode::LeaderNotAvailable),
+                read => read?,
+            };
+            from = batch::before(&batches, i64::MAX).map_or(end, |(_, next)| next);
+            let reading =
+                run_if_awaited(&self.thread, move || records::latest_from(&batches, start));
+            latest = latest.max(reading.await.ok_or(ErrorCode::KafkaStorageError)?);
+        }
+        match latest {
             Some(time_ms) => self.find_time(place, time_ms).await,
             None => Ok(None),
         }
+    }
+
+    /// An offset at the border between local and remote records.
+    pub(crate) fn find_tier(&self, place: &TopicPartition, at: At) -> Found {
+        let (led, is_remote) = (
+            self.shared.find(place)?,
+            self.describe_remote(place).is_some(),
+        );
+        let partition = &lock(&led.local.state).partition;
+        let end = partition.remote.end(partition.start);
+        let offset = match at {
+            At::LastRemote => (end > partition.start).then_some(end - 1),
+            At::NextUpload => is_remote.then_some(end),
+            _ => Some(partition.local_start()),
+        };
+        Ok(offset.map(|offset| (offset, -1)))
     }
 
     pub(crate) fn describe_remote(&self, place: &TopicPartition) -> Option<RemoteInfo> {

@@ -342,6 +342,7 @@ impl Reconciler {
         let voters = partition.founders.iter().map(|node| node.0);
         let conf = ConfState::from((voters.collect::<Vec<_>>(), Vec::new()));
         let local = Arc::new(LocalPartition::default());
+        crate::rolling::configure(&self.shared, group, &local);
         let machine = Machine::new(
             status.cluster_id,
             group,

@@ -152,6 +152,8 @@ pub(crate) fn retained_from(
     if from == end {
         from = from.max(log.retained_from(retention, now_ms));
     }
+    let arrived = since_ms.and_then(|since_ms| state.partition.arrivals.end_before(since_ms));
+    from = from.max(arrived.unwrap_or(start));
     (from > start).then_some(from)
 }
 
@@ -162,6 +164,7 @@ mod tests {
     use crate::snapshot::tests::{apply, open, target};
     use replica::state_machine::StateMachine;
     use std::path::Path;
+    use stream::arrivals::Arrivals;
     use stream::partition::{AdvanceStart, Append, Op};
     use stream_log::records::{ProducerStamp, Record, encode};
 
@@ -193,6 +196,8 @@ mod tests {
     fn retention_bounds_remote_and_local_records_together() {
         let dir = tempfile::tempdir().unwrap();
         let (_machine, local) = tiered(dir.path());
+        // Only the times of the records count here.
+        lock(&local.state).partition.arrivals = Arrivals::default();
         let log = lock(&local.log);
         let log = log.as_ref().unwrap();
         let from = |age_ms, bytes| retained_from(&local, log, Retention { age_ms, bytes }, 20);

@@ -38,7 +38,7 @@ const COORDINATOR_GRACE: Duration = Duration::from_secs(3_600);
 
 /// Runs as long as the broker.
 pub(crate) async fn run(shared: Arc<Shared>, coordinator: Coordinator, thread: IoThread) {
-    let interval = shared.knobs.stream_compaction_interval.min(INTERVAL_MAX);
+    let interval = interval(&shared);
     let mut rounds = 0_u32;
     let mut coordinates = None;
     loop {
@@ -113,6 +113,10 @@ async fn save(shared: &Shared, all: bool) {
             drop(shared.groups.save(group).await); // The node is stopping.
         }
     }
+}
+
+pub(crate) fn interval(shared: &Shared) -> Duration {
+    shared.knobs.stream_compaction_interval.min(INTERVAL_MAX)
 }
 
 /// The partitions with records that their topics do not keep any more, and their new starts.

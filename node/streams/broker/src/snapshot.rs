@@ -105,10 +105,12 @@ impl View for Frozen {
 pub(crate) fn read(
     file: &Path,
     dir: &Path,
-    options: stream_log::Options,
+    mut options: stream_log::Options,
     reserve: impl Fn() -> u64,
 ) -> Result<(snapshot::Meta, Saved, StreamLog), Failure> {
     let size = snapshot::read_meta(file).map_err(failure)?.bytes;
+    // All segments stay open until the end, so a large partition must not get short ones.
+    options.segment_bytes = options.segment_bytes.max((size / 256).min(64 << 20));
     let check_space = |done: u64| {
         let checked = snapshot::check_free_space(dir, size.saturating_sub(done), reserve());
         checked.map_err(failure)

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
-use stream::topics::{Refusal, TopicId, check_name, is_remote, refuse};
+use stream::topics::{Refusal, Settings, TopicId, check_name, is_remote, refuse};
 use topics::{Command, Partition, Streams, StreamsView};
 
 /// Partitions of a topic that names no number.
-const PARTITIONS_DEFAULT: usize = 1;
+pub(crate) const PARTITIONS_DEFAULT: usize = 1;
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
 /// A new topic waits this long for the brokers to stop an earlier one of its name, and as long for
@@ -66,6 +66,7 @@ impl ClusterBroker {
         let replicas = replicas.unwrap_or_else(|| view.streams().default_replicas());
         let streams = view.streams();
         streams.check_create(name, partitions, replicas, &settings)?;
+        Settings::read(&settings)?.check_replicas(replicas as usize)?;
         self.check_remote(&settings)?;
         self.coordinator_check.check(name, REMOVAL_WAIT).await?;
         if check_only {
@@ -128,6 +129,8 @@ impl ClusterBroker {
     ) -> Result<(), Refusal> {
         let view = self.current_view().await?;
         view.streams().check_set(topic, &settings)?;
+        let replicas = view.streams().topic(topic)?.replicas;
+        Settings::read(&settings)?.check_replicas(replicas as usize)?;
         if !is_remote(&view.streams().topic(topic)?.settings) {
             self.check_remote(&settings)?;
         }
@@ -158,7 +161,7 @@ impl ClusterBroker {
     }
 
     /// The state after all commands that were acknowledged before.
-    async fn current_view(&self) -> Result<Arc<dyn StreamsView>, Refusal> {
+    pub(crate) async fn current_view(&self) -> Result<Arc<dyn StreamsView>, Refusal> {
         self.shared.control.current_view().await.map_err(refusal)
     }
 

@@ -189,10 +189,21 @@ impl Caller {
             .map_err(|refusal| refusal.code)
     }
 
+    /// Whether a right lets the caller append records to a topic.
+    pub(crate) fn writes(&self, topic: &str) -> bool {
+        self.grants.check(&Needed::Write(topic.as_bytes())).is_ok()
+    }
+
+    pub(crate) fn may_write(&self, topic: &str) -> Result<(), ErrorCode> {
+        self.check_needed(&Needed::Write(topic.as_bytes()), Kind::Topic)
+            .map_err(|refusal| refusal.code)
+    }
+
     /// Refuses a caller that may write to no topic at all.
     pub(crate) fn may_produce(&self) -> Result<(), ErrorCode> {
         let writes = |grant: &Grant| match grant {
             Grant::Role(role) | Grant::Scoped(role, Kind::Topic, _) => *role >= Role::Operate,
+            Grant::Write(_) => true,
             _ => false,
         };
         if !self.is_checked() || self.grants.iter().any(writes) {
@@ -203,11 +214,17 @@ impl Caller {
     }
 
     pub(crate) fn check(&self, role: Role, kind: Kind, name: &str) -> Result<(), Refusal> {
+        self.check_needed(
+            &Needed::Role(role, Object::Named(kind, name.as_bytes())),
+            kind,
+        )
+    }
+
+    fn check_needed(&self, needed: &Needed<'_>, kind: Kind) -> Result<(), Refusal> {
         if self.mode == AuthMode::Off {
             return Ok(());
         }
-        let needed = Needed::Role(role, Object::Named(kind, name.as_bytes()));
-        let Err(error) = self.grants.check(&needed) else {
+        let Err(error) = self.grants.check(needed) else {
             return Ok(());
         };
         // Most answers of the protocol have no text that could name the right.

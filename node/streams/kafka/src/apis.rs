@@ -1,7 +1,7 @@
 //! The requests that the server answers, with their versions.
 //!
-//! Versions from 10 of Metadata, 13 of Fetch and 13 of Produce on name topics by id; later versions
-//! of others bring the new group protocol. They are not offered, so clients use older ones.
+//! They include all versions that clients of Kafka 2.1 to 4.x send: some clients take their
+//! versions from a setting, and do not ask.
 
 /// One kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +38,10 @@ macro_rules! apis {
 
 apis! {
     // librdkafka before 2.11 compresses only if version 0 is announced. It never sends it.
-    PRODUCE = 0 "Produce", 0..=9, flexible 9, refuse below 3;
-    FETCH = 1 "Fetch", 4..=12, flexible 12;
-    LIST_OFFSETS = 2 "ListOffsets", 1..=7, flexible 6;
-    METADATA = 3 "Metadata", 0..=9, flexible 9;
+    PRODUCE = 0 "Produce", 0..=13, flexible 9, refuse below 3;
+    FETCH = 1 "Fetch", 4..=18, flexible 12;
+    LIST_OFFSETS = 2 "ListOffsets", 1..=11, flexible 6;
+    METADATA = 3 "Metadata", 0..=13, flexible 9;
     OFFSET_COMMIT = 8 "OffsetCommit", 2..=8, flexible 8;
     OFFSET_FETCH = 9 "OffsetFetch", 1..=8, flexible 6;
     FIND_COORDINATOR = 10 "FindCoordinator", 0..=4, flexible 3;
@@ -52,9 +52,9 @@ apis! {
     DESCRIBE_GROUPS = 15 "DescribeGroups", 0..=5, flexible 5;
     LIST_GROUPS = 16 "ListGroups", 0..=4, flexible 3;
     SASL_HANDSHAKE = 17 "SaslHandshake", 0..=1, flexible 2;
-    API_VERSIONS = 18 "ApiVersions", 0..=3, flexible 3;
-    CREATE_TOPICS = 19 "CreateTopics", 2..=6, flexible 5;
-    DELETE_TOPICS = 20 "DeleteTopics", 1..=5, flexible 4;
+    API_VERSIONS = 18 "ApiVersions", 0..=4, flexible 3;
+    CREATE_TOPICS = 19 "CreateTopics", 0..=7, flexible 5;
+    DELETE_TOPICS = 20 "DeleteTopics", 0..=6, flexible 4;
     DELETE_RECORDS = 21 "DeleteRecords", 0..=2, flexible 2;
     INIT_PRODUCER_ID = 22 "InitProducerId", 0..=4, flexible 2;
     OFFSET_FOR_LEADER_EPOCH = 23 "OffsetForLeaderEpoch", 2..=4, flexible 4;
@@ -62,14 +62,20 @@ apis! {
     ADD_OFFSETS_TO_TXN = 25 "AddOffsetsToTxn", 0..=3, flexible 3;
     END_TXN = 26 "EndTxn", 0..=3, flexible 3;
     TXN_OFFSET_COMMIT = 28 "TxnOffsetCommit", 0..=3, flexible 3;
-    DESCRIBE_CONFIGS = 32 "DescribeConfigs", 1..=4, flexible 4;
+    DESCRIBE_ACLS = 29 "DescribeAcls", 0..=3, flexible 2;
+    CREATE_ACLS = 30 "CreateAcls", 0..=3, flexible 2;
+    DELETE_ACLS = 31 "DeleteAcls", 0..=3, flexible 2;
+    DESCRIBE_CONFIGS = 32 "DescribeConfigs", 0..=4, flexible 4;
     ALTER_CONFIGS = 33 "AlterConfigs", 0..=2, flexible 2;
+    DESCRIBE_LOG_DIRS = 35 "DescribeLogDirs", 0..=5, flexible 2;
     SASL_AUTHENTICATE = 36 "SaslAuthenticate", 0..=2, flexible 2;
     CREATE_PARTITIONS = 37 "CreatePartitions", 0..=3, flexible 2;
     DELETE_GROUPS = 42 "DeleteGroups", 0..=2, flexible 2;
     INCREMENTAL_ALTER_CONFIGS = 44 "IncrementalAlterConfigs", 0..=1, flexible 1;
+    ALTER_REASSIGNMENTS = 45 "AlterPartitionReassignments", 0..=1, flexible 0;
+    LIST_REASSIGNMENTS = 46 "ListPartitionReassignments", 0..=0, flexible 0;
     OFFSET_DELETE = 47 "OffsetDelete", 0..=0, flexible 1;
-    DESCRIBE_CLUSTER = 60 "DescribeCluster", 0..=1, flexible 0;
+    DESCRIBE_CLUSTER = 60 "DescribeCluster", 0..=2, flexible 0;
 }
 
 /// Requests that are answered without a confirmation that the caller's rights are current.
@@ -85,6 +91,9 @@ pub(crate) const READS: &[i16] = &[
     LIST_GROUPS,
     API_VERSIONS,
     OFFSET_FOR_LEADER_EPOCH,
+    DESCRIBE_ACLS,
+    DESCRIBE_LOG_DIRS,
+    LIST_REASSIGNMENTS,
     DESCRIBE_CONFIGS,
     DESCRIBE_CLUSTER,
 ];

@@ -15,8 +15,9 @@ use stream::follow::{OffsetsPage, Records};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
-use stream::topics::{Refusal, SETTINGS, TopicId};
+use stream::topics::{IN_SYNC, Refusal, SETTINGS, TopicId, ValueType};
 use stream::transactions::ProducerEpoch;
+use stream_log::validation::ValidBatch;
 
 /// A result that takes time.
 pub type Pending<'a, T, E = ErrorCode> = BoxFuture<'a, Result<T, E>>;
@@ -135,6 +136,12 @@ pub enum At {
     Time(i64),
     /// The record with the latest timestamp.
     LatestTime,
+    /// The first record on the disks.
+    LocalStart,
+    /// The last record in remote storage.
+    LastRemote,
+    /// The first record that is not there yet.
+    NextUpload,
 }
 
 /// An offset, with the time of its record or -1.
@@ -151,21 +158,24 @@ pub struct Setting {
     pub name: &'static str,
     pub value: String,
     pub is_default: bool,
-    pub is_number: bool,
+    /// False if it is only stored and shown.
+    pub is_obeyed: bool,
+    pub value_type: ValueType,
     pub about: &'static str,
 }
 
 impl Setting {
     /// All settings of a topic that has changed `own`.
-    pub fn all(own: &BTreeMap<String, String>) -> Vec<Setting> {
+    pub fn all(own: &BTreeMap<String, String>, replicas: usize) -> Vec<Setting> {
         let settings = SETTINGS.iter().map(|info| Setting {
             name: info.name,
-            value: own
-                .get(info.name)
-                .map_or(info.default, String::as_str)
-                .to_owned(),
+            value: match info.name {
+                IN_SYNC if !own.contains_key(IN_SYNC) => (replicas / 2 + 1).to_string(),
+                _ => info.value(own).to_owned(),
+            },
             is_default: !own.contains_key(info.name),
-            is_number: info.is_number,
+            is_obeyed: info.is_obeyed(),
+            value_type: info.value_type,
             about: info.about,
         });
         settings.collect()
@@ -183,6 +193,8 @@ pub trait Broker: Send + Sync {
         let found = all.filter(|topic| ids.contains(&topic.id));
         found.map(|topic| (topic.id, topic.name)).collect()
     }
+    fn defaults(&self) -> Defaults;
+    fn replica_admin(&self) -> &dyn ReplicaAdmin;
     /// Creates a topic with default settings because a client has asked for it.
     fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
 
@@ -205,13 +217,14 @@ pub trait Broker: Send + Sync {
     fn digest_replica(&self, _group: u64, _: Range<i64>) -> BoxFuture<'_, Option<ReplicaDigest>> {
         Box::pin(async { None })
     }
-    /// Appends a batch that [`stream_log::batch::check_new`] has accepted. The order of the calls
-    /// is the order of the batches. `InvalidRecord` means that the topic needs keys.
+    /// Appends a batch, if the topic has this `id` or that is [`TopicId::NONE`]. The order of the
+    /// calls is the order of the batches. `InvalidRecord` means that the topic needs keys.
     fn produce(
         &self,
         place: &TopicPartition,
-        batch: Bytes,
-    ) -> BoxFuture<'static, Result<Produced, ErrorCode>>;
+        id: TopicId,
+        batch: ValidBatch,
+    ) -> Pending<'static, Produced>;
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
     /// into `bytes_max`. Nothing at the end. `ReplicaNotAvailable` means that remote storage is
     /// slow or fails: ask again. A load from there goes on if the read is dropped.
@@ -291,7 +304,13 @@ pub trait Broker: Send + Sync {
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, TopicInfo, Refusal>;
-    fn delete_topic<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
+    /// See [`Broker::produce`] for `id`.
+    fn delete_topic<'a>(
+        &'a self,
+        user: &'a str,
+        name: &'a str,
+        id: TopicId,
+    ) -> Pending<'a, (), Refusal>;
     /// Adds partitions until the topic has `partitions`.
     fn grow_topic<'a>(
         &'a self,
@@ -309,6 +328,53 @@ pub trait Broker: Send + Sync {
         settings: BTreeMap<String, String>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal>;
+}
+
+/// What a topic gets that asks for nothing else.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Defaults {
+    pub partitions: usize,
+    pub replicas: usize,
+    /// Whether a client that asks for an unknown topic creates it.
+    pub create_on_use: bool,
+}
+
+/// Shows and chooses the replicas of partitions.
+pub trait ReplicaAdmin: Send + Sync {
+    fn log_dir(&self) -> Pending<'_, LogDir>;
+    fn moves(&self) -> Vec<(TopicPartition, Move)>;
+    /// Begins to move replicas: all that are asked for, or none.
+    fn assign<'a>(
+        &'a self,
+        user: &'a str,
+        topic: &'a str,
+        wanted: Replicas,
+    ) -> Pending<'a, (), Refusal>;
+}
+
+/// The directory with the replicas of one broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogDir {
+    pub path: String,
+    pub total_bytes: Option<u64>,
+    pub free_bytes: Option<u64>,
+    /// Bytes of the local segments of each replica.
+    pub sizes: Vec<(TopicPartition, u64)>,
+}
+
+/// The brokers that have a partition now, and those that will have it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Move {
+    pub from: Vec<i32>,
+    pub to: Vec<i32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Replicas {
+    /// So many for each partition. The cluster chooses them.
+    Count(usize),
+    /// By partition. None ends its move.
+    Brokers(BTreeMap<i32, Option<Vec<i32>>>),
 }
 
 /// What a standby site reads of the followed topics. Each result has everything that was

@@ -6,7 +6,7 @@
 //! 2. [`apis`]: the requests and versions that are answered. [`messages`]: their fields; the code
 //!    that reads and writes them follows from these lists. [`wire`]: encoding.
 //! 3. [`request`]: the header of a request, and the way to its handler. `handlers`: one function
-//!    for each kind of request.
+//!    for each kind of request. `decompressor`: compressed batches.
 //! 4. [`server`]: connections, their order and their limits.
 //! 5. `login` with `sasl`: how a connection begins. [`access`]: what it may do. `quotas`: how fast.
 //!
@@ -25,11 +25,12 @@
 //!
 //! # What is left out
 //!
-//! Fetch sessions, topic ids.
+//! Fetch sessions.
 
 pub mod access;
 pub mod apis;
 pub mod broker;
+mod decompressor;
 mod handlers;
 mod login;
 pub mod messages;

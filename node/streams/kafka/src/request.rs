@@ -2,7 +2,7 @@
 
 use crate::access::{Caller, Credential};
 use crate::apis::{self, Api};
-use crate::handlers::{admin, cluster, groups, produce, read, transactions};
+use crate::handlers::{acls, admin, cluster, groups, produce, read, replicas, transactions};
 use crate::messages::cluster::ApiVersionsResponse;
 use crate::server::Context;
 use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, TOO_MANY_ITEMS, Wire, Writer};
@@ -180,9 +180,9 @@ impl Envelope {
     }
 }
 
-/// Answers a request, given without its length. `Produce` begins now; every other request begins
-/// when the result is polled.
-pub(crate) fn handle(
+/// Answers a request, given without its length. `Produce` has begun when this returns; every other
+/// request begins when the result is polled.
+pub(crate) async fn handle(
     context: &Arc<Context>,
     session: &Arc<ConnectionState>,
     caller: Caller,
@@ -207,7 +207,7 @@ pub(crate) fn handle(
     };
     let context = Arc::clone(context);
     if header.envelope.api.key == apis::PRODUCE {
-        return produce::begin(&context, header, body);
+        return produce::begin(&context, header, body).await;
     }
     Box::pin(async move {
         let reply = dispatch(&context, &mut header, body).await;
@@ -335,6 +335,12 @@ async fn dispatch(
         apis::DELETE_TOPICS => answer!(admin::delete_topics),
         apis::CREATE_PARTITIONS => answer!(admin::create_partitions),
         apis::DELETE_RECORDS => answer!(admin::delete_records),
+        apis::DESCRIBE_ACLS => answer!(acls::describe),
+        apis::CREATE_ACLS => answer!(acls::create),
+        apis::DELETE_ACLS => answer!(acls::delete),
+        apis::DESCRIBE_LOG_DIRS => answer!(replicas::describe_log_dirs),
+        apis::ALTER_REASSIGNMENTS => answer!(replicas::reassign),
+        apis::LIST_REASSIGNMENTS => answer!(replicas::list_moves),
         apis::DESCRIBE_CONFIGS => answer!(admin::describe_configs),
         apis::ALTER_CONFIGS => answer!(admin::alter_configs),
         apis::INCREMENTAL_ALTER_CONFIGS => answer!(admin::change_configs),

@@ -5,6 +5,7 @@ use crate::Broker;
 use crate::access::{Accounts, Caller, RefusalLog};
 use crate::apis::{FETCH, HEARTBEAT, PRODUCE, READS};
 use crate::broker::TransactionCoordinator;
+use crate::decompressor::Decompressor;
 use crate::login::{self, Failure, Opened};
 use crate::quotas::{Buckets, Client, Resource};
 use crate::request::{ConnectionState, Reply, handle, memory_max, peek};
@@ -85,6 +86,7 @@ pub struct Context {
     pub(crate) broker: Arc<dyn Broker>,
     pub(crate) clock: Clock,
     pub(crate) limits: Limits,
+    pub(crate) decompressor: Decompressor,
     pub(crate) transactions: Arc<dyn TransactionCoordinator>,
     pub(crate) accounts: Arc<dyn Accounts>,
     pub(crate) buckets: Mutex<Buckets>,
@@ -111,6 +113,7 @@ impl Context {
             clock: env.clock.clone(),
             limits,
             buckets: Mutex::default(),
+            decompressor: Decompressor::new(env),
             nonces: Mutex::new(Box::new(env.rngs.stream("kafka nonces"))),
             refusals: Arc::new(RefusalLog::new(&env.clock)),
             failed_logins: RefusalLog::new(&env.clock),
@@ -391,7 +394,8 @@ impl Connection {
                 caller,
                 throttle,
                 (request, self.memory.take()),
-            ),
+            )
+            .await,
             is_produce: key == PRODUCE,
             _place: self.place.take(),
         });

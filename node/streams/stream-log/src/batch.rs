@@ -1,8 +1,8 @@
 //! Record batches in Kafka's format version 2: the header, its checks, and what a broker changes.
 //!
 //! A batch is stored and served as the client sent it, compressed or not. A broker writes only the
-//! base offset and the leader epoch, which the batch's checksum does not cover, and the append time
-//! if the topic asks for it. Compaction removes records later. All numbers are big-endian.
+//! base offset and the leader epoch, which the batch's checksum does not cover, and the latest
+//! time. Compaction removes records later. All numbers are big-endian.
 
 use bytes::Buf;
 
@@ -194,6 +194,12 @@ pub fn stamp(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
 pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&time_ms.to_be_bytes());
     add_attributes(batch, APPEND_TIME_BIT);
+}
+
+/// Says that the records have their own times, up to this one, and updates the checksum.
+pub(crate) fn set_create_time(batch: &mut [u8], latest_ms: i64) {
+    batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&latest_ms.to_be_bytes());
+    set_attributes(batch, attributes(batch) & !APPEND_TIME_BIT);
 }
 
 /// Makes a batch part of its producer's transaction, and updates the checksum.

@@ -1,17 +1,18 @@
-//! Decompresses the records of a batch, for compaction and for clients that do not speak Kafka's
-//! protocol.
+//! Decompresses the records of a batch, within a limit.
 
 use crate::records::RecordsError;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use lz4_flex::frame::FrameDecoder;
-use ruzstd::decoding::StreamingDecoder;
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder as ZstdDecoder};
 use std::io::{Read, Write};
 
 pub(crate) const GZIP: i16 = 1;
 const SNAPPY: i16 = 2;
 const LZ4: i16 = 3;
 const ZSTD: i16 = 4;
+/// Each frame costs a new decoder. Clients write one.
+const ZSTD_FRAMES_MAX: usize = 1_024;
 
 /// How the Java client begins snappy data: a signature and two version numbers. Then come blocks,
 /// each after its length. Other clients write a single block without all this.
@@ -24,7 +25,7 @@ pub(crate) fn open(codec: i16, bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>
         GZIP => read(MultiGzDecoder::new(bytes), bytes_max),
         SNAPPY => open_snappy(bytes, bytes_max),
         LZ4 => read(FrameDecoder::new(bytes), bytes_max),
-        ZSTD => read(StreamingDecoder::new(bytes).map_err(failed)?, bytes_max),
+        ZSTD => open_zstd(bytes, bytes_max),
         _ => Err(failed(format!("codec {codec} is unknown"))),
     }
 }
@@ -49,6 +50,24 @@ fn read(reader: impl Read, bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
     } else {
         Err(RecordsError::TooLong)
     }
+}
+
+/// Not as a stream: that would fill the window of the frame, up to 128 MiB, before its first byte.
+fn open_zstd(mut bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
+    let mut out = Vec::new();
+    for _ in 0..ZSTD_FRAMES_MAX {
+        let (mut decoder, left) = (ZstdDecoder::new(), bytes_max - out.len());
+        decoder.init(&mut bytes).map_err(failed)?;
+        let decoded = decoder.decode_blocks(&mut bytes, BlockDecodingStrategy::UptoBytes(left + 1));
+        if !decoded.map_err(failed)? || decoder.can_collect() > left {
+            return Err(RecordsError::TooLong);
+        }
+        decoder.collect_to_writer(&mut out).map_err(failed)?;
+        if bytes.is_empty() {
+            return Ok(out);
+        }
+    }
+    Err(failed("there are too many frames"))
 }
 
 fn open_snappy(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {

@@ -22,8 +22,9 @@
 //!
 //! # Reading order
 //!
-//! `batch` and `records` (the format of clients) with `compression`, `index`, `segment`, `disk`,
-//! this file, `scrub`, `compaction` with `replacement`, `object` (a segment in remote storage).
+//! `batch` and `records` (the format of clients) with `compression` and `validation`, `index`,
+//! `segment`, `disk`, this file, `scrub`, `compaction` with `replacement`, `object` (a segment in
+//! remote storage).
 
 pub mod batch;
 pub mod compaction;
@@ -35,6 +36,7 @@ pub mod records;
 mod replacement;
 mod scrub;
 mod segment;
+pub mod validation;
 
 #[cfg(test)]
 mod tests;
@@ -301,25 +303,43 @@ impl StreamLog {
         self.use_segment(at)?.read(offset, bytes_max)
     }
 
-    /// Offset and timestamp of the first record that is not older than `time_ms`. For a compressed
-    /// batch, those of its first record.
+    /// Offset and timestamp of the first record that is not older than `time_ms`.
     pub fn find_time(&mut self, time_ms: i64) -> Result<Option<(i64, i64)>, Error> {
-        for at in 0..self.segments.len() {
-            let segment = &self.segments[at];
-            if segment.max_time < time_ms || segment.next <= self.start {
-                continue;
-            }
-            if let Some((offset, time)) = self.use_segment(at)?.find_time(time_ms)? {
-                return Ok(Some((offset.max(self.start), time)));
+        self.find_time_from(self.start, time_ms)
+    }
+
+    /// The same among the records from `offset` on.
+    pub fn find_time_from(
+        &mut self,
+        offset: i64,
+        time_ms: i64,
+    ) -> Result<Option<(i64, i64)>, Error> {
+        let offset = offset.max(self.start);
+        for at in self.position_of(offset)..self.segments.len() {
+            if self.segments[at].max_time >= time_ms
+                && let Some(found) = self.use_segment(at)?.find_time(offset, time_ms)?
+            {
+                return Ok(Some(found));
             }
         }
         Ok(None)
     }
 
-    /// The latest timestamp of all records; `None` if there are none.
-    pub fn latest_time(&self) -> Option<i64> {
-        let kept = self.segments.iter().filter(|segment| segment.bytes > 0);
-        kept.map(|segment| segment.max_time).max()
+    /// The offsets of each segment with batches, and its latest timestamp.
+    pub fn latest_times(&self) -> Vec<(Range<i64>, i64)> {
+        let filled = self.segments.iter().filter(|segment| segment.bytes > 0);
+        filled
+            .map(|segment| (segment.base..segment.next, segment.max_time))
+            .collect()
+    }
+
+    /// The offsets of the segment that is written to.
+    pub fn active(&self) -> Range<i64> {
+        self.last().base..self.end()
+    }
+
+    pub fn set_options(&mut self, options: Options) {
+        self.options = options;
     }
 
     /// Begins a new segment if the last one has records before `offset`. Compaction changes only
@@ -377,7 +397,7 @@ impl StreamLog {
                 .is_some_and(|age| segment.max_time < now_ms.saturating_sub(age));
             // By size, the last segment stays.
             let is_excess = !is_last && excess >= segment.bytes;
-            if segment.bytes == 0 || !(is_old || is_excess) {
+            if segment.bytes == 0 || !(is_old || is_excess || segment.next <= self.start) {
                 break;
             }
             excess = excess.saturating_sub(segment.bytes);

@@ -166,8 +166,7 @@ pub fn read_block(block: &[u8], offset: i64, bytes_max: usize) -> Bytes {
 
 /// As [`StreamLog::find_time`], in a checked block of a partition that begins at `start`.
 pub fn find_time(block: &[u8], start: i64, time_ms: i64) -> Option<(i64, i64)> {
-    let found = batches_after(block, start).find_map(|batch| records::first_since(batch, time_ms));
-    found.map(|(offset, time)| (offset.max(start), time))
+    batches_after(block, start).find_map(|batch| records::first_since(batch, start, time_ms))
 }
 
 #[cfg(test)]

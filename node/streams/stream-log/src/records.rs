@@ -73,7 +73,7 @@ pub fn encode(records: &[Record], producer: ProducerStamp) -> Vec<u8> {
     for (delta, record) in records.iter().enumerate() {
         body.clear();
         body.push(0);
-        put_number(&mut body, record.timestamp - first);
+        put_number(&mut body, record.timestamp.wrapping_sub(first));
         put_number(&mut body, delta as i64);
         put_bytes(&mut body, record.key.as_deref());
         put_bytes(&mut body, record.value.as_deref());
@@ -191,8 +191,11 @@ impl Records {
         }
         let mut headers = Vec::new();
         for _ in 0..count {
-            let name = String::from_utf8(part(&mut record)?.ok_or(Invalid)?.into());
-            headers.push((name.map_err(|_| Invalid)?, part(&mut record)?));
+            let name = part(&mut record)?.ok_or(Invalid)?;
+            headers.push((
+                String::from_utf8_lossy(&name).into_owned(),
+                part(&mut record)?,
+            ));
         }
         self.at = body.len() - rest.len();
         let record = Record {
@@ -213,14 +216,6 @@ impl Iterator for Records {
         self.left = if next.is_ok() { self.left - 1 } else { 0 };
         Some(next)
     }
-}
-
-/// Whether each record of a checked batch has a key, as compacted topics require; and the length of
-/// the decompressed records.
-pub fn has_keys(batch: &[u8]) -> Result<(bool, usize), RecordsError> {
-    let opened = Opened::new(batch)?;
-    let has_keys = opened.records().all(|record| record.key.is_some());
-    Ok((has_keys, opened.body.len()))
 }
 
 /// The decompressed records of a batch. They are valid, and their offsets ascend within the batch.
@@ -265,6 +260,16 @@ impl<'a> Opened<'a> {
         }
     }
 
+    /// Offsets and timestamps as consumers see them.
+    fn times_from(&self, offset: i64) -> impl Iterator<Item = (i64, i64)> {
+        let appended = self
+            .header
+            .has_append_time()
+            .then_some(self.header.max_timestamp);
+        let later = self.records().filter(move |record| record.offset >= offset);
+        later.map(move |record| (record.offset, appended.unwrap_or(record.timestamp)))
+    }
+
     pub(crate) fn records(&self) -> impl Iterator<Item = Stored<'_>> {
         let mut rest = &self.body[..];
         std::iter::from_fn(move || {
@@ -281,27 +286,30 @@ impl<'a> Opened<'a> {
     }
 }
 
-/// Offset and timestamp of the first record that is not older than `time_ms`. For a compressed
-/// batch, which is not opened, those of its first record.
-pub(crate) fn first_since(batch: &[u8], time_ms: i64) -> Option<(i64, i64)> {
-    let header = Header::parse(batch).ok()?;
-    if header.max_timestamp < time_ms {
+/// Offset and timestamp of the first record from `offset` on that is not older than `time_ms`.
+pub(crate) fn first_since(batch: &[u8], offset: i64, time_ms: i64) -> Option<(i64, i64)> {
+    if Header::parse(batch).ok()?.max_timestamp < time_ms {
         return None;
     }
-    if header.has_append_time() {
-        return Some((header.base_offset, header.max_timestamp));
-    }
-    if header.is_compressed() {
-        return Some((header.base_offset, header.base_timestamp));
-    }
-    let mut rest = &batch[HEADER_BYTES..];
-    for _ in 0..header.record_count {
-        let (offset, timestamp, _) = next_record(&header, &mut rest)?;
-        if timestamp >= time_ms {
-            return Some((offset, timestamp));
+    Opened::new(batch)
+        .ok()?
+        .times_from(offset)
+        .find(|(_, time)| *time >= time_ms)
+}
+
+/// The latest timestamp of the records from `offset` on, in whole batches.
+pub fn latest_from(batches: &[u8], offset: i64) -> Option<i64> {
+    let times = batch::split(batches).filter_map(|(header, batch)| {
+        if header.base_offset >= offset {
+            return Some(header.max_timestamp);
         }
-    }
-    None
+        Opened::new(batch)
+            .ok()?
+            .times_from(offset)
+            .map(|(_, time)| time)
+            .max()
+    });
+    times.max()
 }
 
 /// Offset, timestamp and the part from the key on of the next record.
@@ -332,7 +340,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend(bytes.unwrap_or_default());
 }
 
-fn take_number(bytes: &mut &[u8]) -> Option<i64> {
+pub(crate) fn take_number(bytes: &mut &[u8]) -> Option<i64> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;

@@ -136,15 +136,16 @@ impl Segment {
         Ok(Bytes::from(chunk).slice(skipped..skipped + used))
     }
 
-    /// Offset and timestamp of the first record that is not older than `time_ms`.
-    pub(crate) fn find_time(&self, time_ms: i64) -> Result<Option<(i64, i64)>, Error> {
-        let mut position = self.index.before_time(time_ms).position;
+    /// Offset and timestamp of the first record from `offset` on that is not older than `time_ms`.
+    pub(crate) fn find_time(&self, offset: i64, time_ms: i64) -> Result<Option<(i64, i64)>, Error> {
+        let by_time = self.index.before_time(time_ms).position;
+        let mut position = by_time.max(self.index.before_offset(offset).position);
         while position < self.index.bytes {
             let head = self.read_exact(position, HEADER_BYTES as u64)?;
             let header = Header::parse(&head).map_err(|error| self.damaged(position, error))?;
-            if header.max_timestamp >= time_ms {
+            if header.max_timestamp >= time_ms && header.next_offset() > offset {
                 let (_, batch) = self.batch_at(position, self.index.bytes)?;
-                if let Some(found) = records::first_since(&batch, time_ms) {
+                if let Some(found) = records::first_since(&batch, offset, time_ms) {
                     return Ok(Some(found));
                 }
             }

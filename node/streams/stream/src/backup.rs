@@ -157,6 +157,7 @@ fn portable(partition: &Partition) -> Partition {
         producers: partition.producers.clone(),
         transactions: partition.transactions.clone(),
         compaction: partition.compaction,
+        arrivals: partition.arrivals.clone(),
         ..Partition::default()
     }
 }

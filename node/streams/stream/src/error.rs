@@ -81,6 +81,7 @@ codes! {
     SaslAuthenticationFailed = 58,
     /// The partition does not know the producer, so it cannot tell a repeated batch from a new one.
     UnknownProducerId = 59,
+    ReassignmentInProgress = 60,
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
     FetchSessionIdNotFound = 70,

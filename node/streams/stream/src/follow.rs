@@ -181,6 +181,7 @@ impl Partition {
         let epochs = batches.iter().map(|batch| self.add_copied(batch, append));
         let epochs = epochs.collect();
         if !batches.is_empty() {
+            self.arrivals.record(self.end, append.time_ms);
             self.begin_epoch(self.leader_epoch);
         }
         self.restored_end = self.end;

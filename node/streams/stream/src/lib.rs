@@ -25,6 +25,7 @@
 //!
 //! Records are not here: the crate `stream-log` stores them.
 
+pub mod arrivals;
 pub mod backup;
 pub mod compaction;
 pub mod error;

@@ -3,6 +3,7 @@
 //! The log of commands holds only committed entries when it gets here, so the end of the partition
 //! is its high watermark.
 
+use crate::arrivals::Arrivals;
 use crate::compaction::Compaction;
 use crate::follow::Fence;
 use crate::isolation::{Begin, End, PartitionTransactions};
@@ -141,6 +142,8 @@ pub struct Partition {
     pub compaction: Compaction,
     #[prost(message, required, tag = "10")]
     pub remote: Remote,
+    #[prost(message, required, tag = "15")]
+    pub arrivals: Arrivals,
     /// The records before this offset come from another cluster: a backup, or the primary site.
     #[prost(int64, tag = "20")]
     pub restored_end: i64,
@@ -231,6 +234,7 @@ impl Partition {
             leader_epoch,
         } = outcome
         {
+            self.arrivals.record(self.end, command.time_ms);
             debug_assert!(base_offset == before.1 && base_offset < self.end);
             // Consumers compare the epoch in the batch with that of its offset.
             debug_assert_eq!(leader_epoch, self.epoch_at(base_offset));
@@ -506,6 +510,7 @@ impl Partition {
         self.epochs.drain(..gone);
         self.transactions.forget_aborted(self.start);
         self.remote.forget(self.start);
+        self.arrivals.forget(self.start);
         // The first record that is served still has its epoch.
         debug_assert!(gone == 0 || self.epochs[0].offset <= self.start);
         Outcome::Done
@@ -642,7 +647,7 @@ mod tests {
     fn sequence_numbers_continue_at_zero() {
         let mut partition = Partition::default();
         append(&mut partition, from_producer(0, 0, i32::MAX));
-        partition.end = 0;
+        (partition.end, partition.arrivals) = Default::default();
         append(&mut partition, from_producer(0, i32::MAX, 2));
         assert_eq!(partition.producers[&7].batches[1].last_sequence, 0);
         assert_eq!(append(&mut partition, from_producer(0, 1, 1)), appended(2));

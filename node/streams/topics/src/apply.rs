@@ -1,6 +1,7 @@
-//! The effect of each command: `topics`; `brokers`; `moves`, drains and rebalances; `restart`.
-//! `invariants` says what no command may do.
+//! The effect of each command: `topics`; `brokers`; `moves`, drains and rebalances; `assign`;
+//! `restart`. `invariants` says what no command may do.
 
+mod assign;
 mod brokers;
 mod invariants;
 mod moves;
@@ -52,7 +53,11 @@ impl Streams {
             } => self.create_topic(name, *partitions, *replicas, settings, at)?,
             Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at)?,
             Command::TopicSet { name, settings } => self.set_topic(name, settings, at)?,
-            Command::TopicRemove { name } => self.remove_topic(name, at)?,
+            Command::TopicAssign { name, assignments } => self.assign(name, assignments, at)?,
+            Command::TopicRemove { name, id } => {
+                self.check_id(name, *id)?;
+                self.remove_topic(name, at)?
+            }
             Command::PartitionsLead { node, terms } => self.lead_partitions(*node, terms),
             Command::PartitionVoters {
                 group,

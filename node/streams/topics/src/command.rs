@@ -1,6 +1,7 @@
 //! Commands about brokers, topics and partitions, as they are stored in the log.
 
 use crate::BrokerDetails;
+use crate::placement::Assignments;
 use base::records::{JsonCommand, write};
 use base::types::{GroupId, Index, NodeId, Term};
 use bytes::Bytes;
@@ -67,8 +68,17 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         settings: BTreeMap<String, String>,
     },
-    /// Removes a topic with its records.
-    TopicRemove { name: String },
+    /// Gives partitions of a topic other replicas. They keep that number from now on.
+    TopicAssign {
+        name: String,
+        assignments: Assignments,
+    },
+    /// Removes a topic with its records. With `id`, not a later one of its name.
+    TopicRemove {
+        name: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
+    },
     /// A manager has become the leader of these groups. Each gets a new leader epoch, unless it has
     /// a leader of the same or a later term.
     PartitionsLead {
@@ -113,7 +123,8 @@ impl Command {
             Command::TopicCreate { name, .. }
             | Command::TopicGrow { name, .. }
             | Command::TopicSet { name, .. }
-            | Command::TopicRemove { name } => Some(name),
+            | Command::TopicAssign { name, .. }
+            | Command::TopicRemove { name, .. } => Some(name),
             _ => None,
         }
     }

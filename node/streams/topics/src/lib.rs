@@ -8,7 +8,8 @@
 //!
 //! Brokers that are cut off do not learn that a topic was removed, and may go on to acknowledge
 //! records for it. Producers would take these for records of a new topic of the same name. So the
-//! name is free only when too few replicas are left for that: see [`Broker::removing`].
+//! name is free only when too few replicas are left for that: see [`Broker::removing`]. Topic ids
+//! do not replace this: most clients produce by name.
 //!
 //! Reading order: [`Streams`], here; `command`; `apply`, their effect: topics are created in
 //! `apply/topics.rs`; [`placement`], which brokers get the replicas; `records`, the stored form;
@@ -130,6 +131,9 @@ pub struct Partition {
     pub number: u32,
     /// The brokers that should have a replica. The first one should lead.
     pub replicas: Vec<NodeId>,
+    /// The number of replicas that an operator has chosen for it, instead of that of its topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wanted: Option<u32>,
     /// The voters of its group, as its leader has reported them. They differ from the replicas
     /// while a replica moves.
     pub voters: Vec<NodeId>,
@@ -442,7 +446,7 @@ impl Streams {
     /// Replicas that a partition should have.
     pub fn wanted_replicas(&self, partition: &Partition) -> u32 {
         match self.topics.get(&partition.topic) {
-            Some(topic) => topic.replicas,
+            Some(topic) => partition.wanted.unwrap_or(topic.replicas),
             None => self.default_replicas(),
         }
     }

@@ -5,10 +5,12 @@
 //! replicas, and of partitions that they should lead. Brokers without a zone count as one zone.
 //! Sizes and traffic of partitions are not known here.
 
-use crate::{Broker, Partition, Streams};
+use crate::{Broker, Partition, REPLICAS_MAX, Streams};
 use base::types::{GroupId, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use stream::ErrorCode;
+use stream::topics::{Refusal, refuse};
 
 /// Partitions with the replicas that they should get. The first one should lead.
 pub type Assignments = Vec<(GroupId, Vec<NodeId>)>;
@@ -53,6 +55,45 @@ impl Streams {
             partition.is_some_and(|partition| partition.replicas != *new)
         });
         plan
+    }
+
+    /// Gives each partition of a topic `count` replicas on brokers that are live. It keeps as many
+    /// as possible of those that it has.
+    pub fn plan_replicas(
+        &self,
+        name: &str,
+        count: usize,
+        is_live: impl Fn(&NodeId) -> bool,
+    ) -> Result<Assignments, Refusal> {
+        let brokers: Vec<NodeId> = self.active().filter(is_live).collect();
+        if !(1..=brokers.len().min(REPLICAS_MAX as usize)).contains(&count) {
+            let message = format!(
+                "{count} replicas: {} active brokers respond, and a partition can have 1 to \
+                 {REPLICAS_MAX} replicas",
+                brokers.len()
+            );
+            return refuse(ErrorCode::InvalidReplicationFactor, message);
+        }
+        let (mut loads, mut plan) = (Loads::new(self), Vec::new());
+        for group in &self.topic(name)?.partitions {
+            let old = self
+                .partitions
+                .get(group)
+                .into_iter()
+                .flat_map(|partition| &partition.replicas);
+            let old: Vec<NodeId> = old.copied().filter(|node| brokers.contains(node)).collect();
+            old.iter().for_each(|node| loads.at(*node).replicas -= 1);
+            // The first one leads, so it stays in any case.
+            let kept = if old.len() <= count { old.len() } else { 1 };
+            let mut replicas = old[..kept].to_vec();
+            for _ in kept..count {
+                let best = |nodes: &[NodeId]| self.choose(nodes.iter().copied(), &replicas, &loads);
+                replicas.extend(best(&old).or_else(|| best(&brokers)));
+            }
+            replicas.iter().for_each(|node| loads.add(*node, false));
+            plan.push((*group, replicas));
+        }
+        Ok(plan)
     }
 
     /// Chooses the replicas of a new partition: the brokers with the fewest replicas, first the one

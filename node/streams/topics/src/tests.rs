@@ -53,13 +53,53 @@ fn confirm(node: u64, groups: &[GroupId]) -> Command {
 }
 
 #[test]
+fn the_number_of_replicas_changes_with_the_last_partition() {
+    let mut streams = with_brokers(4);
+    run(&mut streams, &create("a", 2, 1)).unwrap();
+    let assign = |streams: &mut Streams, assignments: &[_]| {
+        let (name, assignments) = ("a".to_owned(), assignments.to_vec());
+        run(streams, &Command::TopicAssign { name, assignments })?;
+        Ok::<_, String>(streams.topic("a").unwrap().replicas)
+    };
+    let plan = |count| streams.plan_replicas("a", count, |_| true);
+    assert!(plan(0).is_err() && plan(5).is_err());
+    let [one, two, three] = [1, 2, 3].map(|count| plan(count).unwrap());
+    assert_eq!(assign(&mut streams, &three[..1]), Ok(1));
+    assert_eq!(assign(&mut streams, &three), Ok(3));
+    assert!(
+        assign(&mut streams, &two)
+            .unwrap_err()
+            .contains("still moving")
+    );
+    assert_eq!(assign(&mut streams, &one), Ok(1), "a move can be undone");
+    assert_eq!(
+        streams.partitions.get(&one[0].0).unwrap().cancelled.len(),
+        2
+    );
+    for nodes in [vec![], vec![NodeId(9)], vec![NodeId(1); 2]] {
+        assert!(
+            assign(&mut streams, &[(one[0].0, nodes)])
+                .unwrap_err()
+                .contains("broker")
+        );
+    }
+}
+
+#[test]
 fn a_name_is_free_when_no_majority_of_an_old_partition_is_left() {
     let mut streams = with_brokers(3);
     let mut create_and_remove = |name: &str, replicas| {
         run(&mut streams, &create(name, 1, replicas)).unwrap();
         let groups = streams.topics.get(name).unwrap().partitions.clone();
         let leader = streams.partitions.get(&groups[0]).unwrap().replicas[0];
-        run(&mut streams, &Command::TopicRemove { name: name.into() }).unwrap();
+        run(
+            &mut streams,
+            &Command::TopicRemove {
+                name: name.into(),
+                id: None,
+            },
+        )
+        .unwrap();
         (groups, leader)
     };
     let ((three, _), (_, only)) = (create_and_remove("a", 3), create_and_remove("b", 1));
@@ -105,7 +145,10 @@ fn leader_epochs_never_go_back_for_a_name() {
         run(&mut streams, &lead(groups[0], 1, term)).unwrap();
         assert_eq!(epoch(&streams, groups[0]), expected);
     }
-    let remove = Command::TopicRemove { name: "a".into() };
+    let remove = Command::TopicRemove {
+        name: "a".into(),
+        id: None,
+    };
     run(&mut streams, &remove).unwrap();
     assert_eq!(streams.partitions.len(), 1);
     run(&mut streams, &confirm(1, &groups)).unwrap();
@@ -236,10 +279,13 @@ fn a_refused_command_about_topics_changes_nothing() {
         (create(OFFSETS, 1, 1), "reserved"),
         (create("b", 1, 4), "3 brokers"),
         (grow(2), "can only grow"),
-        (set("cleanup.policy", "archive"), "not supported"),
+        (set("cleanup.policy", "archive"), "is invalid"),
         (set("retention.days", "7"), "there is no setting"),
         (
-            Command::TopicRemove { name: "b".into() },
+            Command::TopicRemove {
+                name: "b".into(),
+                id: None,
+            },
             "there is no topic",
         ),
     ] {

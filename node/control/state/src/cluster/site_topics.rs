@@ -23,7 +23,10 @@ impl ClusterState {
     ) -> Result<CommandResult, Refused> {
         self.check_followed_topic(command)?;
         match command {
-            Command::TopicRemove { name } => self.remove_topic(name, at),
+            Command::TopicRemove { name, id } => {
+                self.streams.check_id(name, *id)?;
+                self.remove_topic(name, at)
+            }
             _ => self.streams.apply(command, at),
         }
     }
@@ -113,7 +116,7 @@ impl ClusterState {
         };
         let role = site.state.role;
         let name = match command {
-            Command::TopicRemove { name } if role != SiteRole::Standby => name,
+            Command::TopicRemove { name, .. } if role != SiteRole::Standby => name,
             Command::TopicCreate { name, .. }
             | Command::TopicGrow { name, .. }
             | Command::TopicSet { name, .. } => name,

@@ -15,7 +15,7 @@ pub(crate) mod tests;
 
 use crate::access::caller;
 use crate::server::lists::page;
-use crate::server::request::ApiRequest;
+use crate::server::request::{ApiRequest, invalid};
 use crate::topics::leaders::ask;
 use crate::topics::streams::{
     broker, find_topic, manager, partition_error, place, refused, within,
@@ -32,11 +32,12 @@ use api_types::streams::{
 use base::error::{Code, Error};
 use futures::future::join_all;
 use kafka::Broker;
-use kafka::broker::{self, At, Position, Shape};
+use kafka::broker::{self, At, Position, Replicas, Shape};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
+use stream::topics::TopicId;
 
 /// Time for other managers to say where their partitions end. The response is sent without those
 /// that are late.
@@ -104,6 +105,9 @@ pub(crate) async fn set(call: ApiRequest, body: SettingsRequest) -> Result<Setti
     let mut own: BTreeMap<String, String> = own
         .map(|setting| (setting.name.to_owned(), setting.value))
         .collect();
+    if body.replicas.is_some() && !body.settings.is_empty() {
+        return Err(invalid("change `replicas` and `settings` in two requests"));
+    }
     for (setting, value) in body.settings {
         match value {
             Some(value) => own.insert(setting, value),
@@ -111,7 +115,12 @@ pub(crate) async fn set(call: ApiRequest, body: SettingsRequest) -> Result<Setti
         };
     }
     let user = caller::user(&call);
-    let changing = broker.set_settings(&user, &name, own, false);
+    let changing = match body.replicas {
+        Some(count) => broker
+            .replica_admin()
+            .assign(&user, &name, Replicas::Count(count as usize)),
+        None => broker.set_settings(&user, &name, own, false),
+    };
     within(&call, changing).await?.map_err(refused)?;
     let settings = settings(&*broker, &name).map_err(Error::with_unknown_outcome)?;
     Ok(SettingsAnswer { name, settings })
@@ -134,7 +143,7 @@ pub(crate) async fn delete(call: ApiRequest) -> Result<RemovedAnswer, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
     let user = caller::user(&call);
-    let deleting = broker.delete_topic(&user, &name);
+    let deleting = broker.delete_topic(&user, &name, TopicId::NONE);
     within(&call, deleting).await?.map_err(refused)?;
     Ok(RemovedAnswer { name })
 }
@@ -388,6 +397,7 @@ fn partition_info(
 
 fn settings(broker: &dyn Broker, topic: &str) -> Result<Vec<SettingInfo>, Error> {
     let settings = broker.settings(topic).map_err(refused)?.into_iter();
+    let settings = settings.filter(|setting| setting.is_obeyed || !setting.is_default);
     let settings = settings.map(|setting| SettingInfo {
         name: setting.name.to_owned(),
         value: setting.value,

@@ -20,8 +20,10 @@ use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::{Aborted, Isolation::ReadCommitted};
 use stream::offsets::TopicPartition;
+use stream::topics::TopicId;
 use stream_log::batch::Header;
 use stream_log::records::{ProducerStamp, Record, Records, encode};
+use stream_log::validation::ValidBatch;
 
 /// Maximum number of records in one response.
 const RECORDS_MAX: u64 = 1_000;
@@ -61,7 +63,8 @@ pub(crate) async fn produce(
     let position = broker.position(&place);
     position.map_err(|code| partition_error(&call, &*broker, &place, code))?;
     let batch = Bytes::from(encode(&records, ProducerStamp::NONE));
-    let produced = within(&call, broker.produce(&place, batch)).await?;
+    let batch = ValidBatch::new(batch, 0).map_err(|error| invalid(error.to_string()))?;
+    let produced = within(&call, broker.produce(&place, TopicId::NONE, batch)).await?;
     let produced = produced.map_err(|code| {
         if code == ErrorCode::InvalidRecord {
             let message = format!(
@@ -72,7 +75,9 @@ pub(crate) async fn produce(
         }
         let error = partition_error(&call, &*broker, &place, code);
         match code {
-            ErrorCode::MessageTooLarge | ErrorCode::UnknownTopicOrPartition => error,
+            ErrorCode::MessageTooLarge
+            | ErrorCode::InvalidTimestamp
+            | ErrorCode::UnknownTopicOrPartition => error,
             _ => error.with_unknown_outcome(),
         }
     })?;

@@ -142,6 +142,9 @@ pub(crate) fn reason(code: ErrorCode) -> String {
         ErrorCode::MessageTooLarge => {
             "the records are longer than the setting `max.message.bytes` allows"
         }
+        ErrorCode::InvalidTimestamp => {
+            "a time exceeds `message.timestamp.after.max.ms` or `message.timestamp.before.max.ms`"
+        }
         ErrorCode::KafkaStorageError => {
             "its storage has failed or is full, or the cluster is read-only"
         }
@@ -167,6 +170,7 @@ fn api_code(code: ErrorCode) -> Code {
     match code {
         ErrorCode::UnknownTopicOrPartition | ErrorCode::GroupIdNotFound => Code::NotFound,
         ErrorCode::TopicAlreadyExists
+        | ErrorCode::ReassignmentInProgress
         | ErrorCode::NonEmptyGroup
         | ErrorCode::GroupSubscribedToTopic
         | ErrorCode::UnknownMemberId
@@ -176,6 +180,7 @@ fn api_code(code: ErrorCode) -> Code {
         | ErrorCode::InvalidReplicationFactor
         | ErrorCode::InvalidReplicaAssignment
         | ErrorCode::InvalidConfig
+        | ErrorCode::InvalidTimestamp
         | ErrorCode::InvalidGroupId
         | ErrorCode::InvalidRequest
         | ErrorCode::InvalidRecord => Code::InvalidArgument,

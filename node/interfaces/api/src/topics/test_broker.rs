@@ -15,9 +15,10 @@ use stream::follow::{OffsetsPage, Records};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
-use stream::topics::{Refusal, Settings, check_name};
+use stream::topics::{Refusal, Settings, TopicId, check_name};
 use stream_log::batch::{self, Header};
 use stream_log::records::decode;
+use stream_log::validation::ValidBatch;
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -121,6 +122,23 @@ impl SiteFeed for FakeBroker {
     }
 }
 
+impl ReplicaAdmin for FakeBroker {
+    fn log_dir(&self) -> Pending<'_, LogDir> {
+        Box::pin(ready(Ok(LogDir::default())))
+    }
+
+    fn moves(&self) -> Vec<(TopicPartition, Move)> {
+        Vec::new()
+    }
+
+    fn assign<'a>(&'a self, _: &'a str, _: &'a str, _: Replicas) -> Pending<'a, (), Refusal> {
+        Box::pin(ready(stream::topics::refuse(
+            ErrorCode::InvalidReplicationFactor,
+            "there is one broker",
+        )))
+    }
+}
+
 impl Broker for FakeBroker {
     fn cluster(&self, _: Option<&str>) -> Cluster {
         unreachable!("only Kafka clients ask for this")
@@ -159,13 +177,21 @@ impl Broker for FakeBroker {
         })
     }
 
+    fn defaults(&self) -> Defaults {
+        Defaults::default()
+    }
+
+    fn replica_admin(&self) -> &dyn ReplicaAdmin {
+        self
+    }
+
     fn produce(
         &self,
         place: &TopicPartition,
-        batch: Bytes,
+        _: TopicId,
+        batch: ValidBatch,
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
-        batch::check_new(&batch).unwrap();
-        let mut batch = batch.to_vec();
+        let mut batch = batch.bytes.to_vec();
         let produced = self.with(place, |batches| {
             let base_offset = end(batches);
             batch::stamp(&mut batch, base_offset, 0);
@@ -367,7 +393,12 @@ impl Broker for FakeBroker {
         Box::pin(ready(created.map(|()| info())))
     }
 
-    fn delete_topic<'a>(&'a self, _: &'a str, name: &'a str) -> Pending<'a, (), Refusal> {
+    fn delete_topic<'a>(
+        &'a self,
+        _: &'a str,
+        name: &'a str,
+        _: TopicId,
+    ) -> Pending<'a, (), Refusal> {
         self.state().topics.remove(name).unwrap();
         Box::pin(ready(Ok(())))
     }
@@ -390,7 +421,7 @@ impl Broker for FakeBroker {
     }
 
     fn settings(&self, topic: &str) -> Result<Vec<Setting>, Refusal> {
-        Ok(Setting::all(&self.state().topics[topic].settings))
+        Ok(Setting::all(&self.state().topics[topic].settings, 1))
     }
 
     fn set_settings<'a>(

@@ -38,13 +38,13 @@ Examples:
         /// The topic
         name: String,
     },
-    /// Change settings, or add partitions
+    /// Change settings or the number of replicas, or add partitions
     #[command(after_help = "\
 Examples:
   seaworthy topic set orders retention.ms=3600000
   seaworthy topic set orders retention.ms-          back to the default
   seaworthy topic set orders --partitions 12")]
-    #[command(group = ArgGroup::new("change").args(["partitions", "settings"]).required(true).multiple(true))]
+    #[command(group = ArgGroup::new("change").args(["partitions", "replicas", "settings"]).required(true).multiple(true))]
     Set {
         /// The topic
         name: String,
@@ -52,6 +52,9 @@ Examples:
         /// partition than the ones before
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
+        /// New number of replicas of each partition. They are copied in the background
+        #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        replicas: Option<u32>,
         /// Settings to change, or to return to their defaults
         #[arg(value_name = "SETTING=VALUE|SETTING-")]
         settings: Vec<String>,

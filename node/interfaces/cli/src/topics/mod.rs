@@ -60,8 +60,9 @@ pub async fn run(
         Topic::Set {
             name,
             partitions,
+            replicas,
             settings,
-        } => set(&name, partitions, &settings, remote).await?,
+        } => set(&name, partitions, replicas, &settings, remote).await?,
         Topic::Rm { names } => {
             let (mut json, mut text) = (Vec::new(), String::new());
             for name in names {
@@ -116,6 +117,7 @@ fn invalid_setting(text: &str) -> Error {
 async fn set(
     name: &str,
     partitions: Option<u32>,
+    replicas: Option<u32>,
     settings: &[String],
     remote: &Remote,
 ) -> Result<CommandOutput, Error> {
@@ -132,9 +134,19 @@ async fn set(
     if !settings.is_empty() {
         let call = Call::<SetTopic>::new().with(&TOPIC, name);
         json = remote
-            .send(call.body(&SettingsRequest { settings }))
+            .send(call.body(&SettingsRequest {
+                settings,
+                replicas: None,
+            }))
             .await?;
         text += &format!("settings of topic {name} changed\n");
+    }
+    if let Some(number) = replicas {
+        let (call, settings) = (Call::<SetTopic>::new().with(&TOPIC, name), BTreeMap::new());
+        json = remote
+            .send(call.body(&SettingsRequest { settings, replicas }))
+            .await?;
+        text += &format!("topic {name} gets {}\n", count(number, "replica"));
     }
     if let Some(partitions) = partitions {
         let call = Call::<AddPartitions>::new().with(&TOPIC, name);

@@ -67,7 +67,10 @@ async fn the_quota_of_a_follower_stops_producers_until_retention_makes_space() {
     let set = Call::<SetTopic>::new().with(&TOPIC, "a");
     cluster
         .http()
-        .call(set.body(&SettingsRequest { settings }))
+        .call(set.body(&SettingsRequest {
+            settings,
+            replicas: None,
+        }))
         .await
         .unwrap();
     let is_so = async || !cluster.health(limited).await.contains("stream_bytes_max");

@@ -8,10 +8,11 @@ use api_types::streams::{RemoteInfo, SettingsRequest, TopicRequest};
 use kafka::broker::{Broker, Shape};
 use std::sync::Arc;
 use stream::offsets::TopicPartition;
+use stream::topics::TopicId;
 use stream_log::records::{Record, encode};
+use stream_log::validation::ValidBatch;
 
 /// The time of the record at offset 0. Far in the future: retention does not delete them.
-const TIME_MS: i64 = 4_000_000_000_000;
 const UNAVAILABLE: i16 = ErrorCode::ReplicaNotAvailable as i16;
 
 /// Nine fill a segment, and two a block.
@@ -43,7 +44,7 @@ impl<'h> Cluster<'h> {
     async fn write_offsets(&self, offsets: std::ops::Range<i64>) {
         for offset in offsets {
             let record = Record {
-                timestamp: TIME_MS + offset,
+                timestamp: *START_MS + offset,
                 value: Some(text(offset).into()),
                 ..Record::default()
             };
@@ -155,16 +156,23 @@ async fn records_outlive_their_local_copies_and_their_leader() {
     cluster.wait_for_local_start(90).await;
     cluster.expect_offsets(0..100).await;
     for offset in 0..100 {
-        assert_eq!(cluster.offset_at(TIME_MS + offset).await, offset);
+        assert_eq!(cluster.offset_at(*START_MS + offset).await, offset);
     }
     assert_eq!(cluster.offset_at(-2).await, 0, "the start");
     assert_eq!(cluster.offset_at(-3).await, 99, "the latest time");
+    assert!(
+        (90..100).contains(&cluster.offset_at(-4).await),
+        "the local start"
+    );
     let is_so = async || !store.segments().contains(&orphan);
     cluster.eventually("the orphan is deleted", is_so).await;
 
     let settings = [("retention.bytes".to_owned(), Some("300000".to_owned()))].into();
     let set = Call::<SetTopic>::new().with(&TOPIC, "a");
-    let set = set.body(&SettingsRequest { settings });
+    let set = set.body(&SettingsRequest {
+        settings,
+        replicas: None,
+    });
     cluster.http().call(set).await.unwrap();
     let is_so = async || !store.segments().contains(&first);
     cluster.eventually("retention deletes", is_so).await;
@@ -302,7 +310,11 @@ async fn many_remote_partitions_do_not_delay_a_local_one() {
         }
         for offset in 0..if partition < REMOTE { 10 } else { 1 } {
             let records = batch(&[&text(offset)], NONE);
-            broker.produce(&place(partition), records).await.unwrap();
+            let records = ValidBatch::new(records, 0).unwrap();
+            broker
+                .produce(&place(partition), TopicId::NONE, records)
+                .await
+                .unwrap();
         }
         request.topics[0].partitions.push(FetchPartition {
             partition,

@@ -214,6 +214,15 @@ fn young_records_and_few_new_bytes_wait() {
     assert_eq!(replica.decide(&settings, 99), None);
     replica.write("aaaaaa");
     assert_eq!(replica.decide(&settings, 99).unwrap().end, 16);
+    replica.save();
+    replica.pass(99);
+    replica.write("a");
+    let settings = Settings {
+        compaction_lag_ms_max: Some(100),
+        ..settings
+    };
+    assert_eq!(replica.decide(&settings, 99), None);
+    assert_eq!(replica.decide(&settings, 117).unwrap().end, 17);
 }
 
 #[test]

@@ -145,6 +145,7 @@ impl Reader {
         led: &Led,
         offsets: Range<i64>,
         time_ms: i64,
+        thread: &rt::IoThread,
     ) -> Result<Option<(i64, i64)>, ErrorCode> {
         let mut from = offsets.start;
         loop {
@@ -159,7 +160,8 @@ impl Reader {
             for block in self.index(led, &segment).await? {
                 if block.max_time >= time_ms && block.next > from {
                     let block = self.block(led, &segment, block).await?;
-                    if let Some(found) = object::find_time(&block, from, time_ms) {
+                    let finding = thread.run(move || object::find_time(&block, from, time_ms));
+                    if let Some(found) = finding.await.map_err(|_| UNAVAILABLE)? {
                         return Ok(Some(found));
                     }
                 }

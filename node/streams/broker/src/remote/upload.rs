@@ -147,7 +147,11 @@ impl Uploader {
             listed?;
             self.check_brokers(&self.managers)?;
         }
-        let uploaded = self.upload(led).await;
+        let uploaded = if settings.is_upload_paused {
+            Ok(false)
+        } else {
+            self.upload(led).await
+        };
         self.advance_local_start(led, settings).await;
         uploaded
     }
@@ -237,6 +241,9 @@ impl Uploader {
         let job = move || {
             let from = lock(&local.log).as_ref()?.retained_from(retention, now_ms);
             let partition = &lock(&local.state).partition;
+            let since_ms = retention.age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
+            let arrived = since_ms.and_then(|since_ms| partition.arrivals.end_before(since_ms));
+            let from = from.max(arrived.unwrap_or(from));
             let offset = from.min(partition.remote.end(partition.start));
             (offset > partition.local_start()).then_some(offset)
         };

@@ -1,14 +1,14 @@
 //! Administration of topics.
 
-use super::{distinct, fixed_settings, place};
-use crate::broker::{Setting, Shape};
+use super::{broker_settings, distinct, names_of, place};
+use crate::broker::{Setting, Shape, TopicInfo};
 use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
 use identity::rights::{Kind, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
-use stream::topics::{CLEANUP_POLICY, Refusal, refuse};
+use stream::topics::{Refusal, SETTINGS, SettingInfo, TopicId, ValueType, items, refuse};
 
 /// Type of a resource whose settings are meant.
 const TOPIC: i8 = 2;
@@ -18,41 +18,25 @@ const BROKER: i8 = 4;
 const FROM_TOPIC: i8 = 1;
 const FROM_DEFAULTS: i8 = 5;
 
-/// Types of values.
-const TEXT: i8 = 2;
-const NUMBER: i8 = 5;
-
+/// The operation that returns a setting to its default.
+const DELETE: i8 = 1;
 /// Operations that add values to a list, and remove them.
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-fn may_change(header: &Header, topic: &str) -> Result<(), Refusal> {
+pub(super) fn may_change(header: &Header, topic: &str) -> Result<(), Refusal> {
     header.caller.check(Role::Operate, Kind::Topic, topic)
 }
 
 fn settings(context: &Context, header: &Header, topic: &str) -> Result<Vec<Setting>, Refusal> {
-    header.caller.check(Role::Read, Kind::Topic, topic)?;
-    all_settings(context, topic)
-}
-
-fn all_settings(context: &Context, topic: &str) -> Result<Vec<Setting>, Refusal> {
-    let mut settings = context.broker.settings(topic)?;
-    settings.extend(
-        replicas(context, topic)
-            .into_iter()
-            .flat_map(fixed_settings::all),
-    );
-    settings.sort_by_key(|setting| setting.name);
-    Ok(settings)
-}
-
-fn replicas(context: &Context, topic: &str) -> Option<usize> {
-    let found = context.broker.topics(Some(&[topic.to_owned()]));
-    found.first().map(fixed_settings::replicas)
+    if !header.caller.writes(topic) {
+        header.caller.check(Role::Read, Kind::Topic, topic)?;
+    }
+    context.broker.settings(topic)
 }
 
 /// Code and message of a result.
-fn outcome<T>(result: &Result<T, Refusal>) -> (i16, Option<String>) {
+pub(super) fn outcome<T>(result: &Result<T, Refusal>) -> (i16, Option<String>) {
     match result {
         Ok(_) => (0, None),
         Err(refusal) => (refusal.code.number(), Some(refusal.message.clone())),
@@ -75,8 +59,13 @@ pub(crate) async fn create_topics(
             error_message,
             ..CreatedTopic::default()
         };
-        if let Ok((partitions, replicas, settings)) = created {
-            answer.num_partitions = i32::try_from(partitions).unwrap_or(-1);
+        if let Ok((info, settings)) = created {
+            let replicas = info
+                .partitions
+                .first()
+                .map_or(0, |partition| partition.replicas.len());
+            answer.topic_id = info.id;
+            answer.num_partitions = i32::try_from(info.partitions.len()).unwrap_or(-1);
             answer.replication_factor = i16::try_from(replicas).unwrap_or(-1);
             let configs = settings.into_iter().map(|setting| CreatedConfig {
                 name: setting.name.to_owned(),
@@ -96,7 +85,7 @@ async fn create_topic(
     header: &Header,
     topic: NewTopic,
     check_only: bool,
-) -> Result<(usize, usize, Vec<Setting>), Refusal> {
+) -> Result<(TopicInfo, Vec<Setting>), Refusal> {
     may_change(header, &topic.name)?;
     if !topic.assignments.is_empty() {
         let why = "the cluster places the replicas; give their number instead";
@@ -119,14 +108,7 @@ async fn create_topic(
             "a partition needs at least one replica",
         )?,
     };
-    let mut settings = settings_of(topic.configs);
-    let (user, fixed) = (header.caller.user(), fixed_settings::take(&mut settings));
-    if !fixed.is_empty() {
-        // Only the broker knows the default number of replicas.
-        let broker = &context.broker;
-        let planned = broker.create_topic(user, &topic.name, shape, BTreeMap::new(), true);
-        fixed_settings::check(&fixed, fixed_settings::replicas(&planned.await?))?;
-    }
+    let (user, settings) = (header.caller.user(), settings_of(topic.configs));
     let creating = context
         .broker
         .create_topic(user, &topic.name, shape, settings, check_only);
@@ -134,13 +116,9 @@ async fn create_topic(
     let settings = if check_only {
         Vec::new()
     } else {
-        all_settings(context, &topic.name)?
+        context.broker.settings(&topic.name)?
     };
-    let replicas = info
-        .partitions
-        .first()
-        .map_or(0, |partition| partition.replicas.len());
-    Ok((info.partitions.len(), replicas, settings))
+    Ok((info, settings))
 }
 
 /// A setting without value has its default.
@@ -156,15 +134,39 @@ pub(crate) async fn delete_topics(
     header: &Header,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let (mut response, user) = (DeleteTopicsResponse::default(), header.caller.user());
-    for name in request.topic_names {
-        let deleted = match may_change(header, &name) {
-            Ok(()) => context.broker.delete_topic(user, &name).await,
-            refused => refused,
+    let by_name = request
+        .topic_names
+        .into_iter()
+        .map(|name| (Some(name), TopicId::NONE));
+    let names = names_of(context, request.topics.iter().map(|topic| topic.topic_id));
+    let topics = distinct(request.topics, |topic| (topic.name.clone(), topic.topic_id));
+    let mut response = DeleteTopicsResponse::default();
+    for (name, topic_id) in
+        by_name.chain(topics.into_iter().map(|topic| (topic.name, topic.topic_id)))
+    {
+        let known = names
+            .get(&topic_id)
+            .filter(|name| header.caller.sees(Kind::Topic, name));
+        let deleted = match (&name, topic_id, known) {
+            (Some(name), TopicId::NONE, _) | (None, _, Some(name)) => {
+                match may_change(header, name) {
+                    Ok(()) => {
+                        context
+                            .broker
+                            .delete_topic(header.caller.user(), name, topic_id)
+                            .await
+                    }
+                    refused => refused,
+                }
+            }
+            (None, ..) => refuse(ErrorCode::UnknownTopicId, "there is no topic with this id"),
+            (Some(_), ..) => refuse(ErrorCode::InvalidRequest, "give a name or an id, not both"),
         };
         let (error_code, error_message) = outcome(&deleted);
+        let name = name.or_else(|| known.cloned());
         response.responses.push(DeletedTopic {
             name,
+            topic_id,
             error_code,
             error_message,
         });
@@ -246,12 +248,15 @@ pub(crate) async fn describe_configs(
         (resource.resource_type, resource.resource_name.clone())
     };
     let resources = distinct(request.resources, key);
+    let brokers = context.broker.cluster(None).brokers;
     let results = resources.into_iter().map(|resource| {
         let settings = match resource.resource_type {
             TOPIC => settings(context, header, &resource.resource_name),
-            // A broker has no settings that clients of this protocol can see.
-            BROKER => Ok(Vec::new()),
-            _ => refuse(ErrorCode::InvalidRequest, "only topics have settings"),
+            BROKER => broker_settings::describe(context, &brokers, &resource.resource_name),
+            _ => refuse(
+                ErrorCode::InvalidRequest,
+                "only topics and brokers have settings",
+            ),
         };
         let (error_code, error_message) = outcome(&settings);
         let wanted = resource.configuration_keys.filter(|keys| !keys.is_empty());
@@ -267,7 +272,10 @@ pub(crate) async fn describe_configs(
             resource_name: resource.resource_name,
             configs: settings
                 .filter(is_wanted)
-                .map(|setting| described(setting, synonyms, texts))
+                .map(|setting| DescribedConfig {
+                    read_only: resource.resource_type == BROKER,
+                    ..described(setting, synonyms, texts)
+                })
                 .collect(),
         }
     });
@@ -297,7 +305,15 @@ fn described(setting: Setting, with_synonyms: bool, with_text: bool) -> Describe
         value: Some(setting.value),
         config_source: source,
         synonyms: Vec::from_iter(with_synonyms.then_some(synonym)),
-        config_type: if setting.is_number { NUMBER } else { TEXT },
+        config_type: match setting.value_type {
+            ValueType::Boolean => 1,
+            ValueType::Word(_) | ValueType::Text => 2,
+            ValueType::Int(..) => 3,
+            ValueType::Long(_) => 5,
+            ValueType::Ratio => 6,
+            ValueType::List => 7,
+        },
+        is_default: setting.is_default,
         documentation: with_text.then(|| setting.about.to_owned()),
         ..DescribedConfig::default()
     }
@@ -336,14 +352,7 @@ async fn alter(
     wanted: Result<BTreeMap<String, String>, Refusal>,
     check_only: bool,
 ) -> Result<(), Refusal> {
-    let mut settings = wanted?;
-    let fixed = fixed_settings::take(&mut settings);
-    if !fixed.is_empty() {
-        let Some(replicas) = replicas(context, name) else {
-            return refuse(ErrorCode::UnknownTopicOrPartition, "there is no such topic");
-        };
-        fixed_settings::check(&fixed, replicas)?;
-    }
+    let settings = wanted?;
     context
         .broker
         .set_settings(header.caller.user(), name, settings, check_only)
@@ -369,6 +378,16 @@ pub(crate) async fn change_configs(
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
         let (kind, name) = (resource.resource_type, resource.resource_name);
+        // No client has set any. Kafka's tool for reassignments deletes its throttles in any case.
+        if kind == BROKER
+            && resource
+                .configs
+                .iter()
+                .all(|change| change.config_operation == DELETE)
+        {
+            response.responses.push(answer(kind, name, &Ok(())));
+            continue;
+        }
         let allowed = check_resource(header, kind, &name);
         let settings = allowed.and_then(|()| changed(context, &name, resource.configs));
         let altered = alter(context, header, &name, settings, request.validate_only).await;
@@ -383,27 +402,30 @@ fn changed(
     name: &str,
     changes: Vec<ConfigChange>,
 ) -> Result<BTreeMap<String, String>, Refusal> {
+    // Each change of a list reads all of it.
+    if changes.len() > 2 * SETTINGS.len() {
+        return refuse(
+            ErrorCode::InvalidRequest,
+            "too many changes: name each setting once",
+        );
+    }
     let now = context.broker.settings(name)?;
-    let policy = now.iter().find(|setting| setting.name == CLEANUP_POLICY);
-    let policy = policy
-        .map(|setting| setting.value.clone())
-        .unwrap_or_default();
     let own = now.into_iter().filter(|setting| !setting.is_default);
     let mut settings: BTreeMap<String, String> = own
         .map(|setting| (setting.name.to_owned(), setting.value))
         .collect();
     for change in changes {
-        match (change.config_operation, change.value) {
-            (0, Some(value)) => drop(settings.insert(change.name, value)),
-            (0, None) | (1, _) => drop(settings.remove(&change.name)),
-            (operation @ (APPEND | SUBTRACT), Some(value)) if change.name == CLEANUP_POLICY => {
-                let list = settings
-                    .entry(change.name)
-                    .or_insert_with(|| policy.clone());
-                *list = edit_list(list, &value, operation == APPEND);
+        let list =
+            SettingInfo::find(&change.name).filter(|info| info.value_type == ValueType::List);
+        match (change.config_operation, change.value, list) {
+            (0, Some(value), _) => drop(settings.insert(change.name, value)),
+            (0, None, _) | (DELETE, ..) => drop(settings.remove(&change.name)),
+            (operation @ (APPEND | SUBTRACT), Some(value), Some(info)) => {
+                let edited = edit_list(info.value(&settings), &value, operation == APPEND);
+                settings.insert(change.name, edited);
             }
             _ => {
-                let message = format!("only {CLEANUP_POLICY} is a list: set or delete the others");
+                let message = format!("{} is no list: set or delete it", change.name);
                 return refuse(ErrorCode::InvalidConfig, message);
             }
         }
@@ -411,11 +433,10 @@ fn changed(
     Ok(settings)
 }
 
-/// Adds `items` to a list, or removes them. Both have commas.
-fn edit_list(list: &str, items: &str, is_added: bool) -> String {
-    let (list, items) = (list.split(','), items.split(','));
-    let items: BTreeSet<&str> = items.map(str::trim).collect();
-    let others = list.map(str::trim).filter(|item| !items.contains(item));
-    let added = items.iter().copied().filter(|_| is_added);
+/// Adds the `changed` items to a list, or removes them. Both have commas.
+fn edit_list(list: &str, changed: &str, is_added: bool) -> String {
+    let changed: BTreeSet<&str> = items(changed).collect();
+    let others = items(list).filter(|item| !changed.contains(item));
+    let added = changed.iter().copied().filter(|_| is_added);
     others.chain(added).collect::<Vec<_>>().join(",")
 }

@@ -1,6 +1,6 @@
 //! Versions, brokers, topics, and coordinators.
 
-use super::distinct;
+use super::{distinct, names_of};
 use crate::broker::{PartitionInfo, TopicInfo};
 use crate::messages::NO_OPERATIONS;
 use crate::messages::cluster::*;
@@ -9,7 +9,10 @@ use crate::server::Context;
 use identity::rights::Kind;
 use std::collections::BTreeSet;
 use stream::ErrorCode;
+use stream::topics::TopicId;
 
+/// Type of the endpoints that clients use.
+const BROKERS: i8 = 1;
 /// Type of a coordinator for transactions.
 const TRANSACTION: i8 = 1;
 
@@ -26,25 +29,32 @@ pub(crate) async fn metadata(
     header: &Header,
     request: MetadataRequest,
 ) -> MetadataResponse {
-    let names = request.topics.map(|topics| {
-        let names = topics.into_iter().map(|topic| topic.name);
-        distinct(names.collect(), String::clone)
-    });
+    // A topic that was found by its id may be deleted meanwhile.
+    let has_ids = request
+        .topics
+        .iter()
+        .flatten()
+        .any(|topic| topic.topic_id != TopicId::NONE);
+    let creates =
+        request.allow_auto_topic_creation && !has_ids && context.broker.defaults().create_on_use;
+    let mut failed = Vec::new();
+    let names = request
+        .topics
+        .map(|topics| wanted_names(context, header, topics, &mut failed));
     // Version 0 has no null, and asks for all topics by none.
     let names = names.filter(|names| header.envelope.version > 0 || !names.is_empty());
     let mut topics = context.broker.topics(names.as_deref());
-    topics.retain(|topic| header.caller.sees(Kind::Topic, &topic.name));
+    topics.retain(|topic| sees(header, &topic.name));
     let found: BTreeSet<String> = topics.iter().map(|topic| topic.name.clone()).collect();
-    let mut failed = Vec::new();
     for name in names.iter().flatten().filter(|name| !found.contains(*name)) {
-        let created = create(context, header, name, request.allow_auto_topic_creation);
+        let created = create(context, header, name, creates);
         let Err(code) = created.await else {
             topics.extend(context.broker.topics(Some(std::slice::from_ref(name))));
             continue;
         };
         failed.push(MetadataTopic {
             error_code: code.number(),
-            name: name.clone(),
+            name: Some(name.clone()),
             ..MetadataTopic::default()
         });
     }
@@ -72,6 +82,36 @@ pub(crate) async fn metadata(
     }
 }
 
+/// Producers need the leaders of a topic, too.
+fn sees(header: &Header, topic: &str) -> bool {
+    header.caller.sees(Kind::Topic, topic) || header.caller.writes(topic)
+}
+
+/// The names of the topics in a request. Adds the ids that the caller does not see to `failed`.
+fn wanted_names(
+    context: &Context,
+    header: &Header,
+    topics: Vec<MetadataRequestTopic>,
+    failed: &mut Vec<MetadataTopic>,
+) -> Vec<String> {
+    let mut known = names_of(context, topics.iter().map(|topic| topic.topic_id));
+    known.retain(|_, name| sees(header, name));
+    let mut names: Vec<String> = known.values().cloned().collect();
+    for MetadataRequestTopic { topic_id, name } in topics {
+        if topic_id == TopicId::NONE {
+            names.push(name.unwrap_or_default());
+        } else if !known.contains_key(&topic_id) {
+            failed.push(MetadataTopic {
+                error_code: ErrorCode::UnknownTopicId.number(),
+                name: (header.envelope.version < 12).then(String::new),
+                topic_id,
+                ..MetadataTopic::default()
+            });
+        }
+    }
+    distinct(names, String::clone)
+}
+
 /// Creates a topic that the caller does not see. Without the right to read it, the answer is the
 /// same whether it exists or not.
 async fn create(
@@ -80,7 +120,9 @@ async fn create(
     name: &str,
     is_wanted: bool,
 ) -> Result<(), ErrorCode> {
-    header.caller.may_read(Kind::Topic, name)?;
+    if !header.caller.writes(name) {
+        header.caller.may_read(Kind::Topic, name)?;
+    }
     // A consumer may wait for a topic that it may not create.
     if !is_wanted || header.caller.may_operate(Kind::Topic, name).is_err() {
         return Err(ErrorCode::UnknownTopicOrPartition);
@@ -109,7 +151,8 @@ fn topic(topic: &TopicInfo) -> MetadataTopic {
     };
     MetadataTopic {
         error_code: 0,
-        name: topic.name.clone(),
+        name: Some(topic.name.clone()),
+        topic_id: topic.id,
         is_internal: false,
         partitions: (0..).zip(&topic.partitions).map(partition).collect(),
         topic_authorized_operations: NO_OPERATIONS,
@@ -119,11 +162,19 @@ fn topic(topic: &TopicInfo) -> MetadataTopic {
 pub(crate) async fn describe(
     context: &Context,
     header: &Header,
-    _: DescribeClusterRequest,
+    request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
+    if request.endpoint_type != BROKERS {
+        return DescribeClusterResponse {
+            error_code: ErrorCode::MismatchedEndpointType.number(),
+            error_message: Some("there are no controllers: connect to brokers".to_owned()),
+            ..DescribeClusterResponse::default()
+        };
+    }
     let cluster = context.broker.cluster(header.session.listener.as_deref());
     let brokers = cluster.brokers.into_iter().map(|broker| DescribedBroker {
         broker_id: broker.id,
+        is_fenced: false,
         host: broker.host,
         port: i32::from(broker.port),
         rack: broker.rack,

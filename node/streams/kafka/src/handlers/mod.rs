@@ -1,17 +1,20 @@
 //! One function for each kind of request.
 
+pub(crate) mod acls;
 pub(crate) mod admin;
+mod broker_settings;
 pub(crate) mod cluster;
-mod fixed_settings;
 pub(crate) mod groups;
 pub(crate) mod produce;
 pub(crate) mod read;
+pub(crate) mod replicas;
 pub(crate) mod transactions;
 
 use crate::server::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
+use stream::topics::TopicId;
 
 /// The code of a result; 0 for success.
 pub(crate) fn code<T>(result: &Result<T, ErrorCode>) -> i16 {
@@ -38,6 +41,18 @@ pub(crate) fn distinct_partitions<T, P>(
         let seen = seen.entry(name.clone()).or_default();
         partitions.retain(|partition| seen.insert(index(partition)));
     }
+}
+
+/// The names of the topics with these ids that exist.
+pub(crate) fn names_of(
+    context: &Context,
+    ids: impl Iterator<Item = TopicId>,
+) -> BTreeMap<TopicId, String> {
+    let ids: BTreeSet<TopicId> = ids.filter(|id| *id != TopicId::NONE).collect();
+    if ids.is_empty() {
+        return BTreeMap::new();
+    }
+    context.broker.topic_names(&ids)
 }
 
 pub(crate) fn place(topic: &str, partition: i32) -> TopicPartition {

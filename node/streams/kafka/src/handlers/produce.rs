@@ -1,6 +1,6 @@
 //! Writing records.
 
-use super::place;
+use super::{names_of, place};
 use crate::broker::Produced;
 use crate::messages::records::*;
 use crate::request::{Header, Reply, closed, refusal};
@@ -10,7 +10,10 @@ use bytes::Bytes;
 use identity::rights::Kind;
 use rt::net::BoxFuture;
 use stream::ErrorCode;
-use stream_log::batch::{BatchError, check_new};
+use stream::topics::{BATCH_BYTES_MAX, TopicId};
+use stream_log::batch::{self, BatchError};
+use stream_log::records::RecordsError;
+use stream_log::validation::{Invalid, ValidBatch};
 
 /// Highest number of a compression codec: none, gzip, snappy, lz4, zstd.
 const CODEC_MAX: i16 = 4;
@@ -21,9 +24,9 @@ type Failure = (ErrorCode, Option<String>);
 /// A batch on its way, or why it was refused.
 type Appending = Result<BoxFuture<'static, Result<Produced, ErrorCode>>, Failure>;
 
-/// Passes all batches of a request to the broker now, in their order, and returns the answer when
-/// they are durable.
-pub(crate) fn begin(
+/// Validates the batches of a request, and passes them to the broker in their order. The result is
+/// the answer, when they are durable.
+pub(crate) async fn begin(
     context: &Context,
     header: Header,
     mut body: Reader,
@@ -44,29 +47,39 @@ pub(crate) fn begin(
         _ => Some(ErrorCode::InvalidRequiredAcks),
     };
     let has_id = request.transactional_id.is_some();
-    let append = |topic: &str, refusal, partition: ProducePartition| -> (i32, Appending) {
-        let appending = match refusal {
-            Some(code) => Err((code, None)),
-            None => check(partition.records, has_id).map(|batch| {
-                context
-                    .broker
-                    .produce(&place(topic, partition.index), batch)
-            }),
+    let names = names_of(
+        context,
+        request.topic_data.iter().map(|topic| topic.topic_id),
+    );
+    let mut topics = Vec::new();
+    for mut topic in request.topic_data {
+        let name = match topic.topic_id {
+            TopicId::NONE => Ok(&topic.name),
+            id => names.get(&id).ok_or(ErrorCode::UnknownTopicId),
         };
-        (partition.index, appending)
-    };
-    let topics = request.topic_data.into_iter().map(|topic| {
-        let refusal = refusal.or_else(|| header.caller.may_operate(Kind::Topic, &topic.name).err());
-        let partitions = topic.partition_data.into_iter();
-        let appending: Vec<_> = partitions
-            .map(|partition| append(&topic.name, refusal, partition))
-            .collect();
-        (topic.name, appending)
-    });
-    let topics: Vec<(String, Vec<(i32, Appending)>)> = topics.collect();
+        let name = refusal
+            .map_or(name, Err)
+            .and_then(|name| header.caller.may_write(name).map(|()| name));
+        let mut partitions = Vec::new();
+        for ProducePartition { index, records } in std::mem::take(&mut topic.partition_data) {
+            let appending: Appending = match name {
+                Ok(name) => {
+                    let valid = check(context, &header, records.unwrap_or_default(), has_id).await;
+                    valid.map(|batch| {
+                        context
+                            .broker
+                            .produce(&place(name, index), topic.topic_id, batch)
+                    })
+                }
+                Err(code) => Err((code, None)),
+            };
+            partitions.push((index, appending));
+        }
+        topics.push((topic, partitions));
+    }
     Box::pin(async move {
         let mut response = ProduceResponse::default();
-        for (name, partitions) in topics {
+        for (topic, partitions) in topics {
             let mut answers = Vec::new();
             for (index, appending) in partitions {
                 let result = match appending {
@@ -76,7 +89,8 @@ pub(crate) fn begin(
                 answers.push(answer(index, result));
             }
             response.responses.push(ProducedTopic {
-                name,
+                name: topic.name,
+                topic_id: topic.topic_id,
                 partition_responses: answers,
             });
         }
@@ -93,27 +107,28 @@ pub(crate) fn begin(
 }
 
 fn explain(code: ErrorCode) -> Failure {
-    let text = "each record of a compacted topic must be valid and have a key";
-    (
-        code,
-        (code == ErrorCode::InvalidRecord).then(|| text.to_owned()),
-    )
+    let text = match code {
+        ErrorCode::InvalidRecord => "each record of a compacted topic must have a key",
+        ErrorCode::InvalidTimestamp => {
+            "a time exceeds message.timestamp.after.max.ms or message.timestamp.before.max.ms"
+        }
+        ErrorCode::MessageTooLarge => "the batch is longer than max.message.bytes, or than 8 MiB",
+        _ => return (code, None),
+    };
+    (code, Some(text.to_owned()))
 }
 
-fn check(records: Option<Bytes>, has_transactional_id: bool) -> Result<Bytes, Failure> {
+async fn check(
+    context: &Context,
+    request: &Header,
+    batch: Bytes,
+    has_transactional_id: bool,
+) -> Result<ValidBatch, Failure> {
     let failure = |code, text: &str| Err((code, Some(text.to_owned())));
-    let batch = records.unwrap_or_default();
-    let header = match check_new(&batch) {
-        Ok(header) => header,
-        Err(error) => {
-            let code = match error {
-                BatchError::Checksum | BatchError::Incomplete => ErrorCode::CorruptMessage,
-                BatchError::OldFormat(_) => ErrorCode::UnsupportedForMessageFormat,
-                BatchError::Invalid(_) => ErrorCode::InvalidRecord,
-            };
-            return failure(code, &error.to_string());
-        }
-    };
+    let header = batch::Header::parse(&batch).map_err(|error| refused(&error.into()))?;
+    if batch.len() > BATCH_BYTES_MAX {
+        return Err(explain(ErrorCode::MessageTooLarge));
+    }
     if header.codec() > CODEC_MAX {
         return failure(ErrorCode::UnsupportedCompressionType, "unknown compression");
     }
@@ -123,7 +138,26 @@ fn check(records: Option<Bytes>, has_transactional_id: bool) -> Result<Bytes, Fa
             "the request has no transactional id",
         );
     }
-    Ok(batch)
+    let valid = if header.is_compressed() {
+        let validating = context
+            .decompressor
+            .validate(batch, &request.session.account);
+        // Clients send the batch again after this error.
+        validating.await.ok_or((ErrorCode::RequestTimedOut, None))?
+    } else {
+        ValidBatch::new(batch, 0)
+    };
+    valid.map_err(|invalid| refused(&invalid))
+}
+
+fn refused(invalid: &Invalid) -> Failure {
+    let code = match invalid {
+        Invalid::Batch(BatchError::Checksum | BatchError::Incomplete) => ErrorCode::CorruptMessage,
+        Invalid::Batch(BatchError::OldFormat(_)) => ErrorCode::UnsupportedForMessageFormat,
+        Invalid::Records(RecordsError::TooLong) => ErrorCode::MessageTooLarge,
+        _ => ErrorCode::InvalidRecord,
+    };
+    (code, Some(invalid.to_string()))
 }
 
 fn answer(index: i32, result: Result<Produced, Failure>) -> ProducedPartition {

@@ -1,6 +1,6 @@
 //! Reading records, and finding offsets.
 
-use super::{distinct_partitions, place};
+use super::{distinct_partitions, names_of, place};
 use crate::broker::{At, Fetched, Found, Position};
 use crate::messages::records::*;
 use crate::quotas::{Client, Resource::FetchedBytes};
@@ -10,12 +10,15 @@ use access::Quota;
 use bytes::Bytes;
 use identity::rights::Kind::Topic;
 use rt::Instant;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::Isolation;
 use stream::offsets::TopicPartition;
-use stream::topics::BATCH_BYTES_MAX;
+use stream::topics::{BATCH_BYTES_MAX, TopicId};
 
+/// From this version on, `Fetch` names topics by id.
+const FIRST_WITH_IDS: i16 = 13;
 /// A client that asks to wait longer gets an answer after this time.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// A fetch waits this long for memory, and then returns nothing.
@@ -36,11 +39,15 @@ pub(crate) async fn fetch(
             ..FetchResponse::default()
         };
     }
-    distinct_partitions(
-        &mut request.topics,
-        |topic| (&topic.topic, &mut topic.partitions),
-        |partition| partition.partition,
-    );
+    if header.envelope.version >= FIRST_WITH_IDS {
+        name_topics(context, &mut request.topics);
+    } else {
+        distinct_partitions(
+            &mut request.topics,
+            |topic| (&topic.topic, &mut topic.partitions),
+            |partition| partition.partition,
+        );
+    }
     let positive = |number: i32| usize::try_from(number).unwrap_or(0);
     let wanted = positive(request.max_bytes).min(context.limits.fetch_bytes_max);
     // Longer answers would mean long pauses.
@@ -60,7 +67,8 @@ pub(crate) async fn fetch(
         if reserving.await.is_err() {
             return FetchResponse::default();
         }
-        let round = read_all(context, header, &request.topics, wanted, isolation).await;
+        let mut round = read_all(context, header, &request.topics, wanted, isolation).await;
+        round.refuse_unknown_ids(context);
         if round.has_error || round.bytes >= positive(request.min_bytes) || is_last {
             return FetchResponse {
                 responses: round.topics,
@@ -74,6 +82,20 @@ pub(crate) async fn fetch(
         // Busy partitions end each wait at once, even if no time is left.
         is_last = context.clock.timeout(left, more).await.is_err() || left.is_zero();
     }
+}
+
+/// Gives the topics with known ids their names, and removes repeated partitions.
+fn name_topics(context: &Context, topics: &mut Vec<FetchTopic>) {
+    let names = names_of(context, topics.iter().map(|topic| topic.topic_id));
+    let mut seen = BTreeSet::new();
+    topics.retain_mut(|topic| {
+        let id = topic.topic_id;
+        topic.topic = names.get(&id).cloned().unwrap_or_default();
+        topic
+            .partitions
+            .retain(|wanted| seen.insert((id, wanted.partition)));
+        !topic.partitions.is_empty()
+    });
 }
 
 /// Charges an answer to the quotas. Returns the throttle time.
@@ -115,6 +137,24 @@ struct Round {
     has_error: bool,
     /// Where each partition would continue.
     ends: Vec<(TopicPartition, i64)>,
+}
+
+impl Round {
+    /// After the reads: they go by names, and a topic may have been created again meanwhile.
+    fn refuse_unknown_ids(&mut self, context: &Context) {
+        let known = names_of(context, self.topics.iter().map(|topic| topic.topic_id));
+        let unknown = self.topics.iter_mut().filter(|topic| {
+            topic.topic_id != TopicId::NONE && known.get(&topic.topic_id) != Some(&topic.topic)
+        });
+        for partition in unknown.flat_map(|topic| &mut topic.partitions) {
+            self.has_error = true;
+            *partition = FetchedPartition {
+                partition_index: partition.partition_index,
+                error_code: ErrorCode::UnknownTopicId.number(),
+                ..FetchedPartition::default()
+            };
+        }
+    }
 }
 
 async fn read_all(
@@ -182,6 +222,7 @@ async fn read_all(
         }
         round.topics.push(FetchedTopic {
             topic: topic.topic.clone(),
+            topic_id: topic.topic_id,
             partitions,
         });
     }
@@ -301,6 +342,9 @@ async fn find(
         -1 => At::End,
         -2 => At::Start,
         -3 => At::LatestTime,
+        -4 => At::LocalStart,
+        -5 => At::LastRemote,
+        -6 => At::NextUpload,
         time if time >= 0 => At::Time(time),
         _ => return Err(ErrorCode::InvalidRequest),
     };

@@ -9,7 +9,7 @@ use crate::messages::transactions::*;
 use crate::request::{Header, Reply};
 use crate::server::Context;
 use base::sync::lock;
-use identity::rights::Kind::{Group, Topic, Transaction};
+use identity::rights::Kind::{Group, Transaction};
 use stream::ErrorCode;
 use stream::group::Sender;
 use stream::offsets::TopicPartition;
@@ -89,9 +89,7 @@ pub(crate) async fn add_partitions(
         request.v3_and_below_producer_epoch,
     );
     let names = topics.iter().map(|topic| &topic.name);
-    let counts = partition_counts(context, names, |name| {
-        header.caller.may_operate(Topic, name)
-    });
+    let counts = partition_counts(context, names, |name| header.caller.may_write(name));
     let check = |count: Result<i32, ErrorCode>, index: &i32| {
         let is_known = (0..sender.and(count)?).contains(index);
         is_known

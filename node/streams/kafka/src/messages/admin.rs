@@ -1,12 +1,13 @@
 //! Administration of topics and their settings.
 
 use crate::wire::messages;
+use stream::topics::TopicId;
 
 messages! {
     CreateTopicsRequest {
         topics: Vec<NewTopic>,
         timeout_ms: i32 = 60_000,
-        validate_only: bool,
+        validate_only: bool [1..],
     }
 
     NewTopic {
@@ -30,14 +31,15 @@ messages! {
     }
 
     CreateTopicsResponse {
-        throttle_time_ms: i32,
+        throttle_time_ms: i32 [2..],
         topics: Vec<CreatedTopic>,
     }
 
     CreatedTopic {
         name: String,
+        topic_id: TopicId [7..],
         error_code: i16,
-        error_message: Option<String>,
+        error_message: Option<String> [1..],
         num_partitions: i32 [5..] = -1,
         replication_factor: i16 [5..] = -1,
         configs: Option<Vec<CreatedConfig>> [5..] = Some(Vec::new()),
@@ -52,17 +54,25 @@ messages! {
     }
 
     DeleteTopicsRequest {
-        topic_names: Vec<String>,
+        topics: Vec<TopicToDelete> [6..],
+        topic_names: Vec<String> [..=5],
         timeout_ms: i32,
     }
 
+    TopicToDelete {
+        name: Option<String>,
+        topic_id: TopicId,
+    }
+
     DeleteTopicsResponse {
-        throttle_time_ms: i32,
+        throttle_time_ms: i32 [1..],
         responses: Vec<DeletedTopic>,
     }
 
     DeletedTopic {
-        name: String,
+        /// Can be null from version 6 on.
+        name: Option<String> = Some(String::new()),
+        topic_id: TopicId [6..],
         error_code: i16,
         error_message: Option<String> [5..],
     }
@@ -129,7 +139,7 @@ messages! {
 
     DescribeConfigsRequest {
         resources: Vec<DescribeConfigsResource>,
-        include_synonyms: bool,
+        include_synonyms: bool [1..],
         include_documentation: bool [3..],
     }
 
@@ -157,9 +167,10 @@ messages! {
         name: String,
         value: Option<String>,
         read_only: bool,
-        config_source: i8 = -1,
+        is_default: bool [..=0],
+        config_source: i8 [1..] = -1,
         is_sensitive: bool,
-        synonyms: Vec<ConfigSynonym>,
+        synonyms: Vec<ConfigSynonym> [1..],
         config_type: i8 [3..],
         documentation: Option<String> [3..] = Some(String::new()),
     }

@@ -3,6 +3,7 @@
 use super::NO_OPERATIONS;
 use crate::wire::messages;
 use bytes::Bytes;
+use stream::topics::TopicId;
 
 messages! {
     ApiVersionsRequest {
@@ -31,7 +32,8 @@ messages! {
     }
 
     MetadataRequestTopic {
-        name: String,
+        topic_id: TopicId [10..],
+        name: Option<String>,
     }
 
     MetadataResponse {
@@ -41,6 +43,7 @@ messages! {
         controller_id: i32 [1..] = -1,
         topics: Vec<MetadataTopic>,
         cluster_authorized_operations: i32 [8..=10] = NO_OPERATIONS,
+        error_code: i16 [13..],
     }
 
     MetadataBroker {
@@ -52,7 +55,9 @@ messages! {
 
     MetadataTopic {
         error_code: i16,
-        name: String,
+        /// Can be null from version 12 on.
+        name: Option<String> = Some(String::new()),
+        topic_id: TopicId [10..],
         is_internal: bool [1..],
         partitions: Vec<MetadataPartition>,
         topic_authorized_operations: i32 [8..] = NO_OPERATIONS,
@@ -71,6 +76,7 @@ messages! {
     DescribeClusterRequest {
         include_cluster_authorized_operations: bool,
         endpoint_type: i8 [1..] = 1,
+        include_fenced_brokers: bool [2..],
     }
 
     DescribeClusterResponse {
@@ -89,6 +95,7 @@ messages! {
         host: String,
         port: i32,
         rack: Option<String>,
+        is_fenced: bool [2..],
     }
 
     FindCoordinatorRequest {
@@ -135,5 +142,14 @@ messages! {
         error_message: Option<String>,
         auth_bytes: Bytes,
         session_lifetime_ms: i64 [1..],
+    }
+}
+
+impl MetadataRequestTopic {
+    pub fn named(name: &str) -> Self {
+        MetadataRequestTopic {
+            topic_id: TopicId::NONE,
+            name: Some(name.to_owned()),
+        }
     }
 }

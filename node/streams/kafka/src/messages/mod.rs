@@ -3,10 +3,12 @@
 //! The tests read and write each version of each message with the crate `kafka-protocol`, whose
 //! code is generated from the schemas.
 
+pub mod acls;
 pub mod admin;
 pub mod cluster;
 pub mod groups;
 pub mod records;
+pub mod replicas;
 pub mod transactions;
 
 /// Authorized operations that were not asked for, or are not known.

@@ -2,6 +2,7 @@
 
 use crate::wire::messages;
 use bytes::Bytes;
+use stream::topics::TopicId;
 
 messages! {
     ProduceRequest {
@@ -12,7 +13,8 @@ messages! {
     }
 
     ProduceTopic {
-        name: String,
+        name: String [..=12],
+        topic_id: TopicId [13..],
         partition_data: Vec<ProducePartition>,
     }
 
@@ -27,7 +29,8 @@ messages! {
     }
 
     ProducedTopic {
-        name: String,
+        name: String [..=12],
+        topic_id: TopicId [13..],
         partition_responses: Vec<ProducedPartition>,
     }
 
@@ -47,7 +50,7 @@ messages! {
     }
 
     FetchRequest {
-        replica_id: i32 = -1,
+        replica_id: i32 [..=14] = -1,
         max_wait_ms: i32,
         min_bytes: i32,
         max_bytes: i32 = i32::MAX,
@@ -60,7 +63,8 @@ messages! {
     }
 
     FetchTopic {
-        topic: String,
+        topic: String [..=12],
+        topic_id: TopicId [13..],
         partitions: Vec<FetchPartition>,
     }
 
@@ -74,7 +78,8 @@ messages! {
     }
 
     ForgottenTopic {
-        topic: String,
+        topic: String [..=12],
+        topic_id: TopicId [13..],
         partitions: Vec<i32>,
     }
 
@@ -86,7 +91,8 @@ messages! {
     }
 
     FetchedTopic {
-        topic: String,
+        topic: String [..=12],
+        topic_id: TopicId [13..],
         partitions: Vec<FetchedPartition>,
     }
 
@@ -110,6 +116,7 @@ messages! {
         replica_id: i32 = -1,
         isolation_level: i8 [2..],
         topics: Vec<ListOffsetsTopic>,
+        timeout_ms: i32 [10..],
     }
 
     ListOffsetsTopic {
@@ -120,7 +127,8 @@ messages! {
     ListOffsetsPartition {
         partition_index: i32,
         current_leader_epoch: i32 [4..] = -1,
-        /// A time, or -1 for the end, -2 for the start, -3 for the latest time.
+        /// A time, or -1 for the end, -2 for the start, -3 for the latest time, -4 to -6 for
+        /// the borders of remote storage.
         timestamp: i64,
     }
 

@@ -10,6 +10,7 @@ use super::bounds::{decode, encode, send};
 use super::broker::{OneKey, OneTopic, TOPIC};
 use super::sample::{Numbers, Sample};
 use crate::apis::*;
+use crate::messages::{acls::*, replicas::*};
 use crate::messages::{admin::*, cluster::*, groups::*, records::*, transactions::*};
 use crate::server::{Context, Limits, Server};
 use crate::wire::Wire;
@@ -21,6 +22,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use stream::topics::TopicId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 struct Setup {
@@ -128,9 +130,7 @@ async fn call<A: Wire>(stream: &mut Stream, key: i16, request: &impl Wire) -> Op
 }
 
 async fn metadata(stream: &mut Stream) -> Option<MetadataResponse> {
-    let topics = Some(vec![MetadataRequestTopic {
-        name: TOPIC.to_owned(),
-    }]);
+    let topics = Some(vec![MetadataRequestTopic::named(TOPIC)]);
     call(
         stream,
         METADATA,
@@ -167,9 +167,12 @@ async fn every_request_needs_its_right() {
     let outsider = Setup::new(&others, Limits::default()).await;
     let stream = &mut outsider.login().await;
     let reads = assert_refused! { stream,
-        FETCH FetchRequest FetchResponse 29, |request| request.session_id = 0;
+        FETCH FetchRequest FetchResponse 29, fetch_known;
         LIST_OFFSETS ListOffsetsRequest ListOffsetsResponse 29;
-        METADATA MetadataRequest MetadataResponse 29;
+        METADATA MetadataRequest MetadataResponse 29, name_unknown;
+        DESCRIBE_ACLS DescribeAclsRequest DescribeAclsResponse 54;
+        CREATE_ACLS CreateAclsRequest CreateAclsResponse 54;
+        DELETE_ACLS DeleteAclsRequest DeleteAclsResponse 54;
         OFFSET_FOR_LEADER_EPOCH OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse 29;
         DESCRIBE_CONFIGS DescribeConfigsRequest DescribeConfigsResponse 29,
             |request| request.resources.iter_mut().for_each(|resource| resource.resource_type = 2);
@@ -197,11 +200,12 @@ async fn every_request_needs_its_right() {
     let reader = Setup::new(&["read", "operate:transaction/own"], Limits::default()).await;
     let changes = assert_refused! { &mut reader.login().await,
         PRODUCE ProduceRequest ProduceResponse 53, |request| request.acks = 1;
-        PRODUCE ProduceRequest ProduceResponse 29,
-            |request| (request.acks, request.transactional_id) = (1, None);
-        METADATA MetadataRequest MetadataResponse 3, |request| request.allow_auto_topic_creation = true;
+        PRODUCE ProduceRequest ProduceResponse 29, produce_known;
+        METADATA MetadataRequest MetadataResponse 3, name_unknown;
         CREATE_TOPICS CreateTopicsRequest CreateTopicsResponse 29;
-        DELETE_TOPICS DeleteTopicsRequest DeleteTopicsResponse 29;
+        DELETE_TOPICS DeleteTopicsRequest DeleteTopicsResponse 29, delete_by_name;
+        ALTER_REASSIGNMENTS
+            AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse 29;
         CREATE_PARTITIONS CreatePartitionsRequest CreatePartitionsResponse 29;
         DELETE_RECORDS DeleteRecordsRequest DeleteRecordsResponse 29;
         ALTER_CONFIGS AlterConfigsRequest AlterConfigsResponse 29,
@@ -233,12 +237,84 @@ async fn every_request_needs_its_right() {
         SASL_HANDSHAKE SaslHandshakeRequest SaslHandshakeResponse 34;
         SASL_AUTHENTICATE SaslAuthenticateRequest SaslAuthenticateResponse 34;
     };
-    let tested = [&reads[..], &changes, &[LIST_GROUPS]].concat();
+    let tested = [
+        &reads[..],
+        &changes,
+        &[LIST_GROUPS, DESCRIBE_LOG_DIRS, LIST_REASSIGNMENTS],
+    ]
+    .concat();
     let free = APIS.iter().filter(|api| !tested.contains(&api.key));
     assert_eq!(
         Vec::from_iter(free.map(|api| api.name)),
         ["ApiVersions", "DescribeCluster"]
     );
+}
+
+fn fetch_known(request: &mut FetchRequest) {
+    request.session_id = 0;
+    request
+        .topics
+        .iter_mut()
+        .for_each(|topic| topic.topic_id = TopicId::new(TOPIC, 1));
+}
+
+fn produce_known(request: &mut ProduceRequest) {
+    (request.acks, request.transactional_id) = (1, None);
+    request
+        .topic_data
+        .iter_mut()
+        .for_each(|topic| topic.topic_id = TopicId::new(TOPIC, 1));
+}
+
+fn name_unknown(request: &mut MetadataRequest) {
+    request.topics = Some(vec![MetadataRequestTopic::named("new")]);
+}
+
+fn delete_by_name(request: &mut DeleteTopicsRequest) {
+    request
+        .topics
+        .iter_mut()
+        .for_each(|topic| topic.topic_id = TopicId::NONE);
+}
+
+#[tokio::test]
+async fn a_writer_neither_reads_nor_creates_nor_deletes() {
+    let writer = Setup::new(&["write:topic/"], Limits::default()).await;
+    let stream = &mut writer.login().await;
+    assert_eq!(metadata(stream).await.unwrap().topics[0].error_code, 0);
+    _ = assert_refused! { stream,
+        // It has passed the check of rights, but the sample is no batch.
+        PRODUCE ProduceRequest ProduceResponse 2, produce_known;
+        FETCH FetchRequest FetchResponse 29, fetch_known;
+        METADATA MetadataRequest MetadataResponse 3, name_unknown;
+        DELETE_TOPICS DeleteTopicsRequest DeleteTopicsResponse 29, delete_by_name;
+        DELETE_RECORDS DeleteRecordsRequest DeleteRecordsResponse 29;
+    };
+}
+
+#[tokio::test]
+async fn sizes_moves_and_ids_show_only_the_topics_of_the_caller() {
+    for (grant, count) in [("read:topic/a", 1), ("admin:topic/other", 0)] {
+        let setup = Setup::new(&[grant], Limits::default()).await;
+        let stream = &mut setup.login().await;
+        let all = DescribeLogDirsRequest::default();
+        let sizes: DescribeLogDirsResponse = call(stream, DESCRIBE_LOG_DIRS, &all).await.unwrap();
+        assert_eq!(sizes.results[0].topics.len(), count);
+        let all = ListPartitionReassignmentsRequest::default();
+        let moves: ListPartitionReassignmentsResponse =
+            call(stream, LIST_REASSIGNMENTS, &all).await.unwrap();
+        assert_eq!(moves.topics.len(), count);
+        let topics = Some(vec![MetadataRequestTopic {
+            topic_id: TopicId::new(TOPIC, 1),
+            name: None,
+        }]);
+        let by_id = MetadataRequest {
+            topics,
+            ..MetadataRequest::default()
+        };
+        let found: MetadataResponse = call(stream, METADATA, &by_id).await.unwrap();
+        assert_eq!(found.topics[0].name.iter().count(), count);
+    }
 }
 
 #[tokio::test]

@@ -57,7 +57,9 @@ async fn ask<A: Wire>(broker: &Arc<OneTopic>, key: i16, version: i16, request: &
             account.reservation(Purpose::Requests),
         ),
     );
-    let Reply::Answer(bytes) = handle(&context, &session, caller, Duration::ZERO, request).await
+    let Reply::Answer(bytes) = handle(&context, &session, caller, Duration::ZERO, request)
+        .await
+        .await
     else {
         panic!("the request is answered");
     };
@@ -75,9 +77,7 @@ pub(super) fn decode<A: Wire>(key: i16, version: i16, bytes: Bytes) -> A {
 #[tokio::test]
 async fn repeated_names_are_answered_once() {
     let broker = Arc::new(OneTopic::default());
-    let name = MetadataRequestTopic {
-        name: TOPIC.to_owned(),
-    };
+    let name = MetadataRequestTopic::named(TOPIC);
     let request = MetadataRequest {
         topics: Some(vec![name; 10_000]),
         ..MetadataRequest::default()
@@ -214,6 +214,7 @@ async fn a_fetch_from_busy_partitions_ends_after_its_wait_time() {
         max_wait_ms: 20,
         min_bytes: i32::MAX,
         topics: vec![FetchTopic {
+            topic_id: Default::default(),
             topic: TOPIC.to_owned(),
             partitions: vec![FetchPartition::default()],
         }],
@@ -238,6 +239,7 @@ async fn consumers_that_do_not_read_share_the_memory_for_answers() {
     let (_tasks, address) = serve(&broker, &env, limits).await;
     let request = FetchRequest {
         topics: vec![FetchTopic {
+            topic_id: Default::default(),
             topic: TOPIC.to_owned(),
             partitions: vec![FetchPartition {
                 partition_max_bytes: i32::MAX,
@@ -274,6 +276,7 @@ async fn check_pipeline(limits: Limits, count: usize, expected: usize) {
     let request = ProduceRequest {
         acks: -1,
         topic_data: vec![ProduceTopic {
+            topic_id: Default::default(),
             name: TOPIC.to_owned(),
             partition_data: vec![ProducePartition {
                 index: 0,

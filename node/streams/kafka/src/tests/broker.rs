@@ -17,6 +17,7 @@ use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::{Refusal, TopicId};
 use stream::transactions::ProducerEpoch;
+use stream_log::validation::ValidBatch;
 use tls::Tls;
 use tokio::sync::watch;
 
@@ -37,6 +38,24 @@ pub(crate) struct OneTopic {
     pub(crate) is_synced: watch::Sender<bool>,
 }
 
+impl ReplicaAdmin for OneTopic {
+    fn log_dir(&self) -> Pending<'_, LogDir> {
+        let sizes = vec![(crate::handlers::place(TOPIC, 0), 1)];
+        Box::pin(ready(Ok(LogDir {
+            sizes,
+            ..LogDir::default()
+        })))
+    }
+
+    fn moves(&self) -> Vec<(TopicPartition, Move)> {
+        vec![(crate::handlers::place(TOPIC, 0), Move::default())]
+    }
+
+    fn assign<'a>(&'a self, _: &'a str, _: &'a str, _: Replicas) -> Pending<'a, (), Refusal> {
+        unreachable!()
+    }
+}
+
 impl Broker for OneTopic {
     fn cluster(&self, _: Option<&str>) -> Cluster {
         Cluster {
@@ -55,7 +74,8 @@ impl Broker for OneTopic {
             in_sync: vec![1],
             wanted: 1,
         };
-        let names = names.into_iter().flatten();
+        let all = [TOPIC.to_owned()];
+        let names = names.unwrap_or(&all).iter();
         let found = names.filter(|name| *name == TOPIC).map(|name| TopicInfo {
             id: TopicId::new(name, 1),
             name: name.clone(),
@@ -98,10 +118,22 @@ impl Broker for OneTopic {
         })
     }
 
+    fn defaults(&self) -> Defaults {
+        Defaults {
+            create_on_use: true,
+            ..Defaults::default()
+        }
+    }
+
+    fn replica_admin(&self) -> &dyn ReplicaAdmin {
+        self
+    }
+
     fn produce(
         &self,
         _: &TopicPartition,
-        _: Bytes,
+        _: TopicId,
+        _: ValidBatch,
     ) -> BoxFuture<'static, Result<Produced, ErrorCode>> {
         let base_offset = self.proposed.fetch_add(1, Ordering::Relaxed) as i64;
         let mut is_synced = self.is_synced.subscribe();
@@ -210,7 +242,7 @@ impl Broker for OneTopic {
         unreachable!()
     }
 
-    fn delete_topic<'a>(&'a self, _: &'a str, _: &'a str) -> Pending<'a, (), Refusal> {
+    fn delete_topic<'a>(&'a self, _: &'a str, _: &'a str, _: TopicId) -> Pending<'a, (), Refusal> {
         unreachable!()
     }
 

@@ -3,11 +3,11 @@
 
 use super::sample::{Numbers, Sample};
 use crate::apis::*;
-use crate::messages::{admin, cluster, groups, records, transactions};
+use crate::messages::{acls, admin, cluster, groups, records, replicas, transactions};
 use crate::wire::{Reader, Wire, Writer};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
-use kafka_protocol::protocol::{Decodable, Encodable};
+use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -43,10 +43,11 @@ fn fields(debug: &str) -> BTreeSet<(String, String)> {
 fn compare<Ours, Theirs>(key: i16)
 where
     Ours: Wire + Sample + PartialEq + Debug,
-    Theirs: Decodable + Encodable + Debug,
+    Theirs: Decodable + Encodable + Message + Debug,
 {
     let api = Api::find(key).unwrap();
-    for version in api.oldest..=api.max {
+    // It has the versions of Kafka 4.1.
+    for version in api.oldest.max(Theirs::VERSIONS.min)..=api.max.min(Theirs::VERSIONS.max) {
         let what = format!("{} version {version}", api.name);
         let is_flexible = api.is_flexible(version);
         let bytes = write(&Ours::sample(&mut Numbers(100)), version, is_flexible);
@@ -113,6 +114,14 @@ fn messages_have_the_format_of_kafka() {
         CREATE_PARTITIONS: admin CreatePartitionsRequest CreatePartitionsResponse;
         DELETE_RECORDS: admin DeleteRecordsRequest DeleteRecordsResponse;
         DESCRIBE_CONFIGS: admin DescribeConfigsRequest DescribeConfigsResponse;
+        DESCRIBE_ACLS: acls DescribeAclsRequest DescribeAclsResponse;
+        CREATE_ACLS: acls CreateAclsRequest CreateAclsResponse;
+        DELETE_ACLS: acls DeleteAclsRequest DeleteAclsResponse;
+        DESCRIBE_LOG_DIRS: replicas DescribeLogDirsRequest DescribeLogDirsResponse;
+        ALTER_REASSIGNMENTS: replicas
+            AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
+        LIST_REASSIGNMENTS: replicas
+            ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
         ALTER_CONFIGS: admin AlterConfigsRequest AlterConfigsResponse;
     }
     type Incremental = theirs::IncrementalAlterConfigsResponse;

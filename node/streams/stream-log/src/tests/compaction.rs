@@ -380,16 +380,11 @@ fn compacted_topics_need_keys_and_ascending_offsets() {
     let keyed = with_keys([1]).records[&0].clone();
     let encode = |records: &[Record]| records::encode(records, ProducerStamp::NONE);
     let two = encode(&[keyed.clone(), keyed.clone()]);
-    assert_eq!(
-        records::has_keys(&two),
-        Ok((true, two.len() - HEADER_BYTES))
-    );
+    let validate = |batch: &[u8]| validation::ValidBatch::new(batch.to_vec().into(), 0);
+    assert!(validate(&two).unwrap().has_keys);
     let keyless = encode(&[keyed.clone(), Record::default()]);
-    assert!(!records::has_keys(&keyless).unwrap().0);
+    assert!(!validate(&keyless).unwrap().has_keys);
     let same_offset = encode(&[keyed])[HEADER_BYTES..].repeat(2);
     let wrong = batch::with_records(&two, 0, &same_offset, 2, 0);
-    assert_eq!(
-        records::has_keys(&wrong),
-        Err(records::RecordsError::Invalid)
-    );
+    assert_eq!(validate(&wrong), Err(validation::Invalid::Record(1)));
 }

@@ -72,6 +72,8 @@ fn a_time_leads_to_the_first_record_that_is_not_older() {
     assert_eq!(log.find_time(1_003).unwrap(), Some((3, 1_100)));
     assert_eq!(log.find_time(10_902).unwrap(), Some((299, 10_902)));
     assert_eq!(log.find_time(10_903).unwrap(), None);
+    log.advance_start(4).unwrap();
+    assert_eq!(log.find_time(0).unwrap(), Some((4, 1_101)));
 }
 
 #[test]
@@ -201,7 +203,7 @@ fn append_time_replaces_the_time_of_the_client() {
     let mut bytes = batch(0, 2, 10, 1_000);
     batch::set_append_time(&mut bytes, 7_000);
     assert_eq!(check_new(&bytes).unwrap().max_timestamp, 7_000);
-    assert_eq!(records::first_since(&bytes, 6_000), Some((0, 7_000)));
+    assert_eq!(records::first_since(&bytes, 0, 6_000), Some((0, 7_000)));
 }
 
 proptest! {
@@ -212,7 +214,7 @@ proptest! {
             bytes[16] = 2;
         }
         std::hint::black_box(check_new(&bytes)).ok();
-        std::hint::black_box(records::first_since(&bytes, 0));
+        std::hint::black_box(records::first_since(&bytes, 0, 0));
         std::hint::black_box(records::decode(&Bytes::from(bytes))).ok();
     }
 }

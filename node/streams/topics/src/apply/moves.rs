@@ -243,7 +243,7 @@ impl Streams {
         chosen.map(|(group, _)| *group).collect()
     }
 
-    fn change_partition(&mut self, group: GroupId, change: impl FnOnce(&mut Partition)) {
+    pub(super) fn change_partition(&mut self, group: GroupId, change: impl FnOnce(&mut Partition)) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             change(partition);
             self.mark_dirty(Key::Partition(group));

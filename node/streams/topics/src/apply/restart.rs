@@ -58,6 +58,7 @@ impl Streams {
                 *partition = Partition {
                     topic: partition.topic.clone(),
                     number: partition.number,
+                    wanted: partition.wanted,
                     replicas: vec![first],
                     voters: vec![first],
                     founders: vec![first],

@@ -106,6 +106,16 @@ impl Streams {
         Ok(())
     }
 
+    /// Refuses a command that was meant for an earlier topic of the name.
+    pub fn check_id(&self, name: &str, id: Option<u64>) -> Result<(), Refused> {
+        let topic = self.topic(name).map_err(refused)?;
+        if id.is_some_and(|id| id != topic.id) {
+            let message = format!("topic {name} was deleted and created again");
+            return base::records::refuse(base::error::Refusal::NotFound, message);
+        }
+        Ok(())
+    }
+
     pub fn remove_topic(&mut self, name: &str, at: EntryContext) -> Result<(), Refused> {
         let topic = self.topic(name).map_err(refused)?.clone();
         for group in topic.partitions {

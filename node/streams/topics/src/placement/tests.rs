@@ -270,7 +270,13 @@ fn a_rebalance_ends_when_its_topic_is_removed() {
     run(&mut streams, &REBALANCE);
     let offsets = report(&streams, GroupId(1));
     run(&mut streams, &offsets);
-    run(&mut streams, &Command::TopicRemove { name: "a".into() });
+    run(
+        &mut streams,
+        &Command::TopicRemove {
+            name: "a".into(),
+            id: None,
+        },
+    );
     assert_eq!(streams.counters.rebalance, None);
 }
 

@@ -140,7 +140,10 @@ fn topics_count_for_the_loss_of_an_automatic_failover() {
 fn a_removed_copy_has_no_progress() {
     let mut cluster = standby(99_000);
     let late = progress(&cluster, 100_000);
-    let remove = Command::TopicRemove { name: "a".into() };
+    let remove = Command::TopicRemove {
+        name: "a".into(),
+        id: None,
+    };
     cluster.apply(&remove.into(), next(&cluster)).unwrap();
     assert!(follow(&mut cluster, late).is_err());
     assert_eq!(site(&cluster).all_synced_ms(), None);
@@ -179,7 +182,7 @@ fn a_takeover_keeps_its_offsets_and_a_rejoin_removes_the_followed_topics() {
     change(&mut old, SiteChange::Observe(state)).unwrap();
     assert_eq!(names(&old), ["a", "b"], "the export needs them");
     let name = "a".to_owned();
-    let remove = Command::TopicRemove { name };
+    let remove = Command::TopicRemove { name, id: None };
     assert!(old.apply(&remove.into(), next(&old)).is_err());
     change(&mut old, SiteChange::Rejoin { epoch: 1 }).unwrap();
     assert_eq!(names(&old), ["b"]);
