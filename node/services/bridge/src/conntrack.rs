@@ -3,21 +3,15 @@
 //!
 //! The request and its response are those of ctnetlink (`linux/netfilter/nfnetlink_conntrack.h`).
 
-use socket2::{Domain, Protocol, Socket, Type};
+use crate::netlink::{self, NLA_F_NESTED, attribute, find};
+use socket2::Socket;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-const AF_NETLINK: i32 = 16;
-const NETLINK_NETFILTER: i32 = 12;
-const AF_INET: u8 = 2;
 const IPPROTO_UDP: u8 = 17;
-const NLM_F_REQUEST: u16 = 1;
-const NLA_F_NESTED: u16 = 1 << 15;
 /// Types of messages: an entry, and the request for one.
 const CT_NEW: u16 = 0x100;
 const CT_GET: u16 = 0x101;
-/// `nlmsghdr` and `nfgenmsg`.
-const HEAD_BYTES: usize = 20;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_TUPLE_IP: u16 = 1;
@@ -32,10 +26,7 @@ pub(crate) struct Conntrack(Socket);
 
 impl Conntrack {
     pub(crate) fn open() -> io::Result<Self> {
-        let protocol = Protocol::from(NETLINK_NETFILTER);
-        let socket = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(protocol))?;
-        socket.set_nonblocking(true)?;
-        Ok(Conntrack(socket))
+        netlink::open().map(Conntrack)
     }
 
     /// Where `client` has sent the datagrams that arrive at `own`. It never waits: the kernel has
@@ -69,49 +60,18 @@ fn request(own: SocketAddrV4, client: SocketAddrV4) -> Vec<u8> {
         attribute(CTA_TUPLE_PROTO | NLA_F_NESTED, &ports.concat()),
     ];
     let body = attribute(CTA_TUPLE_REPLY | NLA_F_NESTED, &tuple.concat());
-    let mut message = Vec::from(((HEAD_BYTES + body.len()) as u32).to_ne_bytes());
-    message.extend(CT_GET.to_ne_bytes());
-    message.extend(NLM_F_REQUEST.to_ne_bytes());
-    message.extend([0; 8]); // Sequence number and sender.
-    message.extend([AF_INET, 0, 0, 0]);
-    message.extend(body);
-    message
+    netlink::request(CT_GET, 0, &body)
 }
 
 /// The original destination in an entry. None for an error.
 fn parse(message: &[u8]) -> Option<SocketAddrV4> {
-    let body = message.get(HEAD_BYTES..)?;
-    let tuple = find(body, CTA_TUPLE_ORIG).filter(|_| number(message, 4) == Some(CT_NEW))?;
+    let tuple = find(netlink::body(message, CT_NEW)?, CTA_TUPLE_ORIG)?;
     let address: [u8; 4] = find(find(tuple, CTA_TUPLE_IP)?, CTA_IP_V4_DST)?
         .try_into()
         .ok()?;
     let port = find(find(tuple, CTA_TUPLE_PROTO)?, CTA_PROTO_DST_PORT)?;
     let port = u16::from_be_bytes(port.try_into().ok()?);
     Some(SocketAddrV4::new(Ipv4Addr::from(address), port))
-}
-
-/// Length, type, value, and padding to four bytes.
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = 4 + value.len() as u16;
-    let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
-    bytes
-}
-
-/// The value of the first attribute of this type.
-fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
-        let length = usize::from(number(attributes, 0)?);
-        let value = attributes.get(4..length)?;
-        if number(attributes, 2)? & !NLA_F_NESTED == kind {
-            return Some(value);
-        }
-        attributes = attributes.get(length.next_multiple_of(4)..)?;
-    }
-}
-
-fn number(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
 #[cfg(test)]
@@ -122,7 +82,7 @@ mod tests {
     fn only_a_whole_entry_has_a_destination() {
         let name = "10.9.8.1:53".parse().unwrap();
         let mut entry = request("10.9.0.2:4000".parse().unwrap(), name);
-        entry[HEAD_BYTES + 2..][..2]
+        entry[netlink::HEAD_BYTES + 2..][..2]
             .copy_from_slice(&(CTA_TUPLE_ORIG | NLA_F_NESTED).to_ne_bytes());
         assert_eq!(parse(&entry), None, "another type of message");
         entry[4..6].copy_from_slice(&CT_NEW.to_ne_bytes());

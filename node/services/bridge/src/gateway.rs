@@ -5,6 +5,7 @@ use crate::conntrack::Conntrack;
 use crate::control::Caller;
 use crate::datagrams;
 use crate::dns::{self, QUERY_BYTES_MAX, Query};
+use crate::handshake::{self, Handshakes, Syn};
 use crate::host::Host;
 use crate::names::Names;
 use crate::relay::Relay;
@@ -67,6 +68,7 @@ pub(crate) struct Gateway {
     /// The name servers of the machine.
     servers: Mutex<Vec<IpAddr>>,
     names: Mutex<Names>,
+    handshakes: Arc<Handshakes>,
     /// Held while the names are written, so that the newest text is written last.
     saving: tokio::sync::Mutex<()>,
     /// See [`PENDING_MAX`].
@@ -87,12 +89,14 @@ impl Gateway {
         subnet: Subnet,
         sockets: &Sockets,
     ) -> io::Result<DropGuard> {
-        let [dns_udp, dns_tcp, names, names_udp] = sockets::gateway_names(subnet.gateway());
+        let [dns_udp, dns_tcp, names, names_udp, syns] = sockets::gateway_names(subnet.gateway());
         let dns_tcp = sockets::use_tcp(sockets, &dns_tcp)?;
         let names = sockets::use_tcp(sockets, &names)?;
         let names_udp = sockets::use_udp(sockets, &names_udp)?;
+        let syns = sockets::use_udp(sockets, &syns)?;
         let saved = context.host.read(context.dir.join(NAMES_FILE)).await;
         let this = Arc::new(Gateway {
+            handshakes: Arc::new(Handshakes::new(&context.clock, subnet.gateway())?),
             context,
             subnet,
             dns_udp: sockets::use_udp(sockets, &dns_udp)?,
@@ -109,6 +113,7 @@ impl Gateway {
             tokio::join!(
                 this.serve_udp(),
                 this.serve_tcp(&dns_tcp),
+                this.serve_syns(&syns),
                 this.serve_names(&names),
                 this.relay_names(names_udp),
                 this.follow_resolv_conf(),
@@ -129,20 +134,41 @@ impl Gateway {
         *lock(&self.servers) = dns::servers(&text);
     }
 
+    async fn serve_syns(&self, log: &UdpSocket) {
+        let mut buffer = vec![0; handshake::MESSAGE_BYTES_MAX];
+        while let Some(received) = self.stop.run_until_cancelled(log.recv(&mut buffer)).await {
+            let Ok(length) = received else {
+                // The socket has overflowed. Clients repeat their SYNs.
+                self.context.clock.sleep(ERROR_PAUSE).await;
+                continue;
+            };
+            let Some(syn) = Syn::of_message(&buffer[..length]) else {
+                continue;
+            };
+            let (from, to) = (IpAddr::V4(*syn.from.ip()), syn.to);
+            if let Some(client) = self.handshakes.hold(syn)
+                && let Some(named) = self.destination(to, from)
+            {
+                self.context.proxy.adopt(named, from, client);
+            }
+        }
+    }
+
     async fn serve_names(&self, listener: &TcpListener) {
         while let Some((client, from)) = self.accept(listener).await {
-            if let Some(named) = self.destination(&client, from) {
+            let to = SockRef::from(&client).original_dst_v4().ok();
+            // Nothing waits for those of the machine itself, nor for those of an earlier proxy.
+            if let Some(to) = to.and_then(|to| to.as_socket_ipv4())
+                && let Err(client) = self.handshakes.complete(from, to, client)
+                && let Some(named) = self.destination(to, from)
+            {
                 adopt(&self.context.proxy, named, from, client);
             }
         }
     }
 
-    /// What a container has connected to, before the address was translated.
-    fn destination(&self, client: &TcpStream, from: IpAddr) -> Option<Named> {
-        let to = SockRef::from(client)
-            .original_dst_v4()
-            .ok()?
-            .as_socket_ipv4()?;
+    /// What the address `to` means for a caller.
+    fn destination(&self, to: SocketAddrV4, from: IpAddr) -> Option<Named> {
         self.service_at(to, from)?;
         Some(Named {
             name: lock(&self.names)

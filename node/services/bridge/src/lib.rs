@@ -18,8 +18,9 @@
 //! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker, with
 //! `host_ports`. The proxy's process (`docs/internals/decisions/proxy-process.md`): `control`, its
 //! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
-//! `proxy_process`, with `gateway`, `names` and `dns`, the servers for containers, and `relay` for
-//! UDP, with `sessions`, `resolver`, `datagrams` and `conntrack`; `tunnels`, for other workers.
+//! `proxy_process`, with `gateway`, `handshake`, `names` and `dns`, the servers for containers, and
+//! `relay` for UDP, with `sessions`, `resolver`, `datagrams`, `conntrack` and `netlink`; `tunnels`,
+//! for other workers.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
 //! IPv6.
@@ -29,9 +30,11 @@ mod control;
 mod datagrams;
 pub mod dns;
 mod gateway;
+mod handshake;
 mod host;
 mod host_ports;
 mod names;
+mod netlink;
 mod network;
 mod proxy_client;
 mod proxy_process;

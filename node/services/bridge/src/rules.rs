@@ -82,7 +82,7 @@ table bridge {table} {{
     fn ip_table(&self) -> String {
         let subnet = self.subnet;
         let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
-        let (own, names) = (subnet.0, subnet.names());
+        let (own, names, group) = (subnet.0, subnet.names(), subnet.log_group());
         let neighbours = self.within_networks("ip saddr", "ip daddr", |own| own.to_string());
         let internal = Vec::from_iter(self.internal.iter().map(Ipv4Addr::to_string)).join(", ");
         let internal = if internal.is_empty() {
@@ -122,6 +122,7 @@ table ip {table} {{
   }}
   chain prerouting {{
     type nat hook prerouting priority -100;
+    ip daddr {names} tcp flags & (syn | ack) == syn log group {group} queue-threshold 1 drop
     jump names
     iifname "{bridge}" return
     ip daddr 127.0.0.0/8 return

@@ -4,8 +4,8 @@
 //! the subnet: only one worker of a machine can have them, and the kernel releases them when it and
 //! its proxy have ended.
 
-use crate::datagrams;
 use crate::subnet::Subnet;
+use crate::{datagrams, handshake};
 use socket2::{Domain, SockRef, Socket, Type};
 use std::collections::BTreeMap;
 use std::io;
@@ -39,6 +39,8 @@ pub(crate) enum Role {
     /// Gets the connections to the addresses of names.
     Names,
     NamesUdp,
+    /// Gets the first packets of the connections to names.
+    Syns,
     /// Gets the connections of other workers to a container.
     Tunnel,
 }
@@ -55,6 +57,7 @@ impl Role {
             Role::DnsTcp => "dns-tcp",
             Role::Names => "names",
             Role::NamesUdp => "names-udp",
+            Role::Syns => "syns",
             Role::Tunnel => "tunnel",
         };
         format!("{role}/{address}")
@@ -107,8 +110,15 @@ pub(crate) async fn bind(role: Role, address: &str) -> io::Result<OwnedFd> {
     Ok(listener.into_std()?.into())
 }
 
-pub(crate) fn gateway_names(gateway: Ipv4Addr) -> [String; 4] {
-    [Role::DnsUdp, Role::DnsTcp, Role::Names, Role::NamesUdp].map(|role| role.name(gateway))
+pub(crate) fn gateway_names(gateway: Ipv4Addr) -> [String; 5] {
+    [
+        Role::DnsUdp,
+        Role::DnsTcp,
+        Role::Names,
+        Role::NamesUdp,
+        Role::Syns,
+    ]
+    .map(|role| role.name(gateway))
 }
 
 /// The gateway that some of these sockets are for.
@@ -130,12 +140,13 @@ pub(crate) fn bind_gateway(subnet: Subnet) -> io::Result<Sockets> {
         }
         Ok(Arc::new(socket.into()))
     };
-    let [dns_udp, dns_tcp, names, names_udp] = gateway_names(subnet.gateway());
+    let [dns_udp, dns_tcp, names, names_udp, syns] = gateway_names(subnet.gateway());
     Ok(Sockets::from([
         (dns_udp, bind(Type::DGRAM, DNS_PORT)?),
         (dns_tcp, bind(Type::STREAM, DNS_PORT)?),
         (names, bind(Type::STREAM, PROXY_PORT)?),
         (names_udp, bind(Type::DGRAM, PROXY_PORT)?),
+        (syns, Arc::new(handshake::subscribe(subnet.log_group())?)),
     ]))
 }
 

@@ -48,6 +48,11 @@ impl Subnet {
         format!("seaworthy_{}", self.bridge())
     }
 
+    /// The NFLOG group that gets the SYNs to its names.
+    pub(crate) fn log_group(self) -> u16 {
+        (self.at(0).to_bits() >> (32 - SUBNET_PREFIX_LEN)) as u16
+    }
+
     pub(crate) fn gateway(self) -> Ipv4Addr {
         self.at(1)
     }
