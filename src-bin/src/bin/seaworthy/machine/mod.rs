@@ -42,6 +42,7 @@ const INVITATION_TTL: Duration = Duration::from_secs(24 * 3_600);
 /// Lifetime of the tokens and the admin key of one attempt, milliseconds.
 const SETUP_TTL_MS: u64 = 15 * 60_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// A step that takes longer says why.
 const STEP_SILENCE: Duration = Duration::from_secs(15);
@@ -85,7 +86,7 @@ impl Setup {
         }
         let _lock = record::lock(&options.data_dir)?;
         let record = match (Record::load(options, join.is_none())?, join) {
-            (Some(record), _) if record.is_complete => self.resume(record, join)?,
+            (Some(record), _) if record.is_complete => self.resume(record, join).await?,
             (earlier, None) => self.init(earlier, options).await?,
             (earlier, Some(join)) => self.join(earlier, join).await?,
         };
@@ -98,9 +99,19 @@ impl Setup {
         self.processes.supervise().await
     }
 
-    fn resume(&mut self, record: Record, join: Option<&Join>) -> Result<Record, Error> {
-        if let Some(text) = join.and_then(|join| join.invitation.as_deref()) {
-            check_same_cluster(&record, &read_invitation(text)?)?;
+    async fn resume(&mut self, record: Record, join: Option<&Join>) -> Result<Record, Error> {
+        if let Some(Join {
+            manager: Some(manager),
+            invitation: Some(text),
+            ..
+        }) = join
+        {
+            let invitation = read_invitation(text)?;
+            check_same_cluster(&record, &invitation)?;
+            // A worker that was removed needs a new token. Any other starts without managers.
+            let remote = self.connect(vec![manager.clone()], &invitation);
+            let token = create_token(TokenRole::Worker, &record, &remote);
+            self.env.clock.timeout(RESUME_TIMEOUT, token).await.ok();
         }
         check_worker_flags(&record.worker_arguments())?;
         record.save()?;
@@ -162,8 +173,7 @@ impl Setup {
         let mut record = match earlier {
             Some(record) => record,
             None => {
-                let address = join.machine.address;
-                let address = address.map_or_else(|| network::address_towards(manager), Ok)?;
+                let address = network::address_towards(manager, join.machine.address)?;
                 let mut record = Record::new(&join.machine, address, members.clone())?;
                 membership::choose_name(&mut record, join.machine.name.is_some(), &remote).await?;
                 record.is_manager = !join.worker_only && membership::has_room(&record, &members);
@@ -176,6 +186,16 @@ impl Setup {
         if record.is_manager {
             let added = || membership::add_learner(&record, &remote);
             record.is_manager = self.wait("a place among the managers", added).await?;
+        }
+        if let Some(absent) = members.iter().find(|member| member.incarnation.0 == 0)
+            && !(record.is_manager || join.worker_only)
+        {
+            let (name, dir) = (&absent.name, record.dir.display());
+            say(&format!(
+                "warning: manager {name} has not started yet. If it never will, and this machine \
+                 should take its place, run `seaworthy cluster members remove {name}`, move {dir} \
+                 away, and join again"
+            ));
         }
         record.authority = invitation.authority.to_string();
         record.save()?;

@@ -25,10 +25,19 @@ pub(super) fn own_address() -> Result<IpAddr, Error> {
     only.ok_or_else(unknown_address)
 }
 
-/// The address from which this machine calls `manager`.
-pub(super) fn address_towards(manager: &str) -> Result<IpAddr, Error> {
+/// The `given` address, or that from which this machine calls `manager`.
+pub(super) fn address_towards(manager: &str, given: Option<IpAddr>) -> Result<IpAddr, Error> {
     let mut addresses = manager.to_socket_addrs().into_iter().flatten();
-    addresses.find_map(source).ok_or_else(unknown_address)
+    match (given, addresses.find_map(source)) {
+        (Some(given), Some(own)) if given.is_loopback() && !own.is_loopback() => {
+            let message = format!("other machines cannot reach this one at {given}");
+            Err(Error::usage(
+                message,
+                format!("leave out --address to use {own}"),
+            ))
+        }
+        (given, own) => given.or(own).ok_or_else(unknown_address),
+    }
 }
 
 /// Asks the kernel for a route. Connecting a socket for UDP sends nothing.
