@@ -195,10 +195,24 @@ impl Table {
             let (id, _) = visible().find(|(_, service)| service.aliases.contains(&name))?;
             Some((*id, None))
         };
+        let by_host_name = || {
+            let (name, slot) = name.rsplit_once('-')?;
+            let slot = slot.parse().ok()?;
+            let (id, service) = visible().find(|(_, service)| service.name == name)?;
+            service.has_slot(slot).then_some((*id, Some(slot)))
+        };
+        let with_network = || {
+            let (name, network) = name.split_once('.')?;
+            let is_meant = |own: &&String| own.replace('_', "-").eq_ignore_ascii_case(network);
+            let network = networks.iter().find(is_meant)?;
+            self.resolve_in(name, stack, &[network.clone()].into())
+        };
         self.resolve(&name, stack)
             .filter(|(id, _)| is_visible(&self.services[id]))
             .or_else(by_name)
             .or_else(by_alias)
+            .or_else(by_host_name)
+            .or_else(with_network)
     }
 
     fn resolve_service(&self, name: &str, stack: Option<&str>) -> Option<(ServiceId, Option<u64>)> {
@@ -366,10 +380,26 @@ mod tests {
             found.map(|(id, _)| id.0)
         };
         assert_eq!(resolve("web", "shop"), Some(1));
-        for shared in ["api", "2.api", "shop-api", "shop-api.test"] {
+        for shared in [
+            "api",
+            "2.api",
+            "shop-api",
+            "shop-api.test",
+            "shop-api-2",
+            "api.a",
+        ] {
             assert_eq!(resolve(shared, "blog"), Some(3), "{shared}");
         }
-        for apart in ["db", "1.db", "shop-db.test", "shop-db.seaworthy.internal"] {
+        for apart in [
+            "db",
+            "1.db",
+            "shop-db-1",
+            "shop-api-3",
+            "db.b",
+            "db.a",
+            "shop-db.test",
+            "shop-db.seaworthy.internal",
+        ] {
             assert_eq!(resolve(apart, "shop"), None, "{apart}");
         }
     }
