@@ -91,6 +91,8 @@ fn one_command_on_each_machine_makes_a_cluster() {
     let base = test_ports::dev_base();
     let mut first = Machine::new("init --address 127.0.0.1", "a", base);
     names_a_taken_port_and_volumes_without_backup(&first);
+    let on_api_port = format!("service create web -p {} -- sleep 1000", base + 1);
+    first.expect(&on_api_port, "change that manager's listen.http");
     let log = first.log();
     let mut commands = log
         .lines()

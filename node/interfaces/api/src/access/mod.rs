@@ -21,7 +21,7 @@ pub(crate) mod audit;
 pub(crate) mod caller;
 pub(crate) mod credentials;
 pub(crate) mod exposure;
-mod reserved_ports;
+pub(crate) mod reserved_ports;
 pub(crate) mod tokens;
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
-//! Ports that a service may take only with the right `host-commands`.
+//! Ports that a service may take only with the right `host-commands`, or not at all.
 //!
 //! Workers listen on them for the service as soon as they are free. While a manager or `sshd` on
 //! such a machine restarts, the service would get its port, and the credentials of its clients.
 
 use crate::Api;
+use base::error::{Code, Error};
 use service::Spec;
+use service::spec::{PortMode, Protocol};
 use state::ClusterState;
 
 /// Only root may listen below this port.
@@ -14,22 +16,64 @@ const WEB: [u16; 2] = [80, 443];
 
 /// The first port of `spec` that is privileged, or that a manager or worker uses.
 pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16> {
-    let status = api.handle.status();
-    let members = status.members.iter().map(|member| &member.member);
-    let managers = members.flat_map(|member| [&member.http, &member.peer, &member.etcd]);
-    let brokers = cluster.streams.brokers.values();
-    let brokers =
-        brokers.flat_map(|broker| broker.details.listeners.values().chain([&broker.address]));
-    let workers = cluster
-        .fleet
-        .worker_details
-        .values()
-        .map(|details| &details.address);
-    let of_nodes: Vec<u16> = (managers.chain(brokers).chain(workers))
-        .chain(&api.options.listen)
-        .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())
-        .collect();
+    let of_nodes = listeners(cluster, api);
+    let of_nodes = of_nodes
+        .iter()
+        .map(|(address, _)| address)
+        .chain(&api.options.listen);
+    let of_nodes = Vec::from_iter(of_nodes.filter_map(|address| Some(split(address)?.1)));
     let routed = spec.routes.iter().map(service::routes::Route::port);
     let mut wanted = spec.ports.iter().map(|port| port.host).chain(routed);
     wanted.find(|port| (*port < PRIVILEGED_END && !WEB.contains(port)) || of_nodes.contains(port))
+}
+
+/// Refuses a port that a node has on the machine of a worker: that node could not start again.
+pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
+    let cluster = api.handle.cluster();
+    let workers = cluster.fleet.worker_details.values();
+    let machines = Vec::from_iter(workers.filter_map(|details| Some(split(&details.address)?.0)));
+    let ports = spec.ports.iter();
+    let tcp = ports.filter(|port| port.protocol == Protocol::Tcp || port.mode == PortMode::Host);
+    let routed = spec.routes.iter().map(service::routes::Route::port);
+    let wanted = Vec::from_iter(tcp.map(|port| port.host).chain(routed));
+    for (address, setting) in listeners(&cluster, api) {
+        if let Some((host, port)) = split(&address)
+            && wanted.contains(&port)
+            && machines.contains(&host)
+        {
+            let name = &spec.name;
+            let message = format!(
+                "service {name} cannot publish port {port}: Seaworthy listens on {address}"
+            );
+            return Err(Error::new(Code::InvalidArgument, message).hint(format!(
+                "publish another port, or none: services reach each other without; or change {setting}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The addresses of all nodes, each with its setting.
+fn listeners(cluster: &ClusterState, api: &Api) -> Vec<(String, &'static str)> {
+    let status = api.handle.status();
+    let managers = status.members.iter().flat_map(|listed| {
+        [
+            (&listed.member.http, "that manager's listen.http"),
+            (&listed.member.peer, "that manager's listen.peer"),
+            (&listed.member.etcd, "that manager's listen.etcd"),
+        ]
+    });
+    let brokers = (cluster.streams.brokers.values())
+        .flat_map(|broker| broker.details.listeners.values().chain([&broker.address]))
+        .map(|address| (address, "that manager's listen.kafka"));
+    let workers = cluster.fleet.worker_details.values();
+    let workers = workers.map(|details| (&details.address, "that worker's --listen"));
+    let all = managers.chain(brokers).chain(workers);
+    all.map(|(address, setting)| (address.clone(), setting))
+        .collect()
+}
+
+fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
 }

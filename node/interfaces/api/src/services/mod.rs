@@ -173,6 +173,9 @@ async fn write_service(
     name: String,
     command: Command,
 ) -> Result<Reply<ServiceWritten>, Error> {
+    if let Command::ServiceCreate { spec } | Command::ServicePut { spec, .. } = &command {
+        crate::access::reserved_ports::check_free(spec, &call.api)?;
+    }
     let (done, place) = call.commit_for_result(command).await?;
     match done {
         CommandResult::Service { id, version } => {
