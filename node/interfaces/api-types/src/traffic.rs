@@ -99,6 +99,9 @@ pub struct WorkerTraffic {
     pub services: Vec<ServiceTraffic>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unbound: Vec<UnboundPort>,
+    /// The ports of other workers, as `host:port`, at which its last tunnel got no connection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreached: Vec<String>,
 }
 
 /// A port on which a worker cannot listen.

@@ -336,7 +336,11 @@ fn open(proxy: &Proxy, choice: &Choice) -> BoxFuture<'static, io::Result<Stream>
     };
     let (proxy, choice) = (proxy.clone(), choice.clone());
     Box::pin(async move {
-        let dial = || dial(&proxy, &choice);
+        let dial = || {
+            proxy
+                .tunnels()
+                .observe(&choice.address, dial(&proxy, &choice))
+        };
         proxy.tunnels().open(dial, worker, request).await
     })
 }

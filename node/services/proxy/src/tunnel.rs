@@ -10,10 +10,12 @@ use ::tls::{AcceptPolicy, Callers, Expected, Tls};
 use base::sync::lock;
 use base::types::{ClusterId, TaskId, WorkerId};
 use identity::{Credentials, Peer, Subject};
-use rt::{Clock, Stream};
+use rt::{Clock, Instant, Stream};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zeroize::Zeroize;
 
@@ -23,6 +25,10 @@ const UDP: u8 = 17;
 /// The responses.
 const OPEN: u8 = 0;
 const REFUSED: u8 = 1;
+/// An address counts as unreached from this time after the first attempt that has not succeeded...
+const UNREACHED_AFTER: Duration = Duration::from_secs(2);
+/// ...until this time after the last one.
+const UNREACHED_FOR: Duration = Duration::from_secs(60);
 
 /// What a tunnel leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +69,7 @@ impl Drop for Auth {
 /// Both ends of tunnels. Clones share their credentials.
 #[derive(Clone)]
 pub struct Tunnels {
+    clock: Clock,
     tls: Tls,
     state: Arc<Mutex<State>>,
 }
@@ -72,6 +79,8 @@ struct State {
     auth: Auth,
     /// That of the credentials.
     cluster: Option<ClusterId>,
+    /// The first and the last attempt for each address since its last connection.
+    attempts: BTreeMap<String, (Instant, Instant)>,
 }
 
 /// A tunnel whose caller waits for [`respond`].
@@ -86,6 +95,7 @@ impl Tunnels {
     /// Opens and accepts nothing before [`Tunnels::install`].
     pub(crate) fn new(clock: Clock) -> Self {
         Tunnels {
+            clock: clock.clone(),
             tls: Tls::new(clock, Arc::new(|_: &Peer| false)),
             state: Arc::default(),
         }
@@ -100,6 +110,31 @@ impl Tunnels {
         }
         state.auth = auth;
         Ok(())
+    }
+
+    /// Notes whether `dialing` reaches another worker, also if it is cancelled.
+    pub(crate) async fn observe(
+        &self,
+        address: &str,
+        dialing: impl Future<Output = io::Result<Stream>>,
+    ) -> io::Result<Stream> {
+        {
+            let (attempts, now) = (&mut lock(&self.state).attempts, self.clock.now());
+            attempts.retain(|_, (_, last)| now.since(*last) < UNREACHED_FOR);
+            attempts.entry(address.to_owned()).or_insert((now, now)).1 = now;
+        }
+        let stream = dialing.await?;
+        lock(&self.state).attempts.remove(address);
+        Ok(stream)
+    }
+
+    /// The addresses of other workers that take no connection, often because of a firewall.
+    pub fn unreached(&self) -> Vec<String> {
+        let (state, now) = (lock(&self.state), self.clock.now());
+        let failed = state.attempts.iter().filter(|(_, (first, last))| {
+            now.since(*first) >= UNREACHED_AFTER && now.since(*last) < UNREACHED_FOR
+        });
+        failed.map(|(address, _)| address.clone()).collect()
     }
 
     /// Opens a tunnel on a connection to `worker` that `dial` makes. This may take any time.

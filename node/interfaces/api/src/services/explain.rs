@@ -26,6 +26,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
     let Findings {
         roots,
         closed_ports,
+        cuts,
         unread,
     } = findings(&call, &cluster, service).await?;
     let leader_context = leader_clock(call.api.clock.wall_ms().max(cluster.newest_ms()));
@@ -38,6 +39,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
         .collect();
     let mut summary = summary(&cluster.fleet, service, &stories, leaderless);
     summary.extend(closed_ports.iter().map(ToString::to_string));
+    summary.extend(cuts);
     summary.extend(manager::calls::ramps::controls(&cluster, service));
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {

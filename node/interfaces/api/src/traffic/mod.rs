@@ -101,6 +101,8 @@ pub(crate) struct Findings {
     /// The roots of failing calls at or below it.
     pub(crate) roots: Vec<CascadeRoot>,
     pub(crate) closed_ports: Vec<ClosedPort>,
+    /// One sentence for each worker that does not reach another one.
+    pub(crate) cuts: Vec<String>,
     /// The number of workers that were not read.
     pub(crate) unread: usize,
 }
@@ -116,12 +118,24 @@ pub(crate) async fn findings(
     }
     let asking = requests::<WorkerTraffic>(&call.api, &cluster.fleet, TARGET.to_owned());
     let (mut map, mut unread) = (CallMap::default(), asking.len());
+    let mut cuts = Vec::new();
     let (mut closed, asked) = (closed_ports::ClosedPorts::default(), asking.len());
     let reports = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let mut reports = reports.take_until(call.api.clock.sleep(EXPLAIN_TIMEOUT));
     while let Some((worker, report)) = reports.next().await {
         if let Ok(report) = report {
             closed.add(spec, &worker, &report);
+            // A worker's text is not trusted.
+            let cut = report
+                .unreached
+                .first()
+                .map(|address| String::from_iter(address.escape_default().take(PROBLEM_CHARS_MAX)));
+            cuts.extend(cut.map(|address| {
+                format!(
+                    "worker {worker} cannot reach {address}: if that worker runs, let firewalls \
+                     pass its --task-ports"
+                )
+            }));
             map.add(&report);
             unread -= 1;
         }
@@ -129,6 +143,7 @@ pub(crate) async fn findings(
     let roots = map.roots(cluster, Some(&spec.name), readable_services(call)?);
     Ok(Findings {
         roots,
+        cuts,
         closed_ports: closed.into_list(asked),
         unread,
     })

@@ -48,6 +48,7 @@ impl ProxyHandle for Proxy {
             let services = self.counts();
             Ok(WorkerTraffic {
                 services,
+                unreached: self.tunnels().unreached(),
                 ..WorkerTraffic::default()
             })
         })
