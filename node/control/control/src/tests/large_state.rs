@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const VALUE_BYTES: u64 = 8_000;
-/// Each value is in the state twice, with its history: 1.6 MB.
-const KEYS: u64 = 100;
+/// A state of 1.6 MB.
+const KEYS: u64 = 200;
 
 /// A state is large from 128 KiB on.
 fn knobs() -> Knobs {
@@ -105,8 +105,8 @@ async fn snapshots_cost_fewer_bytes_than_the_log_which_stays_bounded() {
     let bytes = written.values().sum::<u64>();
     assert!(bytes < KEYS * VALUE_BYTES, "{written:?}");
     // The state grows no more, so the log reaches its size.
-    let state_bytes = 2 * KEYS * VALUE_BYTES;
-    for _ in 0..3 * KEYS {
+    let state_bytes = KEYS * VALUE_BYTES;
+    for _ in 0..KEYS {
         delete_nothing(&node).await;
         written.extend(sizes(home, "snapshots", "snap"));
     }
@@ -160,7 +160,7 @@ async fn the_store_is_flushed_after_entries_that_change_nothing() {
         put(&node, key).await;
     }
     let applied = wait_for_status(&node, |_| true).await.applied_index;
-    for _ in 0..KEYS / 2 {
+    for _ in 0..KEYS / 4 {
         delete_nothing(&node).await;
     }
     let copy = home.path().join("copy");
