@@ -46,7 +46,7 @@ pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
                 "service {name} cannot publish port {port}: Seaworthy listens on {address}"
             );
             return Err(Error::new(Code::InvalidArgument, message).hint(format!(
-                "publish another port, or none: services reach each other without; or change {setting}"
+                "publish another port (calls between services need none), or change {setting}"
             )));
         }
     }
