@@ -217,6 +217,8 @@ pub enum Checker {
     Copies,
     /// A consumer group settles in time.
     GroupSettles,
+    /// No consumer group rebalances without a reason.
+    Rebalances,
 }
 
 impl Checker {
@@ -308,6 +310,7 @@ impl Checker {
             Checker::Partitions => "available partitions",
             Checker::Copies => "equal copies",
             Checker::GroupSettles => "groups settle",
+            Checker::Rebalances => "no needless rebalances",
         }
     }
 }

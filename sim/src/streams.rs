@@ -96,6 +96,7 @@ impl StreamClients {
         clients.spawn("admin", async move { admin.run(is_over).await });
         clients.start_all(done);
         clients.start_transactions(done);
+        clients.start_lone_member(done);
         clients
     }
 
@@ -137,6 +138,7 @@ impl StreamClients {
         let mut reader = Fetcher::new(client, self.recorder.clone(), None);
         let is_over = is_done(done);
         self.spawn("reader", async move { reader.run(is_over).await });
+        let is_classic = self.rng.random_bool(0.6);
         for number in 1..=2 {
             let name = format!("member{number}");
             let (client, rng) = self.client(&name);
@@ -146,8 +148,22 @@ impl StreamClients {
             let mut member = Member::new(fetcher, rng, "readers", session_ms);
             member.speedup = speedup;
             let is_over = is_done(done);
-            self.spawn(&name, async move { member.run(is_over).await });
+            self.spawn(&name, async move {
+                if is_classic {
+                    member.run(is_over).await
+                } else {
+                    member.run_consumer(is_over).await
+                }
+            });
         }
+    }
+
+    fn start_lone_member(&mut self, done: &Arc<AtomicBool>) {
+        let ((client, rng), is_over) = (self.client("lone"), is_done(done));
+        let fetcher = Fetcher::new(client, self.recorder.clone(), None);
+        let mut member = Member::new(fetcher, rng, "lone", SESSION_MS);
+        member.speedup = self.cluster.plan.scenario.speedup();
+        self.spawn("lone", async move { member.run_alone(is_over).await });
     }
 
     fn replicas(&self) -> i16 {
@@ -397,6 +413,7 @@ impl StreamClients {
                 .sometimes("the committed offsets were lost with their managers");
             history.commits.clear();
             history.committed.clear();
+            history.needless_rebalances.clear();
         }
         for failure in check::streams(&history, partitions) {
             self.fail(failure);

@@ -7,7 +7,6 @@ use broker::control::{ControlGroup, IsReady, Status};
 use handle::{Condition, Handle};
 use rt::net::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
 use topics::{Command, StreamsView};
 
 pub(crate) struct BrokerControl {
@@ -56,10 +55,6 @@ impl ControlGroup for BrokerControl {
             let (result, outcome) = self.handle.for_user(user).command(command, None).await?;
             Ok((result, outcome.index))
         })
-    }
-
-    fn index_of(&self, manager: NodeId, timeout: Duration) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(self.handle.fleet_index_of(manager, timeout))
     }
 
     fn status(&self) -> Status {

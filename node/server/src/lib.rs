@@ -160,6 +160,7 @@ pub async fn start_with_remote(
     let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
     let create_on_use = config.topics.create_on_use;
+    let transaction_ms_max = config.limits.transaction_ms_max;
     let bytes_max = config.storage.stream_bytes_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
     let (peer_address, http_address) =
@@ -219,6 +220,7 @@ pub async fn start_with_remote(
         ));
         let accounts = Arc::new(kafka_accounts::ClusterAccounts(handle.clone()));
         let limits = Limits {
+            transaction_ms_max,
             connections_max,
             ..Limits::default()
         };

@@ -3,7 +3,7 @@
 use super::{BrokerBug, Bug, Injection};
 use scenarios::Checker;
 
-pub(super) static KAFKA_BUGS: [Bug; 11] = [
+pub(super) static KAFKA_BUGS: [Bug; 12] = [
     Bug {
         name: "answer-before-majority",
         description: "a producer gets its answer before a majority has the records",
@@ -74,6 +74,15 @@ pub(super) static KAFKA_BUGS: [Bug; 11] = [
         injection: Injection::Broker(BrokerBug::EndlessRebalance),
         scenarios: &["streams-rebalance"],
         checkers: &[Checker::GroupSettles],
+        crash_mode: None,
+    },
+    Bug {
+        name: "forget-group-members",
+        description: "a new coordinator does not know the members of groups",
+        injected_how: "proxy of Kafka clients: heartbeats get error 25 on a connection without a join",
+        injection: Injection::Broker(BrokerBug::ForgottenMembers),
+        scenarios: &["short-streams"],
+        checkers: &[Checker::Rebalances],
         crash_mode: None,
     },
     Bug {

@@ -4,8 +4,8 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka::apis::{
-    API_VERSIONS, Api, CREATE_TOPICS, END_TXN, FETCH, HEARTBEAT, OFFSET_COMMIT, PRODUCE,
-    TXN_OFFSET_COMMIT,
+    API_VERSIONS, Api, CREATE_TOPICS, END_TXN, FETCH, HEARTBEAT, JOIN_GROUP, OFFSET_COMMIT,
+    PRODUCE, TXN_OFFSET_COMMIT,
 };
 use kafka::messages::admin::CreateTopicsRequest;
 use kafka::messages::groups::{HeartbeatResponse, OffsetCommitResponse};
@@ -28,6 +28,7 @@ const SHIFTED_ONE_IN: u32 = 20;
 const REBALANCED_ONE_IN: u32 = 20;
 /// Kafka's error code for that.
 const REBALANCE_IN_PROGRESS: i16 = 27;
+const UNKNOWN_MEMBER_ID: i16 = 25;
 /// Position of the leader epoch in a batch.
 const EPOCH_AT: usize = 12;
 
@@ -49,6 +50,8 @@ pub(super) enum BrokerBug {
     EarlyCommit,
     /// Some heartbeats are told that the group rebalances.
     EndlessRebalance,
+    /// Members are known only where they have joined.
+    ForgottenMembers,
     /// Records have the leader epoch that counts down.
     FallingEpoch,
     /// The isolation level is ignored.
@@ -101,6 +104,7 @@ impl Listener for ProxyListener {
             asked: VecDeque::new(),
             reads: 0,
             heartbeats: 0,
+            has_joined: false,
             next_offset: 0,
         };
         let accepted = self.listener.accept();
@@ -165,6 +169,7 @@ struct ConnectionEditor {
     /// Number of reads so far.
     reads: u32,
     heartbeats: u32,
+    has_joined: bool,
     /// The offset after the last acknowledged record.
     next_offset: i64,
 }
@@ -174,6 +179,7 @@ impl ConnectionEditor {
         let number = |at: usize| i16::from_be_bytes([request[at], request[at + 1]]);
         let (key, version) = (number(0), number(2));
         self.asked.push_back((key, version));
+        self.has_joined |= key == JOIN_GROUP;
         // Key, version, number, and the name of the client with its length.
         let head = 10 + usize::try_from(number(8)).unwrap_or(0);
         match (self.bug, key) {
@@ -225,6 +231,11 @@ impl ConnectionEditor {
                     if self.heartbeats.is_multiple_of(REBALANCED_ONE_IN) {
                         answer.error_code = REBALANCE_IN_PROGRESS;
                     }
+                })
+            }
+            (BrokerBug::ForgottenMembers, HEARTBEAT) if !self.has_joined => {
+                edit(&answer, 4, asked, |answer: &mut HeartbeatResponse| {
+                    answer.error_code = UNKNOWN_MEMBER_ID;
                 })
             }
             (BrokerBug::WholeBatches, FETCH) => edit(&answer, 4, asked, empty_compacted),

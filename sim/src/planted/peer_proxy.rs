@@ -438,11 +438,8 @@ impl PeerProxyConnection {
             return bytes;
         };
         match PeerResponse::decode(response.clone()) {
-            Ok(PeerResponse::Dispatch(Reply::LastSeen { fleet_index, .. })) => {
-                let nobody = Reply::LastSeen {
-                    ago_ms: Vec::new(),
-                    fleet_index,
-                };
+            Ok(PeerResponse::Dispatch(Reply::LastSeen { .. })) => {
+                let nobody = Reply::LastSeen { ago_ms: Vec::new() };
                 *response = PeerResponse::Dispatch(nobody).encode();
                 close(Kind::ForwardReply, &reply)
             }

@@ -23,6 +23,11 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Fa
         .map(|what| failure!(BrokerAnswers, "wrong_answers: {what}"))
         .collect();
     found.extend(losses(history));
+    let count = history.needless_rebalances.len();
+    let first = history.needless_rebalances.first();
+    found.extend(
+        first.map(|what| failure!(Rebalances, "needless_rebalances: {count}, first: {what}")),
+    );
     for partition in partitions {
         let name = &partition.place.topic;
         let mut topics = history.topics.iter();

@@ -5,7 +5,9 @@
 
 use super::history::TopicPartition;
 use bytes::Bytes;
-use kafka::apis::{API_VERSIONS, Api, FETCH, METADATA, PRODUCE};
+use kafka::apis::{
+    API_VERSIONS, Api, FETCH, METADATA, OFFSET_COMMIT, OFFSET_FETCH, PRODUCE, TXN_OFFSET_COMMIT,
+};
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use kafka::wire::{Reader, Wire, Writer};
 use rt::{Clock, Env, Net, Stream};
@@ -50,6 +52,8 @@ pub struct Client {
     pub timeout: Duration,
     /// Whether it writes and reads records by the ids of topics, and not by their names.
     pub uses_ids: bool,
+    /// The same for committed offsets.
+    pub commits_by_id: bool,
     brokers: BTreeMap<i32, String>,
     connections: BTreeMap<String, Connection>,
     leaders: BTreeMap<TopicPartition, Leader>,
@@ -64,6 +68,7 @@ impl Client {
             seeds,
             turn: 0,
             uses_ids: false,
+            commits_by_id: false,
             timeout,
             brokers: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -113,6 +118,9 @@ impl Client {
     fn version(&self, key: i16) -> i16 {
         match key {
             PRODUCE | FETCH if !self.uses_ids => 12,
+            OFFSET_COMMIT | OFFSET_FETCH if !self.commits_by_id => 9,
+            // As real clients do, unless a broker announces a new epoch for each transaction.
+            TXN_OFFSET_COMMIT => 4,
             _ => Api::find(key).map_or(0, |api| api.max),
         }
     }

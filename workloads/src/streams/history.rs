@@ -226,6 +226,8 @@ pub struct StreamHistory {
     /// Committed offsets that were read.
     pub committed: Vec<GroupOffset>,
     pub assignments: Vec<Assignment>,
+    /// Rebalances of groups that had no reason for one.
+    pub needless_rebalances: Vec<String>,
     pub losses: Vec<Loss>,
     pub transactions: BTreeMap<RecordId, Transaction>,
     /// The offset that a producer found stored before this transaction.

@@ -1,5 +1,8 @@
 //! A member of a consumer group: joins, reads the partitions that it gets, and commits its offsets.
 
+mod consumer;
+mod lone;
+
 use super::client::{NoAnswer, error};
 use super::fetch::{Fetcher, Position};
 use super::history::{Assignment, GroupOffset, TopicPartition};
@@ -16,6 +19,7 @@ use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
+use stream::topics::TopicId;
 
 /// Pause between two attempts to join.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -36,6 +40,9 @@ pub struct Member {
     generation: i32,
     /// The only topic of a member that stays in its group; none for all topics.
     topic: Option<String>,
+    instance_id: Option<String>,
+    /// Those of the assigned partitions, in the consumer protocol.
+    topic_ids: BTreeMap<TopicPartition, TopicId>,
 }
 
 impl Member {
@@ -49,6 +56,8 @@ impl Member {
             id: String::new(),
             generation: -1,
             topic: None,
+            instance_id: None,
+            topic_ids: BTreeMap::new(),
         }
     }
 
@@ -106,6 +115,10 @@ impl Member {
         Some(())
     }
 
+    fn topic_id(&self, place: &TopicPartition) -> TopicId {
+        self.topic_ids.get(place).copied().unwrap_or_default()
+    }
+
     async fn find_coordinator(&mut self) -> Option<String> {
         let client = &mut self.fetcher.client;
         let brokers = client.refresh(&[]).await.ok()?.brokers;
@@ -145,6 +158,7 @@ impl Member {
         let assigned = assigned_partitions(&synced.assignment).into_iter();
         let assigned =
             assigned.map(|assigned| TopicPartition::new(&assigned.topic, assigned.partition));
+        self.fetcher.positions.clear();
         self.begin(coordinator, assigned.collect()).await
     }
 
@@ -154,11 +168,19 @@ impl Member {
                 group_id: self.group.clone(),
                 session_timeout_ms: self.session_ms,
                 rebalance_timeout_ms: REBALANCE_MS,
+                group_instance_id: self.instance_id.clone(),
                 member_id: self.id.clone(),
                 protocol_type: PROTOCOL_TYPE.to_owned(),
                 protocols: vec![JoinGroupProtocol {
                     name: PROTOCOL.to_owned(),
-                    metadata: Bytes::from_static(b"x"),
+                    // As in the Java client, that of a static member differs after a restart.
+                    metadata: Bytes::from_static(
+                        if self.instance_id.is_some() && self.generation > 0 {
+                            b"y"
+                        } else {
+                            b"x"
+                        },
+                    ),
                 }],
                 ..JoinGroupRequest::default()
             };
@@ -228,7 +250,6 @@ impl Member {
 
     /// Sets the positions in the assigned partitions.
     async fn begin(&mut self, coordinator: &str, places: Vec<TopicPartition>) -> Option<()> {
-        self.fetcher.positions.clear();
         let committed = self.committed(coordinator, &places).await?;
         for place in places {
             let (offset, epoch) = match committed.get(&place) {
@@ -250,12 +271,14 @@ impl Member {
     ) -> Option<BTreeMap<TopicPartition, (i64, i32)>> {
         let topics = places.iter().map(|place| OffsetFetchTopic {
             name: place.topic.clone(),
+            topic_id: self.topic_id(place),
             partition_indexes: vec![place.partition],
         });
         let request = OffsetFetchRequest {
             groups: vec![OffsetFetchGroup {
                 group_id: self.group.clone(),
                 topics: Some(topics.collect()),
+                ..OffsetFetchGroup::default()
             }],
             ..OffsetFetchRequest::default()
         };
@@ -268,6 +291,7 @@ impl Member {
         let now = self.fetcher.recorder.now();
         for (place, topic) in places.iter().zip(&answer.topics) {
             let partition = &topic.partitions[0];
+            self.check(error(partition.error_code))?;
             let offset = (partition.committed_offset >= 0).then_some(partition.committed_offset);
             self.fetcher.recorder.edit().committed.push(GroupOffset {
                 group: self.group.clone(),
@@ -326,6 +350,7 @@ impl Member {
         let positions = self.fetcher.positions.clone();
         let topics = positions.iter().map(|(place, position)| CommitTopic {
             name: place.topic.clone(),
+            topic_id: self.topic_id(place),
             partitions: vec![CommitPartition {
                 partition_index: place.partition,
                 committed_offset: position.offset,
@@ -355,7 +380,10 @@ impl Member {
                     leader_epoch: position.epoch,
                     time: began..now,
                 });
-            } else if code != Some(ErrorCode::UnknownTopicOrPartition) {
+            } else if !matches!(
+                code,
+                Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId)
+            ) {
                 result = self.check(code);
             }
         }
@@ -372,6 +400,7 @@ impl Member {
             member_id: self.id.clone(),
             topics: vec![CommitTopic {
                 name: place.topic.clone(),
+                topic_id: self.topic_id(place),
                 partitions: vec![CommitPartition {
                     partition_index: place.partition,
                     ..CommitPartition::default()
@@ -384,7 +413,7 @@ impl Member {
         let recorder = &self.fetcher.recorder;
         match error(answer.topics[0].partitions[0].error_code) {
             None => recorder.wrong(format!("{} has committed in an old generation", self.id)),
-            Some(ErrorCode::IllegalGeneration) => {
+            Some(ErrorCode::IllegalGeneration | ErrorCode::StaleMemberEpoch) => {
                 recorder.sometimes("a commit of an old generation was refused");
             }
             Some(_) => {}

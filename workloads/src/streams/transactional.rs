@@ -22,7 +22,8 @@ pub const PARTITIONS: i32 = 2;
 const TIMEOUT_MS: u16 = 4_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After these codes a request is sent again.
-const RETRIED: [ErrorCode; 8] = [
+const RETRIED: [ErrorCode; 9] = [
+    CoordinatorLoadInProgress,
     NetworkException,
     NotCoordinator,
     CoordinatorNotAvailable,
@@ -164,6 +165,7 @@ impl TransactionalProducer {
         let group = OffsetFetchGroup {
             group_id: self.client.name.clone(),
             topics: None,
+            ..OffsetFetchGroup::default()
         };
         let request = OffsetFetchRequest {
             groups: vec![group],

@@ -62,16 +62,7 @@ impl Handle {
             Err(_) => ask().await?,
         };
         match reply {
-            worker_protocol::Reply::LastSeen { ago_ms, .. } => Ok(ago_ms),
-            other => Err(Error::new(Code::Internal, format!("unexpected {other:?}"))),
-        }
-    }
-
-    /// The last entry that has changed the fleet of another manager; needs no leader.
-    pub async fn fleet_index_of(&self, manager: NodeId, timeout: Duration) -> Result<u64, Error> {
-        let call = Call::LastSeen { workers: vec![] };
-        match self.dispatch(Some(manager), call, Some(timeout)).await? {
-            worker_protocol::Reply::LastSeen { fleet_index, .. } => Ok(fleet_index),
+            worker_protocol::Reply::LastSeen { ago_ms } => Ok(ago_ms),
             other => Err(Error::new(Code::Internal, format!("unexpected {other:?}"))),
         }
     }

@@ -246,7 +246,7 @@ async fn peer_views(context: &Context, ready: &[WorkerId]) -> Vec<PeerView> {
         let workers = ready.to_vec();
         let call = Call::LastSeen { workers };
         let heard = context.handle.dispatch(Some(id), call, None).await;
-        let Ok(Reply::LastSeen { ago_ms, .. }) = heard else {
+        let Ok(Reply::LastSeen { ago_ms }) = heard else {
             return None;
         };
         let ago = ago_ms.into_iter();

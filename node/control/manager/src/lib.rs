@@ -250,7 +250,6 @@ impl Context {
         let ms = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Reply::LastSeen {
             ago_ms: ago.into_iter().map(|(id, ago)| (id, ms(ago))).collect(),
-            fleet_index: self.handle.cluster().index,
         }
     }
 }

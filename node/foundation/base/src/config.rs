@@ -125,6 +125,8 @@ settings! {
         /// memory for the requests, answers and watches of clients, bytes; 0 for a quarter of the
         /// memory
         memory_bytes: usize = 0;
+        /// longest transaction.timeout.ms of a Kafka producer, milliseconds
+        transaction_ms_max: u32 = 900_000;
         /// timeout for slow clients, milliseconds
         // For sending the head of a request, and for receiving a response.
         slow_client_ms: u64 = 10_000;

@@ -275,6 +275,7 @@ impl<'h> Cluster<'h> {
                     committed_offset: offset,
                     ..CommitPartition::default()
                 }],
+                ..CommitTopic::default()
             }],
             ..OffsetCommitRequest::default()
         };

@@ -327,6 +327,7 @@ async fn everything_survives_a_trimmed_log() {
                     committed_offset: expected,
                     ..CommitPartition::default()
                 }],
+                ..CommitTopic::default()
             }],
             ..OffsetCommitRequest::default()
         };

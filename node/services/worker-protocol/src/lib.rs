@@ -186,8 +186,6 @@ pub enum Reply {
     LastSeen {
         /// Worker and time since its last call, milliseconds. Workers without a call are missing.
         ago_ms: Vec<(WorkerId, u64)>,
-        /// The last entry that has changed the state in this manager's memory.
-        fleet_index: u64,
     },
     /// Whether this manager reaches another one.
     Probed { is_reached: bool },

@@ -5,7 +5,6 @@ use crate::command::{Commits, Op};
 use crate::compaction::Compactor;
 use crate::control::ControlGroup;
 use crate::coordinator::Coordinator;
-use crate::coordinator_check::CoordinatorCheck;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
@@ -17,7 +16,6 @@ use crate::topics::{PARTITIONS_DEFAULT, info};
 use crate::{remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
-use bytes::Bytes;
 use host::Groups;
 use kafka::Broker;
 use kafka::broker::*;
@@ -31,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
-use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::group::{GroupInfo, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart};
@@ -51,7 +49,6 @@ pub struct ClusterBroker {
     pub(crate) reads: Reads,
     create_on_use: bool,
     pub(crate) coordinator: Coordinator,
-    pub(crate) coordinator_check: CoordinatorCheck,
     pub(crate) markers: Arc<Markers>,
     /// Reserved ids of producers, and the version of the site's role in which they were reserved.
     producers: tokio::sync::Mutex<(Range<i64>, Option<u64>)>,
@@ -84,8 +81,7 @@ impl ClusterBroker {
             is_reserve_near: AtomicBool::new(false),
         });
         let incarnation = env.rngs.stream("broker").next_u64();
-        let coordinator = Coordinator::new(incarnation, env.clock.clone());
-        tasks.spawn(coordinator.clone().run_timer());
+        let coordinator = Coordinator::start(Arc::clone(&shared), incarnation, tasks);
         let reads = env.io_threads.open("stream-read");
         let retention = retention::run(Arc::clone(&shared), coordinator.clone(), reads.clone());
         tasks.spawn(retention);
@@ -146,11 +142,6 @@ impl ClusterBroker {
             remote,
         };
         ClusterBroker {
-            coordinator_check: CoordinatorCheck::start(
-                shared.control.clone(),
-                env.clock.clone(),
-                tasks,
-            ),
             create_on_use: options.create_on_use,
             shared,
             reads,
@@ -158,18 +149,6 @@ impl ClusterBroker {
             markers,
             producers: tokio::sync::Mutex::new((0..0, None)),
         }
-    }
-
-    /// Gives offsets their time and the id of their topic.
-    pub(crate) fn stamp(&self, commits: &mut [Commit]) -> Result<(), ErrorCode> {
-        let (time_ms, view) = (self.shared.wall_ms(), self.shared.control.view());
-        for commit in commits {
-            let topic = view.streams().topics.get(&commit.topic);
-            let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-            commit.committed.time_ms = time_ms;
-            commit.committed.topic_id = topic.id;
-        }
-        Ok(())
     }
 
     /// Confirms that this node still leads a partition.
@@ -476,65 +455,25 @@ impl Broker for ClusterBroker {
         leader.ok_or(ErrorCode::CoordinatorNotAvailable)
     }
 
-    fn join_group(&self, join: Join) -> BoxFuture<'_, Answer> {
-        if let Err(code) = self.shared.offsets() {
-            return Box::pin(std::future::ready(Answer::Refused(code)));
-        }
-        Box::pin(
-            self.coordinator
-                .ask(move |groups, ticket, now| groups.join(join, ticket, now)),
-        )
-    }
-
-    fn sync_group(&self, sender: Sender, plan: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer> {
-        Box::pin(async move {
-            // A former coordinator does not know the newest offsets.
-            if let Err(code) = self.confirm_coordinator().await {
-                return Answer::Refused(code);
-            }
-            if let Err(code) = self.shared.wait_for_commits().await {
-                return Answer::Refused(code);
-            }
-            let syncing = self
-                .coordinator
-                .ask(move |groups, ticket, now| groups.sync(&sender, plan, ticket, now));
-            syncing.await
-        })
-    }
-
-    fn heartbeat(&self, sender: &Sender) -> Result<(), ErrorCode> {
-        self.shared.offsets()?;
-        self.coordinator
-            .tell(|groups, now| groups.heartbeat(sender, now))
-    }
-
-    fn leave_group(&self, sender: &Sender) -> Result<(), ErrorCode> {
-        self.shared.offsets()?;
-        self.coordinator.leave(sender)
-    }
-
     fn commit_offsets<'a>(
         &'a self,
         sender: &'a Sender,
         mut commits: Vec<Commit>,
     ) -> Pending<'a, ()> {
-        let propose = || {
+        Box::pin(async move {
             let led = self.shared.offsets()?;
-            self.stamp(&mut commits)?;
+            self.stamp(&mut commits).await?;
             lock(&led.local.state)
                 .offsets
                 .check_bytes(&sender.group, &commits)?;
             let op = Op::CommitOffsets(to_commits(&sender.group, commits));
             // Checked and proposed in one step. Otherwise the next owner of a partition could
             // commit in between, and this older offset would replace the newer one.
-            self.coordinator.tell(|groups, now| {
+            let proposed = self.coordinator.tell(&led, |groups, now| {
                 let allowed = groups.check_commit(sender, now);
                 allowed.map(|()| self.shared.propose(led.group, op))
-            })
-        };
-        let proposed = propose();
-        Box::pin(async move {
-            match proposed?.await {
+            })?;
+            match self.confirm_refusal(&led, proposed).await?.await {
                 Err(ErrorCode::NotLeaderOrFollower) => Err(ErrorCode::NotCoordinator),
                 result => result.map(drop),
             }
@@ -565,7 +504,7 @@ impl Broker for ClusterBroker {
         let Ok(led) = self.shared.offsets() else {
             return Vec::new();
         };
-        let mut names = self.coordinator.names();
+        let mut names = self.coordinator.names(&led).unwrap_or_default();
         let state = lock(&led.local.state);
         names.extend(state.offsets.groups().map(str::to_owned));
         names.sort();
@@ -575,11 +514,14 @@ impl Broker for ClusterBroker {
 
     fn describe_group(&self, group: &str) -> Result<Option<GroupInfo>, ErrorCode> {
         let led = self.shared.offsets()?;
-        let described = self.coordinator.tell(|groups, _| groups.describe(group));
+        let described = self
+            .coordinator
+            .tell(&led, |groups, _| groups.describe(group))?;
         let has_offsets = lock(&led.local.state).offsets.get(group).is_some();
         Ok(described.or_else(|| {
             has_offsets.then(|| GroupInfo {
                 state: "Empty",
+                group_type: "classic",
                 protocol_type: "consumer".to_owned(),
                 protocol: String::new(),
                 members: Vec::new(),
@@ -591,7 +533,8 @@ impl Broker for ClusterBroker {
         Box::pin(async move {
             self.shared.check_writable()?;
             let led = self.shared.offsets()?;
-            self.coordinator.tell(|groups, _| groups.remove(group))?;
+            self.coordinator
+                .tell(&led, |groups, _| groups.remove(group))??;
             if lock(&led.local.state).offsets.get(group).is_none() {
                 return Err(ErrorCode::GroupIdNotFound);
             }
@@ -612,7 +555,12 @@ impl Broker for ClusterBroker {
                 return Err(ErrorCode::GroupIdNotFound);
             }
             // The members of the group could commit again at any time.
-            if self.coordinator.names().iter().any(|name| name == group) {
+            if self
+                .coordinator
+                .names(&led)?
+                .iter()
+                .any(|name| name == group)
+            {
                 return Err(ErrorCode::GroupSubscribedToTopic);
             }
             let commits = places.into_iter().map(|place| Commit {

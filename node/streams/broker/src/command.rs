@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use stream::follow::{self, Fence, OffsetsPage, Position};
+use stream::group::Change;
 use stream::offsets::{Commit, Expire};
 use stream::transactions::{self, ProducerEpoch};
 use stream::{ErrorCode, partition};
@@ -10,7 +11,7 @@ use stream::{ErrorCode, partition};
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Command {
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 41, 42, 43")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 17, 41, 42, 43")]
     pub(crate) op: Option<Op>,
     /// Only in partitions that two sites share.
     #[prost(message, optional, tag = "40")]
@@ -38,6 +39,8 @@ pub(crate) enum Op {
     ExpireOffsets(Expire),
     #[prost(message, tag = "16")]
     Transaction(transactions::Command),
+    #[prost(message, tag = "17")]
+    SaveGroups(GroupChanges),
     /// Only raises the fence.
     #[prost(message, tag = "41")]
     Fence(Nothing),
@@ -51,6 +54,15 @@ pub(crate) enum Op {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Nothing {}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct GroupChanges {
+    /// The term of the coordinator. Refused in a later one, which has loaded the groups.
+    #[prost(uint64, tag = "1")]
+    pub(crate) term: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) changes: Vec<Change>,
+}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Commits {

@@ -5,7 +5,6 @@ use base::records::CommandResult;
 use base::types::{ClusterId, NodeId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
 use topics::{Command, StreamsView};
 
 /// A condition on the state.
@@ -28,9 +27,6 @@ pub trait ControlGroup: Send + Sync {
         user: &'a str,
         command: &'a Command,
     ) -> BoxFuture<'a, Result<(CommandResult, u64), Error>>;
-
-    /// Asks another manager for the [`StreamsView::index`] of its state. Needs no leader.
-    fn index_of(&self, manager: NodeId, timeout: Duration) -> BoxFuture<'_, Result<u64, Error>>;
 
     fn status(&self) -> Status;
 

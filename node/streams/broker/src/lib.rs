@@ -15,7 +15,7 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer
 //! groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
-//! `replicas`, `epochs`; `coordinator_check`; `transactions` with `markers`; `backup` and
+//! `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup` and
 //! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
 //! topics that two sites share.
 //!
@@ -33,7 +33,6 @@ mod command;
 mod compaction;
 pub mod control;
 mod coordinator;
-mod coordinator_check;
 mod epochs;
 mod fences;
 mod files;
@@ -41,6 +40,7 @@ mod follow;
 mod local;
 mod machine;
 mod markers;
+mod members;
 mod moves;
 mod no_listener;
 mod options;

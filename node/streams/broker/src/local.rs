@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
 use stream::compaction::{Compaction, Progress};
+use stream::group::SavedGroups;
 use stream::offsets::Offsets;
 use stream::partition::Partition;
 use stream::transactions::Transactions;
@@ -73,6 +74,8 @@ pub(crate) struct State {
     pub(crate) offsets: Offsets,
     /// The state of the transaction coordinator; in the same partition.
     pub(crate) transactions: Transactions,
+    /// The members of consumer groups; in the same partition. Backups and standbys lack them.
+    pub(crate) groups: SavedGroups,
     /// How far this replica has compacted its records.
     pub(crate) progress: Progress,
     pub(crate) saved_compaction: SavedCompaction,

@@ -22,7 +22,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use store::snapshot::{self, SnapshotInfo};
+use stream::ErrorCode;
 use stream::compaction::Progress;
+use stream::group::SavedGroups;
 use stream::offsets::{Commit, Offsets, SavedOffsets};
 use stream::partition::{self, BatchInfo, Partition};
 use stream::transactions::Transactions;
@@ -64,6 +66,8 @@ pub(crate) struct Saved {
     /// The group, so that a directory in the wrong place is noticed.
     #[prost(uint64, tag = "9")]
     pub(crate) group: u64,
+    #[prost(message, required, tag = "15")]
+    pub(crate) groups: SavedGroups,
 }
 
 impl Saved {
@@ -205,6 +209,7 @@ impl Machine {
             partition,
             offsets,
             transactions,
+            groups,
             ..
         } = &mut *state;
         let (mut batch, mut copied) = (None, VecDeque::new());
@@ -257,6 +262,15 @@ impl Machine {
             }
             Op::ExpireOffsets(expire) => {
                 offsets.expire(&expire);
+                Outcome::Done
+            }
+            Op::SaveGroups(save) if save.term != partition.leader_term => {
+                ErrorCode::NotCoordinator.into()
+            }
+            Op::SaveGroups(save) => {
+                for change in save.changes {
+                    groups.apply(change);
+                }
                 Outcome::Done
             }
             Op::Fence(_) => Outcome::Done,
@@ -324,6 +338,7 @@ impl Machine {
             partition: state.partition.clone(),
             offsets: state.offsets.save(),
             transactions: state.transactions.clone(),
+            groups: state.groups.clone(),
             progress: state.progress.clone(),
             group: self.group.0,
         }
@@ -439,6 +454,7 @@ impl Machine {
         state.partition = saved.partition;
         state.offsets = Offsets::load(&saved.offsets);
         state.transactions = saved.transactions;
+        state.groups = saved.groups;
         state.publish();
     }
 

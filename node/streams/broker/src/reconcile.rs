@@ -235,8 +235,7 @@ impl Reconciler {
         has_reported |= self.report_behind(streams, me).await?;
         self.is_beginning = self.begin_epochs(streams, me);
         let is_moving = self.move_replicas(streams, me);
-        let coordinates = self.shared.offsets().ok().map(|led| led.term);
-        self.coordinator.set_term(coordinates);
+        self.coordinator.follow_role();
         has_reported |= self.report_lost_leaders(streams, status).await?;
         let pause = self.return_leaderships(streams, status).await;
         // Last, because it fails while the control group has no leader.
@@ -484,7 +483,7 @@ impl Reconciler {
 
     /// Transfers partitions to the brokers that should lead them, if they are connected. So the
     /// load is spread again after a restart. The coordinator of consumer groups stays where it is:
-    /// with another one, all members have to join again.
+    /// each change interrupts the commits and transactions of all clients.
     async fn return_leaderships(&mut self, streams: &Streams, status: &Status) -> Duration {
         let now = self.shared.clock.now();
         let mut pause = CHECK_INTERVAL;

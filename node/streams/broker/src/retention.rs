@@ -83,7 +83,7 @@ async fn expire_offsets(
     }
     let time_ms = shared.wall_ms();
     // Decided and proposed in one step: a member that joins in between would lose its offsets.
-    let expired = coordinator.tell(|groups, _| {
+    let expired = coordinator.tell(&led, |groups, _| {
         let state = lock(&led.local.state);
         let is_due = |name: &&str| {
             let used = state.offsets.used_ms(name);
@@ -97,7 +97,7 @@ async fn expire_offsets(
         let is_needed = state.offsets.must_expire(&expire);
         is_needed.then(|| shared.propose(led.group, Op::ExpireOffsets(expire)))
     });
-    if let Some(expired) = expired
+    if let Ok(Some(expired)) = expired
         && let Err(code) = expired.await
     {
         tracing::debug!("unused offsets remain for now: {code:?}");

@@ -18,8 +18,7 @@ use topics::{Command, Partition, Streams, StreamsView};
 pub(crate) const PARTITIONS_DEFAULT: usize = 1;
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
-/// A new topic waits this long for the brokers to stop an earlier one of its name, and as long for
-/// the coordinator of consumer groups.
+/// A new topic waits this long for the brokers to stop an earlier one of its name.
 const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 /// The first topic of a new cluster waits this long for the other managers to register as brokers.
 const BROKERS_WAIT: Duration = Duration::from_secs(3);
@@ -30,7 +29,6 @@ impl ClusterBroker {
         // Without retries: other topics of the same request would wait, too. The client asks again.
         self.shared.control.view().streams().check_removed(name)?;
         check_name(name)?;
-        self.coordinator_check.check(name, Duration::ZERO).await?;
         let creating = self.create(user, name, Shape::default(), BTreeMap::new(), false);
         match creating.await {
             Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists => {
@@ -68,7 +66,6 @@ impl ClusterBroker {
         streams.check_create(name, partitions, replicas, &settings)?;
         Settings::read(&settings)?.check_replicas(replicas as usize)?;
         self.check_remote(&settings)?;
-        self.coordinator_check.check(name, REMOVAL_WAIT).await?;
         if check_only {
             // Nobody knows yet where the replicas would be.
             let partition = PartitionInfo {

@@ -7,15 +7,17 @@ use crate::command::{Op, Outcome};
 use crate::local::lock;
 use crate::markers::send_all;
 use crate::shared::{Led, Shared, find_group};
+use base::types::GroupId;
 use kafka::Broker;
-use kafka::broker::{Pending, TransactionCoordinator, Transactional};
+use kafka::broker::{PartitionsByTopic, Pending, TransactionCoordinator, Transactional};
+use kafka::messages::transactions::ActiveProducer;
 use prost::Message;
 use std::collections::BTreeSet;
 use stream::group::Sender;
 use stream::isolation::{Begin, Serial};
 use stream::offsets::{Commit, TopicPartition};
 use stream::transactions::{
-    self, Add, Command, Decide, Init, ProducerEpoch, STAGED_BYTES_MAX, Stage,
+    self, Add, Command, Decide, Init, ProducerEpoch, STAGED_BYTES_MAX, Stage, TransactionInfo,
 };
 use stream::{ErrorCode, partition};
 
@@ -75,9 +77,11 @@ impl ClusterBroker {
             return Ok(());
         }
         let coordinator = &self.coordinator;
-        match coordinator.tell(|groups, now| groups.check_commit(member, now)) {
+        match coordinator.tell(led, |groups, now| groups.check_commit(member, now))? {
             // The member has the current generation.
             Err(ErrorCode::RebalanceInProgress) => Ok(()),
+            // Producers know only this code.
+            Err(ErrorCode::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration),
             checked => checked,
         }
     }
@@ -150,6 +154,7 @@ impl TransactionCoordinator for ClusterBroker {
             // First the coordinator, then the partitions: each one that begins gets an end.
             let op = transactions::Op::Add(Add {
                 partitions: groups.clone(),
+                time_ms: self.shared.wall_ms(),
             });
             let added = self.execute(&led, sender, op).await;
             if added == Err(ErrorCode::ConcurrentTransactions)
@@ -196,13 +201,14 @@ impl TransactionCoordinator for ClusterBroker {
     ) -> Pending<'a, ()> {
         Box::pin(async move {
             let led = self.shared.offsets()?;
-            self.stamp(&mut commits)?;
+            self.stamp(&mut commits).await?;
             lock(&led.local.state)
                 .offsets
                 .check_bytes(&member.group, &commits)?;
             let stage = Stage {
                 group: member.group.clone(),
                 commits,
+                ..Stage::default()
             };
             if stage.encoded_len() as u64 > STAGED_BYTES_MAX {
                 return Err(ErrorCode::InvalidCommitOffsetSize);
@@ -234,6 +240,68 @@ impl TransactionCoordinator for ClusterBroker {
             self.wait_for_markers(&led, sender.id).await;
             Ok(())
         })
+    }
+
+    fn list(&self) -> Pending<'_, Vec<TransactionInfo>> {
+        Box::pin(async {
+            let (view, loading) = (
+                self.shared.control.view(),
+                ErrorCode::CoordinatorLoadInProgress,
+            );
+            let leader = view
+                .streams()
+                .offsets()
+                .map(|(_, partition)| partition.leader);
+            // Clients ask all brokers, and join the lists.
+            if leader != Some(self.shared.control.id()) {
+                return Ok(Vec::new());
+            }
+            let led = self.shared.offsets().map_err(|_| loading)?;
+            self.confirm(&led, loading).await?;
+            Ok(lock(&led.local.state).transactions.list())
+        })
+    }
+
+    fn describe(&self, id: &str) -> Result<(TransactionInfo, PartitionsByTopic), ErrorCode> {
+        let (led, view) = (self.shared.offsets()?, self.shared.control.view());
+        let transactions = &lock(&led.local.state).transactions;
+        let info = transactions
+            .describe(id)
+            .ok_or(ErrorCode::TransactionalIdNotFound)?;
+        let groups = transactions
+            .open
+            .get(id)
+            .into_iter()
+            .flat_map(|open| &open.partitions);
+        let mut topics = PartitionsByTopic::new();
+        for partition in groups.filter_map(|group| view.streams().partitions.get(&GroupId(*group)))
+        {
+            topics
+                .entry(partition.topic.clone())
+                .or_default()
+                .push(partition.number.cast_signed());
+        }
+        Ok((info, topics))
+    }
+
+    fn producers(&self, place: &TopicPartition) -> Result<Vec<ActiveProducer>, ErrorCode> {
+        let led = self.shared.find(place)?;
+        let partition = &lock(&led.local.state).partition;
+        let producers = partition
+            .producers
+            .iter()
+            .map(|(id, producer)| ActiveProducer {
+                producer_id: *id,
+                producer_epoch: producer.epoch,
+                last_sequence: producer
+                    .batches
+                    .last()
+                    .map_or(-1, |batch| batch.last_sequence),
+                last_timestamp: producer.time_ms,
+                coordinator_epoch: -1,
+                current_txn_start_offset: partition.transactions.first_offset(*id).unwrap_or(-1),
+            });
+        Ok(producers.collect())
     }
 
     fn unstable(&self, group: &str) -> Result<BTreeSet<TopicPartition>, ErrorCode> {

@@ -4,6 +4,7 @@
 //! cluster where it can (topics, settings), and refuses with `NotLeaderOrFollower` or
 //! `NotCoordinator` where only another node can.
 
+use crate::messages::transactions::ActiveProducer;
 use crate::verify::ReplicaDigest;
 use bytes::Bytes;
 use rt::net::BoxFuture;
@@ -12,11 +13,12 @@ use std::ops::Range;
 use stream::ErrorCode;
 use stream::backup::{Checkpoint, CompactionBounds};
 use stream::follow::{OffsetsPage, Records};
+use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::{IN_SYNC, Refusal, SETTINGS, TopicId, ValueType};
-use stream::transactions::ProducerEpoch;
+use stream::transactions::{ProducerEpoch, TransactionInfo};
 use stream_log::validation::ValidBatch;
 
 /// A result that takes time.
@@ -275,10 +277,7 @@ pub trait Broker: Send + Sync {
 
     /// The broker that coordinates a group.
     fn coordinator(&self, group: &str) -> Result<i32, ErrorCode>;
-    fn join_group(&self, join: Join) -> BoxFuture<'_, Answer>;
-    fn sync_group(&self, sender: Sender, plan: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer>;
-    fn heartbeat(&self, sender: &Sender) -> Result<(), ErrorCode>;
-    fn leave_group(&self, sender: &Sender) -> Result<(), ErrorCode>;
+    /// A commit with the id of a topic is stored only for that one, not for another of its name.
     fn commit_offsets<'a>(&'a self, sender: &'a Sender, commits: Vec<Commit>) -> Pending<'a, ()>;
     /// The committed offsets as this node knows them. A former coordinator knows older ones: see
     /// [`Broker::confirm_coordinator`].
@@ -393,6 +392,30 @@ pub trait SiteFeed: Send + Sync {
     fn offsets(&self, after: Option<String>, fence: Option<u64>) -> Pending<'_, OffsetsPage>;
 }
 
+/// The coordinator of consumer groups, as their members see it.
+pub trait GroupCoordinator: Send + Sync {
+    fn join_group(&self, join: Join) -> BoxFuture<'_, Answer>;
+    fn sync_group(&self, sender: Sender, plan: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer>;
+    fn heartbeat<'a>(&'a self, sender: &'a Sender) -> Pending<'a, ()>;
+    /// Removes members, each with its id and instance id. Returns a result for each.
+    fn leave_group<'a>(
+        &'a self,
+        group: &'a str,
+        members: &'a [(String, Option<String>)],
+    ) -> Pending<'a, Vec<Result<(), ErrorCode>>>;
+    /// The inner result is the group's answer.
+    fn consumer_heartbeat(&self, request: Heartbeat) -> Pending<'_, Result<Assigned, Refusal>>;
+    /// The regular expression to which a member has subscribed; empty for none.
+    fn pattern_of(&self, sender: &Sender) -> Result<String, ErrorCode>;
+    /// `None` unless the group has members of the consumer protocol.
+    fn consumer_group(&self, name: &str) -> Result<Option<ConsumerGroup>, ErrorCode>;
+    /// Waits until this node knows all topics that were created or deleted before the call. With an
+    /// older list, it would take the offsets of a deleted topic for those of a new one of its name.
+    fn confirm_topics(&self) -> Pending<'_, ()>;
+}
+
+pub type PartitionsByTopic = BTreeMap<String, Vec<i32>>;
+
 /// A producer with a transactional id.
 #[derive(Clone, Copy, Debug)]
 pub struct Transactional<'a> {
@@ -432,6 +455,12 @@ pub trait TransactionCoordinator: Send + Sync {
         commit: bool,
         newest: Serial,
     ) -> Pending<'a, ()>;
+    /// All transactional ids; none if another node is the coordinator.
+    fn list(&self) -> Pending<'_, Vec<TransactionInfo>>;
+    /// A transactional id, with the partitions of its open transaction.
+    fn describe(&self, id: &str) -> Result<(TransactionInfo, PartitionsByTopic), ErrorCode>;
+    /// The producers that a partition remembers. Only its leader answers.
+    fn producers(&self, place: &TopicPartition) -> Result<Vec<ActiveProducer>, ErrorCode>;
     /// The partitions whose offsets of `group` an open transaction may change.
     fn unstable(&self, group: &str) -> Result<BTreeSet<TopicPartition>, ErrorCode>;
 }

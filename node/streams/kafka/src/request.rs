@@ -2,7 +2,10 @@
 
 use crate::access::{Caller, Credential};
 use crate::apis::{self, Api};
-use crate::handlers::{acls, admin, cluster, groups, produce, read, replicas, transactions};
+use crate::handlers::{
+    acls, admin, cluster, consumers, groups, offsets, produce, producers, read, replicas,
+    transactions,
+};
 use crate::messages::cluster::ApiVersionsResponse;
 use crate::server::Context;
 use crate::wire::{ANSWER_BYTES_MAX, Malformed, Reader, TOO_MANY_ITEMS, Wire, Writer};
@@ -321,13 +324,18 @@ async fn dispatch(
         apis::ADD_OFFSETS_TO_TXN => answer!(transactions::add_offsets),
         apis::TXN_OFFSET_COMMIT => answer!(transactions::commit_offsets),
         apis::END_TXN => transactions::end(context, header, header.read(&mut body)?).await,
+        apis::DESCRIBE_PRODUCERS => answer!(producers::describe),
+        apis::DESCRIBE_TRANSACTIONS => answer!(producers::describe_transactions),
+        apis::LIST_TRANSACTIONS => answer!(producers::list_transactions),
+        apis::CONSUMER_GROUP_HEARTBEAT => answer!(consumers::heartbeat),
+        apis::CONSUMER_GROUP_DESCRIBE => answer!(consumers::describe),
         apis::JOIN_GROUP => answer!(groups::join),
         apis::SYNC_GROUP => answer!(groups::sync),
         apis::HEARTBEAT => answer!(groups::heartbeat),
         apis::LEAVE_GROUP => answer!(groups::leave),
-        apis::OFFSET_COMMIT => answer!(groups::commit),
-        apis::OFFSET_FETCH => answer!(groups::committed),
-        apis::OFFSET_DELETE => answer!(groups::delete_offsets),
+        apis::OFFSET_COMMIT => answer!(offsets::commit),
+        apis::OFFSET_FETCH => answer!(offsets::committed),
+        apis::OFFSET_DELETE => answer!(offsets::delete),
         apis::DESCRIBE_GROUPS => answer!(groups::describe),
         apis::LIST_GROUPS => answer!(groups::list),
         apis::DELETE_GROUPS => answer!(groups::delete),

@@ -3,8 +3,8 @@
 
 use crate::Broker;
 use crate::access::{Accounts, Caller, RefusalLog};
-use crate::apis::{FETCH, HEARTBEAT, PRODUCE, READS};
-use crate::broker::TransactionCoordinator;
+use crate::apis::{CONSUMER_GROUP_HEARTBEAT, FETCH, HEARTBEAT, PRODUCE, READS};
+use crate::broker::{GroupCoordinator, TransactionCoordinator};
 use crate::decompressor::Decompressor;
 use crate::login::{self, Failure, Opened};
 use crate::quotas::{Buckets, Client, Resource};
@@ -57,6 +57,8 @@ pub struct Limits {
     /// Bytes of the `Produce` requests of all connections beyond the first eight of each. Each
     /// counts as at least 1 KiB, so this limits their share of the queue of the broker.
     pub pipelined_bytes_max: usize,
+    /// Longest time-out that a producer may choose for its transactions.
+    pub transaction_ms_max: u32,
     /// A connection without requests is closed after this time.
     pub idle_max: Duration,
     /// A connection is closed if a request takes longer to arrive, or if the client reads nothing
@@ -72,6 +74,7 @@ impl Default for Limits {
             request_bytes_max: 16 << 20,
             fetch_bytes_max: 8 << 20,
             pipelined_bytes_max: 2 << 20,
+            transaction_ms_max: 900_000,
             idle_max: Duration::from_secs(600),
             transfer_max: Duration::from_secs(60),
         }
@@ -87,6 +90,7 @@ pub struct Context {
     pub(crate) clock: Clock,
     pub(crate) limits: Limits,
     pub(crate) decompressor: Decompressor,
+    pub(crate) groups: Arc<dyn GroupCoordinator>,
     pub(crate) transactions: Arc<dyn TransactionCoordinator>,
     pub(crate) accounts: Arc<dyn Accounts>,
     pub(crate) buckets: Mutex<Buckets>,
@@ -101,12 +105,13 @@ pub struct Context {
 
 impl Context {
     pub fn new(
-        broker: Arc<impl Broker + TransactionCoordinator + 'static>,
+        broker: Arc<impl Broker + GroupCoordinator + TransactionCoordinator + 'static>,
         accounts: Arc<dyn Accounts>,
         env: &Env,
         limits: Limits,
     ) -> Context {
         Context {
+            groups: Arc::clone(&broker) as _,
             transactions: Arc::clone(&broker) as _,
             broker,
             accounts,
@@ -432,7 +437,7 @@ impl Connection {
         let amounts: &[_] = match key {
             PRODUCE => &[(Resource::Requests, 1), (Resource::ProducedBytes, length)],
             FETCH => &[(Resource::Requests, 1), (Resource::FetchedBytes, 0)],
-            HEARTBEAT => &[(Resource::Heartbeats, 1)],
+            HEARTBEAT | CONSUMER_GROUP_HEARTBEAT => &[(Resource::Heartbeats, 1)],
             _ => &[(Resource::Requests, 1)],
         };
         let (quotas, user) = (&self.context.accounts.access().quotas, &self.session.user);

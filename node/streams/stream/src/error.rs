@@ -37,6 +37,7 @@ codes! {
     MessageTooLarge = 10,
     OffsetMetadataTooLarge = 12,
     NetworkException = 13,
+    CoordinatorLoadInProgress = 14,
     CoordinatorNotAvailable = 15,
     NotCoordinator = 16,
     InvalidTopic = 17,
@@ -96,7 +97,13 @@ codes! {
     InvalidRecord = 87,
     UnstableOffsetCommit = 88,
     UnknownTopicId = 100,
+    TransactionalIdNotFound = 105,
+    FencedMemberEpoch = 110,
+    UnreleasedInstanceId = 111,
+    UnsupportedAssignor = 112,
+    StaleMemberEpoch = 113,
     MismatchedEndpointType = 114,
+    InvalidRegularExpression = 128,
 }
 
 impl ErrorCode {

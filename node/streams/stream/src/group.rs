@@ -5,21 +5,29 @@
 //! assignment (`Assigning`), then the group is `Stable`. Answers to joining members wait until all
 //! have joined, so each request has a [`Ticket`], and a later step may answer it.
 //!
-//! Members are not replicated. After a change of coordinator they get `UnknownMemberId`, join
-//! again, and continue at their committed offsets.
+//! [`consumer`] has the newer protocol, with `assignors`. All members of a group use the same one.
+//!
+//! Members are replicated (`saved`), so a change of the coordinator causes no rebalance. A member
+//! must learn a generation or an assignment only after it is saved: otherwise the next coordinator
+//! could accept commits from the previous owner of its partitions.
 //!
 //! `describe` has the read-only view. Times are monotonic milliseconds.
 
+mod assignors;
+pub mod consumer;
 mod describe;
 mod membership;
+mod saved;
 #[cfg(test)]
 mod tests;
 
 pub use describe::{GroupInfo, MemberInfo};
+pub use saved::{Change, SavedGroups};
 
 use crate::ErrorCode;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use consumer::TimedGroup;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Protocols of one member. Clients have a few, and each is compared with those of all members.
 const PROTOCOLS_MAX: usize = 32;
@@ -38,6 +46,8 @@ pub struct Options {
     pub members_max: usize,
     /// What a member says about itself, with its assignment, bytes.
     pub member_bytes_max: usize,
+    /// The same for all members of a group. They must fit into one log entry.
+    pub group_bytes_max: usize,
     /// The same for all members of all groups, bytes.
     pub bytes_max: usize,
 }
@@ -51,6 +61,7 @@ impl Default for Options {
             groups_max: 10_000,
             members_max: 1_000,
             member_bytes_max: 1 << 20,
+            group_bytes_max: 4 << 20,
             bytes_max: 128 << 20,
         }
     }
@@ -74,6 +85,8 @@ pub struct Join {
     /// True if a new member joins in two steps, and first learns its id. Then a lost answer leaves
     /// no member behind.
     pub knows_id_first: bool,
+    /// Whether the client understands [`Joined::skips_assignment`].
+    pub can_skip_assignment: bool,
 }
 
 /// Who sends a request, and from which generation.
@@ -95,6 +108,8 @@ pub struct Joined {
     pub member_id: String,
     /// For the leader: id, instance id and metadata of each member.
     pub members: Vec<(String, Option<String>, Bytes)>,
+    /// A static leader has restarted. It watches the topics of all members, but assigns nothing.
+    pub skips_assignment: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +189,10 @@ struct Group {
 pub struct Groups {
     options: Options,
     groups: BTreeMap<String, Group>,
+    /// The groups of the consumer protocol. Each has members.
+    consumers: BTreeMap<String, TimedGroup>,
+    /// The groups that may differ from their saved state.
+    changed: BTreeSet<String>,
     /// For new member ids.
     ids: u64,
     /// Makes member ids of different coordinators different.
@@ -186,6 +205,8 @@ impl Groups {
         Groups {
             options,
             groups: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+            changed: BTreeSet::new(),
             ids: 0,
             incarnation,
         }
@@ -222,48 +243,80 @@ impl Groups {
         if !range.contains(&join.session_ms) {
             return refuse(ErrorCode::InvalidSessionTimeout);
         }
-        if join.protocols.len() > PROTOCOLS_MAX {
+        if join.protocols.len() > PROTOCOLS_MAX || self.consumers.contains_key(&join.group) {
             return refuse(ErrorCode::InconsistentGroupProtocol);
         }
         if !self.groups.contains_key(&join.group) {
             if !join.member_id.is_empty() {
                 return refuse(ErrorCode::UnknownMemberId);
             }
-            if self.groups.len() >= self.options.groups_max {
+            if self.is_full() {
                 return refuse(ErrorCode::CoordinatorNotAvailable);
             }
         }
         let before = self.groups.get(&join.group);
-        let before = before.map_or(0, |group| group.bytes_of(&join.member_id));
-        let added = self.check_bytes(&[join.bytes()], before);
+        let before = before.map_or(0, |group| group.bytes_of(&join));
+        let added = self.check_bytes(&join.group, &[join.bytes()], before);
         added.map_err(NotJoined::Refused)?;
-        self.ids += 1;
-        let name = match join.client_id.as_str() {
-            "" => "member",
-            id => id,
-        };
-        let new_id = format!("{name}-{:016x}-{:08x}", self.incarnation, self.ids);
+        let new_id = self.new_id(&join.client_id);
         let name = join.group.clone();
         let group = self.groups.entry(name.clone()).or_default();
         let waiting = group.count_waiting();
+        let had_members = !group.members.is_empty();
         let result = group.join(join, new_id, ticket, now, &self.options, answers);
         group.progress(now, answers);
         group.check_step(waiting + usize::from(result.is_ok()), answers.len());
+        if !group.members.is_empty() || had_members {
+            self.changed.insert(name.clone());
+        }
         self.forget_if_unused(&name);
         result
     }
 
+    /// Changes that cannot be saved count, too: they stay after their group is gone.
+    fn is_full(&self) -> bool {
+        (self.groups.len() + self.consumers.len()).max(self.changed.len())
+            >= self.options.groups_max
+    }
+
+    fn new_id(&mut self, client_id: &str) -> String {
+        self.ids += 1;
+        let name = if client_id.is_empty() {
+            "member"
+        } else {
+            client_id
+        };
+        format!("{name:.120}-{:016x}-{:08x}", self.incarnation, self.ids)
+    }
+
     /// Checks the limits for additions to members, instead of `before` bytes.
-    fn check_bytes(&self, added: &[usize], before: usize) -> Result<(), ErrorCode> {
+    fn check_bytes(&self, group: &str, added: &[usize], before: usize) -> Result<(), ErrorCode> {
         if added
             .iter()
             .any(|bytes| *bytes > self.options.member_bytes_max)
         {
             return Err(ErrorCode::MessageTooLarge);
         }
-        let groups = self.groups.iter();
-        let held: usize = groups.map(|(name, group)| name.len() + group.bytes()).sum();
-        if held - before + added.iter().sum::<usize>() > self.options.bytes_max {
+        let added: usize = added.iter().sum();
+        if added <= before {
+            return Ok(());
+        }
+        let classic = self
+            .groups
+            .iter()
+            .map(|(name, group)| (name, group.bytes()));
+        let consumers = self
+            .consumers
+            .iter()
+            .map(|(name, group)| (name, group.state.bytes()));
+        let mut held = 0;
+        for (name, bytes) in classic.chain(consumers) {
+            if name == group && bytes - before + added > self.options.group_bytes_max {
+                return Err(ErrorCode::GroupMaxSizeReached);
+            }
+            held += name.len() + bytes;
+        }
+        if held - before + added > self.options.bytes_max {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         Ok(())
@@ -288,15 +341,19 @@ impl Groups {
             .iter()
             .map(|(_, assignment)| assignment.len())
             .collect();
-        let checked = self.check_bytes(&bytes, 0);
+        let checked = self.check_bytes(&sender.group, &bytes, 0);
         let group = match checked.and_then(|()| self.member_of(sender)) {
             Ok(group) => group,
             Err(code) => return vec![(ticket, Answer::Refused(code))],
         };
         group.touch(&sender.member_id, now);
         let waiting = group.count_waiting();
+        let phase = group.phase;
         group.sync(&sender.member_id, assignments, ticket, now, &mut answers);
         group.check_step(waiting + 1, answers.len());
+        if group.phase != phase {
+            self.changed.insert(sender.group.clone());
+        }
         answers
     }
 
@@ -313,6 +370,14 @@ impl Groups {
     /// instance id alone.
     pub fn leave(&mut self, sender: &Sender, now: u64) -> (Result<(), ErrorCode>, Answers) {
         let mut answers = Vec::new();
+        if let Some(group) = self.consumers.get_mut(&sender.group) {
+            let result = group.evict(sender);
+            if group.state.members.is_empty() {
+                self.consumers.remove(&sender.group);
+            }
+            self.changed.insert(sender.group.clone());
+            return (result, answers);
+        }
         let Some(group) = self.groups.get_mut(&sender.group) else {
             return (Err(ErrorCode::UnknownMemberId), answers);
         };
@@ -320,12 +385,16 @@ impl Groups {
         let result = group.leave(sender, now, &mut answers);
         group.progress(now, &mut answers);
         group.check_step(waiting, answers.len());
+        self.changed.insert(sender.group.clone());
         self.forget_if_unused(&sender.group);
         (result, answers)
     }
 
     /// Whether the sender may commit offsets now.
     pub fn check_commit(&mut self, sender: &Sender, now: u64) -> Result<(), ErrorCode> {
+        if let Some(group) = self.consumer_group(&sender.group) {
+            return group.check_commit(sender);
+        }
         let is_simple = sender.generation < 0 && sender.member_id.is_empty();
         let Some(group) = self.groups.get(&sender.group) else {
             return if is_simple {
@@ -349,23 +418,42 @@ impl Groups {
     /// [`Groups::next_deadline`].
     pub fn tick(&mut self, now: u64) -> Answers {
         let mut answers = Vec::new();
-        for group in self.groups.values_mut() {
+        for (name, group) in &mut self.groups {
+            let before = (group.phase, group.members.len());
             let requests = group.count_waiting() + answers.len();
             group.expire(now, &mut answers);
             group.progress(now, &mut answers);
             group.check_step(requests, answers.len());
+            if before != (group.phase, group.members.len()) {
+                self.changed.insert(name.clone());
+            }
         }
+        self.consumers.retain(|name, group| {
+            if group.expire(now) {
+                self.changed.insert(name.clone());
+            }
+            !group.state.members.is_empty()
+        });
         self.groups.retain(|_, group| !group.is_unused());
         answers
     }
 
     pub fn next_deadline(&self) -> Option<u64> {
-        self.groups.values().filter_map(Group::next_deadline).min()
+        let consumers = self
+            .consumers
+            .values()
+            .filter_map(TimedGroup::next_deadline);
+        self.groups
+            .values()
+            .filter_map(Group::next_deadline)
+            .chain(consumers)
+            .min()
     }
 
     /// Forgets a group without members. `Err` if it has members.
     pub fn remove(&mut self, group: &str) -> Result<(), ErrorCode> {
         match self.groups.get(group) {
+            _ if self.consumers.contains_key(group) => Err(ErrorCode::NonEmptyGroup),
             Some(group) if !group.members.is_empty() => Err(ErrorCode::NonEmptyGroup),
             _ => {
                 self.groups.remove(group);

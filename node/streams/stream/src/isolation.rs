@@ -102,6 +102,11 @@ impl PartitionTransactions {
             .min()
     }
 
+    /// The first offset of the open transaction of a producer.
+    pub fn first_offset(&self, producer_id: i64) -> Option<i64> {
+        self.open.get(&producer_id)?.first_offset
+    }
+
     pub(crate) fn is_open(&self, producer_id: i64) -> bool {
         self.open.contains_key(&producer_id)
     }

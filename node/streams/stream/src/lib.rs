@@ -6,7 +6,7 @@
 //! - [`offsets`]: the offsets that consumer groups have committed;
 //! - [`transactions`]: the transaction coordinator; [`isolation`]: transactions in a partition.
 //!
-//! State of a leader, rebuilt after a change of leader:
+//! State of a leader, which writes its changes to the log:
 //! - [`group`]: the members of consumer groups, and who reads which partitions.
 //!
 //! [`backup`]: a partition in a backup, and its first state after a restore.

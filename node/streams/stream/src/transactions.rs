@@ -9,20 +9,20 @@
 //! partitions is in [`crate::isolation`].
 
 mod command;
+mod describe;
 #[cfg(test)]
 mod tests;
 
 use crate::offsets::{Commit, Offsets, TopicPartition};
 use crate::{ErrorCode, UnknownOperation};
 pub use command::*;
+pub use describe::{STATES, TransactionInfo};
 use prost::Message;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Longest transactional id, bytes.
 pub const ID_BYTES_MAX: usize = 512;
-/// Longest time-out of a transaction, as in Kafka.
-pub const TIMEOUT_MS_MAX: u32 = 900_000;
 /// Known transactional ids. Then the user with the most loses the one that was unused longest.
 const PRODUCERS_MAX: usize = 10_000;
 /// Transactions that are not complete.
@@ -52,6 +52,9 @@ pub struct Transactions {
     /// Counts transactions and starts of producers.
     #[prost(uint64, tag = "3")]
     pub last_number: u64,
+    /// The last [`Stage::number`].
+    #[prost(uint64, tag = "4")]
+    last_stage: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -98,6 +101,8 @@ pub struct Transaction {
     staged_bytes: u64,
     #[prost(string, tag = "8")]
     user: String,
+    #[prost(int64, tag = "9")]
+    began_ms: i64,
 }
 
 /// Result of a command that was not refused.
@@ -174,7 +179,9 @@ impl Transactions {
                 "a fenced producer could commit"
             );
             assert!(!producer.has_timed_out && producer.has_committed.is_none());
-            assert!(open.staged_bytes <= STAGED_BYTES_MAX && open.staged.len() <= GROUPS_MAX);
+            assert!(
+                open.staged_bytes <= STAGED_BYTES_MAX && count_groups(&open.staged) <= GROUPS_MAX
+            );
         }
     }
 
@@ -191,19 +198,8 @@ impl Transactions {
 
     /// Drops staged offsets for which `group` has committed others since, without a transaction.
     pub fn supersede(&mut self, group: &str, commits: &[Commit]) {
-        let newer = BTreeSet::from_iter(
-            commits
-                .iter()
-                .map(|commit| (&commit.topic, commit.partition)),
-        );
-        for open in self.open.values_mut() {
-            for stage in open.staged.iter_mut().filter(|stage| stage.group == group) {
-                stage
-                    .commits
-                    .retain(|commit| !newer.contains(&(&commit.topic, commit.partition)));
-            }
-            open.staged.retain(|stage| !stage.commits.is_empty());
-        }
+        let open = self.open.values_mut().map(|open| &mut open.staged);
+        drop_earlier(open, group, commits, u64::MAX);
     }
 
     fn init(
@@ -315,6 +311,7 @@ impl Transactions {
                 producer: producer.current,
                 timeout_ms: producer.timeout_ms,
                 user: producer.user.clone(),
+                began_ms: add.time_ms,
                 ..Transaction::default()
             }
         });
@@ -336,6 +333,7 @@ impl Transactions {
         let room = self.room(&user, ALL_STAGED_BYTES_MAX, |transaction| {
             transaction.staged_bytes
         });
+        let number = self.last_stage + 1;
         let open = self.undecided(id).ok_or(ErrorCode::InvalidTxnState)?;
         if stage.commits.is_empty() {
             return Ok(Outcome::Done);
@@ -343,21 +341,22 @@ impl Transactions {
         // The decision cannot be refused, so the limits apply now.
         offsets.check_room(&stage.group)?;
         let mut staged = open.staged.clone();
-        let at = staged
-            .iter()
-            .position(|earlier| earlier.group == stage.group);
-        let earlier = at.map(|at| staged.remove(at).commits).unwrap_or_default();
-        let commits = earlier.into_iter().chain(stage.commits);
+        drop_earlier([&mut staged], &stage.group, &stage.commits, u64::MAX);
+        let commits = stage.commits.into_iter();
         let latest = commits.map(|commit| ((commit.topic.clone(), commit.partition), commit));
         staged.push(Stage {
             group: stage.group,
+            number,
             commits: BTreeMap::from_iter(latest).into_values().collect(),
         });
         let bytes: u64 = staged.iter().map(|stage| stage.encoded_len() as u64).sum();
-        if bytes > STAGED_BYTES_MAX.min(open.staged_bytes + room) || staged.len() > GROUPS_MAX {
+        if bytes > STAGED_BYTES_MAX.min(open.staged_bytes + room)
+            || count_groups(&staged) > GROUPS_MAX
+        {
             return Err(ErrorCode::InvalidCommitOffsetSize);
         }
         (open.staged, open.staged_bytes) = (staged, bytes);
+        self.last_stage = number;
         Ok(Outcome::Done)
     }
 
@@ -383,6 +382,9 @@ impl Transactions {
         let staged = open.decide(commit);
         for stage in staged.iter().filter(|_| commit) {
             offsets.insert(&stage.group, &stage.commits);
+            // The offset that was sent last wins, whichever transaction commits last.
+            let others = self.open.values_mut().map(|open| &mut open.staged);
+            drop_earlier(others, &stage.group, &stage.commits, stage.number);
         }
         producer.has_committed = Some(commit);
         self.producers.insert(id.to_owned(), producer);
@@ -406,6 +408,34 @@ impl Transactions {
         }
         Outcome::Done
     }
+}
+
+/// Drops the offsets of `group` for the partitions of `commits` that were staged before `number`.
+fn drop_earlier<'a>(
+    transactions: impl IntoIterator<Item = &'a mut Vec<Stage>>,
+    group: &str,
+    commits: &[Commit],
+    number: u64,
+) {
+    let newer = BTreeSet::from_iter(
+        commits
+            .iter()
+            .map(|commit| (&commit.topic, commit.partition)),
+    );
+    for staged in transactions {
+        staged.retain_mut(|stage| {
+            if stage.group == group && stage.number < number {
+                stage
+                    .commits
+                    .retain(|commit| !newer.contains(&(&commit.topic, commit.partition)));
+            }
+            !stage.commits.is_empty()
+        });
+    }
+}
+
+fn count_groups(staged: &[Stage]) -> usize {
+    BTreeSet::from_iter(staged.iter().map(|stage| &stage.group)).len()
 }
 
 impl Transaction {

@@ -21,9 +21,6 @@ pub trait StreamsView: Send + Sync {
     /// None if the cluster was not restored.
     fn restored(&self) -> Option<RestoredFrom>;
 
-    /// The last entry after `index` that may have removed a topic of this name.
-    fn topic_removal_after(&self, name: &str, index: u64) -> Option<u64>;
-
     /// The site, if it shares this partition with its peer.
     fn site_of(&self, group: GroupId) -> Option<&Site> {
         let site = self.site()?;

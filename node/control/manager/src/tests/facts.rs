@@ -543,7 +543,7 @@ async fn every_manager_reports_which_workers_its_api_heard() {
     world.pass(20).await;
     let workers = vec![worker, WorkerId(9_999)];
     let reply = world.ask(Call::LastSeen { workers }).await.unwrap();
-    let Reply::LastSeen { ago_ms, .. } = reply else {
+    let Reply::LastSeen { ago_ms } = reply else {
         panic!("{reply:?}");
     };
     assert_eq!(ago_ms.len(), 1);

@@ -308,10 +308,7 @@ async fn serve(
             Request::Dispatch { to, reply, .. } => {
                 let heard = to.and_then(|to| behind.heard.get(&to));
                 let unreachable = || Error::new(Code::Unreachable, "no answer");
-                let heard = heard.cloned().map(|ago_ms| Reply::LastSeen {
-                    ago_ms,
-                    fleet_index: 0,
-                });
+                let heard = heard.cloned().map(|ago_ms| Reply::LastSeen { ago_ms });
                 reply.send(heard.ok_or_else(unreachable)).ok();
             }
             Request::Change { change, reply, .. } => {

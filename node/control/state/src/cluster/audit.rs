@@ -62,17 +62,6 @@ impl AuditLog {
         [(&self.changes, CHANGES_MAX), (&self.access, ACCESS_MAX)]
     }
 
-    /// The last entry after `index` that may have removed a topic of this name. If entries were
-    /// dropped, one of them may have been the removal.
-    pub(super) fn topic_removal_after(&self, name: &str, index: u64) -> Option<u64> {
-        let later = self.changes.range((index.saturating_add(1), 0)..);
-        let mut removals = later.filter(|(_, event)| event.topic.as_deref() == Some(name));
-        let oldest = self.changes.keys().next();
-        let oldest = oldest.filter(|key| self.changes.len() >= CHANGES_MAX && key.0 > index);
-        let last = removals.next_back().map(|(key, _)| key);
-        last.or(oldest).map(|key| key.0)
-    }
-
     /// The part for entries of this kind, with its limit.
     pub(crate) fn part_mut(&mut self, kind: &str) -> (&mut Events, usize) {
         if kind.starts_with(ACCESS_PREFIX) {

@@ -87,12 +87,4 @@ impl StreamsView for ClusterState {
     fn restored(&self) -> Option<RestoredFrom> {
         self.backup.restored
     }
-
-    fn topic_removal_after(&self, name: &str, index: u64) -> Option<u64> {
-        // No partition was ever removed.
-        if self.streams.counters.groups == self.streams.partitions.len() as u64 {
-            return None;
-        }
-        self.audit.topic_removal_after(name, index)
-    }
 }

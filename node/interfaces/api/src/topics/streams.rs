@@ -151,6 +151,7 @@ pub(crate) fn reason(code: ErrorCode) -> String {
         ErrorCode::ReplicaNotAvailable => {
             "the records are in remote storage, which is slow or fails; see `topic inspect`"
         }
+        ErrorCode::CoordinatorLoadInProgress => "its coordinator cannot reach the leader",
         ErrorCode::RequestTimedOut => "no majority has confirmed the request in time",
         ErrorCode::CoordinatorNotAvailable | ErrorCode::NotCoordinator => {
             "no manager coordinates it at the moment"
@@ -190,6 +191,7 @@ fn api_code(code: ErrorCode) -> Code {
         ErrorCode::NotLeaderOrFollower => Code::NotLeader,
         ErrorCode::LeaderNotAvailable
         | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::CoordinatorLoadInProgress
         | ErrorCode::NotCoordinator => Code::NoLeader,
         ErrorCode::RequestTimedOut | ErrorCode::ReplicaNotAvailable => Code::Timeout,
         ErrorCode::KafkaStorageError => Code::Poisoned,

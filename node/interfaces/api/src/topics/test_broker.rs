@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
 use stream::follow::{OffsetsPage, Records};
-use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::group::{GroupInfo, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
 use stream::topics::{Refusal, Settings, TopicId, check_name};
@@ -305,22 +305,6 @@ impl Broker for FakeBroker {
         Ok(*self.leader.lock().unwrap())
     }
 
-    fn join_group(&self, _: Join) -> BoxFuture<'_, Answer> {
-        unreachable!("only Kafka clients ask for this")
-    }
-
-    fn sync_group(&self, _: Sender, _: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer> {
-        unreachable!("only Kafka clients ask for this")
-    }
-
-    fn heartbeat(&self, _: &Sender) -> Result<(), ErrorCode> {
-        unreachable!("only Kafka clients ask for this")
-    }
-
-    fn leave_group(&self, _: &Sender) -> Result<(), ErrorCode> {
-        unreachable!("only Kafka clients ask for this")
-    }
-
     fn commit_offsets<'a>(&'a self, sender: &'a Sender, commits: Vec<Commit>) -> Pending<'a, ()> {
         let committed = self.state().offsets.commit(&sender.group, &commits);
         Box::pin(ready(committed))
@@ -342,6 +326,7 @@ impl Broker for FakeBroker {
         let state = self.state();
         let empty = GroupInfo {
             state: "Empty",
+            group_type: "classic",
             protocol_type: "consumer".to_owned(),
             protocol: String::new(),
             members: Vec::new(),

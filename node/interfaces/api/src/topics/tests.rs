@@ -399,6 +399,7 @@ async fn group_with_members_is_not_reset() {
         assignment: Bytes::from_static(assignment),
     };
     let group = GroupInfo {
+        group_type: "classic",
         state: "Stable",
         protocol_type: "consumer".to_owned(),
         protocol: "range".to_owned(),

@@ -77,6 +77,11 @@ pub(super) fn describe(
         fixed("num.partitions", INT, &defaults.partitions),
         fixed("offsets.topic.replication.factor", INT, &defaults.replicas),
         fixed("socket.request.max.bytes", INT, &limits.request_bytes_max),
+        fixed(
+            "transaction.max.timeout.ms",
+            INT,
+            &limits.transaction_ms_max,
+        ),
     ];
     all.extend(
         broker

@@ -15,6 +15,8 @@ use stream::topics::TopicId;
 const BROKERS: i8 = 1;
 /// Type of a coordinator for transactions.
 const TRANSACTION: i8 = 1;
+/// The same for share groups, which are not supported.
+const SHARE: i8 = 2;
 
 pub(crate) async fn api_versions(
     _: &Context,
@@ -194,6 +196,7 @@ pub(crate) async fn find_coordinator(
 ) -> FindCoordinatorResponse {
     let check = |key: &str| match request.key_type {
         TRANSACTION => header.caller.may_operate(Kind::Transaction, key),
+        SHARE => Err(ErrorCode::InvalidRequest),
         _ => header.caller.may_read(Kind::Group, key),
     };
     let keys = match header.envelope.version {

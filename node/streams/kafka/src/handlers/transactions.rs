@@ -1,6 +1,6 @@
 //! Ids of producers, and their transactions.
 
-use super::groups::Commits;
+use super::offsets::Commits;
 use super::{code, distinct_partitions, partition_counts, place};
 use crate::broker::Transactional;
 use crate::messages::groups::{CommitPartition, CommitTopic};
@@ -13,7 +13,7 @@ use identity::rights::Kind::{Group, Transaction};
 use stream::ErrorCode;
 use stream::group::Sender;
 use stream::offsets::TopicPartition;
-use stream::transactions::{ID_BYTES_MAX, ProducerEpoch, TIMEOUT_MS_MAX};
+use stream::transactions::{ID_BYTES_MAX, ProducerEpoch};
 
 /// The producer that a request names, if the caller may use its transactional id.
 fn producer<'a>(
@@ -63,7 +63,7 @@ async fn init(
     };
     let sender = producer(header, id, request.producer_id, request.producer_epoch)?;
     let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
-    if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+    if !(1..=context.limits.transaction_ms_max).contains(&timeout_ms) {
         return Err(ErrorCode::InvalidTransactionTimeout);
     }
     context.transactions.init(sender, timeout_ms).await
@@ -181,6 +181,10 @@ pub(crate) async fn commit_offsets(
             request.producer_epoch,
         )?;
         header.caller.may_operate(Group, &member.group)?;
+        // This version includes `AddOffsetsToTxn`.
+        if header.envelope.version >= 5 {
+            add(context, header, sender, &[]).await?;
+        }
         context
             .transactions
             .stage(sender, &member, commits.valid())
@@ -201,10 +205,12 @@ fn commit_topic(topic: TxnCommitTopic) -> CommitTopic {
             committed_offset: partition.committed_offset,
             committed_leader_epoch: partition.committed_leader_epoch,
             committed_metadata: partition.committed_metadata,
+            ..CommitPartition::default()
         });
     CommitTopic {
         name: topic.name,
         partitions: partitions.collect(),
+        ..CommitTopic::default()
     }
 }
 

@@ -4,6 +4,7 @@ use super::NO_OPERATIONS;
 use crate::wire::{Reader, Wire, messages};
 use bytes::Bytes;
 use stream::offsets::TopicPartition;
+use stream::topics::TopicId;
 
 /// The partitions in the assignment of a group's member. Empty if the members are no consumers, but
 /// use the group for something else.
@@ -29,6 +30,7 @@ messages! {
         group_instance_id: Option<String> [5..],
         protocol_type: String,
         protocols: Vec<JoinGroupProtocol>,
+        reason: Option<String> [8..],
     }
 
     JoinGroupProtocol {
@@ -44,6 +46,7 @@ messages! {
         /// Must not be null before version 7.
         protocol_name: Option<String> = Some(String::new()),
         leader: String,
+        skip_assignment: bool [9..],
         member_id: String,
         members: Vec<JoinGroupMember>,
     }
@@ -118,12 +121,13 @@ messages! {
         generation_id_or_member_epoch: i32 = -1,
         member_id: String,
         group_instance_id: Option<String> [7..],
-        retention_time_ms: i64 [..=4] = -1,
+        retention_time_ms: i64 [2..=4] = -1,
         topics: Vec<CommitTopic>,
     }
 
     CommitTopic {
-        name: String,
+        name: String [..=9],
+        topic_id: TopicId [10..],
         partitions: Vec<CommitPartition>,
     }
 
@@ -131,6 +135,7 @@ messages! {
         partition_index: i32,
         committed_offset: i64,
         committed_leader_epoch: i32 [6..] = -1,
+        commit_timestamp: i64 [1..=1] = -1,
         committed_metadata: Option<String> = Some(String::new()),
     }
 
@@ -140,7 +145,8 @@ messages! {
     }
 
     ResultTopic {
-        name: String,
+        name: String [..=9],
+        topic_id: TopicId [10..],
         partitions: Vec<ResultPartition>,
     }
 
@@ -159,11 +165,14 @@ messages! {
 
     OffsetFetchGroup {
         group_id: String,
+        member_id: Option<String> [9..],
+        member_epoch: i32 [9..] = -1,
         topics: Option<Vec<OffsetFetchTopic>> = Some(Vec::new()),
     }
 
     OffsetFetchTopic {
-        name: String,
+        name: String [..=9],
+        topic_id: TopicId [10..],
         partition_indexes: Vec<i32>,
     }
 
@@ -181,7 +190,8 @@ messages! {
     }
 
     CommittedTopic {
-        name: String,
+        name: String [..=9],
+        topic_id: TopicId [10..],
         partitions: Vec<CommittedPartition>,
     }
 
@@ -225,6 +235,7 @@ messages! {
 
     DescribedGroup {
         error_code: i16,
+        error_message: Option<String> [6..],
         group_id: String,
         group_state: String,
         protocol_type: String,
@@ -244,6 +255,7 @@ messages! {
 
     ListGroupsRequest {
         states_filter: Vec<String> [4..],
+        types_filter: Vec<String> [5..],
     }
 
     ListGroupsResponse {
@@ -256,6 +268,7 @@ messages! {
         group_id: String,
         protocol_type: String,
         group_state: String [4..],
+        group_type: String [5..],
     }
 
     DeleteGroupsRequest {

@@ -6,6 +6,7 @@
 pub mod acls;
 pub mod admin;
 pub mod cluster;
+pub mod consumers;
 pub mod groups;
 pub mod records;
 pub mod replicas;

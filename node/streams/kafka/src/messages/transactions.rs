@@ -53,6 +53,9 @@ messages! {
     EndTxnResponse {
         throttle_time_ms: i32,
         error_code: i16,
+        /// -1: the producer keeps its id and its epoch.
+        producer_id: i64 [5..] = -1,
+        producer_epoch: i16 [5..] = -1,
     }
 
     TxnOffsetCommitRequest {
@@ -81,5 +84,85 @@ messages! {
     TxnOffsetCommitResponse {
         throttle_time_ms: i32,
         topics: Vec<ResultTopic>,
+    }
+
+    DescribeProducersRequest {
+        topics: Vec<ProducersTopic>,
+    }
+
+    ProducersTopic {
+        name: String,
+        partition_indexes: Vec<i32>,
+    }
+
+    DescribeProducersResponse {
+        throttle_time_ms: i32,
+        topics: Vec<TopicProducers>,
+    }
+
+    TopicProducers {
+        name: String,
+        partitions: Vec<PartitionProducers>,
+    }
+
+    PartitionProducers {
+        partition_index: i32,
+        error_code: i16,
+        error_message: Option<String>,
+        active_producers: Vec<ActiveProducer>,
+    }
+
+    ActiveProducer {
+        producer_id: i64,
+        producer_epoch: i32,
+        last_sequence: i32,
+        last_timestamp: i64,
+        coordinator_epoch: i32,
+        current_txn_start_offset: i64,
+    }
+
+    DescribeTransactionsRequest {
+        transactional_ids: Vec<String>,
+    }
+
+    DescribeTransactionsResponse {
+        throttle_time_ms: i32,
+        transaction_states: Vec<DescribedTransaction>,
+    }
+
+    DescribedTransaction {
+        error_code: i16,
+        transactional_id: String,
+        transaction_state: String,
+        transaction_timeout_ms: i32,
+        transaction_start_time_ms: i64,
+        producer_id: i64,
+        producer_epoch: i16,
+        topics: Vec<TransactionTopic>,
+    }
+
+    TransactionTopic {
+        topic: String,
+        partitions: Vec<i32>,
+    }
+
+    ListTransactionsRequest {
+        state_filters: Vec<String>,
+        producer_id_filters: Vec<i64>,
+        duration_filter: i64 [1..] = -1,
+        transactional_id_pattern: Option<String> [2..],
+    }
+
+    ListTransactionsResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        unknown_state_filters: Vec<String>,
+        transaction_states: Vec<ListedTransaction>,
+    }
+
+    ListedTransaction {
+        transactional_id: String,
+        producer_id: i64,
+        transaction_state: String,
     }
 }

@@ -11,7 +11,7 @@ use super::broker::{OneKey, OneTopic, TOPIC};
 use super::sample::{Numbers, Sample};
 use crate::apis::*;
 use crate::messages::{acls::*, replicas::*};
-use crate::messages::{admin::*, cluster::*, groups::*, records::*, transactions::*};
+use crate::messages::{admin::*, cluster::*, consumers::*, groups::*, records::*, transactions::*};
 use crate::server::{Context, Limits, Server};
 use crate::wire::Wire;
 use access::{AuthMode, Quota};
@@ -142,6 +142,10 @@ async fn metadata(stream: &mut Stream) -> Option<MetadataResponse> {
     .await
 }
 
+fn known_id() -> TopicId {
+    TopicId::new(TOPIC, 1)
+}
+
 /// Sends a sample of each request. All codes in its answer must be refusals with this number.
 macro_rules! assert_refused {
     ($stream:expr, $($key:ident $request:ident $response:ident $code:literal $(, $edit:expr)?;)*) => {[$({
@@ -179,10 +183,21 @@ async fn every_request_needs_its_right() {
         FIND_COORDINATOR FindCoordinatorRequest FindCoordinatorResponse 30;
         DESCRIBE_GROUPS DescribeGroupsRequest DescribeGroupsResponse 30;
         OFFSET_FETCH OffsetFetchRequest OffsetFetchResponse 30;
-        OFFSET_FETCH OffsetFetchRequest OffsetFetchResponse 29,
-            |request| request.groups.iter_mut().for_each(|group| group.group_id = "other".into());
-        OFFSET_COMMIT OffsetCommitRequest OffsetCommitResponse 29,
+        OFFSET_FETCH OffsetFetchRequest OffsetFetchResponse 29, |request| {
+            for group in &mut request.groups {
+                group.group_id = "other".into();
+                group.topics.iter_mut().flatten().for_each(|topic| topic.topic_id = known_id());
+            }
+        };
+        OFFSET_COMMIT OffsetCommitRequest OffsetCommitResponse 29, |request| {
+            request.group_id = "other".into();
+            request.topics.iter_mut().for_each(|topic| topic.topic_id = known_id());
+        };
+        CONSUMER_GROUP_DESCRIBE ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse 30;
+        CONSUMER_GROUP_HEARTBEAT ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse 29,
             |request| request.group_id = "other".into();
+        DESCRIBE_PRODUCERS DescribeProducersRequest DescribeProducersResponse 29;
+        DESCRIBE_TRANSACTIONS DescribeTransactionsRequest DescribeTransactionsResponse 53;
         ADD_PARTITIONS_TO_TXN AddPartitionsToTxnRequest AddPartitionsToTxnResponse 29,
             |request| request.v3_and_below_transactional_id = "other".into();
         ADD_OFFSETS_TO_TXN AddOffsetsToTxnRequest AddOffsetsToTxnResponse 30,
@@ -196,6 +211,18 @@ async fn every_request_needs_its_right() {
         Vec::from_iter(listed.groups.iter().map(|group| &group.group_id)),
         ["other"]
     );
+    let listed: ListTransactionsResponse = call(
+        stream,
+        LIST_TRANSACTIONS,
+        &ListTransactionsRequest::default(),
+    )
+    .await
+    .unwrap();
+    let ids = listed
+        .transaction_states
+        .iter()
+        .map(|state| &state.transactional_id);
+    assert_eq!(Vec::from_iter(ids), ["other"]);
 
     let reader = Setup::new(&["read", "operate:transaction/own"], Limits::default()).await;
     let changes = assert_refused! { &mut reader.login().await,
@@ -215,10 +242,12 @@ async fn every_request_needs_its_right() {
         JOIN_GROUP JoinGroupRequest JoinGroupResponse 30;
         SYNC_GROUP SyncGroupRequest SyncGroupResponse 30;
         HEARTBEAT HeartbeatRequest HeartbeatResponse 30;
+        CONSUMER_GROUP_HEARTBEAT ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse 30;
         LEAVE_GROUP LeaveGroupRequest LeaveGroupResponse 30;
         OFFSET_COMMIT OffsetCommitRequest OffsetCommitResponse 30, |request| {
             let partitions = vec![CommitPartition::default()];
-            request.topics = vec![CommitTopic { name: TOPIC.into(), partitions }];
+            let (name, topic_id) = (TOPIC.into(), known_id());
+            request.topics = vec![CommitTopic { name, topic_id, partitions }];
         };
         OFFSET_DELETE OffsetDeleteRequest OffsetDeleteResponse 30;
         DELETE_GROUPS DeleteGroupsRequest DeleteGroupsResponse 30;
@@ -240,7 +269,12 @@ async fn every_request_needs_its_right() {
     let tested = [
         &reads[..],
         &changes,
-        &[LIST_GROUPS, DESCRIBE_LOG_DIRS, LIST_REASSIGNMENTS],
+        &[
+            LIST_GROUPS,
+            LIST_TRANSACTIONS,
+            DESCRIBE_LOG_DIRS,
+            LIST_REASSIGNMENTS,
+        ],
     ]
     .concat();
     let free = APIS.iter().filter(|api| !tested.contains(&api.key));

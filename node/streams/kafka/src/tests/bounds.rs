@@ -97,10 +97,12 @@ async fn repeated_names_are_answered_once() {
     let topic = |partition| OffsetFetchTopic {
         name: TOPIC.to_owned(),
         partition_indexes: vec![partition; 100],
+        ..OffsetFetchTopic::default()
     };
     let group = OffsetFetchGroup {
         group_id: "g".to_owned(),
         topics: Some(vec![topic(1), topic(2), topic(1)]),
+        ..OffsetFetchGroup::default()
     };
     let request = OffsetFetchRequest {
         groups: vec![group; 300],
@@ -127,6 +129,7 @@ async fn offsets_of_unknown_partitions_are_refused_in_linear_time() {
         topics: vec![CommitTopic {
             name: TOPIC.to_owned(),
             partitions: (0..50_000).map(partition).collect(),
+            ..CommitTopic::default()
         }],
         ..OffsetCommitRequest::default()
     };

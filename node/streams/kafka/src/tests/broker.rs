@@ -2,6 +2,7 @@
 
 use crate::access::Accounts;
 use crate::broker::*;
+use crate::messages::transactions::ActiveProducer;
 use access::{AccessSettings, AuthMode};
 use bytes::Bytes;
 use identity::ApiKey;
@@ -12,11 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
+use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat};
 use stream::group::{Answer, GroupInfo, Join, Sender};
 use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::{Refusal, TopicId};
-use stream::transactions::ProducerEpoch;
+use stream::transactions::{ProducerEpoch, TransactionInfo};
 use stream_log::validation::ValidBatch;
 use tls::Tls;
 use tokio::sync::watch;
@@ -99,6 +101,7 @@ impl Broker for OneTopic {
     fn describe_group(&self, _: &str) -> Result<Option<GroupInfo>, ErrorCode> {
         Ok(Some(GroupInfo {
             state: "Empty",
+            group_type: "classic",
             protocol_type: String::new(),
             protocol: String::new(),
             members: Vec::new(),
@@ -203,22 +206,6 @@ impl Broker for OneTopic {
         unreachable!()
     }
 
-    fn join_group(&self, _: Join) -> BoxFuture<'_, Answer> {
-        unreachable!()
-    }
-
-    fn sync_group(&self, _: Sender, _: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer> {
-        unreachable!()
-    }
-
-    fn heartbeat(&self, _: &Sender) -> Result<(), ErrorCode> {
-        unreachable!()
-    }
-
-    fn leave_group(&self, _: &Sender) -> Result<(), ErrorCode> {
-        unreachable!()
-    }
-
     fn groups(&self) -> Vec<String> {
         vec!["g".to_owned(), "other".to_owned()]
     }
@@ -271,7 +258,64 @@ impl Broker for OneTopic {
     }
 }
 
+impl GroupCoordinator for OneTopic {
+    fn join_group(&self, _: Join) -> BoxFuture<'_, Answer> {
+        unreachable!()
+    }
+
+    fn sync_group(&self, _: Sender, _: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer> {
+        unreachable!()
+    }
+
+    fn heartbeat<'a>(&'a self, _: &'a Sender) -> Pending<'a, ()> {
+        unreachable!()
+    }
+
+    fn leave_group<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a [(String, Option<String>)],
+    ) -> Pending<'a, Vec<Result<(), ErrorCode>>> {
+        unreachable!()
+    }
+
+    fn consumer_heartbeat(&self, _: Heartbeat) -> Pending<'_, Result<Assigned, Refusal>> {
+        unreachable!()
+    }
+
+    fn pattern_of(&self, _: &Sender) -> Result<String, ErrorCode> {
+        unreachable!()
+    }
+
+    fn consumer_group(&self, _: &str) -> Result<Option<ConsumerGroup>, ErrorCode> {
+        unreachable!()
+    }
+
+    fn confirm_topics(&self) -> Pending<'_, ()> {
+        Box::pin(ready(Ok(())))
+    }
+}
+
 impl TransactionCoordinator for OneTopic {
+    fn describe(&self, _: &str) -> Result<(TransactionInfo, PartitionsByTopic), ErrorCode> {
+        unreachable!()
+    }
+
+    fn producers(&self, _: &TopicPartition) -> Result<Vec<ActiveProducer>, ErrorCode> {
+        unreachable!()
+    }
+
+    fn list(&self) -> Pending<'_, Vec<TransactionInfo>> {
+        let info = |id: &str| TransactionInfo {
+            id: id.to_owned(),
+            state: "Empty",
+            producer: ProducerEpoch::default(),
+            timeout_ms: 1,
+            began_ms: None,
+        };
+        Box::pin(ready(Ok(vec![info("t"), info("other")])))
+    }
+
     fn newest(&self) -> Serial {
         Serial::default()
     }

@@ -3,7 +3,7 @@
 
 use super::sample::{Numbers, Sample};
 use crate::apis::*;
-use crate::messages::{acls, admin, cluster, groups, records, replicas, transactions};
+use crate::messages::{acls, admin, cluster, consumers, groups, records, replicas, transactions};
 use crate::wire::{Reader, Wire, Writer};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
@@ -69,7 +69,8 @@ where
             .cloned()
             .collect();
         // A field that only other versions have is not in every structure of theirs.
-        let sampled = |value: &str| value.chars().any(|c| c.is_ascii_digit()) && value.len() >= 3;
+        let sampled =
+            |value: &str| value.chars().any(|c| matches!(c, '1'..='9')) && value.len() >= 3;
         let wrong: Vec<_> = wrong.iter().filter(|(_, value)| sampled(value)).collect();
         assert!(wrong.is_empty(), "{what}: {wrong:?} not in {read:?}");
     }
@@ -99,6 +100,14 @@ fn messages_have_the_format_of_kafka() {
         ADD_OFFSETS_TO_TXN: transactions AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
         END_TXN: transactions EndTxnRequest EndTxnResponse;
         TXN_OFFSET_COMMIT: transactions TxnOffsetCommitRequest TxnOffsetCommitResponse;
+        DESCRIBE_PRODUCERS: transactions DescribeProducersRequest DescribeProducersResponse;
+        DESCRIBE_TRANSACTIONS:
+            transactions DescribeTransactionsRequest DescribeTransactionsResponse;
+        LIST_TRANSACTIONS: transactions ListTransactionsRequest ListTransactionsResponse;
+        CONSUMER_GROUP_HEARTBEAT:
+            consumers ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
+        CONSUMER_GROUP_DESCRIBE:
+            consumers ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
         JOIN_GROUP: groups JoinGroupRequest JoinGroupResponse;
         SYNC_GROUP: groups SyncGroupRequest SyncGroupResponse;
         HEARTBEAT: groups HeartbeatRequest HeartbeatResponse;

@@ -1,12 +1,15 @@
 //! What administrators see of a group.
 
+use super::consumer::{ConsumerGroup, TopicPartitions};
 use super::{Groups, Phase};
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupInfo {
     /// Kafka's name of the state, such as `Stable`.
     pub state: &'static str,
+    /// `classic` or `consumer`.
+    pub group_type: &'static str,
     pub protocol_type: String,
     pub protocol: String,
     pub members: Vec<MemberInfo>,
@@ -27,10 +30,16 @@ impl Groups {
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let groups = self.groups.iter();
         let active = groups.filter(|(_, group)| !group.members.is_empty());
-        active.map(|(name, _)| name.as_str())
+        active
+            .map(|(name, _)| name)
+            .chain(self.consumers.keys())
+            .map(String::as_str)
     }
 
     pub fn describe(&self, name: &str) -> Option<GroupInfo> {
+        if let Some(group) = self.consumer_group(name) {
+            return Some(as_classic(group));
+        }
         let group = self.groups.get(name)?;
         let state = match group.phase {
             Phase::Empty => "Empty",
@@ -51,9 +60,48 @@ impl Groups {
         });
         Some(GroupInfo {
             state,
+            group_type: "classic",
             protocol_type: group.protocol_type.clone(),
             protocol: group.protocol.clone(),
             members: members.collect(),
         })
     }
+}
+
+/// For tools that know only the classic protocol.
+fn as_classic(group: &ConsumerGroup) -> GroupInfo {
+    let members = group.members.iter().map(|(id, member)| MemberInfo {
+        member_id: id.clone(),
+        instance_id: member.instance_id.clone(),
+        client_id: member.client_id.clone(),
+        client_host: member.client_host.clone(),
+        metadata: Bytes::new(),
+        assignment: encode_assignment(&group.by_topic(&member.assigned)),
+    });
+    GroupInfo {
+        state: group.state(),
+        group_type: "consumer",
+        protocol_type: "consumer".to_owned(),
+        protocol: group.assignor().to_owned(),
+        members: members.collect(),
+    }
+}
+
+/// Version 0 of what classic consumers exchange, without user data.
+fn encode_assignment(topics: &[TopicPartitions]) -> Bytes {
+    let mut bytes = vec![0, 0];
+    bytes.put_u32(topics.len() as u32);
+    for topic in topics {
+        bytes.put_u16(topic.name.len() as u16);
+        bytes.put_slice(topic.name.as_bytes());
+        bytes.put_u32(topic.partitions.len() as u32);
+        bytes.extend(
+            topic
+                .partitions
+                .iter()
+                .flat_map(|partition| partition.to_be_bytes()),
+        );
+    }
+    bytes.put_i32(-1);
+    bytes.into()
 }

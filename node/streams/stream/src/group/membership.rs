@@ -4,11 +4,11 @@ use super::{
     Answer, Answers, Group, Join, Joined, Member, NotJoined, Options, Phase, Sender, Synced, Ticket,
 };
 use crate::ErrorCode;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Memory of a member besides its texts and data, bytes. Roughly.
-const MEMBER_BYTES: usize = 512;
+pub(super) const MEMBER_BYTES: usize = 512;
 /// The same for one of its protocols.
 const PROTOCOL_BYTES: usize = 64;
 
@@ -24,6 +24,17 @@ impl Join {
 fn protocol_bytes(protocols: &[(String, Bytes)]) -> usize {
     let bytes = |(name, data): &(String, Bytes)| PROTOCOL_BYTES + name.len() + data.len();
     protocols.iter().map(bytes).sum()
+}
+
+/// The topics in the metadata of a consumer. All its versions begin with them.
+fn subscribed_topics(mut metadata: Bytes) -> Option<BTreeSet<Bytes>> {
+    let _version = metadata.try_get_i16().ok()?;
+    let mut topics = BTreeSet::new();
+    for _ in 0..metadata.try_get_i32().ok()? {
+        let length = usize::from(metadata.try_get_u16().ok()?);
+        topics.insert((length <= metadata.len()).then(|| metadata.split_to(length))?);
+    }
+    Some(topics)
 }
 
 impl Member {
@@ -86,9 +97,11 @@ impl Group {
         texts + members.chain(invited).sum::<usize>()
     }
 
-    /// Memory of one member, bytes; 0 if it is unknown.
-    pub(super) fn bytes_of(&self, id: &str) -> usize {
-        self.members.get(id).map_or(0, Member::bytes)
+    /// Memory of what `join` replaces, bytes. An assignment stays.
+    pub(super) fn bytes_of(&self, join: &Join) -> usize {
+        let id = self.id_of_instance(join.instance_id.as_deref());
+        let member = self.members.get(id.as_ref().unwrap_or(&join.member_id));
+        member.map_or(0, |member| member.bytes() - member.assignment.len())
     }
 
     pub(super) fn join(
@@ -193,25 +206,39 @@ impl Group {
     ) {
         let mut old = self.members.remove(old_id).expect("the instance is known");
         old.refuse(ErrorCode::FencedInstanceId, answers);
-        let is_same = old.protocols == join.protocols;
+        let can_skip_assignment = join.can_skip_assignment;
         let mut member = Member::new(join, ticket);
+        // The rest of the metadata differs after each restart: it has the member's generation.
+        let topics = |member: &Member| {
+            member
+                .metadata(&self.protocol)
+                .cloned()
+                .and_then(subscribed_topics)
+        };
+        let is_same = self.protocol_type != "consumer" || topics(&old) == topics(&member);
         member.assignment = old.assignment;
-        let is_stable = self.phase == Phase::Stable && is_same;
-        if is_stable {
-            member.joining = None;
-        }
         self.members.insert(new_id.clone(), member);
+        let is_stable =
+            self.phase == Phase::Stable && is_same && self.choose_protocol() == self.protocol;
         self.touch(&new_id, now);
         let leader_before = self.leader.clone();
         if self.leader == old_id {
             self.leader.clone_from(&new_id);
         }
         if is_stable {
-            // With the old leader's id in the answer, the member does not take itself for the
-            // leader, whose assignment nobody would read now.
+            self.members
+                .get_mut(&new_id)
+                .expect("it was inserted")
+                .joining = None;
             let mut joined = self.joined(&new_id);
-            joined.leader = leader_before;
-            joined.members.clear();
+            if can_skip_assignment {
+                joined.skips_assignment = self.leader == new_id;
+            } else {
+                // With the old leader's id in the answer, the member does not take itself for the
+                // leader, whose assignment nobody would read now.
+                joined.leader = leader_before;
+                joined.members.clear();
+            }
             answers.push((ticket, Answer::Joined(joined)));
         } else {
             self.rebalance(now, 0, answers);
@@ -340,7 +367,7 @@ impl Group {
     }
 
     /// The time limit of a phase that begins `now`: that of the most patient member.
-    fn end_of_phase(&self, now: u64) -> u64 {
+    pub(super) fn end_of_phase(&self, now: u64) -> u64 {
         let limits = self.members.values().map(|member| member.rebalance_ms);
         now + limits.max().unwrap_or(0)
     }
@@ -442,6 +469,7 @@ impl Group {
             leader: self.leader.clone(),
             member_id: id.to_owned(),
             members,
+            skips_assignment: false,
         }
     }
 

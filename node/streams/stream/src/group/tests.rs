@@ -194,6 +194,7 @@ fn every_request_gets_one_answer() {
     };
     let mut open = std::collections::BTreeSet::new();
     let mut ids: Vec<(String, Option<String>, i32)> = Vec::new();
+    let mut saved = SavedGroups::default();
     let mut now = 0;
     for ticket in 0..20_000 {
         now += below(1_500);
@@ -230,6 +231,11 @@ fn every_request_gets_one_answer() {
             if let Answer::Joined(joined) = answer {
                 ids.push((joined.member_id, who.1.clone(), joined.generation));
             }
+        }
+        save(&mut groups, &mut saved);
+        if below(50) == 0 {
+            groups = Groups::load(Options::default(), ticket + 2, &saved, now);
+            open.clear();
         }
         if ids.len() > 12 {
             ids.remove(0);
@@ -342,4 +348,61 @@ fn a_member_that_waited_for_its_assignment_has_a_session_to_join_again() {
     assert_eq!(groups.tick(now), [(3, Answer::Refused(code))]);
     groups.tick(now + 1);
     assert_eq!(groups.heartbeat(&waiting, now + 1), Err(code));
+}
+
+fn save(groups: &mut Groups, saved: &mut SavedGroups) {
+    for change in groups.take_changes(saved) {
+        saved.apply(change);
+    }
+    groups.check_saved(saved);
+}
+
+#[test]
+fn members_keep_generation_and_partitions_at_the_next_coordinator() {
+    let (mut groups, one, two) = two_members(None, None);
+    let (mut saved, now) = (SavedGroups::default(), 500_000);
+    save(&mut groups, &mut saved);
+    let mut next = Groups::load(Options::default(), 2, &saved, now);
+    assert_eq!(next.next_deadline(), Some(now + SESSION));
+    assert_eq!(next.heartbeat(&sender(&one, None, 1), now), Ok(()));
+    assert_eq!(next.check_commit(&sender(&two, None, 1), now), Ok(()));
+    assert_eq!(next.describe("g"), groups.describe("g"));
+    assert!(!next.has_changes());
+}
+
+#[test]
+fn a_static_member_rebalances_only_for_other_topics() {
+    let with = |topic: &str, rest: &str| Join {
+        protocols: vec![(
+            "range".to_owned(),
+            format!("\0\0\0\0\0\x01\0\x01{topic}{rest}").into(),
+        )],
+        can_skip_assignment: true,
+        ..join("", Some("a"))
+    };
+    let mut groups = groups();
+    groups.join(with("t", "old"), 1, 0);
+    let id = joined(&groups.tick(1_000), 1).member_id;
+    groups.sync(&sender(&id, Some("a"), 1), Vec::new(), 2, 1_000);
+    let same = joined(&groups.join(with("t", "new"), 3, 2_000), 3);
+    assert_eq!(
+        (same.generation, same.skips_assignment, same.leader),
+        (1, true, same.member_id)
+    );
+    let other = joined(&groups.join(with("u", "new"), 4, 2_000), 4);
+    assert_eq!((other.generation, other.skips_assignment), (2, false));
+}
+
+#[test]
+fn a_group_fits_into_one_log_entry() {
+    let mut groups = groups();
+    let large = Join {
+        protocols: vec![("range".to_owned(), vec![0; 1_000_000].into())],
+        ..join("", None)
+    };
+    let answers = Vec::from_iter((1..=5).flat_map(|ticket| groups.join(large.clone(), ticket, 0)));
+    assert_eq!(
+        answers,
+        [(5, Answer::Refused(ErrorCode::GroupMaxSizeReached))]
+    );
 }

@@ -61,6 +61,9 @@ pub struct Add {
     /// Their Raft groups.
     #[prost(uint64, repeated, tag = "1")]
     pub partitions: Vec<u64>,
+    /// The leader's wall clock, milliseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub time_ms: i64,
 }
 
 /// Offsets of a consumer group that are stored if the transaction commits.
@@ -70,6 +73,9 @@ pub struct Stage {
     pub group: String,
     #[prost(message, repeated, tag = "2")]
     pub commits: Vec<Commit>,
+    /// Its position among those of all transactions. Set when it is applied.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -10,6 +10,8 @@ use ErrorCode::*;
 struct Coordinator {
     state: Transactions,
     offsets: Offsets,
+    /// Appended to the transactional id.
+    suffix: &'static str,
 }
 
 type Answer = Result<Outcome, ErrorCode>;
@@ -19,7 +21,7 @@ impl Coordinator {
     fn run(&mut self, producer: Option<ProducerEpoch>, op: Op) -> Answer {
         self.state = Transactions::decode(&self.state.encode_to_vec()[..]).unwrap();
         let before = self.state.clone();
-        let (id, op) = ("t".to_owned(), Some(op));
+        let (id, op) = (format!("t{}", self.suffix), Some(op));
         let answer = self
             .state
             .apply(Command { id, producer, op }, &mut self.offsets);
@@ -44,6 +46,7 @@ impl Coordinator {
             Some(sender),
             Op::Add(Add {
                 partitions: vec![3],
+                time_ms: 5,
             }),
         )? {
             Outcome::Open(number) => Ok(number),
@@ -67,6 +70,7 @@ impl Coordinator {
             Op::Stage(Stage {
                 group: "g".to_owned(),
                 commits,
+                number: 0,
             }),
         )
     }
@@ -363,4 +367,27 @@ fn aborted_transactions_have_a_bound_and_end_with_their_records() {
     )
     .unwrap();
     assert_eq!(begin(partition, 1, most), Ok(()));
+}
+
+#[test]
+fn of_two_transactions_the_committed_offset_that_was_sent_last_wins() {
+    for (order, is_last_committed, expected) in
+        [([0, 1], true, 20), ([1, 0], true, 20), ([1, 0], false, 10)]
+    {
+        let mut coordinator = Coordinator::default();
+        let producers = [("a", 10), ("b", 20)].map(|(suffix, offset)| {
+            coordinator.suffix = suffix;
+            let producer = coordinator.init(None).unwrap();
+            coordinator.add(producer).unwrap();
+            coordinator.stage(producer, offset, 0).unwrap();
+            (suffix, producer)
+        });
+        for at in order {
+            coordinator.suffix = producers[at].0;
+            coordinator
+                .decide(producers[at].1, at == 0 || is_last_committed, u64::MAX)
+                .unwrap();
+        }
+        assert_eq!(coordinator.offset(), Some(expected));
+    }
 }

@@ -1,0 +1,113 @@
+//! The only member of its group, with a long session. Nothing gives that group a reason to
+//! rebalance, whatever happens to its coordinator. So each rebalance is recorded as needless.
+
+use super::{Member, RETRY_PAUSE};
+use crate::streams::client::error;
+use kafka::apis::{CONSUMER_GROUP_HEARTBEAT, HEARTBEAT};
+use kafka::messages::consumers::ConsumerGroupHeartbeatResponse;
+use kafka::messages::groups::{HeartbeatRequest, HeartbeatResponse};
+use rand::Rng;
+use std::time::Duration;
+use stream::ErrorCode::{self, CoordinatorNotAvailable, NotCoordinator};
+use stream::group::consumer::{JOIN, SESSION_MS};
+
+const INTERVAL: Duration = Duration::from_millis(700);
+/// A group is given up at this age: until then no session can end, even by a fast clock.
+const AGE_MAX: Duration = Duration::from_millis(SESSION_MS * 3 / 4);
+
+impl Member {
+    /// Stays in one group after the other, each with one of the two protocols.
+    pub async fn run_alone(&mut self, is_done: impl Fn() -> bool) {
+        let clock = self.fetcher.client.clock.clone();
+        self.session_ms = SESSION_MS as i32;
+        self.topic = Some("none".to_owned());
+        let mut number = 0;
+        while !is_done() {
+            number += 1;
+            // A request to join that got no answer may still arrive, and is a reason to rebalance.
+            self.group = format!("lone{number}");
+            let is_classic = self.rng.random_bool(0.6);
+            self.stay_alone(is_classic, &is_done).await;
+            clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn stay_alone(&mut self, is_classic: bool, is_done: &impl Fn() -> bool) -> Option<()> {
+        let (clock, recorder) = (
+            self.fetcher.client.clock.clone(),
+            self.fetcher.recorder.clone(),
+        );
+        let until = recorder.now() + AGE_MAX;
+        let first = self.find_coordinator().await?;
+        (self.id, self.generation) = (String::new(), JOIN);
+        self.instance_id = (is_classic && self.rng.random_bool(0.5)).then(|| "static".to_owned());
+        if is_classic {
+            self.join(&first).await?;
+        } else {
+            self.beat(&first, false).await?.ok()?;
+        }
+        let (generation, mut coordinator) = (self.generation, first.clone());
+        while !is_done() {
+            clock.sleep(INTERVAL / self.speedup).await;
+            let heard = self.beat(&coordinator, is_classic).await;
+            if heard == Some(Ok(())) && self.instance_id.is_some() && self.rng.random_bool(0.1) {
+                self.id.clear();
+                self.join(&coordinator).await?;
+                recorder.sometimes("a static member restarted");
+            }
+            let what = match heard {
+                _ if recorder.now() >= until => break,
+                None | Some(Err(NotCoordinator | CoordinatorNotAvailable)) => {
+                    coordinator = self.find_coordinator().await.unwrap_or(coordinator);
+                    continue;
+                }
+                Some(Ok(())) if self.generation == generation => {
+                    if coordinator != first {
+                        recorder.sometimes("a member kept its generation at another coordinator");
+                    }
+                    continue;
+                }
+                Some(Ok(())) => format!("generation {}", self.generation),
+                Some(Err(code)) => format!("{code:?}"),
+            };
+            let (group, now) = (&self.group, recorder.now());
+            let what =
+                format!("the only member of {group} got {what} from {coordinator} at {now:.3?}");
+            recorder.edit().needless_rebalances.push(what);
+            break;
+        }
+        Some(())
+    }
+
+    /// Sends a heartbeat. None without an answer.
+    async fn beat(&mut self, coordinator: &str, is_classic: bool) -> Option<Result<(), ErrorCode>> {
+        let code = if is_classic {
+            let request = HeartbeatRequest {
+                group_id: self.group.clone(),
+                generation_id: self.generation,
+                member_id: self.id.clone(),
+                group_instance_id: self.instance_id.clone(),
+            };
+            let answer: HeartbeatResponse = self
+                .fetcher
+                .client
+                .call(coordinator, HEARTBEAT, &request)
+                .await
+                .ok()?;
+            answer.error_code
+        } else {
+            let request = self.heartbeat_request(self.topic.iter().cloned().collect());
+            let answer = self
+                .fetcher
+                .client
+                .call(coordinator, CONSUMER_GROUP_HEARTBEAT, &request)
+                .await;
+            let answer: ConsumerGroupHeartbeatResponse = answer.ok()?;
+            if let Some(id) = answer.member_id {
+                (self.id, self.generation) = (id, answer.member_epoch);
+            }
+            answer.error_code
+        };
+        Some(error(code).map_or(Ok(()), Err))
+    }
+}
