@@ -16,6 +16,8 @@ from common import ADDRESS, KILLS, NODES, kill, name, report, seaworthy, start, 
 PIPE = os.environ["KAFKA_PIPE"].split("\t")
 # Without it, a producer that retries may write a record twice.
 IS_IDEMPOTENT = not os.environ.get("KAFKA_NOT_IDEMPOTENT")
+# The consumer must get no record twice.
+READS_ONCE = bool(os.environ.get("KAFKA_READS_ONCE"))
 
 
 def command(*words):
@@ -34,10 +36,11 @@ class Clients:
     def __enter__(self):
         self.topic, self.sent, self.received, self.is_done = name("failures"), 0, [], False
         seaworthy("topic", "create", self.topic, "--replicas", "3")
+        self.group = name("g")
         self.errors = tempfile.TemporaryFile("a+")
         run = lambda words, **pipe: subprocess.Popen(words, stderr=self.errors, text=True, **pipe)
         self.producer = run(command("produce", self.topic), stdin=subprocess.PIPE)
-        self.consumer = run(command("consume", self.topic, name("g")), stdout=subprocess.PIPE)
+        self.consumer = run(command("consume", self.topic, self.group), stdout=subprocess.PIPE)
         self.sender = threading.Thread(target=self.send, daemon=True)
         self.sender.start()
         threading.Thread(target=self.receive, daemon=True).start()
@@ -83,7 +86,22 @@ class Clients:
         partition = wait_for(lambda: is_whole(self.partition()), 60, "all replicas are in sync")
         return int(partition["leader"]["name"][1:])
 
+    def wait_for_commit(self):
+        """The consumer has then found its coordinator, and is a member there."""
+        sent = self.sent
+
+        def has_committed():
+            assert self.consumer.poll() is None, "the consumer has ended"
+            shown = seaworthy("group", "inspect", self.group, "--output", "json", check=False)
+            time.sleep(0.3)
+            offsets = json.loads(shown or "{}").get("offsets", [])
+            return any((offset.get("offset") or 0) >= sent for offset in offsets)
+
+        wait_for(has_committed, 60, "the consumer commits")
+
     def check_records(self):
+        if READS_ONCE:
+            self.wait_for_commit()
         self.is_done = True
         self.sender.join()
         self.producer.stdin.close()
@@ -93,6 +111,7 @@ class Clients:
         assert (stored if IS_IDEMPOTENT else sorted(set(stored))) == sent, "other records are stored"
         # A member that joins again reads from the last committed offset.
         wait_for(lambda: set(self.received) == set(sent), 60, "the consumer has all records")
+        assert not READS_ONCE or self.received == sent, "the consumer got records twice"
         return f"{len(stored)} records"
 
 
