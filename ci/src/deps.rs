@@ -44,7 +44,9 @@ pub const BANNED: [(&str, &str); 11] = [
 
 /// Packages that are allowed in several versions, with the reason: a dependency still needs the
 /// older one.
-pub const DUPLICATES: [(&str, &str); 27] = [
+pub const DUPLICATES: [(&str, &str); 29] = [
+    ("bit-vec", "0.9 is optional in rcgen; never built"),
+    ("synstructure", "0.13 is optional in rcgen; never built"),
     ("bitflags", "1 in the nix of pprof"),
     (
         "object",

@@ -57,7 +57,7 @@ fn the_simulator_pulls_no_images() {
     let users = nodes.iter().filter(|node| {
         let deps = node["deps"].as_array().into_iter().flatten();
         deps.into_iter().any(|dep| {
-            ["registry", "object_storage", "bridge"]
+            ["registry", "object_storage", "bridge", "acme"]
                 .iter()
                 .any(|name| dep["name"] == *name)
         })
@@ -68,6 +68,6 @@ fn the_simulator_pulls_no_images() {
     let users: Vec<_> = users.filter(is_linked).collect();
     assert!(
         users.is_empty(),
-        "{users:?} link registry, object-storage or bridge, which open real connections"
+        "{users:?} link registry, object-storage, bridge or acme, which open real connections"
     );
 }

@@ -63,9 +63,18 @@ pub struct Running {
     /// Local address of the listener for clients of etcd, if there is one.
     pub etcd_address: Option<String>,
     ended: oneshot::Receiver<Ended>,
+    tasks: TaskGroup,
+    rngs: rt::Rngs,
 }
 
 impl Running {
+    /// From now on, the node orders the certificates of routes while it leads. Call it at most
+    /// once, and not for a copy of a cluster in a drill.
+    pub fn order_certificates(&self, authority: Arc<dyn manager::acme::Authority>) {
+        let (handle, rng) = (self.handle.clone(), self.rngs.stream("acme"));
+        self.tasks.spawn(manager::acme::run(handle, authority, rng));
+    }
+
     /// Waits until the node has ended.
     pub async fn ended(self) -> Ended {
         let lost = Ended {
@@ -253,7 +262,7 @@ pub async fn start_with_remote(
     if let Some(listener) = etcd_listener {
         etcd::serve(&env, &tasks, listener, handle.clone(), etcd_options);
     }
-    let clock = env.clock.clone();
+    let (clock, rngs) = (env.clock.clone(), env.rngs.clone());
     tasks.spawn(site::run(
         env.clone(),
         tasks.clone(),
@@ -291,6 +300,8 @@ pub async fn start_with_remote(
         kafka_address,
         etcd_address,
         ended,
+        tasks,
+        rngs,
     })
 }
 

@@ -120,6 +120,7 @@ fn part(service: &ServiceEndpoints, worker: WorkerId) -> ServiceEndpoints {
         routes: service.routes.clone(),
         policy: service.policy.clone(),
         certificates: service.certificates.clone(),
+        acme_thumbprint: service.acme_thumbprint.clone(),
         ..*service
     }
 }
@@ -139,6 +140,7 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
         let earlier = cluster.fleet.specs.get(&(service.id, version));
         networks.extend(earlier.into_iter().flat_map(|spec| spec.networks()));
     }
+    let thumbprint = cluster.fleet.acme.thumbprint.as_ref();
     // Sealed for each worker when the answer is sent.
     let certificate = |name: &str| {
         let secret = SealedSecret {
@@ -173,7 +175,13 @@ fn of_service(cluster: &ClusterState, service: &Service) -> ServiceEndpoints {
         },
         routes: spec.routes.clone(),
         policy: cluster.fleet.switches.policy(service),
-        certificates: spec.certificates().filter_map(certificate).collect(),
+        certificates: spec
+            .certificates()
+            .filter_map(|name| certificate(&name))
+            .collect(),
+        acme_thumbprint: thumbprint
+            .filter(|_| !spec.acme_hosts().is_empty())
+            .cloned(),
     }
 }
 

@@ -45,6 +45,7 @@
 //! - `jobs`: everything that waits
 //! - [`repair`]: a task of its own, which replaces voters that are down
 //! - [`calls`]: verdicts on ramps, also a task of its own; error budgets; roots of cascades
+//! - [`acme`]: another task, which orders and renews the certificates of routes
 //! - [`dry_run`]: what a change of a service would do
 //!
 //! # Caveats
@@ -54,6 +55,7 @@
 //!   network carries all traffic between managers but none from workers, and no worker reaches
 //!   another manager, the workers are marked down.
 
+pub mod acme;
 pub mod assignments;
 pub mod calls;
 pub mod dry_run;

@@ -187,6 +187,14 @@ settings! {
         /// limit if unset
         copy_bytes_per_s: Option<u64> = None;
     }
+    /// For routes with `certificate = "acme"`. The leader's settings apply.
+    acme: Acme {
+        /// URL of the ACME directory from which routes get certificates, the same on all managers;
+        /// that of Let's Encrypt if unset
+        directory: Option<String> = None;
+        /// PEM file with the root certificates of that server; those of the machine if unset
+        trust_file: Option<PathBuf> = None;
+    }
     log: Log {
         /// format of log lines
         format: LogFormat = LogFormat::Text;

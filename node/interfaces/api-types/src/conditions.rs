@@ -161,6 +161,9 @@ kinds! {
     /// More than 5 % of the calls to the service fail.
     CallsFail "calls_fail": Failure Services "ServiceFails",
         ["service fails calls", "services fail calls"], EXPLAIN;
+    /// An order has failed, and a route has no certificate, or one that expires within a week.
+    CertificateMissing "certificate_missing": Failure Services "Degraded",
+        ["service needs a certificate", "services need certificates"], EXPLAIN;
     /// A disk of the worker is full, or the worker cannot write its state.
     WorkerDiskFull "worker_disk_full": Failure Workers "WorkerDegraded",
         ["worker cannot write", "workers cannot write"],
@@ -181,6 +184,9 @@ kinds! {
     /// The service has fewer tasks than it asks for.
     TasksMissing "tasks_missing": Warning Services "TaskWaits",
         ["service is missing tasks", "services are missing tasks"], EXPLAIN;
+    /// The renewal of a route's certificate has failed. The old one is valid for more than a week.
+    RenewalFails "renewal_fails": Warning Services "Degraded",
+        ["service cannot renew a certificate", "services cannot renew certificates"], EXPLAIN;
     /// Partitions of the topic lack a replica.
     UnderReplicated "under_replicated": Warning Topics "TopicUnderReplicated",
         ["topic lacks replicas", "topics lack replicas"], INSPECT_TOPIC;

@@ -17,6 +17,9 @@ pub struct ExplainAnswer {
     /// Published ports on which workers cannot listen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub closed_ports: Vec<ClosedPort>,
+    /// The certificates that the cluster orders for its routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<RouteCertificate>,
     /// Tasks by slot, the newest of a slot first, including recently ended ones. If there are too
     /// many, tasks with problems are kept.
     pub tasks: Vec<TaskExplained>,
@@ -27,6 +30,19 @@ pub struct ExplainAnswer {
     pub events: Vec<EventInfo>,
     #[serde(flatten)]
     pub fresh: ReadHeader,
+}
+
+/// A certificate that the cluster orders by ACME.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RouteCertificate {
+    pub host: String,
+    /// Milliseconds since the Unix epoch. Absent until there is a certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
+    /// Whether the last order has failed.
+    pub has_failed: bool,
+    /// Its state, in one sentence.
+    pub message: String,
 }
 
 /// A published port on which workers cannot listen.

@@ -2,8 +2,10 @@
 //!
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
-//! `transfers`, moves and imports of volumes; `events`; `invariants`, what no command may do.
+//! `acme`; `transfers`, moves and imports of volumes; `events`; `invariants`, what no command may
+//! do.
 
+mod acme;
 mod breakers;
 mod events;
 mod invariants;
@@ -57,6 +59,12 @@ impl Fleet {
                 has_passed,
                 reason,
             } => Ok(self.judge_ramp(*service, *version, *hold, *has_passed, reason, at)),
+            Command::AcmeAccount { term, thumbprint } => {
+                self.set_acme_account(*term, thumbprint, at)
+            }
+            Command::AcmeHost { term, host, status } => {
+                self.set_acme_host(*term, host, status.as_ref(), at)
+            }
             Command::DegradationSet { level } => self.set_degradation(*level, at),
             Command::FeatureSet {
                 name,

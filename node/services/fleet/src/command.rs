@@ -71,6 +71,14 @@ pub enum Command {
         /// What the leader has seen, for the event.
         reason: String,
     },
+    /// Tells workers how to answer challenges. Refused if `term` is over.
+    AcmeAccount { term: Term, thumbprint: String },
+    /// Sets or removes the status of the orders for a host. Refused if `term` is over.
+    AcmeHost {
+        term: Term,
+        host: String,
+        status: Option<crate::acme::HostStatus>,
+    },
     /// Sets the degradation level.
     DegradationSet {
         level: service::policy::DegradationLevel,

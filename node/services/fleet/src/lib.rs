@@ -7,12 +7,14 @@
 //!
 //! Reading order: [`command`]; `apply`; `records`, with `sizes`; [`secret`], sealed values;
 //! [`switches`], what operators have switched off; [`pulls`], images for a standby site;
+//! [`acme`], orders for certificates;
 //! [`recent`], what the last commands have touched; [`counts`] and [`explain`], the state of a
 //! service for people.
 //!
 //! No code here uses a clock, a disk or the network. `docs/use/orchestration.md` is the
 //! contract.
 
+pub mod acme;
 mod apply;
 pub mod command;
 pub mod counts;
@@ -64,6 +66,7 @@ pub struct Fleet {
     pub specs: PersistentMap<(ServiceId, u64), Arc<Spec>>,
     /// Secrets, by name. Ciphertext only.
     pub secrets: PersistentMap<String, secret::Secret>,
+    pub acme: acme::Acme,
     pub switches: Arc<switches::Switches>,
     /// The objects that recent commands have touched.
     pub recent: RecentChanges,

@@ -1,5 +1,5 @@
 //! The fleet as records: one per service, specification, task, worker, removed worker, volume and
-//! secret, and one for the switches.
+//! secret, and one for the switches. ACME has one for its account, and one per host.
 
 use crate::Fleet;
 use base::records::{Changed, Stored, write};
@@ -16,6 +16,7 @@ const WORKER: u8 = 0x64;
 const VOLUME: u8 = 0x65;
 const SECRET: u8 = 0x68;
 const REMOVED: u8 = 0x6a;
+const ACME: u8 = 0x7c;
 const SWITCHES: u8 = 0x7d;
 
 /// Identifies a record.
@@ -32,6 +33,8 @@ pub enum Key {
     Secret(String),
     Removed(WorkerId),
     Switches,
+    AcmeAccount,
+    AcmeHost(String),
 }
 
 /// An object of the scheduler with the status that the scheduler does not need.
@@ -83,6 +86,8 @@ impl Fleet {
                 let id = WorkerId(record.id());
                 self.view.removed.insert(id, record.read()?);
             }
+            (ACME, 0) => self.acme.thumbprint = Some(record.read()?),
+            (ACME, _) => _ = self.acme.hosts.insert(record.name()?, record.read()?),
             (SWITCHES, 0) => self.switches = Arc::new(record.read()?),
             _ => return Ok(false),
         }
@@ -120,6 +125,14 @@ impl Fleet {
                 Key::Removed(id) => (
                     key(REMOVED, &[id.0], &[]),
                     self.view.removed.get(id).map(write),
+                ),
+                Key::AcmeAccount => (
+                    key(ACME, &[], &[]),
+                    self.acme.thumbprint.as_ref().map(write),
+                ),
+                Key::AcmeHost(host) => (
+                    key(ACME, &[], host.as_bytes()),
+                    self.acme.hosts.get(host).map(write),
                 ),
                 Key::Switches => (key(SWITCHES, &[], &[]), Some(write(&*self.switches))),
             };

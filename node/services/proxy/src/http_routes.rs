@@ -16,7 +16,7 @@ use crate::outlier::Sample;
 use crate::pool::Target;
 use crate::response_time::{AskOnDrop, ResponseTime};
 use crate::retry::{Failure, Tries};
-use crate::{http_headers, http2_routes, probe, tls};
+use crate::{acme, http_headers, http2_routes, probe, tls};
 use ::tls::first_bytes::FirstBytes;
 use base::sync::lock;
 use base::types::{ServiceId, TaskId};
@@ -247,6 +247,9 @@ impl Client {
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let near = hyper::upgrade::on(&mut request);
         let (mut head, body) = request.into_parts();
+        if let Some(response) = acme::respond(&self.proxy.table(), self.port, &head) {
+            return Ok(response.map(full));
+        }
         let (host, mut call) = self.begin(&head)?;
         // A client that holds a small body back must not hold a place in the bulkhead.
         let body = self.read_if_small(body).await?;
@@ -339,7 +342,7 @@ impl Client {
         let (service, route) = table.route(self.port, &host, &path).ok_or(NO_ROUTE)?;
         let class = route.class.unwrap_or_else(|| table.class_of(self.caller));
         // A service gets no requests under a certificate that it has no right to.
-        if route.certificate != self.certificate {
+        if route.secret().as_deref() != self.certificate.as_deref() {
             return Err(MISDIRECTED);
         }
         Ok(((service, route.target), class, route.feature.clone()))

@@ -22,7 +22,7 @@
 //! the limits of a service. [`callers`] counts who calls a service. Then `listener`, the ports;
 //! [`admission`], the wait for a place; `connection`, the life of one connection, with
 //! `response_time`. For HTTP: `http_routes` and `http2_routes`, with `http_headers`, `metered` and
-//! `tls`. [`tunnel`] leads to the containers of other workers.
+//! `tls` with `acme`. [`tunnel`] leads to the containers of other workers.
 //!
 //! `measured` follows each call for [`outcomes`]: whether the policy of its service lets it in, its
 //! latency, and the error budget, with `sliding`.
@@ -33,6 +33,7 @@
 //! Caveats: only TCP. Tasks see the address of the proxy. If a task resets its connection, the
 //! client sees an ordinary end, because the runtime interface cannot reset.
 
+mod acme;
 mod addresses;
 pub mod admission;
 pub mod breaker;

@@ -7,6 +7,7 @@ use base::types::{ServiceId, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use service::class::Class;
 use service::networks::{Networks, may_reach};
+use service::routes::CHALLENGE_PORT;
 use service::spec::{Route, Traffic};
 use service::upstreams::slot_and_service;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +92,8 @@ pub struct Service {
     /// Containers in these networks may call it.
     pub networks: Networks,
     pub routes: Vec<Route>,
+    /// For answers to challenges. None before the first order of this cluster.
+    pub acme_thumbprint: Option<String>,
     pub policy: service::policy::CallPolicy,
     /// Number of slots of a replicated service.
     pub replicas: u32,
@@ -243,7 +246,9 @@ impl Table {
             };
             service.ports.retain(|(port, _)| is_free(*port));
             service.udp_ports.retain(|(port, _)| is_free(*port));
-            service.routes.retain(|route| is_free(route.port()));
+            service
+                .routes
+                .retain(|route| route.ports().all(&mut is_free));
         }
     }
 
@@ -286,9 +291,9 @@ impl Table {
     pub(crate) fn certificate(&self, port: u16, host: &str) -> Option<(String, Certificate)> {
         let ranked = self
             .routes(port)
-            .filter_map(|(_, route)| Some((route.match_host(host)?, route.certificate.as_ref()?)));
+            .filter_map(|(_, route)| Some((route.match_host(host)?, route.secret()?)));
         let (_, secret) = ranked.max_by_key(|(rank, _)| *rank)?;
-        Some((secret.clone(), self.certificates.get(secret)?.clone()))
+        Some((secret.to_string(), self.certificates.get(&*secret)?.clone()))
     }
 
     /// The oldest service comes last, so that it wins among equal routes.
@@ -309,6 +314,10 @@ impl Table {
             for (port, target) in &service.ports {
                 let host = service.publish_host(*port, host);
                 add(host, *port, Frontend::Published(*id, *target));
+            }
+            if service.routes.iter().any(Route::is_acme) {
+                let (port, is_tls) = (CHALLENGE_PORT, false);
+                add(host, port, Frontend::Routes { port, is_tls });
             }
             for route in &service.routes {
                 let (port, is_tls) = (route.port(), route.certificate.is_some());

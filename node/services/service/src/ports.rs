@@ -170,7 +170,8 @@ impl Spec {
     pub fn port_conflict(&self, other: &Spec) -> Option<u16> {
         let taken = |all: &Spec, some: &Spec| {
             let published = all.ingress_ports().map(|port| (port.host, port.protocol));
-            let routed = all.routes.iter().map(|route| (route.port(), Protocol::Tcp));
+            let routed = all.routes.iter().flat_map(|route| route.ports());
+            let routed = routed.map(|port| (port, Protocol::Tcp));
             let is_taken =
                 |&(host, protocol): &_| some.ports.iter().any(|port| port.takes(host, protocol));
             published.chain(routed).find(is_taken).map(|(host, _)| host)

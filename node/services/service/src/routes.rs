@@ -7,11 +7,30 @@ use crate::ports::Protocol;
 use schemars::JsonSchema;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
 /// Maximum length of a host name and of a path, bytes.
 const TEXT_BYTES_MAX: usize = 253;
+
+/// In place of a secret: the cluster orders the certificate.
+const ACME: &str = "acme";
+/// The port on which an authority checks that a host belongs to this cluster (RFC 8555, 8.3).
+pub const CHALLENGE_PORT: u16 = 80;
+
+/// The secret in which the cluster keeps the certificate that it has ordered for `host`.
+pub fn acme_secret(host: &str) -> String {
+    let name = format!("{ACME}.{host}");
+    if name.len() <= check::NAME_LEN_MAX {
+        return name;
+    }
+    // No host has `_`, so this is not the name for a shorter one.
+    let mut hash = [0; 16];
+    hash.copy_from_slice(&Sha256::digest(host)[..16]);
+    format!("{name:.30}_{:032x}", u128::from_be_bytes(hash))
+}
 
 /// HTTP requests that every worker forwards to the service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,7 +51,8 @@ pub struct Route {
     /// Port on which the program listens, as for published ports.
     #[schemars(range(min = 1))]
     pub target: u16,
-    /// A secret with the certificate chain and its private key, as PEM. Clients then use HTTPS.
+    /// A secret with the certificate chain and its private key, as PEM, or `acme`: the cluster
+    /// orders and renews a certificate. Clients then use HTTPS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(SECRET_NAME_PATTERN))]
     pub certificate: Option<String>,
@@ -53,6 +73,28 @@ impl Route {
             (0, Some(_)) => 443,
             (port, _) => port,
         }
+    }
+
+    /// All ports of the workers that it needs.
+    pub fn ports(&self) -> impl Iterator<Item = u16> + use<> {
+        std::iter::once(self.port()).chain(self.is_acme().then_some(CHALLENGE_PORT))
+    }
+
+    /// Whether the cluster orders its certificate.
+    pub fn is_acme(&self) -> bool {
+        self.certificate.as_deref() == Some(ACME)
+    }
+
+    /// The secret with its certificate.
+    pub fn secret(&self) -> Option<Cow<'_, str>> {
+        if self.is_acme() {
+            return Some(acme_secret(&self.host).into());
+        }
+        self.certificate.as_deref().map(Cow::from)
+    }
+
+    fn blocks_challenges_of(&self, other: &Route) -> bool {
+        other.is_acme() && self.certificate.is_some() && self.port() == CHALLENGE_PORT
     }
 
     /// How well a host name in lower case matches; greater is better.
@@ -76,7 +118,9 @@ impl Route {
 
     /// Why a cluster cannot have both routes, and what to do.
     fn conflict(&self, other: &Route) -> Option<String> {
-        let why = if self.port() != other.port() {
+        let why = if self.blocks_challenges_of(other) || other.blocks_challenges_of(self) {
+            "both need port 80, and ACME needs it without TLS: use another one"
+        } else if self.port() != other.port() {
             return None;
         } else if self.certificate.is_some() != other.certificate.is_some() {
             "cannot share a port: use another one"
@@ -110,6 +154,17 @@ impl Route {
         {
             faults.push(format!(
                 "`routes` has the path {path:?}: use a prefix without wildcards, such as /api"
+            ));
+        }
+        let is_domain = host.contains('.') && host.parse::<std::net::Ipv4Addr>().is_err();
+        if self.is_acme() && (host.contains('*') || !is_domain) {
+            faults.push(format!(
+                "`routes` asks for a certificate by ACME for {host:?}: use a full name without a wildcard, such as shop.example.com, or store a certificate as a secret"
+            ));
+        }
+        if self.blocks_challenges_of(self) {
+            faults.push(format!(
+                "the route {self} has port 80, which ACME needs without TLS: use another one"
             ));
         }
         if self.target == 0 {
@@ -159,9 +214,14 @@ impl FromStr for Route {
 
 impl Spec {
     /// The secrets with the certificates of the routes.
-    pub fn certificates(&self) -> impl Iterator<Item = &str> {
-        let routes = self.routes.iter();
-        routes.filter_map(|route| route.certificate.as_deref())
+    pub fn certificates(&self) -> impl Iterator<Item = Cow<'_, str>> {
+        self.routes.iter().filter_map(Route::secret)
+    }
+
+    /// The hosts for which the cluster orders certificates.
+    pub fn acme_hosts(&self) -> std::collections::BTreeSet<&str> {
+        let routes = self.routes.iter().filter(|route| route.is_acme());
+        routes.map(|route| route.host.as_str()).collect()
     }
 
     /// Why a cluster cannot have the routes of both services.
@@ -179,14 +239,19 @@ impl Spec {
                     .iter()
                     .find_map(|earlier| earlier.conflict(route)),
             );
-            if self
-                .ports
-                .iter()
-                .any(|port| port.takes(route.port(), Protocol::Tcp))
-            {
+            let is_published = |own: &u16| {
+                self.ports
+                    .iter()
+                    .any(|port| port.takes(*own, Protocol::Tcp))
+            };
+            if let Some(port) = route.ports().find(is_published) {
                 faults.push(format!(
-                    "port {} is in `ports` and in `routes`: remove it from `ports`",
-                    route.port()
+                    "port {port} is in `ports` and in `routes`{}: remove it from `ports`",
+                    if port == route.port() {
+                        ""
+                    } else {
+                        ", for ACME"
+                    }
                 ));
             }
         }
@@ -214,6 +279,10 @@ mod tests {
             ("a/x/*=1", "without wildcards"),
             ("a/../x=1", "the path"),
             ("a=0", "target 0"),
+            ("*.a.b=1,acme", "without a wildcard"),
+            ("10.0.0.1=1,acme", "a full name"),
+            ("a.b:80=1,acme", "ACME needs"),
+            ("a.b=1,acme c:80=1,pem", "ACME needs"),
             ("a/x=1 a:80/x/=2", "the same requests"),
             ("a:443=1 b=1,pem", "cannot share a port"),
             ("a/x=1,one a/y=1,two", "different certificates"),
@@ -235,5 +304,13 @@ mod tests {
     fn only_another_target_needs_new_tasks() {
         assert!(!spec("a=80").needs_rollout(&spec("b/x=80,pem c=80")));
         assert!(spec("a=80").needs_rollout(&spec("a=81")));
+    }
+
+    #[test]
+    fn each_host_has_a_valid_secret_of_its_own() {
+        assert!(spec("a.b=1,acme").certificates().eq(["acme.a.b"]));
+        let long = ["com", "org"].map(|end| acme_secret(&format!("{}.{end}", "a".repeat(60))));
+        assert_ne!(long[0], long[1]);
+        assert_eq!(check::secret_name(&long[0]), Ok(()));
     }
 }

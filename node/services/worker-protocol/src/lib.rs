@@ -265,6 +265,9 @@ pub struct ServiceEndpoints {
     /// The newest certificates of the routes, by secret, sealed for this worker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub certificates: BTreeMap<String, SealedSecret>,
+    /// Identifies the cluster's ACME account in answers to challenges, if a route needs that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme_thumbprint: Option<String>,
 }
 
 /// Where a task listens.

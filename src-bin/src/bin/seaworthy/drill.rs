@@ -3,7 +3,7 @@
 
 use crate::drill_copy::{self, CopyDir};
 use crate::restore_env::{env, print};
-use crate::start::start;
+use crate::start::start_copy;
 use backup::fetched::FetchedBackup;
 use base::types::Consistency;
 use cli::args::Output;
@@ -34,7 +34,7 @@ pub(crate) async fn run(
     let (created, partitions, replayed) = from_backup(&env, &config, &backup, false)
         .await
         .map_err(failed)?;
-    let node = start(drill_copy::isolated(&env), config);
+    let node = start_copy(drill_copy::isolated(&env), config);
     let node = node.await.map_err(|error| local(error.to_string()))?;
     let mut check = check(&node.handle, &backup, &created).await;
     if check.is_ok() {

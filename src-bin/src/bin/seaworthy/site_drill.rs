@@ -7,7 +7,7 @@
 use crate::drill::{WRITE_TIMEOUT, check};
 use crate::drill_copy::{self, CopyDir};
 use crate::restore_env::env;
-use crate::start::{Running, start};
+use crate::start::{Running, start_copy};
 use cli::backups::restore::failed;
 use cli::{Error, Exit};
 use fleet::Fleet;
@@ -41,7 +41,7 @@ pub(crate) async fn run(drill: CopyDrill) -> Result<Exit, Error> {
         .map_err(failed)?;
 
     let began = env.clock.now();
-    let node = start(drill_copy::isolated(&env), config).await;
+    let node = start_copy(drill_copy::isolated(&env), config).await;
     let node = node.map_err(|error| Error::local(error.to_string(), ""))?;
     let mut result = CopyResult::default();
     let writes = check(&node.handle, backup, &created).await;

@@ -9,6 +9,14 @@ use rt::objects::Objects;
 use server::StartError;
 
 pub(crate) async fn start(env: Env, config: Config) -> Result<Running, StartError> {
+    let authority = acme::open(&config.acme).map_err(StartError::Config)?;
+    let running = start_copy(env, config).await?;
+    running.order_certificates(authority);
+    Ok(running)
+}
+
+/// For drills: orders of a copy would count for the rate limits of the real cluster.
+pub(crate) async fn start_copy(env: Env, config: Config) -> Result<Running, StartError> {
     server::start_with_remote(env, config, Knobs::default(), open_remote).await
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16
         .map(|(address, _)| address)
         .chain(&api.options.listen);
     let of_nodes = Vec::from_iter(of_nodes.filter_map(|address| Some(split(address)?.1)));
-    let routed = spec.routes.iter().map(service::routes::Route::port);
+    let routed = spec.routes.iter().flat_map(service::routes::Route::ports);
     let mut wanted = spec.ports.iter().map(|port| port.host).chain(routed);
     wanted.find(|port| (*port < PRIVILEGED_END && !WEB.contains(port)) || of_nodes.contains(port))
 }
@@ -34,7 +34,7 @@ pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
     let machines = Vec::from_iter(workers.filter_map(|details| Some(split(&details.address)?.0)));
     let ports = spec.ports.iter();
     let tcp = ports.filter(|port| port.protocol == Protocol::Tcp || port.mode == PortMode::Host);
-    let routed = spec.routes.iter().map(service::routes::Route::port);
+    let routed = spec.routes.iter().flat_map(service::routes::Route::ports);
     let wanted = Vec::from_iter(tcp.map(|port| port.host).chain(routed));
     for (address, setting) in listeners(&cluster, api) {
         if let Some((host, port)) = split(&address)

@@ -6,6 +6,7 @@
 
 use crate::Api;
 use crate::topics::topic_info;
+use crate::traffic::certificates;
 use api_types::cluster::DiskSpace;
 use api_types::conditions::{ConditionKind as Kind, HealthCondition};
 use base::sync::lock;
@@ -303,6 +304,10 @@ fn of_all_but_services(
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
     let mut found = of_topics(api);
+    found.extend(certificates::conditions(
+        &cluster.fleet,
+        api.clock.wall_ms(),
+    ));
     let members = api.handle.status().members;
     let voters = members
         .iter()
@@ -404,7 +409,7 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
 }
 
 /// A duration in its largest unit.
-fn rough(seconds: u64) -> String {
+pub(crate) fn rough(seconds: u64) -> String {
     match seconds {
         ..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),

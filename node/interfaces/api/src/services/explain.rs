@@ -3,7 +3,7 @@
 use crate::server::request::ApiRequest;
 use crate::services::responses::{event_info, task_info};
 use crate::services::{find, tasks_of};
-use crate::traffic::{Findings, findings};
+use crate::traffic::{Findings, certificates, findings};
 use api_types::events::EventInfo;
 use api_types::explain::{ExplainAnswer, RejectedNode, TaskExplained};
 use api_types::params::SERVICE;
@@ -40,6 +40,13 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
     let mut summary = summary(&cluster.fleet, service, &stories, leaderless);
     summary.extend(closed_ports.iter().map(ToString::to_string));
     summary.extend(cuts);
+    let now_ms = call.api.clock.wall_ms();
+    let certificates = certificates::of_service(&cluster.fleet, &service.current.spec, now_ms);
+    summary.extend(
+        certificates
+            .iter()
+            .map(|certificate| certificate.message.clone()),
+    );
     summary.extend(manager::calls::ramps::controls(&cluster, service));
     summary.extend(roots.iter().map(ToString::to_string));
     if unread > 0 {
@@ -54,6 +61,7 @@ pub(crate) async fn explain(call: ApiRequest) -> Result<ExplainAnswer, Error> {
         summary,
         roots,
         closed_ports,
+        certificates,
         tasks: explain_tasks(&cluster, selected, events),
         left_out,
         events: about,

@@ -17,7 +17,8 @@ impl ClosedPorts {
             let routes = spec
                 .routes
                 .iter()
-                .map(|route| (route.port(), Default::default()));
+                .flat_map(|route| route.ports())
+                .map(|port| (port, Default::default()));
             ports
                 .chain(routes)
                 .any(|own| own == (unbound.port, unbound.protocol))

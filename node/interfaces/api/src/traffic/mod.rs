@@ -1,6 +1,7 @@
 //! The connections to services and their callers, as the proxies of all workers have counted them.
 
 pub(crate) mod breakers;
+pub(crate) mod certificates;
 mod closed_ports;
 pub(crate) mod switches;
 

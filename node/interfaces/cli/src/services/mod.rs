@@ -430,7 +430,9 @@ pub(crate) async fn wait_until_converged(
             if remote.clock.now() >= since.plus(Duration::from_millis(monitor_ms)) {
                 check_rolled_back(&now, version)?;
                 check_job(&now, remote).await?;
-                return reasons::check_ports(&now, remote, context).await;
+                reasons::check_ports(&now, remote, context).await?;
+                reasons::await_certificates(&now, remote, context).await;
+                return Ok(());
             }
         } else {
             converged_since = None;

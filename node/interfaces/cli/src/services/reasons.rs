@@ -2,6 +2,7 @@
 
 use crate::services::{of, visible_tasks};
 use crate::{Context, Error, printable};
+use api_types::explain::RouteCertificate;
 use api_types::operations::{ExplainService, ListServiceTasks};
 use api_types::services::{ServiceInfo, TaskInfo};
 use client::remote::Remote;
@@ -17,6 +18,8 @@ const REASONS_MAX: usize = 5;
 /// A closed port is checked this often: it may have just become free, and workers keep trying.
 const PORT_CHECKS: u32 = 4;
 const PORT_PAUSE: Duration = Duration::from_secs(1);
+/// A first certificate is awaited for this many of those pauses.
+const CERTIFICATE_CHECKS: u32 = 30;
 
 /// The reasons that one wait has printed.
 #[derive(Default)]
@@ -109,4 +112,32 @@ pub(super) async fn check_ports(
         remote.clock.sleep(PORT_PAUSE).await;
     }
     Ok(())
+}
+
+/// Waits for the first order of each host. A failure is only a warning: the name may be moved to
+/// this cluster after its services run.
+pub(super) async fn await_certificates(service: &ServiceInfo, remote: &Remote, context: &Context) {
+    if service.spec.acme_hosts().is_empty() {
+        return;
+    }
+    let is_open = |own: &&RouteCertificate| own.expires_ms.is_none() && !own.has_failed;
+    let (name, mut all) = (&service.name, Vec::new());
+    for check in 0..CERTIFICATE_CHECKS {
+        let Ok((answer, _)) = remote.call(of::<ExplainService>(name)).await else {
+            break;
+        };
+        all = answer.certificates;
+        let Some(RouteCertificate { host, .. }) = all.iter().find(is_open) else {
+            break;
+        };
+        if check == 0 {
+            context.note(&printable(&format!(
+                "{name}: waiting for the certificate of {host}"
+            )));
+        }
+        remote.clock.sleep(PORT_PAUSE).await;
+    }
+    for lacking in all.iter().filter(|own| own.has_failed || is_open(own)) {
+        context.note(&printable(&format!("warning: {name}: {}", lacking.message)));
+    }
 }

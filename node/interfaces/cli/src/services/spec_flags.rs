@@ -52,7 +52,8 @@ pub struct SpecFlags {
     #[arg(long, short, value_name = "PORT[:TARGET][/udp|/host]", value_parser = port, help_heading = PLACEMENT_HEADING)]
     pub publish: Vec<Port>,
     /// Forward HTTP requests from every worker to the port TARGET; HTTPS with a SECRET that has
-    /// the certificate and its key. TARGET:low and TARGET:critical set the class for shedding
+    /// the certificate and its key, or with `acme` for one from Let's Encrypt.
+    /// TARGET:low and TARGET:critical set the class for shedding
     #[arg(long, value_name = "HOST[:PORT][/PATH]=TARGET[,SECRET]", help_heading = PLACEMENT_HEADING)]
     pub route: Vec<service::spec::Route>,
     /// Give tasks without an image the address of a service: db:5432 sets SEAWORTHY_ADDRESS_DB_5432

@@ -30,13 +30,18 @@ impl Certificates {
     ) {
         let mut wanted = BTreeMap::new();
         for service in services {
-            for name in service.routes.iter().flat_map(|route| &route.certificate) {
-                wanted.entry(name).or_insert(service.certificates.get(name));
+            for route in &service.routes {
+                let Some(name) = route.secret() else { continue };
+                let given = service.certificates.get(&*name);
+                // Managers say why they have not got a certificate yet.
+                if given.is_some() || !route.is_acme() {
+                    wanted.entry(name.into_owned()).or_insert(given);
+                }
             }
         }
         self.known.retain(|name, _| wanted.contains_key(name));
         for (name, given) in wanted {
-            if let Err(why) = self.open(worker, name, given) {
+            if let Err(why) = self.open(worker, &name, given) {
                 table.problems.insert(format!(
                     "cannot use secret {name} as the certificate of a route: {why}"
                 ));

@@ -198,6 +198,7 @@ impl Catalog {
                 ports,
                 udp_ports,
                 routes: known.routes.clone(),
+                acme_thumbprint: known.acme_thumbprint.clone(),
                 policy: known.policy.clone(),
                 replicas: known.replicas,
                 loopback_ports: known.loopback_ports.clone(),
