@@ -179,6 +179,7 @@ fn worker(info: NodeInfo) -> Option<Worker> {
             _ => Status::Joining,
         },
         epoch: about.epoch,
+        ..Worker::default()
     })
 }
 

@@ -362,6 +362,7 @@ impl KnownWorker {
             assignments_version: 0,
             reports: 0,
             authority: 0,
+            cannot_save: false,
         });
         call.into_parts()
     }

@@ -121,6 +121,7 @@ fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
             platform: "linux/amd64".to_owned(),
             containers: false,
             public_key: None,
+            shares_network: false,
             release: Release::default(),
             capacity: CAPACITY,
             labels: BTreeMap::from([("zone".to_owned(), zone)]),

@@ -464,10 +464,7 @@ fn workers_share_a_machine_whose_loopback_is_closed_to_containers() {
     machine.wait("$S service explain plain", "has no container runtime");
     machine.stop("w3", "TERM");
     machine.start("w3", &worker("--container-network host"));
-    machine.wait(
-        "curl -sS 127.0.0.1:8001/v1/services/plain/tasks",
-        "port 90 is not free",
-    );
+    machine.wait("$S service explain plain", "port 90 is in use by task");
     machine.wait(&inside("127.0.0.1", "wget -qO- http://plain:90"), "plain-");
     machine.run("$S service create lost --cluster-dns --constraint node.name==w3 -- true");
     machine.wait(

@@ -81,6 +81,7 @@ mod tests {
             assignments_version: 0,
             reports: 0,
             authority: 0,
+            cannot_save: false,
         })
     }
 

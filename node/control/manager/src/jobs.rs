@@ -51,6 +51,7 @@ pub(super) enum JobResult {
     /// A registration was answered.
     Registered,
     Reported,
+    DiskRecorded(Result<(), Error>),
     /// The reconciler computed a plan. None: the node is stopping.
     PassDone(Option<Box<PassResult>>),
     /// The whole plan was applied, or an error.
@@ -201,6 +202,17 @@ fn chunks(changes: Vec<Change>, most: usize, bytes_max: usize) -> Vec<Vec<Change
         chunks.push(chunk);
     }
     chunks
+}
+
+/// Records whether a worker can write its state.
+pub(super) fn record_disk(context: Context, term: Term, call: &HeartbeatCall) -> Job {
+    let command = Command::WorkerDisk {
+        worker: call.worker,
+        cannot_save: call.cannot_save,
+    };
+    job(term, async move {
+        JobResult::DiskRecorded(context.command(&command).await.map(drop))
+    })
 }
 
 /// Marks workers down.

@@ -43,6 +43,8 @@ struct InFlight {
     confirming: bool,
     /// Proposes reports.
     reporting: bool,
+    /// Proposes what a heartbeat says of a disk. Later heartbeats repeat what is missing.
+    recording_disk: bool,
     /// Computes or proposes a plan.
     planning: bool,
     /// Marks workers down, or asks other managers about them first.
@@ -310,6 +312,14 @@ impl LeaderState {
             Err(over) => return answer(Ok(*over)),
         };
         self.liveness.on_heartbeat(call.worker, call.authority, now);
+        let known = self.cluster.fleet.view.workers.get(&call.worker);
+        if known.is_some_and(|known| known.cannot_save != call.cannot_save)
+            && !self.in_flight.recording_disk
+        {
+            self.in_flight.recording_disk = true;
+            self.new_jobs
+                .push(jobs::record_disk(self.context.clone(), self.term, &call));
+        }
         if call.reports <= details.acknowledged {
             let now_ms = self.time_ms(now);
             self.liveness.on_fully_reported(call.worker, now_ms);
@@ -374,6 +384,10 @@ impl LeaderState {
                 self.register_next(now);
             }
             JobResult::Reported => self.in_flight.reporting = false,
+            JobResult::DiskRecorded(result) => {
+                self.in_flight.recording_disk = false;
+                self.succeeded("record the state of a worker's disk", result);
+            }
             JobResult::PassDone(passed) => {
                 self.in_flight.planning = false;
                 if let Some(passed) = passed {

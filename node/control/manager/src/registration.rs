@@ -113,6 +113,7 @@ pub(super) fn check_registration(
 fn is_unchanged(worker: &Worker, details: &WorkerDetails, machine: &MachineInfo) -> bool {
     worker.platform == machine.platform
         && worker.containers == machine.containers
+        && worker.shares_network == machine.shares_network
         && worker.capacity == machine.capacity
         && details.address == machine.address
         && details.public_key == machine.public_key

@@ -75,6 +75,10 @@ impl Fleet {
             Command::WorkerRegister(registration) => self.register_worker(registration, access, at),
             Command::WorkerReports { batch } => Ok(self.apply_reports(batch, at)),
             Command::WorkerStatus { term, changes } => Ok(self.set_status(*term, changes, at)),
+            Command::WorkerDisk {
+                worker,
+                cannot_save,
+            } => Ok(self.set_disk(*worker, *cannot_save, at)),
             Command::WorkerSet {
                 name,
                 availability,

@@ -113,6 +113,8 @@ pub enum Command {
         /// Worker, its epoch, its new status.
         changes: Vec<(WorkerId, Epoch, Status)>,
     },
+    /// Records whether a worker can write its state. Ignored if the worker is gone.
+    WorkerDisk { worker: WorkerId, cannot_save: bool },
     /// Sets the availability and labels of a worker.
     WorkerSet {
         name: String,

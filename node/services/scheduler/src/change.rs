@@ -174,7 +174,8 @@ impl ClusterView {
             reservations: spec.resources.reservations,
             volumes: spec.volumes_of(slot),
             needs_lease: spec.lease,
-            ports: spec.host_ports(),
+            ports: spec.machine_ports(),
+            container_ports: spec.container_ports(),
             failures,
             ..Task::default()
         };

@@ -32,6 +32,8 @@ pub enum Reason {
     Joining,
     #[error("drained")]
     Drained,
+    #[error("cannot write to its disk, which may be full")]
+    CannotSave,
     /// The task needs a container image, and the worker cannot run any.
     #[error("has no container runtime (crun or runc), or no network for it (see its /health)")]
     NoContainers,
@@ -76,6 +78,8 @@ pub enum Reason {
         /// The task that uses it.
         by: TaskId,
     },
+    #[error("port {port} is in use by task {by}, and containers share the network of this worker")]
+    SharedPort { port: u16, by: TaskId },
     /// The secret does not exist.
     #[error("there is no secret {0}: create it with `secret create {0}`")]
     NoSecret(String),
@@ -122,6 +126,7 @@ pub struct Requirements<'a> {
     volumes: &'a [Mount],
     secrets: Vec<&'a String>,
     ports: Vec<u16>,
+    container_ports: Vec<u16>,
     /// Size of the task's assignment. Zero: not checked.
     pub(super) assignment_bytes: u64,
 }
@@ -154,7 +159,8 @@ impl<'a> Requirements<'a> {
             reservations: spec.resources.reservations,
             volumes: &spec.volumes,
             secrets: spec.secret_names().collect(),
-            ports: spec.host_ports(),
+            ports: spec.machine_ports(),
+            container_ports: spec.container_ports(),
             assignment_bytes: 0,
         }
     }
@@ -197,6 +203,7 @@ impl<'a> Requirements<'a> {
             (Status::Down, _) => Err(Reason::Down),
             (Status::Joining, _) => Err(Reason::Joining),
             (Status::Ready, Availability::Drain) => Err(Reason::Drained),
+            (Status::Ready, _) if worker.cannot_save => Err(Reason::CannotSave),
             (Status::Ready, Availability::Active) => self.matches_constraints(worker),
         }
     }
@@ -233,6 +240,13 @@ impl<'a> Requirements<'a> {
         for port in &self.ports {
             if let Some(&by) = usage.of(worker.id).and_then(|used| used.ports.get(port)) {
                 return Err(Reason::Port { port: *port, by });
+            }
+        }
+        if let Some(used) = usage.of(worker.id).filter(|_| worker.shares_network) {
+            for &port in self.ports.iter().chain(&self.container_ports) {
+                if let Some(&by) = used.ports.get(&port).or(used.container_ports.get(&port)) {
+                    return Err(Reason::SharedPort { port, by });
+                }
             }
         }
         let free = usage.free(worker);

@@ -17,7 +17,7 @@ pub(super) const CHECKED_CHANGES_MAX: usize = 16;
 /// Panics if a change of a round does not follow from `view`, for which it was decided.
 pub(super) fn check_round(view: &ClusterView, context: &LeaderContext, changes: &[Change]) {
     let mut filled = BTreeSet::new();
-    let status = |task: &Task| Some(view.workers.get(&task.worker?)?.status);
+    let status = |task: &Task| Some(view.workers.get(&task.worker?)?.status_for(task));
     for change in changes.iter().take(CHECKED_CHANGES_MAX) {
         match (change, change.task().and_then(|id| view.tasks.get(&id))) {
             (
@@ -103,6 +103,10 @@ pub(super) fn check_assignment(view: &ClusterView, context: &LeaderContext, chan
         (Status::Ready, Availability::Active)
     );
     assert_eq!(worker.epoch, *epoch);
+    assert!(
+        !worker.cannot_save,
+        "a worker gets a task that it cannot begin"
+    );
     let others = view.tasks.of_worker(worker.id);
     let others: Vec<&Task> = others.filter(|other| other.state.is_on_worker()).collect();
     check_resources(task, worker, &others);

@@ -43,6 +43,12 @@ pub struct Worker {
     pub platform: String,
     /// Whether it can run container images. Every worker can run commands.
     pub containers: bool,
+    /// Whether its containers listen in the network of its machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_network: bool,
+    /// Whether it cannot write its state, as on a full disk. Then it starts and reports nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_save: bool,
     /// Resources for tasks. Zero: none.
     pub capacity: Amounts,
     /// Set by operators.
@@ -51,6 +57,18 @@ pub struct Worker {
     pub status: Status,
     /// Epoch of its registration.
     pub epoch: Epoch,
+}
+
+impl Worker {
+    /// Its status for one of its tasks. It is as good as down for a task that it cannot begin, and
+    /// that could run elsewhere.
+    pub fn status_for(&self, task: &Task) -> Status {
+        let is_free = task.volumes.is_empty() && !task.needs_lease;
+        if self.cannot_save && task.state == State::Assigned && is_free {
+            return Status::Down;
+        }
+        self.status
+    }
 }
 
 /// A removed worker. Volumes and events still refer to it.
@@ -143,6 +161,9 @@ pub struct Task {
     pub needs_lease: bool,
     /// Ports of the worker that only this task may use.
     pub ports: Vec<u16>,
+    /// Ports of its container. They are ports of a worker that shares its network.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub container_ports: Vec<u16>,
     /// Versions of its secrets. Set by the assignment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,

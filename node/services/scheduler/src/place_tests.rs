@@ -496,6 +496,24 @@ fn images_and_constraints_exclude_workers() {
     assert_eq!(place(&view, &context()).len(), 1);
 }
 
+#[test]
+fn containers_with_the_same_port_meet_only_in_networks_of_their_own() {
+    for (shares_network, host_network, placed) in
+        [(false, false, 4), (true, false, 2), (false, true, 2)]
+    {
+        let (mut view, mut web) = (cluster(2), spec("web"));
+        (web.image, web.expose) = (Some("web:1".to_owned()), [80].into());
+        web.container.host_network = host_network;
+        for id in [1, 2] {
+            let worker = view.workers.get_mut(&WorkerId(id)).unwrap();
+            (worker.containers, worker.shares_network) = (true, shares_network);
+            web.name = format!("web{id}");
+            add(&mut view, id, web.clone(), 2);
+        }
+        assert_eq!(place(&view, &context()).len(), placed);
+    }
+}
+
 fn with_volumes(numbers: impl IntoIterator<Item = u8>) -> Spec {
     let mounts = numbers.into_iter().map(|number| Mount {
         volume: format!("v{number}"),

@@ -110,7 +110,12 @@ impl<'a> Round<'a> {
     fn check_task_worker(&mut self, task: &'a Task, slot: &[&'a Task]) {
         let id = task.id;
         let Some(worker) = task.worker else { return };
-        match self.view.workers.get(&worker).map(|worker| worker.status) {
+        match self
+            .view
+            .workers
+            .get(&worker)
+            .map(|worker| worker.status_for(task))
+        {
             None => {
                 let is_stop_requested = task.desired != Desired::Run;
                 let state = if is_stop_requested {

@@ -41,6 +41,8 @@ pub struct WorkerUsage {
     pub tasks: u32,
     /// Ports in use, with their tasks.
     pub ports: BTreeMap<u16, TaskId>,
+    /// See [`Task::container_ports`].
+    pub container_ports: BTreeMap<u16, TaskId>,
     /// Tasks per service, including those that are stopping.
     present: BTreeMap<ServiceId, u32>,
     /// Live tasks per service: the ones that are spread.
@@ -222,6 +224,8 @@ impl ClusterUsage {
         reserved.memory_bytes = reserved.memory_bytes.saturating_add(more.memory_bytes);
         used.ports
             .extend(task.ports.iter().map(|&port| (port, task.id)));
+        used.container_ports
+            .extend(task.container_ports.iter().map(|&port| (port, task.id)));
         *used.present.entry(task.service).or_default() += 1;
         if task.desired == Desired::Run && task.lost_ms.is_none() {
             *used.copies.entry(task.service).or_default() += 1;

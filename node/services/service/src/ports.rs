@@ -148,6 +148,22 @@ impl Spec {
         targets
     }
 
+    /// The ports that a task takes on every kind of worker.
+    pub fn machine_ports(&self) -> Vec<u16> {
+        let mut ports = self.host_ports();
+        if self.container.host_network {
+            ports.extend(self.port_targets());
+        }
+        ports
+    }
+
+    /// The declared ports on which its container listens. Other tasks are told where to listen.
+    pub fn container_ports(&self) -> Vec<u16> {
+        self.image
+            .as_ref()
+            .map_or_else(Vec::new, |_| self.port_targets())
+    }
+
     /// Whether its tasks may have ports. A container may listen on any.
     pub fn is_reachable(&self) -> bool {
         self.image.is_some() || !self.ports.is_empty() || !self.port_targets().is_empty()

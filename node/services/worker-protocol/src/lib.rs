@@ -124,6 +124,9 @@ pub struct HeartbeatCall {
     /// heartbeat.
     #[serde(default)]
     pub authority: u64,
+    /// Whether the last write of the worker's state has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_save: bool,
 }
 
 impl HeartbeatCall {
@@ -136,6 +139,7 @@ impl HeartbeatCall {
             assignments_version: 0,
             reports: 0,
             authority: 0,
+            cannot_save: false,
         }
     }
 }

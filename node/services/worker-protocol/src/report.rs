@@ -161,6 +161,9 @@ pub struct MachineInfo {
     /// Whether it can run container images.
     #[serde(default)]
     pub containers: bool,
+    /// Whether its containers listen in the network of the machine.
+    #[serde(default)]
+    pub shares_network: bool,
     /// Resources for tasks.
     #[serde(deserialize_with = "base::tolerant::read")]
     pub capacity: Amounts,

@@ -408,6 +408,7 @@ impl Agent {
         let Some(Saving { number, .. }) = self.saving.take() else {
             return true;
         };
+        self.context.outbox.set_cannot_save(result.is_err());
         match result {
             Ok(()) => {
                 if self.unsaved.take().is_some() {

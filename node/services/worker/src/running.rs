@@ -195,6 +195,7 @@ fn begin(
     // Otherwise it would get tasks that other workers can run.
     machine.containers &= !matches!(executor.networking(), Networking::Refused(_));
     let shares_network = machine.containers && matches!(executor.networking(), Networking::Host(_));
+    machine.shares_network = shares_network;
     machine.public_key = Some(opening.pair.public());
     machine.release = Release::own(knobs.feature_level_max);
     let own = [&machine.name, &machine.address, &config.listen];

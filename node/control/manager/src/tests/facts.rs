@@ -686,3 +686,34 @@ async fn heartbeats_with_a_wrong_incarnation_do_not_count() {
     assert_eq!(world.status_of(worker.0), Status::Down);
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_task_leaves_a_worker_whose_heartbeat_says_that_it_cannot_save() {
+    let mut knobs = knobs();
+    knobs.worker_down *= 1_000;
+    let world = TestManager::new(knobs);
+    let full = world.join("w1").await;
+    let spec = service::Spec::new("web", &["run"]);
+    world.command(fleet::Command::ServiceCreate { spec }).await;
+    let has_task = async |worker| {
+        world
+            .until("a live task", |state| {
+                state
+                    .cluster
+                    .fleet
+                    .view
+                    .tasks
+                    .of_worker(worker)
+                    .any(|task| task.is_live())
+            })
+            .await;
+    };
+    has_task(full.0).await;
+    let (other, mut heartbeat) = (world.join("w2").await, world.heartbeat(full));
+    if let Call::Heartbeat(call) = &mut heartbeat {
+        call.cannot_save = true;
+    }
+    world.ask(heartbeat).await.unwrap();
+    has_task(other.0).await;
+    world.end().await;
+}

@@ -206,6 +206,7 @@ impl TestManager {
             assignments_version: 0,
             reports: 0,
             authority: 0,
+            cannot_save: false,
         })
     }
 

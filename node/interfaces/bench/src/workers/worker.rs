@@ -228,6 +228,7 @@ impl Worker {
             assignments_version,
             reports,
             authority: 0,
+            cannot_save: false,
         });
         match accepted(calls.call(call, Duration::ZERO).await?)? {
             Reply::Heartbeat {

@@ -250,8 +250,8 @@ impl Fleet {
 
     /// Status of a task's worker. None if the task has no worker or the worker was removed.
     fn status_of(&self, id: TaskId) -> Option<Status> {
-        let worker = self.view.tasks.get(&id)?.worker?;
-        self.view.workers.get(&worker).map(|worker| worker.status)
+        let task = self.view.tasks.get(&id)?;
+        Some(self.view.workers.get(&task.worker?)?.status_for(task))
     }
 
     fn mark_lost(&mut self, change: &Change, id: TaskId, at: EntryContext) {
@@ -268,7 +268,12 @@ impl Fleet {
         self.view.apply(change, at.time_ms);
         self.mark_dirty(Key::Task(id));
         let place = self.view.worker_name(worker);
-        let message = format!("lost: worker {place} is down");
+        let message = match self.view.workers.get(&worker) {
+            Some(there) if there.cannot_save => {
+                format!("lost: worker {place} cannot write to its disk")
+            }
+            _ => format!("lost: worker {place} is down"),
+        };
         self.emit_task("task.lost", id, &message, at);
     }
 

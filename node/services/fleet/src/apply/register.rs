@@ -289,6 +289,7 @@ impl Fleet {
 fn take_machine(worker: &mut Worker, machine: &MachineInfo) {
     worker.platform.clone_from(&machine.platform);
     worker.containers = machine.containers;
+    worker.shares_network = machine.shares_network;
     worker.capacity = machine.capacity;
 }
 

@@ -19,6 +19,32 @@ const LABELS_MAX: usize = 64;
 const LABEL_LEN_MAX: usize = 255;
 
 impl Fleet {
+    pub(super) fn set_disk(
+        &mut self,
+        id: WorkerId,
+        cannot_save: bool,
+        at: EntryContext,
+    ) -> CommandResult {
+        if self
+            .view
+            .workers
+            .get(&id)
+            .is_some_and(|worker| worker.cannot_save != cannot_save)
+            && let Some(worker) = self.view.workers.get_mut(&id)
+        {
+            worker.cannot_save = cannot_save;
+            let state = if cannot_save {
+                "cannot write to its disk: it gets no tasks"
+            } else {
+                "can write to its disk again"
+            };
+            let message = format!("worker {} {state}", worker.name);
+            self.mark_dirty(Key::Worker(id));
+            self.emit("node.updated", id, message, at);
+        }
+        CommandResult::Nothing
+    }
+
     pub(super) fn apply_reports(
         &mut self,
         batch: &[WorkerReports],

@@ -355,6 +355,7 @@ impl ManagerClient {
             assignments_version: heartbeat.assignments_version,
             reports: heartbeat.reports,
             authority: 0,
+            cannot_save: self.outbox.cannot_save(),
         });
         match self.call(calls, call, self.request_timeout()).await? {
             Reply::Heartbeat {

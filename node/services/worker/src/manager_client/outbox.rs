@@ -8,6 +8,7 @@ use crate::core::types::Heartbeat;
 use base::sync::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use worker_protocol::report::{Registration, Report};
 
@@ -40,6 +41,8 @@ pub(crate) struct Outbox {
     unsent: Mutex<Unsent>,
     /// Notified when a message was added.
     changed: Notify,
+    /// Sent with each heartbeat: a report would have to be saved first.
+    cannot_save: AtomicBool,
 }
 
 impl Outbox {
@@ -60,6 +63,14 @@ impl Outbox {
 
     pub(crate) fn heartbeat(&self, heartbeat: Heartbeat) {
         self.put(|waiting| waiting.heartbeat = Some(heartbeat));
+    }
+
+    pub(crate) fn set_cannot_save(&self, cannot_save: bool) {
+        self.cannot_save.store(cannot_save, Ordering::Relaxed);
+    }
+
+    pub(crate) fn cannot_save(&self) -> bool {
+        self.cannot_save.load(Ordering::Relaxed)
     }
 
     pub(crate) fn report(&self, report: Report) {

@@ -196,6 +196,7 @@ impl TestFleet {
                 platform: "linux/amd64".to_owned(),
                 containers: true,
                 public_key: None,
+                shares_network: false,
                 release: Release::default(),
                 capacity: Amounts {
                     cpu_milli: 1_000,
