@@ -62,8 +62,9 @@ struct Upstream {
     _close: DropGuard,
 }
 
-/// Locked while a request connects, so that the others use the same connection.
-type Slot = tokio::sync::Mutex<Option<Arc<Upstream>>>;
+/// Locked while a request connects, so that the others use the same connection. It has the
+/// connection that was used last at its end, and one to the other version while calls are divided.
+type Slot = tokio::sync::Mutex<Vec<Arc<Upstream>>>;
 
 /// The connection of a client.
 struct Relay {
@@ -206,11 +207,13 @@ impl Relay {
         let mut slot = locking.await.map_err(|_| NO_TASK)?;
         let mut failed = BTreeSet::new();
         for _ in 0..TRIES_MAX {
-            let is_serving = |last: &Arc<Upstream>| {
-                let (mut pool, task) = (call.shared.pool(), last.place.choice.task);
-                pool.may_reuse(task, proxy.clock.now()) && pool.takes_turn(task, call.destination.1)
+            let turn = {
+                let mut pool = call.shared.pool();
+                slot.retain(|open| pool.may_reuse(open.place.choice.task, proxy.clock.now()));
+                slot.iter()
+                    .rposition(|open| pool.takes_turn(open.place.choice.task, call.destination.1))
             };
-            let upstream = match slot.take().filter(is_serving) {
+            let upstream = match turn.map(|at| slot.remove(at)) {
                 Some(upstream) => {
                     call.shared.pool().budget.earn();
                     upstream
@@ -221,7 +224,11 @@ impl Relay {
             match upstream.sender.clone().send_request(request, !has_body) {
                 Ok((response, body)) => {
                     call.measured.sent_to(upstream.place.choice.task);
-                    *slot = Some(Arc::clone(&upstream));
+                    let spare = slot
+                        .pop()
+                        .filter(|_| call.traffic.current_percent.is_some());
+                    slot.clear();
+                    slot.extend(spare.into_iter().chain([Arc::clone(&upstream)]));
                     return Ok(Sent {
                         upstream,
                         body,

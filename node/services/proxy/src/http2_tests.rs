@@ -128,6 +128,36 @@ async fn both_bodies_stream_at_once_and_trailers_pass() {
     assert_eq!(world.callers(), [(None, 2, 0)]);
 }
 
+#[tokio::test]
+async fn each_version_keeps_its_connection_while_calls_are_divided() {
+    let mut world = World::new().await;
+    let (mut old, mut client) = begin(&mut world).await;
+    let mut new = Task::start(&world).await;
+    world.publish(&[old.port, new.port]);
+    let divide = |web: &mut crate::Service| {
+        (web.version, web.limits.current_percent) = (2, Some(50));
+        web.tasks
+            .get_mut(&base::types::TaskId(new.port.into()))
+            .unwrap()
+            .version = 2;
+    };
+    world.change_service(divide).await;
+    let mut to_new = 0;
+    for _ in 0..8 {
+        let (response, _) = client.send_request(request("/api/Get"), true).unwrap();
+        let (_, mut respond) = tokio::select! {
+            biased; // Only one of them gets it.
+            got = old.requests.recv() => got.unwrap(),
+            got = new.requests.recv() => got.inspect(|_| to_new += 1).unwrap(),
+        };
+        respond.send_response(Response::new(()), true).unwrap();
+        assert_eq!(response.await.unwrap().status(), 200);
+    }
+    let tasks = world.proxy.counts().remove(0).tasks;
+    assert!(tasks.iter().map(|task| task.connections).eq([1, 1]));
+    assert_eq!(to_new, 4);
+}
+
 /// A network in which new connections to one port get no answer.
 struct LostPort(Net, Arc<AtomicU16>);
 
