@@ -38,9 +38,11 @@ pub struct TaskOutcomes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BudgetCounts {
     pub slo: Slo,
-    /// For how long the proxy has counted, milliseconds.
+    /// Differs when the proxy has begun to count anew.
+    pub count_id: u64,
+    /// For how long the worker's proxies have counted, milliseconds.
     pub counted_ms: u64,
-    /// The calls of that whole time.
+    /// The calls of this count.
     pub total: Tally,
     /// The calls in the window of the objective.
     pub window: Tally,
@@ -74,8 +76,7 @@ pub struct ErrorBudget {
     pub slo: Slo,
     /// The calls in the window of the objective.
     pub window: Tally,
-    /// The part of the window for which all these workers have counted, milliseconds. A proxy
-    /// loses its counts when it restarts.
+    /// The part of the window for which all these workers have counted, milliseconds.
     pub covered_ms: u64,
     /// Negative if the budget is overspent.
     pub left_percent: f64,

@@ -307,7 +307,8 @@ impl Proxy {
         let counts = table.services.iter().filter_map(|(id, service)| {
             let shared = services.get(id)?;
             let is_published = !service.ports.is_empty() || !service.routes.is_empty();
-            let is_shown = is_published || shared.callers().is_called();
+            let is_shown =
+                is_published || service.policy.slo.is_some() || shared.callers().is_called();
             is_shown.then(|| shared.counts(*id, &service.name, self.clock.now()))
         });
         counts.collect()

@@ -117,6 +117,7 @@ impl Outcomes {
             tasks: self.tasks.values().cloned().collect(),
             budget: budget.map(|(slo, budget)| BudgetCounts {
                 slo,
+                count_id: budget.since.0.as_micros() as u64,
                 counted_ms: now.since(budget.since).as_millis() as u64,
                 total: budget.total,
                 window: sum(&budget.window, slo.window_ms),

@@ -21,6 +21,7 @@
 
 use crate::core::types::PersistentState;
 use crate::traffic::Catalog;
+use crate::traffic::budgets::Histories;
 use base::format_version::refusal;
 use base::types::Incarnation;
 use bytes::Buf;
@@ -45,6 +46,8 @@ const DAMAGED: &str = "worker.state.damaged";
 const MANAGERS: &str = "managers.json";
 /// The tasks behind published ports, as JSON.
 const ENDPOINTS: &str = "endpoints.json";
+/// The counts of error budgets, as JSON.
+const BUDGETS: &str = "budgets.json";
 /// Hashes of join tokens whose authority was replaced: a JSON array, the oldest first.
 const OLD_TOKENS: &str = "old-tokens.json";
 /// Maximum length of that list.
@@ -217,6 +220,16 @@ impl Disk {
     /// The saved list of managers; empty if it cannot be read.
     pub async fn managers(&self) -> Vec<String> {
         serde_json::from_slice(&self.read(MANAGERS).await).unwrap_or_default()
+    }
+
+    /// Empty if they cannot be read.
+    pub(crate) async fn budgets(&self) -> Histories {
+        serde_json::from_slice(&self.read(BUDGETS).await).unwrap_or_default()
+    }
+
+    pub(crate) async fn save_budgets(&self, histories: &Histories) -> Result<(), Error> {
+        let json = serde_json::to_vec(histories).expect("it is plain data with numbers as keys");
+        self.replace(BUDGETS, json).await
     }
 
     /// The last known tasks behind published ports; none if they cannot be read.

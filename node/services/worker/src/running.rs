@@ -18,6 +18,7 @@ use crate::manager_client::outbox::Outbox;
 use crate::manager_client::security::Security;
 use crate::network::Networking;
 use crate::task::types::{Timing, millis};
+use crate::traffic::budgets::{Budgets, Histories};
 use crate::traffic::certificates::Certificates;
 use crate::traffic::peers::{Asker, HEARTBEATS_MISSED, Responder};
 use crate::traffic::ports::TaskPorts;
@@ -76,6 +77,7 @@ pub struct RunningWorker {
     handle: WorkerHandle,
     executor: Arc<dyn Executor>,
     proxy: Arc<dyn ProxyHandle>,
+    budgets: Arc<Budgets>,
     clock: Clock,
     tasks: TaskGroup,
     /// Cancelled when the worker must stop.
@@ -144,6 +146,7 @@ pub async fn start(
         security: Security::load(&env, disk.clone(), config.token.as_deref()).await,
         managers: Managers::new(config.join.clone(), disk.managers().await),
         catalog: disk.catalog().await,
+        budgets: disk.budgets().await,
         disk,
         proxy,
     };
@@ -176,6 +179,7 @@ struct StartArgs {
     security: Security,
     /// The last known tasks behind published ports.
     catalog: Catalog,
+    budgets: Histories,
     proxy: Option<Arc<dyn ProxyHandle>>,
 }
 
@@ -244,6 +248,13 @@ fn begin(
         opening.disk.clone(),
         known.clone(),
     ));
+    let budgets = Arc::new(Budgets {
+        clock: env.clock.clone(),
+        disk: opening.disk.clone(),
+        proxy: Arc::clone(&proxy),
+        histories: opening.budgets.into(),
+    });
+    tasks.spawn(Arc::clone(&budgets).save_repeatedly());
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(
         known,
@@ -330,7 +341,7 @@ fn begin(
         pulled,
         security: opening.security,
         peers,
-        proxy: Arc::clone(&proxy),
+        budgets: Arc::clone(&budgets),
         started_at: env.clock.now(),
         restart: Arc::clone(&restart),
     };
@@ -346,6 +357,7 @@ fn begin(
         handle: view,
         executor,
         proxy,
+        budgets,
         clock: env.clock.clone(),
         tasks,
         stop,
@@ -437,6 +449,7 @@ impl RunningWorker {
 
     /// Waits for the main loop to end, up to the limit, and then stops everything else.
     async fn stop_loop(&self) {
+        self.budgets.save_at_stop().await;
         self.stop.cancel();
         let ended = self
             .clock

@@ -64,6 +64,7 @@ mod tests {
         for (calls, bad, counted_ms) in [(990, 0, 7_000), (10, 5, 9_000)] {
             let (window, mut traffic) = (Tally { calls, bad }, ServiceTraffic::default());
             traffic.outcomes.budget = Some(BudgetCounts {
+                count_id: 1,
                 slo,
                 counted_ms,
                 total: window,

@@ -135,6 +135,7 @@ mod tests {
         assert!(!metrics(&web).contains("slo_calls_total{"));
         let recent = [10, 100, 400].map(|calls| Tally { calls, bad: 1 });
         web.outcomes.budget = Some(BudgetCounts {
+            count_id: 1,
             slo: Slo::new("99".parse().unwrap()),
             counted_ms: 1,
             total: recent[2],

@@ -19,8 +19,8 @@ use crate::http_server::status::Status;
 use crate::manager_client::security::Security;
 use crate::running::WorkerHandle;
 use crate::task::types::millis;
+use crate::traffic::budgets::Budgets;
 use crate::traffic::peers::{Responder, SERVING_PATH};
-use crate::traffic::proxy_handle::ProxyHandle;
 use api_types::exec::INCARNATION_HEADER;
 use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
@@ -78,7 +78,7 @@ pub(crate) struct Server {
     pub(crate) peers: Responder,
     pub(crate) transfers: crate::transfer::Transfers,
     /// Counts the connections to published ports.
-    pub(crate) proxy: Arc<dyn ProxyHandle>,
+    pub(crate) budgets: Arc<Budgets>,
     pub(crate) started_at: Instant,
     pub(crate) restart: Arc<RestartRequest>,
 }
@@ -279,7 +279,7 @@ async fn tasks(server: &Server) -> Result<HttpResponse, Error> {
 }
 
 async fn traffic(server: &Server, query: &str) -> Result<HttpResponse, Error> {
-    let traffic = server.proxy.traffic().await;
+    let traffic = server.budgets.traffic().await;
     let mut traffic = traffic.map_err(|why| Error::new(Code::Timeout, why))?;
     if let Some(ids) = query.strip_prefix("services=") {
         let ids: Result<Vec<u64>, _> = ids.split(',').map(str::parse).collect();
@@ -297,7 +297,7 @@ async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
     let is_disk_full = full_disk(server).await.is_some();
     let usage = usage::measure(server).await.unwrap_or_default();
-    let traffic = server.proxy.traffic().await.unwrap_or_default();
+    let traffic = server.budgets.traffic().await.unwrap_or_default();
     let page = metrics::page(&status, is_disk_full, &usage.tasks, &traffic.services);
     Ok(response(
         StatusCode::OK,

@@ -4,6 +4,7 @@
 //! Without managers the last known tasks stay, also after a restart of the worker. Then
 //! [`crate::traffic::peers`] tells which of them are down.
 
+pub(crate) mod budgets;
 pub(crate) mod certificates;
 mod peer_health;
 pub(crate) mod peers;
