@@ -117,6 +117,12 @@ pub enum Checker {
     AtMostOnce,
     /// After the faults, each service answers on each worker.
     Reachable,
+    /// After the faults, each proxy has a renewed certificate for each route with ACME.
+    RouteCertificates,
+    /// Certificates are ordered only when they are due, and failed orders back off.
+    Orders,
+    /// Containers reach exactly the services with which they share a network.
+    Networks,
     /// When a task is stopped on purpose, it has no request and gets none.
     TakenOut,
     /// Breakers keep requests from failing tasks.
@@ -260,6 +266,9 @@ impl Checker {
             Checker::Calls => "no failed calls",
             Checker::AtMostOnce => "POST at most once",
             Checker::Reachable => "reachable services",
+            Checker::RouteCertificates => "certificates of routes",
+            Checker::Orders => "few orders of certificates",
+            Checker::Networks => "networks",
             Checker::TakenOut => "taken out before the stop",
             Checker::Breaker => "breakers",
             Checker::ResponseTimeout => "time-outs",

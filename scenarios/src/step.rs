@@ -248,6 +248,11 @@ pub enum Action {
         /// Duration, seconds.
         for_s: Span,
     },
+    /// The authority from which routes get certificates fails: all calls, or only its orders.
+    AuthorityDown {
+        /// Duration, seconds.
+        for_s: Span,
+    },
     /// Nothing happens. With a label, it gives expectations a time to measure.
     Observe {
         /// Duration, seconds.

@@ -192,11 +192,11 @@ impl Cluster {
         let (plan, threads) = (Arc::clone(&self.plan), self.plan.storage_threads);
         let (to_handle, to_exited) = (Arc::clone(&handle), Arc::clone(&exited));
         let newest = Arc::new(Mutex::new(Some(config.clone())));
-        let to_config = Arc::clone(&newest);
+        let (to_config, acme) = (Arc::clone(&newest), crate::traffic::authority::of(self));
         let init = move || {
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());
             let (injector, observer) = (injector.clone(), observer.clone());
-            let groups = groups.clone();
+            let (groups, acme) = (groups.clone(), acme.clone());
             let (config, mut knobs, plan) = (
                 get_shared(&to_config).unwrap_or_else(|| config.clone()),
                 knobs.clone(),
@@ -220,6 +220,7 @@ impl Cluster {
                     None => env,
                 };
                 let tell = |running: &server::Running| {
+                    acme.inspect(|acme| running.order_certificates(Arc::clone(acme)));
                     if let Some(observer) = observer {
                         let states = running.handle.subscribe_cluster();
                         drop(madsim::task::spawn(observer.follow(place.clone(), states)));

@@ -314,6 +314,15 @@ impl Faults {
                 self.count_fault();
                 traffic::set_load(&self.cluster, caller, per_second.get(), span(for_s, 0)).await;
             }
+            Action::AuthorityDown { for_s } => {
+                self.count_fault();
+                traffic::authority::fail(
+                    &self.cluster,
+                    *planned.pick(&[true, false], 1),
+                    span(for_s, 0),
+                )
+                .await;
+            }
             Action::Observe { for_s } => madsim::time::sleep(span(for_s, 0)).await,
             Action::FleetCommand { command } => {
                 let command =

@@ -368,6 +368,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
                 .insert("services_converged_after_faults_ms".to_owned(), took_ms);
             workers::check_stays_converged(cluster).await;
             traffic::check_reachable(cluster, "after the faults").await;
+            traffic::networks::check_settled(cluster).await;
+            traffic::authority::check_renewed(cluster).await;
         }
         if let (Some(churn), Some(observer)) = (churn, &cluster.observer) {
             let fleet = observer.newest();

@@ -204,6 +204,7 @@ fn length_of(action: &mut Action) -> Option<&mut Span> {
         | Action::ConnectionTableFull { for_s, .. }
         | Action::RequestsFail { for_s, .. }
         | Action::Load { for_s, .. }
+        | Action::AuthorityDown { for_s }
         | Action::GroupChurn { for_s }
         | Action::ExecutorFails { for_s, .. } => Some(for_s),
         _ => None,

@@ -390,6 +390,7 @@ fn unsupported_reason(planned: &PlannedStep) -> Option<&'static str> {
         | Action::TaskCrash { .. }
         | Action::RequestsFail { .. }
         | Action::Load { .. }
+        | Action::AuthorityDown { .. }
         | Action::Remedy(_)
         | Action::Observe { .. } => return Some("only the simulator has this step"),
         Action::ExecutorFails { .. } => {

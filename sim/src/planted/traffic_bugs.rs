@@ -17,6 +17,42 @@ impl PlantedBug {
 
 pub(super) static TRAFFIC_BUGS: &[Bug] = &[
     Bug {
+        name: "renewal-not-served",
+        description: "a renewed certificate does not reach the proxies",
+        injected_how: "proxy: its table keeps the first certificate",
+        injection: Injection::Traffic(TrafficBug::KeptCertificate),
+        scenarios: &["route-certificates"],
+        checkers: &[Checker::RouteCertificates],
+        crash_mode: None,
+    },
+    Bug {
+        name: "renewal-by-own-clock",
+        description: "a leader whose clock is ahead renews again and again",
+        injected_how: "authority: it tells a time that is a minute ahead",
+        injection: Injection::Traffic(TrafficBug::WrongTime),
+        scenarios: &["route-certificates"],
+        checkers: &[Checker::Orders],
+        crash_mode: None,
+    },
+    Bug {
+        name: "network-never-left",
+        description: "a service stays reachable from a network that it has left",
+        injected_how: "proxy: its table keeps the networks of the one before",
+        injection: Injection::Traffic(TrafficBug::KeptNetworks),
+        scenarios: &["short-networks"],
+        checkers: &[Checker::Networks],
+        crash_mode: None,
+    },
+    Bug {
+        name: "network-missing",
+        description: "a service is reachable from only one of its networks",
+        injected_how: "proxy: its table has one network for each service",
+        injection: Injection::Traffic(TrafficBug::OneNetwork),
+        scenarios: &["short-networks"],
+        checkers: &[Checker::Networks],
+        crash_mode: None,
+    },
+    Bug {
         name: "breaker-never-opens",
         description: "a breaker does not count failures",
         injected_how: "proxy: its table needs endless failures",

@@ -26,6 +26,14 @@ pub enum TrafficBug {
     NoRetry,
     /// The stop signal does not wait until proxies have taken the task out.
     NoDrain,
+    /// A proxy keeps the first certificate of each route.
+    KeptCertificate,
+    /// The leader renews by a clock that is ahead.
+    WrongTime,
+    /// A service stays in the networks that it has left.
+    KeptNetworks,
+    /// A service has only one of its networks.
+    OneNetwork,
 }
 
 impl TrafficBug {
@@ -44,6 +52,9 @@ impl TrafficBug {
 
     /// Changes the table that follows `before`.
     pub(super) fn falsify(self, table: &mut Table, before: &Table) {
+        if self == TrafficBug::KeptCertificate {
+            table.certificates.extend(before.certificates.clone());
+        }
         for (id, service) in &mut table.services {
             let limits = &mut service.limits;
             match (self, &mut limits.breaker) {
@@ -64,6 +75,15 @@ impl TrafficBug {
                     for (task, backend) in known.flat_map(|known| known.tasks.clone()) {
                         service.tasks.entry(task).or_insert(backend);
                     }
+                }
+                (TrafficBug::KeptNetworks, _) => {
+                    let known = before.services.get(id).into_iter();
+                    service
+                        .networks
+                        .extend(known.flat_map(|known| known.networks.clone()));
+                }
+                (TrafficBug::OneNetwork, _) => {
+                    service.networks = service.networks.pop_last().into_iter().collect();
                 }
                 (TrafficBug::OneTask, _) => {
                     service.tasks = service.tasks.pop_first().into_iter().collect();

@@ -61,12 +61,19 @@ impl Connection {
         let (method, host) = (head.method, head.host);
         self.write(format!("{method} {prefix}{path} HTTP/1.1\r\nHost: {host}"))
             .await?;
-        let status = self.read().await?.parse();
+        let status = self.read().await?.0.parse();
         status.map_err(|_| ErrorKind::InvalidData.into())
     }
 
+    /// The body of the response to a GET.
+    pub(super) async fn get(&mut self, host: &str, path: &str) -> io::Result<Vec<u8>> {
+        self.write(format!("GET {path} HTTP/1.1\r\nHost: {host}"))
+            .await?;
+        Ok(self.read().await?.1)
+    }
+
     pub(super) async fn next_request(&mut self) -> io::Result<Order> {
-        Order::parse(&self.read().await?).ok_or(ErrorKind::InvalidData.into())
+        Order::parse(&self.read().await?.0).ok_or(ErrorKind::InvalidData.into())
     }
 
     pub(super) async fn respond(&mut self, status: u16) -> io::Result<()> {
@@ -78,16 +85,17 @@ impl Connection {
         self.0.write_all(head.as_bytes()).await
     }
 
-    /// Reads a message, and returns its second word: the path or the status.
-    async fn read(&mut self) -> io::Result<String> {
+    /// Reads a message, and returns its second word (the path or the status) and its body.
+    async fn read(&mut self) -> io::Result<(String, Vec<u8>)> {
         let (first, mut length) = (self.line().await?, 0);
         while let Some((name, value)) = self.line().await?.split_once(':') {
             if name.eq_ignore_ascii_case("content-length") {
                 length = value.trim().parse().map_err(io::Error::other)?;
             }
         }
-        self.0.read_exact(&mut vec![0; length]).await?;
-        Ok(first.split(' ').nth(1).unwrap_or_default().to_owned())
+        let mut body = vec![0; length];
+        self.0.read_exact(&mut body).await?;
+        Ok((first.split(' ').nth(1).unwrap_or_default().to_owned(), body))
     }
 
     async fn line(&mut self) -> io::Result<String> {

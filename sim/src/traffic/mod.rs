@@ -6,12 +6,14 @@
 //! ```
 //!
 //! Reading order: `http`, the messages; `caller`; `programs`, what runs on a machine beside its
-//! worker, with `task` and `proxy_process`; [`bugs`]. This file has what they share, the steps of
-//! scenarios, and the checks.
+//! worker, with `task` and `proxy_process`; [`authority`] and [`networks`], which check the tables
+//! of proxies; [`bugs`]. This file has what they share, the steps of scenarios, and the checks.
 
+pub mod authority;
 pub mod bugs;
 mod caller;
 mod http;
+pub mod networks;
 mod programs;
 mod proxy_process;
 mod task;
@@ -22,7 +24,7 @@ pub use workloads::requests::MEASURES;
 
 use crate::cluster::Cluster;
 use crate::report::Report;
-use crate::trace::Level;
+use crate::trace::{Level, Recorder};
 use base::types::TaskId;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
@@ -47,6 +49,11 @@ struct State {
     rates: BTreeMap<String, u32>,
     /// The steps `requests_fail` that are under way.
     faults: BTreeMap<u64, Fault>,
+    /// The newest table of each machine's proxy.
+    tables: BTreeMap<String, Arc<proxy::Table>>,
+    authority: authority::Ledger,
+    /// The containers that were ever started.
+    containers: BTreeMap<TaskId, Arc<service::Spec>>,
 }
 
 /// Tasks that fail their requests.
@@ -61,6 +68,14 @@ struct Fault {
 impl Traffic {
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
+    }
+
+    /// The proxy of `host` gets a table.
+    fn observe(&self, host: &str, table: &Arc<proxy::Table>, recorder: &Recorder) {
+        let mut state = self.state();
+        state.authority.observe(table, recorder.now());
+        networks::check_table(&state, host, table, recorder);
+        state.tables.insert(host.to_owned(), Arc::clone(table));
     }
 
     fn next_id(&self) -> u64 {

@@ -3,7 +3,7 @@
 
 use super::Traffic;
 use super::bugs::TrafficBug;
-use super::proxy_process::ProxyProcess;
+use super::proxy_process::{Observer, ProxyProcess};
 use super::task::Server;
 use crate::cluster::Cluster;
 use crate::trace::Recorder;
@@ -55,7 +55,14 @@ impl Programs {
                 spawner: Spawner::default(),
                 ..env.clone()
             };
-            ProxyProcess::start(&env, &self.host, &self.node, self.bug)
+            let (traffic, host, recorder) = (
+                self.traffic.clone(),
+                self.host.clone(),
+                self.recorder.clone(),
+            );
+            let observer: Observer =
+                Arc::new(move |table| traffic.observe(&host, table, &recorder));
+            ProxyProcess::start(&env, &self.host, &self.node, self.bug, observer)
         });
         Arc::new(running.clone())
     }
@@ -68,6 +75,14 @@ impl Programs {
         behaviour: &Behaviour,
         ended: impl Future<Output = ()> + Send + 'static,
     ) {
+        if assignment.container.is_some() {
+            let spec = Arc::clone(&assignment.spec);
+            self.traffic
+                .state()
+                .containers
+                .insert(assignment.task, spec);
+            return;
+        }
         let stream = format!("requests.{}.{attempt}", assignment.task);
         let server = Server {
             traffic: self.traffic.clone(),

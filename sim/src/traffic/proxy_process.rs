@@ -16,6 +16,9 @@ use worker::ProxyHandle;
 /// The limit for file descriptors.
 const OPEN_FILES: u64 = 65_536;
 
+/// Sees each table that the proxy gets.
+pub(super) type Observer = Arc<dyn Fn(&Arc<Table>) + Send + Sync>;
+
 /// A clone is the same process.
 #[derive(Clone)]
 pub(super) struct ProxyProcess {
@@ -23,10 +26,17 @@ pub(super) struct ProxyProcess {
     tables: watch::Sender<Arc<Table>>,
     has_ended: watch::Sender<bool>,
     bug: Option<TrafficBug>,
+    observer: Observer,
 }
 
 impl ProxyProcess {
-    pub(super) fn start(env: &Env, host: &str, node: &NodeHandle, bug: Option<TrafficBug>) -> Self {
+    pub(super) fn start(
+        env: &Env,
+        host: &str,
+        node: &NodeHandle,
+        bug: Option<TrafficBug>,
+        observer: Observer,
+    ) -> Self {
         let tasks = env.tasks();
         let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
         proxy.set_open_files(OPEN_FILES);
@@ -43,6 +53,7 @@ impl ProxyProcess {
             tables,
             has_ended,
             bug,
+            observer,
         }
     }
 
@@ -64,6 +75,7 @@ impl ProxyProcess {
         if let Some(bug) = self.bug {
             bug.falsify(Arc::make_mut(&mut table), &self.proxy.table());
         }
+        (self.observer)(&table);
         self.tables.send_replace(table);
     }
 }

@@ -13,7 +13,7 @@
 use super::process_log::ProcessLog;
 use super::volume_data::Dirs;
 use crate::cluster::Cluster;
-use crate::traffic::Programs;
+use crate::traffic::{Programs, networks};
 use base::types::TaskId;
 use madsim::runtime::NodeHandle;
 use rand::Rng;
@@ -468,7 +468,9 @@ impl SimExecutor {
             is_permanent: true,
             message,
         };
-        if let Some(image) = &assignment.spec.image {
+        if let Some(image) = &assignment.spec.image
+            && image != networks::IMAGE
+        {
             return Err(never(format!(
                 "simulated workers run commands, not images ({image})"
             )));
@@ -491,6 +493,10 @@ fn temporary_error(message: &str) -> ExecutorError {
 }
 
 impl Executor for SimExecutor {
+    fn networking(&self) -> worker::network::Networking {
+        networks::networking()
+    }
+
     fn prepare(
         &self,
         assignment: Arc<Assignment>,

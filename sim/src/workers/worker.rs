@@ -119,7 +119,7 @@ fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
             name: name.clone(),
             address: String::new(),
             platform: "linux/amd64".to_owned(),
-            containers: false,
+            containers: crate::traffic::networks::has_containers(&cluster.plan),
             public_key: None,
             shares_network: false,
             release: Release::default(),
