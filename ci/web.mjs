@@ -207,6 +207,9 @@ const node = ["--constraint", "node.name!=w4", "--wait", "--", process.execPath,
 seaworthy("service", "create", "stock", "-p", String(Number(port) + 1), ...node, server);
 seaworthy("service", "create", "report", "--upstream", `shop:${port}`, "--upstream", "stock:81", ...node, calls);
 await page.getByRole("row", { name: /report → shop [1-9]\d* 0$/ }).waitFor();
+for (const hasText of [/Processor \d/, /Memory [1-9]\d* MiB/, /Requests [\d.]*[1-9]/, "Errors 0/s"])
+  await page.locator("figure", { hasText, has: page.locator("path[d*=L]") }).waitFor();
+check(true, "the charts of a service have lines");
 await judge("traffic");
 await go("services");
 await page.getByRole("row", { name: /report → stock [1-9]\d* [1-9]\d*$/ }).waitFor();

@@ -170,6 +170,7 @@ const BAD_EVENTS = [
   "task.lost",
   "task.rejected",
   "node.down",
+  "certificate.failed",
   "service.rolled_back",
 ];
 export const eventKind = ({ kind }) => (BAD_EVENTS.includes(kind) ? "bad" : "");

@@ -4,7 +4,8 @@ import { html, useEffect, useMemo, useState } from "./ui.js";
 import { get } from "./client.js";
 import { state } from "./cluster.js";
 import { ServiceActions } from "./actions.js";
-import { Ago, Events, Facts, Filter, Share, State, Table } from "./parts.js";
+import { Charts } from "./charts.js";
+import { Ago, Events, Facts, Filter, Share, State, Table, usePoll } from "./parts.js";
 import { Ports } from "./stacks.js";
 import { Output, TaskTable } from "./tasks.js";
 import { Calls, Traffic } from "./traffic.js";
@@ -84,6 +85,8 @@ export function Service({ name }) {
     ]} />
     <${Rollout} service=${service} rollout=${rollout} />
     <${Explanation} service=${service} tasks=${tasks} />
+    ${spec.routes?.some((route) => route.certificate === "acme") && html`<${Certificates} name=${name} />`}
+    <${Charts} service=${service} />
     <section>
       <h2>Tasks</h2>
       <${TaskTable} tasks=${tasks} of="service" />
@@ -106,6 +109,17 @@ function lastCrashed(service, tasks) {
   const hasFailed = (task) =>
     task.state === "failed" || (task.desired === "run" && (task.restarting || task.attempts > 1));
   return tasks.filter((task) => hasFailed(task) && isCurrent(task)).sort((a, b) => b.id - a.id)[0];
+}
+
+function Certificates({ name }) {
+  const path = `/v1/services/${encodeURIComponent(name)}/explain?consistency=local`;
+  const { value } = usePoll(() => get(path), [path], 3 * EXPLAIN_MS);
+  return html`
+    <section>
+      <h2>Certificates</h2>
+      ${value?.certificates?.map((one) => html`<p class=${one.has_failed ? "problem" : ""}>${one.message}</p>`)}
+    </section>
+  `;
 }
 
 /** Variables often hold passwords, and others may see the screen. */

@@ -57,6 +57,7 @@ assets! {
     "/web/style.css": CSS = "style.css";
     "/web/icon.svg": SVG = "icon.svg";
     "/web/app.js": JAVASCRIPT = "app.js";
+    "/web/charts.js": JAVASCRIPT = "charts.js";
     "/web/ui.js": JAVASCRIPT = "ui.js";
     "/web/client.js": JAVASCRIPT = "client.js";
     "/web/cluster.js": JAVASCRIPT = "cluster.js";
