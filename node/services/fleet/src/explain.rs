@@ -103,6 +103,8 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
             "; {node} is down, but the task may still run there and holds its volume: \
              if that machine is certainly dead, use `seaworthy node rm --force {node}`"
         );
+    } else if task.is_lost() && task.state == State::Assigned {
+        text += &format!("; {node} is down or cannot write to its disk, so the task is replaced");
     } else if task.is_lost() {
         text += &format!("; {node} is down, so the task is presumed dead");
     }
