@@ -135,7 +135,5 @@ fn date(headers: &HeaderMap, name: HeaderName) -> Option<Duration> {
 }
 
 fn root_cause(error: &dyn std::error::Error) -> String {
-    error
-        .source()
-        .map_or_else(|| error.to_string(), |source| root_cause(source))
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
