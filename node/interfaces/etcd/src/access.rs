@@ -164,11 +164,6 @@ impl Call {
         self.check(&Needed::Role(Role::Read, Object::Cluster))
     }
 
-    /// Refuses a caller that may not change the cluster's data.
-    pub(crate) fn check_writer(&self) -> Result<(), Status> {
-        self.check(&Needed::Role(Role::Operate, Object::Cluster))
-    }
-
     /// Refuses a caller that may not administer the cluster.
     pub(crate) fn check_admin(&self) -> Result<(), Status> {
         self.check(&Needed::Role(Role::Admin, Object::Cluster))
