@@ -30,6 +30,28 @@ services:
     image: probe:volume
     environment: {VERSION: $VERSION}
     volumes: ["named:/named", "/anonymous", "./empty:/project"]
+  mounts:
+    image: probe
+    links: ["plain:linked"]
+    secrets: [key]
+    volumes:
+      - twice:/first
+      - twice:/second
+      - bare:/filled:nocopy
+      - ./outer:/outer
+      - ./outer/inner:/inner
+      - ./hiding:/www
+      - ./key:/key:ro
+      - $HERE/missing/path:/path
+  heir:
+    image: probe
+    volumes_from: ["mounts:ro"]
+    pid: host
+  greedy:
+    image: probe
+    mem_limit: 16m
+    restart: "no"
+    command: sh -c 'until [ -e /tmp/grow ]; do sleep 1; done; exec tail /dev/zero'
   server:
     image: probe
     deploy: {replicas: 2}
@@ -40,7 +62,11 @@ services:
   published:
     image: probe
     ports: ["127.0.0.1:18080:9000"]
+secrets:
+  key: {file: key}
 volumes:
   named:
+  twice:
+  bare:
 networks:
   back:

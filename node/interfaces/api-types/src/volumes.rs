@@ -48,6 +48,12 @@ pub struct VolumeInfo {
     /// Why the last move or import has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The path of the node for which it stands. Its files are never copied or deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_path: Option<String>,
+    /// The stack that used it first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 /// Response with one volume.

@@ -16,6 +16,7 @@ pub use keys::{default_files, override_of};
 use crate::project::{Project, Stack};
 use base::tolerant::UnknownFields;
 pub use keys::volumes::anonymous_volume;
+pub use keys::worker_paths::set_path_volumes;
 use serde::Deserialize;
 use service::spec::Spec;
 

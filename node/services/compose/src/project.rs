@@ -62,6 +62,13 @@ pub struct Access {
     pub gid: u32,
 }
 
+impl Access {
+    /// Whether the owner decides who can read the file.
+    pub(crate) fn is_private(self) -> bool {
+        self.mode & 0o404 == 0o400
+    }
+}
+
 /// What a stack needs besides the specifications of its services.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stack {

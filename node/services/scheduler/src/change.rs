@@ -208,6 +208,9 @@ impl ClusterView {
             volume.worker.get_or_insert(worker);
             if volume.copy.is_none() {
                 (volume.copy, volume.size_bytes) = (Some(id), mount.size_bytes);
+                volume.worker_path.clone_from(&mount.worker_path);
+                let service = self.services.get(&task.service);
+                volume.stack = service.and_then(|service| service.current.spec.stack.clone());
             }
         }
     }

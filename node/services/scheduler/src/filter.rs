@@ -71,6 +71,12 @@ pub enum Reason {
     },
     #[error("volume {0} is being moved or imported")]
     VolumeTransfer(String),
+    #[error("the files of {path} are on {worker} (volume {volume})")]
+    PathElsewhere {
+        path: String,
+        worker: String,
+        volume: String,
+    },
     /// A port is in use.
     #[error("port {port} is in use by task {by}")]
     Port {
@@ -124,6 +130,8 @@ pub struct Requirements<'a> {
     copies_max: u32,
     reservations: Amounts,
     volumes: &'a [Mount],
+    /// Paths of the worker in which other services may have left files.
+    paths: Vec<&'a String>,
     secrets: Vec<&'a String>,
     ports: Vec<u16>,
     container_ports: Vec<u16>,
@@ -150,6 +158,8 @@ impl Explanation {
 impl<'a> Requirements<'a> {
     pub fn new(service: ServiceId, spec: &'a Spec) -> Self {
         let constraints = spec.placement.constraints.iter();
+        let binds = spec.container.binds.iter();
+        let binds = binds.filter(|bind| spec.mode != Mode::Global && bind.is_local_data());
         Requirements {
             service,
             global: spec.mode == Mode::Global,
@@ -158,6 +168,7 @@ impl<'a> Requirements<'a> {
             copies_max: spec.placement.replicas_per_node_max,
             reservations: spec.resources.reservations,
             volumes: &spec.volumes,
+            paths: binds.map(|bind| &bind.source).collect(),
             secrets: spec.secret_names().collect(),
             ports: spec.machine_ports(),
             container_ports: spec.container_ports(),
@@ -237,6 +248,9 @@ impl<'a> Requirements<'a> {
                 });
             }
         }
+        for path in &self.paths {
+            self.path_fits(path, view, usage, worker)?;
+        }
         for port in &self.ports {
             if let Some(&by) = usage.of(worker.id).and_then(|used| used.ports.get(port)) {
                 return Err(Reason::Port { port: *port, by });
@@ -268,6 +282,33 @@ impl<'a> Requirements<'a> {
             return Err(Reason::AssignmentSize { needs });
         }
         Ok(())
+    }
+
+    /// A service whose constraints exclude the workers that have `path` means other files.
+    fn path_fits(
+        &self,
+        path: &str,
+        view: &ClusterView,
+        usage: &ClusterUsage,
+        worker: &Worker,
+    ) -> Result<(), Reason> {
+        let homes = usage.volume_groups.homes_of_path(path);
+        if homes.iter().any(|(home, _)| **home == worker.id) {
+            return Ok(());
+        }
+        let is_possible = |id| {
+            view.workers
+                .get(id)
+                .is_none_or(|home| self.matches_constraints(home).is_ok())
+        };
+        match homes.into_iter().find(|(home, _)| is_possible(*home)) {
+            None => Ok(()),
+            Some((home, volume)) => Err(Reason::PathElsewhere {
+                path: path.to_owned(),
+                worker: view.worker_name(*home),
+                volume: volume.clone(),
+            }),
+        }
     }
 
     pub fn fits(

@@ -255,6 +255,12 @@ pub struct Volume {
     /// Why the last transfer was given up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The path of its worker for which it stands. It has no files of its own then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_path: Option<String>,
+    /// The stack of its first task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 /// The making of a new copy of a volume, which replaces the old one when it is complete.
@@ -273,6 +279,17 @@ pub struct Transfer {
 }
 
 impl Volume {
+    /// Refuses to copy the files of a volume that only stands for a path.
+    pub fn check_has_files(&self) -> Result<(), String> {
+        let Some(path) = &self.worker_path else {
+            return Ok(());
+        };
+        Err(format!(
+            "volume {0} stands for {path} on its worker, whose files you must copy yourself; to use another worker, then remove the service, run `volume rm {0}`, and create the service with a constraint",
+            self.name
+        ))
+    }
+
     /// Whether its transfer writes files. A volume without any moves only in this record.
     pub fn is_being_copied(&self) -> bool {
         self.transfer.is_some_and(|transfer| {

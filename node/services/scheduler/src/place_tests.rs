@@ -547,3 +547,34 @@ fn a_volume_that_will_be_joined_waits_for_the_worker_of_the_other_one() {
     add(&mut view, 3, with_volumes([1, 2]), 1);
     assert_eq!(place(&view, &context()).len(), 1);
 }
+
+#[test]
+fn users_of_a_path_wait_for_the_worker_that_has_its_files() {
+    for (path, shared, rule, waits) in [
+        ("/mnt/db", false, None, true),
+        ("/mnt/db/dumps", false, None, true),
+        ("/mnt", false, None, true),
+        ("/mnt/db2", false, None, false),
+        ("/", false, None, false),
+        ("/mnt/db", true, None, false),
+        ("/mnt/db", false, Some("node.name == w2"), false),
+    ] {
+        let (mut view, mut db, mut reader) = (cluster(2), with_volumes([1]), spec("reader"));
+        db.volumes[0].worker_path = Some("/mnt/db".to_owned());
+        db.stack = Some("shop".to_owned());
+        add(&mut view, 1, db, 1);
+        view.apply(&place(&view, &context())[0], 10_000);
+        let volume = view.volumes.get("v1").unwrap();
+        assert!(volume.check_has_files().is_err());
+        assert_eq!(volume.stack.as_deref(), Some("shop"));
+        view.workers.get_mut(&WorkerId(1)).unwrap().status = Status::Down;
+        reader.container.binds.push(service::container::Bind {
+            source: path.to_owned(),
+            shared,
+            ..Default::default()
+        });
+        reader.placement.constraints.extend(rule.map(str::to_owned));
+        add(&mut view, 2, reader, 1);
+        assert_eq!(place(&view, &context()).is_empty(), waits, "{path}");
+    }
+}

@@ -138,6 +138,9 @@ impl ClusterUsage {
         for mount in &task.volumes {
             self.volumes.entry(mount.volume.clone()).or_insert(worker);
             self.volume_groups.place(&mount.volume, worker);
+            if let Some(path) = &mount.worker_path {
+                self.volume_groups.place_path(path, &mount.volume, worker);
+            }
         }
     }
 

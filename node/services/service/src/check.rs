@@ -206,14 +206,18 @@ impl Spec {
             .flat_map(|backup| &backup.paths)
             .take(LIST_LEN_MAX)
         {
-            if !self.volumes.iter().any(|mount| mount.target == *path) {
+            if !self
+                .volumes
+                .iter()
+                .any(|mount| mount.target == *path && mount.worker_path.is_none())
+            {
                 faults.push(format!(
                     "the backup has the path {path:?}: it must be the target of a volume"
                 ));
             }
         }
-        let (mut names, mut targets) = (BTreeSet::new(), BTreeSet::new());
-        for mount in &self.volumes {
+        let mut targets = BTreeSet::new();
+        for mount in self.volumes.iter().take(LIST_LEN_MAX) {
             faults.extend(name("the volume's name", &mount.volume).err());
             faults.extend(crate::spec::check_size_limit(&mount.volume, mount.size_bytes).err());
             if mount.per_replica && mount.volume.len() > PER_REPLICA_NAME_LEN_MAX {
@@ -222,12 +226,7 @@ impl Spec {
                     mount.volume
                 ));
             }
-            if !names.insert(&mount.volume) {
-                faults.push(format!(
-                    "volume `{}` is mounted twice: mount it only once",
-                    mount.volume
-                ));
-            }
+            faults.extend(self.check_mount_options(mount).err());
             let target = &mount.target;
             if !target.starts_with('/') || target.contains('\0') {
                 faults.push(format!(

@@ -29,6 +29,16 @@ enum Subject {
 }
 
 impl Constraint {
+    /// Whether no worker can meet both.
+    pub fn contradicts(&self, other: &Constraint) -> bool {
+        self.subject == other.subject
+            && if self.value == other.value {
+                self.equal != other.equal
+            } else {
+                self.equal && other.equal
+            }
+    }
+
     /// Parses a constraint. The error says what is expected.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (subject, equal, value) = match (text.split_once("!="), text.split_once("==")) {

@@ -2,6 +2,7 @@
 
 use crate::Spec;
 use crate::check::{self, LIST_LEN_MAX, SECRET_NAME_PATTERN, not_too_many};
+pub use crate::mount::Bind;
 use crate::spec::{Health, HealthCheck};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -141,6 +142,9 @@ pub struct Container {
     /// Uses the network of the worker's machine. Needs the right `host-commands`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
+    /// Sees the processes of the worker's machine. Needs the right `host-commands`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub host_pid: bool,
 }
 
 /// Changes to the image's `HEALTHCHECK`, which applies to a service without `health`. The times and
@@ -200,20 +204,6 @@ pub struct Tmpfs {
     pub options: Vec<String>,
 }
 
-/// A file or directory of the worker. Needs the right `host-paths`, and for writing also
-/// `host-commands`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Bind {
-    /// Path on the worker. It must exist.
-    #[schemars(pattern("^/"))]
-    pub source: String,
-    #[schemars(pattern("^/"))]
-    pub target: String,
-    #[serde(default)]
-    pub read_only: bool,
-}
-
 /// A limit of a process. -1: unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -237,8 +227,12 @@ impl Container {
         self.unconfined
             || self.privileged
             || self.host_network
+            || self.host_pid
             || !self.devices.is_empty()
-            || self.binds.iter().any(|bind| !bind.read_only)
+            || self
+                .binds
+                .iter()
+                .any(|bind| !bind.read_only || bind.create || bind.follow_mounts)
             || self
                 .cap_add
                 .iter()
@@ -518,8 +512,11 @@ impl Spec {
         }
         let files = self.secrets.iter().map(|mount| &mount.target);
         let files: BTreeSet<&String> = files.filter(|path| is_target(path)).collect();
-        let mut targets: BTreeSet<&String> =
-            self.volumes.iter().map(|mount| &mount.target).collect();
+        let volumes = self
+            .volumes
+            .iter()
+            .filter(|mount| mount.worker_path.is_none());
+        let mut targets: BTreeSet<&String> = volumes.map(|mount| &mount.target).collect();
         let own = container.tmpfs.iter().map(|mount| &mount.target);
         let own = own.chain(container.binds.iter().map(|mount| &mount.target));
         let copies = container
@@ -625,6 +622,14 @@ mod tests {
     fn invalid_settings_are_refused() {
         for (text, expected) in [
             ("container.pids_max = 0", "no limit"),
+            (
+                "volumes = [{volume = 'a', target = '/a', subpath = '../b'}]",
+                "relative path",
+            ),
+            (
+                "volumes = [{volume = 'a', target = '/a', worker_path = '/b'}]",
+                "must mount that",
+            ),
             ("container.log_files = 0", "1 to 1000"),
             ("container.image_health.retries = 0", "image_health.retries"),
             (
@@ -677,7 +682,15 @@ mod tests {
     #[test]
     fn access_to_the_machine_needs_a_right() {
         let device = "devices = [{source = '/dev/sda', target = '/dev/sda', permissions = 'r'}]";
-        for setting in ["privileged = true", "host_network = true", device] {
+        let slave =
+            "binds = [{source = '/', target = '/a', read_only = true, follow_mounts = true}]";
+        for setting in [
+            "privileged = true",
+            "host_pid = true",
+            slave,
+            "host_network = true",
+            device,
+        ] {
             assert!(
                 spec(&format!("container.{setting}"))
                     .container

@@ -2,6 +2,7 @@
 
 use crate::Spec;
 use crate::check::NAME_PATTERN;
+use crate::container::{is_below, is_target};
 use crate::spec::Mode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The size limits that are possible: each needs a file system.
 const SIZE_BYTES: std::ops::RangeInclusive<u64> = 16 << 20..=15 << 40;
+
+/// What is in these paths belongs to each machine, and is not the data of a service.
+const SYSTEM_TREES: &str = "/bin /boot /dev /etc/group /etc/hostname /etc/hosts /etc/localtime \
+    /etc/machine-id /etc/os-release /etc/passwd /etc/resolv.conf /etc/ssl/certs /etc/timezone /lib \
+    /proc /run /sys /tmp/.X11-unix /usr/bin /usr/lib /usr/share/zoneinfo /var/log/journal /var/run";
+/// The same, but a service can have a directory of its own below them.
+const SYSTEM_DIRS: [&str; 5] = ["/", "/etc", "/tmp", "/usr/src", "/var/log"];
 
 /// A volume in a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +41,50 @@ pub struct Mount {
     /// The size limit with which the volume is created, and which it must have. Zero: any.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub size_bytes: u64,
+    /// The directory in the volume that is mounted, such as `a/b`. It is created if it is missing.
+    /// Needs an image, and a worker that runs as root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subpath: Option<String>,
+    /// Whether an empty volume does not get the files that the image has at the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_copy: bool,
+    /// The source of the entry of `container.binds` with the same target. The volume has no files
+    /// then. It stands for that path, and so keeps the service on its worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_path: Option<String>,
+}
+
+/// A file or directory of the worker. Needs the right `host-paths`; for writing, `create` and
+/// `follow_mounts` also `host-commands`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Bind {
+    /// Path on the worker.
+    #[schemars(pattern("^/"))]
+    pub source: String,
+    #[schemars(pattern("^/"))]
+    pub target: String,
+    #[serde(default)]
+    pub read_only: bool,
+    /// Whether all workers have the same files there, as with NFS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
+    /// Whether a missing source is created as a directory, unless the worker has had it before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub create: bool,
+    /// Whether file systems below the source appear too, also later ones (`rslave`). `read_only`
+    /// does not apply to them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow_mounts: bool,
+}
+
+impl Bind {
+    /// Whether it may have files of a service that other workers lack.
+    pub fn is_local_data(&self) -> bool {
+        let source = self.source.as_str();
+        let is_inside = |tree| source == tree || is_below(source, tree);
+        !self.shared && !SYSTEM_DIRS.contains(&source) && !SYSTEM_TREES.split(' ').any(is_inside)
+    }
 }
 
 /// What backups contain of a service's volumes.
@@ -105,7 +157,8 @@ impl Spec {
     pub fn backs_up(&self, name: &str) -> bool {
         let both = self.backup.as_ref().zip(self.mount_of(name, self.replicas));
         both.is_some_and(|(backup, mount)| {
-            backup.paths.is_empty() || backup.paths.contains(&mount.target)
+            mount.worker_path.is_none()
+                && (backup.paths.is_empty() || backup.paths.contains(&mount.target))
         })
     }
 
@@ -115,6 +168,44 @@ impl Spec {
             .iter()
             .filter(|mount| !mount.per_replica)
             .map(|mount| &mount.volume)
+    }
+
+    pub(crate) fn check_mount_options(&self, mount: &Mount) -> Result<(), String> {
+        let kind = |mount: &Mount| {
+            (
+                mount.shared,
+                mount.per_replica,
+                mount.size_bytes,
+                mount.worker_path.clone(),
+            )
+        };
+        let first = self
+            .volumes
+            .iter()
+            .find(|other| other.volume == mount.volume);
+        let is_bound = |path: &String| {
+            let mut binds = self.container.binds.iter();
+            binds.any(|bind| bind.source == *path && bind.target == mount.target)
+        };
+        let why = match (&mount.subpath, &mount.worker_path) {
+            _ if first.is_some_and(|first| kind(first) != kind(mount)) => {
+                "is mounted twice with different settings: use the same ones"
+            }
+            _ if self.image.is_none() && first != Some(mount) => {
+                "is mounted twice, which needs an image"
+            }
+            (Some(path), _) if self.image.is_none() || !is_target(&format!("/{path}")) => {
+                "has a `subpath`: it needs an image, and must be a relative path without `.` or `..`"
+            }
+            (_, Some(path)) if !is_bound(path) => {
+                "has a `worker_path`: `container.binds` must mount that at the same target"
+            }
+            (subpath, Some(_)) if subpath.is_some() || mount.size_bytes > 0 => {
+                "has a `worker_path`: it can have neither a `subpath` nor a size limit"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("volume `{}` {why}", mount.volume))
     }
 
     pub fn has_volumes_per_replica(&self) -> bool {

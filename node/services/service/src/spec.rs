@@ -361,6 +361,9 @@ pub struct SecretMount {
     pub target: String,
     /// File mode. Default: 0400.
     pub mode: u32,
+    /// User and group of the file in a container that starts as root. Default: those of the task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<(u32, u32)>,
 }
 
 impl SecretMount {
@@ -371,6 +374,7 @@ impl SecretMount {
             target: secret.clone(),
             secret,
             mode: SECRET_MODE,
+            owner: None,
         }
     }
 }
@@ -401,6 +405,13 @@ impl JsonSchema for SecretMount {
                     "minimum": 0,
                     "maximum": 0o777,
                     "description": "File mode. Default: 0400.",
+                },
+                "owner": {
+                    "type": "array",
+                    "items": { "type": "integer", "minimum": 0, "maximum": u32::MAX },
+                    "minItems": 2,
+                    "maxItems": 2,
+                    "description": "User and group of the file in a container that starts as root.",
                 },
             },
             "required": required,
@@ -440,16 +451,18 @@ impl<'de> Visitor<'de> for SecretMountVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<SecretMount, A::Error> {
-        let (mut secret, mut target, mut mode) = (None, None, None);
+        let (mut secret, mut target, mut mode, mut owner) = (None, None, None, None);
         while let Some(key) = pairs.next_key::<String>()? {
             match key.as_str() {
                 "secret" => secret = Some(pairs.next_value::<String>()?),
                 "target" => target = pairs.next_value::<Option<String>>()?,
+                "owner" => owner = pairs.next_value()?,
                 "mode" => mode = pairs.next_value::<Option<u32>>()?,
                 other => {
                     let unknown = pairs.next_value::<UnknownField>();
-                    unknown
-                        .map_err(|_| Error::unknown_field(other, &["secret", "target", "mode"]))?;
+                    unknown.map_err(|_| {
+                        Error::unknown_field(other, &["secret", "target", "mode", "owner"])
+                    })?;
                 }
             }
         }
@@ -457,6 +470,7 @@ impl<'de> Visitor<'de> for SecretMountVisitor {
         Ok(SecretMount {
             target: target.unwrap_or_else(|| secret.clone()),
             mode: mode.unwrap_or(SECRET_MODE),
+            owner,
             secret,
         })
     }

@@ -56,19 +56,27 @@ async fn supervise(mut command: Command, options: &Options) -> io::Result<u8> {
         std::env::set_current_dir(dir)?;
         drop(fs::remove_file(CONSOLE_SOCKET)); // Of an earlier attempt.
         console = Some(UnixListener::bind(CONSOLE_SOCKET)?);
+    }
+    let pid_file = console
+        .as_ref()
+        .map(|_| PID_FILE.into())
+        .or(options.pid_file.clone());
+    if pid_file.is_some() {
         // The runtime exits after the start, and the container becomes a child of this process.
         set_child_subreaper(Some(getpid()))?;
     }
     let runtime = command.spawn()?;
     let code = copy_until_exit(Pid::from_child(&runtime), &mut out, &mut err).await?;
-    let Some(console) = console.filter(|_| code == 0) else {
+    let Some(pid_file) = pid_file.filter(|_| code == 0) else {
         return Ok(code);
     };
-    let terminal = receive_terminal(&console)?;
-    let input = File::from(terminal.try_clone()?);
-    out.source = receiver(terminal)?;
-    std::thread::Builder::new().spawn(move || copy_input(input))?;
-    let pid = fs::read_to_string(PID_FILE)?
+    if let Some(console) = console {
+        let terminal = receive_terminal(&console)?;
+        let input = File::from(terminal.try_clone()?);
+        out.source = receiver(terminal)?;
+        std::thread::Builder::new().spawn(move || copy_input(input))?;
+    }
+    let pid = fs::read_to_string(pid_file)?
         .trim()
         .parse()
         .ok()

@@ -232,6 +232,8 @@ pub(crate) fn volume_info(fleet: &Fleet, users: &VolumeUsers, volume: &Volume) -
         lost: volume.is_lost,
         size_bytes: volume.size_bytes,
         failure: volume.failure.clone(),
+        worker_path: volume.worker_path.clone(),
+        stack: volume.stack.clone(),
         transfer: volume
             .transfer
             .map(|transfer| api_types::volumes::VolumeTransfer {

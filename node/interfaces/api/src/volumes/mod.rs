@@ -77,6 +77,9 @@ pub(crate) async fn start_move(call: ApiRequest, body: MoveRequest) -> Result<Mo
 
 pub(crate) async fn start_export(call: ApiRequest) -> Result<ArchiveStarted, Error> {
     let (cluster, _) = call.cluster().await?;
+    find(&call, &cluster.fleet)?
+        .check_has_files()
+        .map_err(|why| Error::new(Code::Conflict, why))?;
     let session = files::new_session(&call.api);
     let read = Read {
         session,

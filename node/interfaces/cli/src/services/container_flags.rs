@@ -54,13 +54,15 @@ impl ContainerFlags {
 
 fn bind(text: &str) -> Result<Bind, String> {
     match Vec::from_iter(text.split(':'))[..] {
-        [source, target] | [source, target, "ro" | "rw"] => Ok(Bind {
+        [source, target] | [source, target, "ro" | "rw" | "shared"] => Ok(Bind {
             source: normal_path(source),
             target: normal_path(target),
             read_only: text.ends_with(":ro"),
+            shared: text.ends_with(":shared"),
+            ..Bind::default()
         }),
         _ => Err(format!(
-            "\"{text}\" is not SOURCE:TARGET or SOURCE:TARGET:ro"
+            "\"{text}\" is not SOURCE:TARGET or SOURCE:TARGET:ro; for storage that all workers have, the option is shared"
         )),
     }
 }

@@ -224,6 +224,9 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
     spec.lease = flags.lease.unwrap_or(spec.lease);
     replace(&mut spec.ports, &flags.publish);
     replace(&mut spec.volumes, &flags.volume);
+    if !flags.volume.is_empty() || !flags.container.bind.is_empty() {
+        compose::set_path_volumes(spec, |bind| !bind.read_only);
+    }
     replace(&mut spec.secrets, &flags.secret);
     replace(&mut spec.placement.constraints, &flags.constraint);
     replace(&mut spec.placement.spread, &flags.spread);
@@ -392,7 +395,7 @@ fn mount(text: &str) -> Result<service::spec::Mount, String> {
         shared: has("shared"),
         read_only: has("ro"),
         per_replica: has("per-replica"),
-        size_bytes: 0,
+        ..Default::default()
     })
 }
 

@@ -17,6 +17,7 @@ use api_types::operations::{
 };
 use api_types::params::{IF_MATCH, SECRET, VOLUME};
 use api_types::services::ServiceInfo;
+use api_types::volumes::VolumeInfo;
 use base::error::{self, Code};
 use client::remote::Remote;
 use compose::project::{Condition, Dependency, Project, Stack};
@@ -163,7 +164,7 @@ impl Run<'_> {
         }
         self.remove(|_| true).await?;
         if self.options.wait {
-            self.wait(&removed).await?;
+            self.wait(specs, &removed).await?;
         }
         if !self.options.dry_run && !self.stack.name.is_empty() {
             for name in stack_secrets::remove_unused(&self.stack.name, self.remote).await? {
@@ -194,6 +195,7 @@ impl Run<'_> {
                     return Err(error.hint("remove it, or use another name").into());
                 }
                 Some(spec) => {
+                    check_project_dirs(&old.spec, spec)?;
                     *spec = spec.clone().replacing(&old.spec);
                     if !self.stack.name.is_empty() {
                         keep_settings_without_keys(spec, &old.spec);
@@ -250,13 +252,12 @@ impl Run<'_> {
         });
         for name in names {
             let call = Call::<ShowVolume>::new().with(&VOLUME, name.clone());
-            let users = match self.remote.call(call).await {
+            let volume = match self.remote.call(call).await {
                 Err(error) if Exit::of(&error) == Exit::NotFound => continue,
-                answer => answer?.0.volume.services.join(", "),
+                answer => answer?.0.volume,
             };
-            if !users.is_empty() {
-                let error =
-                    error::Error::new(Code::Conflict, format!("volume {name} is used by {users}"));
+            if let Some(owner) = other_owner(&volume, &self.stack.name) {
+                let error = error::Error::new(Code::Conflict, format!("volume {name} {owner}"));
                 return Err(error
                     .hint("rename it, or share it with `external: true`")
                     .into());
@@ -438,7 +439,7 @@ impl Run<'_> {
         }
     }
 
-    async fn wait(&self, removed: &[String]) -> Result<(), Error> {
+    async fn wait(&self, specs: &[Spec], removed: &[String]) -> Result<(), Error> {
         let mut waits = Vec::new();
         for (name, version) in &self.versions {
             waits.push(wait_until_converged(
@@ -453,6 +454,12 @@ impl Run<'_> {
             .buffered(WATCHED_MAX)
             .try_collect::<()>()
             .await?;
+        for spec in specs
+            .iter()
+            .filter(|spec| !spec.container.archives.is_empty())
+        {
+            reasons::print_warnings(&spec.name, self.remote, self.context).await;
+        }
         for name in removed {
             wait_until_removed(name, self.deadline, self.remote).await?;
         }
@@ -476,6 +483,41 @@ impl Run<'_> {
             );
         }
     }
+}
+
+/// Why `stack` must not begin to use `volume`. A name without its prefix was chosen on purpose.
+fn other_owner(volume: &VolumeInfo, stack: &str) -> Option<String> {
+    if !volume.services.is_empty() {
+        return Some(format!("is used by {}", volume.services.join(", ")));
+    }
+    let has_prefix = |stack: &str| volume.name.starts_with(&format!("{stack}-"));
+    let owner = volume
+        .stack
+        .as_ref()
+        .filter(|owner| *owner != stack && has_prefix(owner) && has_prefix(stack))?;
+    Some(format!("has the files of stack {owner}"))
+}
+
+/// `./d/sub` is a volume of its own, but a part of that of `./d` if the file mounts both. A change
+/// between the two must not hide what tasks have written.
+fn check_project_dirs(old: &Spec, new: &Spec) -> Result<(), Error> {
+    for was in old.volumes.iter().filter(|mount| mount.no_copy) {
+        let now = new
+            .volumes
+            .iter()
+            .find(|mount| mount.no_copy && mount.target == was.target);
+        if let Some(now) = now.filter(|now| now.volume != was.volume && now.subpath != was.subpath)
+        {
+            return Err(Error::usage(
+                format!(
+                    "{} has the files of {} in volume {}, but would get volume {}: nested directories share the volume of the outer one",
+                    old.name, was.target, was.volume, now.volume
+                ),
+                "save the files with `volume export`, remove the service, and apply again",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Keeps what operators have set with `service update`, and what a Compose file cannot say.
@@ -508,4 +550,21 @@ fn is_in_the_way(old: &Spec, new: &Spec) -> bool {
             .volumes
             .iter()
             .any(|mount| !mount.shared && has_volume(&mount.volume))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stack_does_not_get_the_volume_that_another_one_has_left() {
+        let left = |name: &str| VolumeInfo {
+            name: name.to_owned(),
+            stack: Some("shop".to_owned()),
+            ..VolumeInfo::default()
+        };
+        assert!(other_owner(&left("shop-test-data"), "shop-test").is_some());
+        assert_eq!(other_owner(&left("shop-test-data"), "shop"), None);
+        assert_eq!(other_owner(&left("named"), "shop-test"), None);
+    }
 }

@@ -178,9 +178,14 @@ async fn drain(
     let volumes = volumes.map_or_else(|_| Vec::new(), |(answer, _)| answer.volumes);
     let here = |volume: &&VolumeInfo| volume.node.as_deref() == Some(name);
     for volume in volumes.iter().filter(here) {
+        let or_move = if volume.worker_path.is_some() {
+            ""
+        } else {
+            "`seaworthy volume move` or "
+        };
         for service in &volume.services {
             text += &format!(
-                "service {service} cannot move, because its volume {} is on {name}: its tasks stop, and start again after `seaworthy volume move` or `seaworthy node activate {name}`\n",
+                "service {service} cannot move, because its volume {} is on {name}: its tasks stop, and start again after {or_move}`seaworthy node activate {name}`\n",
                 volume.name
             );
         }

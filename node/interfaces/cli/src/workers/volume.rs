@@ -92,7 +92,7 @@ pub async fn run(
         }
         Volume::Rm { name } => {
             let text = format!(
-                "volume {name} removed; its node deletes the files, unless that was removed\n"
+                "volume {name} removed; its node deletes the files, unless that was removed or they are in a path that you mounted\n"
             );
             let call = Call::<RemoveVolume>::new().with(&VOLUME, name);
             let json = remote.send(call).await?;
@@ -198,7 +198,8 @@ fn listing(volumes: &[VolumeInfo]) -> String {
             Some(transfer) if transfer.import => Some(format!("importing on {}", transfer.node)),
             Some(transfer) => Some(format!("moving to {}", transfer.node)),
             None if volume.node_removed => Some("removed".to_owned()),
-            None => volume.lost.then(|| "files lost".to_owned()),
+            None if volume.lost => Some("files lost".to_owned()),
+            None => volume.worker_path.as_deref().map(crate::printable),
         };
         if let Some(state) = state {
             *node.get_or_insert_default() += &format!(" ({state})");

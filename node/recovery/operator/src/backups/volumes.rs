@@ -61,11 +61,15 @@ pub(super) async fn store(
             .map(|service| service.spec)
             .filter(|spec| spec.backup.is_some()),
     );
-    volumes.retain(|VolumeInfo { name, .. }| {
-        choice.all_volumes
-            || choice.volumes.contains(name)
-            || specs.iter().any(|spec| spec.backs_up(name))
-    });
+    volumes.retain(
+        |VolumeInfo {
+             name, worker_path, ..
+         }| {
+            choice.all_volumes && worker_path.is_none()
+                || choice.volumes.contains(name)
+                || specs.iter().any(|spec| spec.backs_up(name))
+        },
+    );
     // They change the name of the backup.
     manifest.volumes = volumes
         .iter()
@@ -132,13 +136,20 @@ impl Restore<'_> {
             .0
             .volumes;
         let mut results = BTreeMap::new();
-        for VolumeInfo { name, .. } in present
+        for VolumeInfo {
+            name, worker_path, ..
+        } in present
             .iter()
             .filter(|volume| is_lost(volume) && self.volumes.is_empty())
         {
-            let why = format!(
-                "lost, and not in the backup; to start without its files: seaworthy volume import {name} --empty"
-            );
+            let why = match worker_path {
+                Some(path) => format!(
+                    "it stands for {path}, which no backup has: restore that yourself; if its worker was removed, then run: seaworthy volume rm {name}"
+                ),
+                None => format!(
+                    "lost, and not in the backup; to start without its files: seaworthy volume import {name} --empty"
+                ),
+            };
             results.insert(name.clone(), Err(why));
         }
         for stored in &manifest.volumes {

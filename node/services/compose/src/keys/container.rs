@@ -52,6 +52,7 @@ pub(super) fn read(
                 "use host, or remove it and call other services by their names",
             ),
         },
+        "pid" if node.text() == Some("host") => to.host_pid = true,
         "cap_add" => to.cap_add = capabilities(report),
         "cap_drop" => to.cap_drop = capabilities(report),
         "sysctls" => {
@@ -267,6 +268,10 @@ mod tests {
                 "image_health.start_interval_ms = 2000",
             ),
             ("network_mode: host", "host_network = true"),
+            (
+                "pid: host, volumes: ['/:/host:ro,rslave']",
+                "host_pid = true\nbinds = [{source = '/', target = '/host', read_only = true, follow_mounts = true}]",
+            ),
         ] {
             let text = format!("services: {{a: {{image: a, {keys}}}}}");
             let file = crate::tests::read("compose.yaml", &text, false).unwrap();

@@ -21,12 +21,8 @@ pub(super) fn read(path: &str, node: &Node, service: &str, report: &mut Report) 
     if let Value::List(items) = &node.value {
         for item in items {
             let text = report.text(path, item);
-            // `links` can give the other service a name.
-            let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
-            if name != alias {
-                let why = format!("add {alias} to the `aliases` in the `networks` of {name}");
-                report.unsupported(item.line, path, &why);
-            }
+            // `links` can add an alias, and `volumes_from` a mode.
+            let name = text.split_once(':').map_or(&*text, |(name, _)| name);
             found.push(new(name, item.line, report));
         }
     } else {

@@ -139,8 +139,8 @@ pub(super) fn mount(
     report: &mut Report,
 ) -> Result<(), String> {
     let mut all = collect(source, report)?;
-    // Nobody can write to the copy, so owners do not matter.
-    for Found { access, .. } in &mut all {
+    // Nobody can write to the copy, so owners matter only where they decide who reads it.
+    for Found { access, .. } in all.iter_mut().filter(|found| !found.access.is_private()) {
         let mode = if access.mode & 0o100 == 0 {
             0o444
         } else {
@@ -177,7 +177,8 @@ pub(super) fn mount(
                 report,
             )?,
             target: format!("{target}{below}"),
-            mode: access.mode,
+            mode: access.mode & 0o777,
+            owner: access.is_private().then_some((access.uid, access.gid)),
         });
     }
     Ok(())
@@ -197,11 +198,15 @@ pub(super) fn import(
 /// a mistake.
 pub(super) fn is_dir(path: &str, report: &Report) -> bool {
     match inspect(path, report) {
-        Ok(Entry::Missing) => std::path::Path::new(path)
-            .extension()
-            .is_none_or(|end| end == "d"),
+        Ok(Entry::Missing) => has_name_of_dir(path),
         found => matches!(found, Ok(Entry::Dir { .. })),
     }
+}
+
+pub(super) fn has_name_of_dir(path: &str) -> bool {
+    std::path::Path::new(path)
+        .extension()
+        .is_none_or(|end| end == "d")
 }
 
 fn file_name(path: &str) -> &str {

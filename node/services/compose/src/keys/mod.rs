@@ -7,9 +7,9 @@
 //!
 //! Map: this module has the top level of the file; `services`, the keys of a service; `deploy`,
 //! those of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`,
-//! ports; `volumes`; `secrets`, also configs; `local`, files beside the Compose file;
-//! `variables`; `container`; `networks`; `routes`; `dependencies`; `templates`. Before all of them,
-//! `load` makes one document of several files.
+//! ports; `volumes`; `worker_paths`; `secrets`, also configs; `local`, files beside the Compose
+//! file; `variables`; `container`; `networks`; `routes`; `dependencies`; `templates`. Before all of
+//! them, `load` makes one document of several files.
 
 mod container;
 mod dependencies;
@@ -30,6 +30,7 @@ mod tests;
 mod value;
 mod variables;
 pub(crate) mod volumes;
+pub(crate) mod worker_paths;
 
 use crate::ParsedFile;
 use crate::project::{Entry, Project, STACK_NAME_LEN_MAX, Stack};
@@ -105,6 +106,7 @@ pub(crate) fn read(
         .map_err(|why| [&report.errors[..], &[why]].concat())?;
     let inactive = load::profiles::take_inactive(&mut root, &mut report);
     let defined = Defined {
+        services: field(&root, "services"),
         volumes: volumes::top_level(&root, &mut report),
         secrets: secrets::top_level(&root, secrets::Kind::Secret, &mut report),
         configs: secrets::top_level(&root, secrets::Kind::Config, &mut report),
@@ -138,7 +140,8 @@ pub(crate) fn read(
             _ => report.unknown(key, path),
         }
     }
-    volumes::share(&mut specs, &inactive, &defined.volumes, &mut report);
+    worker_paths::add_volumes(&root, &mut specs, &mut report);
+    volumes::share(&mut specs, &inactive, &defined, &mut report);
     if specs.is_empty() && report.errors.is_empty() {
         let hint = if inactive.is_empty() {
             ""
@@ -225,12 +228,14 @@ fn field<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
 }
 
 /// What the top level defines, by the names in the file.
-struct Defined {
+struct Defined<'a> {
+    services: Option<&'a Node>,
     /// Mounts without a target.
     volumes: BTreeMap<String, service::spec::Mount>,
     /// Names in the cluster.
     secrets: BTreeMap<String, String>,
     configs: BTreeMap<String, String>,
+
     networks: BTreeMap<String, networks::Network>,
 }
 
@@ -246,6 +251,8 @@ struct Report<'p> {
     nodes_left: usize,
     /// The local directories to which a service can write. They become volumes.
     data_dirs: Vec<String>,
+    /// By their keys: the secrets and configs from files that not everybody may read.
+    private_files: BTreeMap<String, crate::project::Access>,
     /// Notes that apply to many items, with these.
     listed: BTreeMap<&'static str, Vec<String>>,
     errors: Vec<String>,
@@ -263,6 +270,7 @@ impl<'p> Report<'p> {
             sources: vec![load::Source::main(file)],
             nodes_left: load::NODES_MAX,
             data_dirs: Vec::new(),
+            private_files: BTreeMap::new(),
             listed: BTreeMap::new(),
             errors: Vec::new(),
             notes: Vec::new(),

@@ -35,8 +35,9 @@ fn short_ports(path: &str, node: &Node, report: &mut Report) -> Option<Vec<Port>
     let hosts = range(path, node.line, hosts, report)?;
     let targets = range(path, node.line, targets, report)?;
     if hosts.len() != targets.len() || !(1..=LIST_LEN_MAX).contains(&hosts.len()) {
-        let why =
-            format!("port ranges must have the same length on both sides, 1 to {LIST_LEN_MAX}");
+        let why = format!(
+            "port ranges must have the same length on both sides, 1 to {LIST_LEN_MAX}: for more ports, use `network_mode: host`"
+        );
         report.unsupported(node.line, path, &why);
         return None;
     }

@@ -24,6 +24,8 @@ pub(super) struct Member {
     networks: BTreeSet<String>,
     /// Each one with the line and the path that give it.
     aliases: Vec<(String, usize, String)>,
+    /// The aliases that it gives to other services, after their keys.
+    links: Vec<(String, (String, usize, String))>,
 }
 
 impl Member {
@@ -32,6 +34,7 @@ impl Member {
             key: key.clone(),
             networks: BTreeSet::new(),
             aliases: Vec::new(),
+            links: Vec::new(),
         }
     }
 
@@ -42,6 +45,19 @@ impl Member {
             .to_ascii_lowercase()
             .replace('_', "-");
         self.aliases.push((name, node.line, path.to_owned()));
+    }
+
+    pub(super) fn add_links(&mut self, path: &str, node: &Node) {
+        let Value::List(items) = &node.value else {
+            return;
+        };
+        for item in items {
+            if let Some((service, alias)) = item.text().and_then(|text| text.split_once(':')) {
+                let alias = alias.to_ascii_lowercase().replace('_', "-");
+                self.links
+                    .push((service.to_owned(), (alias, item.line, path.to_owned())));
+            }
+        }
     }
 
     /// Reads the `networks` of the service.
@@ -130,7 +146,11 @@ pub(super) fn connect(
         owners.insert(super::dashed(&key.name), &key.name);
     }
     for (spec, member) in specs.iter_mut().zip(members) {
-        for (alias, line, path) in &member.aliases {
+        let links = members.iter().flat_map(|other| &other.links);
+        let links = links
+            .filter(|(service, _)| *service == member.key.name)
+            .map(|(_, alias)| alias);
+        for (alias, line, path) in member.aliases.iter().chain(links) {
             let why = match owners.get(alias) {
                 Some(owner) if **owner == member.key.name => continue,
                 Some(owner) => format!("{alias} is already a name of {owner}: use another one"),

@@ -1,6 +1,7 @@
 //! Secrets and configs. Both are secrets in the cluster; they differ in their default targets.
 
 use super::{Report, field, local};
+use crate::project::Entry;
 use crate::yaml::{Node, Value};
 use service::container::normal_path;
 use service::spec::SecretMount;
@@ -41,6 +42,7 @@ pub(super) fn top_level(root: &Node, kind: Kind, report: &mut Report) -> BTreeMa
 
 /// The name of one secret or config in the cluster.
 fn define(path: &str, name: &str, node: &Node, report: &mut Report) -> Result<String, String> {
+    let definition = path;
     let (mut name, mut is_external, mut values) = (name.to_owned(), false, Vec::new());
     for (key, node, path) in report.fields(path, node) {
         match key.name.as_str() {
@@ -50,7 +52,15 @@ fn define(path: &str, name: &str, node: &Node, report: &mut Report) -> Result<St
                 None => is_external = report.switch(&path, node),
             },
             "labels" => report.note(key.line, &path, "ignored: secrets have no labels"),
-            "file" => values.push(local::contents(&local::path(&path, node, report), report)?),
+            "file" => {
+                let file = local::path(&path, node, report);
+                values.push(local::contents(&file, report)?);
+                if let Entry::File { access, .. } = local::inspect(&file, report)?
+                    && access.is_private()
+                {
+                    report.private_files.insert(definition.to_owned(), access);
+                }
+            }
             "content" => values.push(report.text(&path, node).into_bytes()),
             "environment" => {
                 let variable = report.text(&path, node);
@@ -104,6 +114,9 @@ pub(super) fn mount(
         report.error(node.line, path, &why);
         return None;
     };
+    let private = report
+        .private_files
+        .get(&format!("{}s.{source}", kind.noun()));
     let target = target.unwrap_or(source);
     let target = match kind {
         Kind::Secret => normal_path(&target),
@@ -115,7 +128,8 @@ pub(super) fn mount(
             .strip_prefix(SECRETS_DIR)
             .unwrap_or(&target)
             .to_owned(),
-        mode: mode.unwrap_or(MODE),
+        mode: mode.unwrap_or(private.map_or(MODE, |access| access.mode & 0o777)),
+        owner: private.map(|access| (access.uid, access.gid)),
     })
 }
 

@@ -27,15 +27,21 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("cpuset", "tasks cannot be bound to CPUs"),
     ("credential_spec", "there are no such credentials here"),
     ("device_cgroup_rules", "name the devices under `devices`"),
-    ("dns", "the worker sets up the network of tasks"),
-    ("dns_opt", "the worker sets up the network of tasks"),
-    ("dns_search", "the worker sets up the network of tasks"),
-    ("domainname", "the worker sets up the network of tasks"),
+    (
+        "dns",
+        "remove it, and name the servers in the workers' /etc/resolv.conf, or use `extra_hosts`",
+    ),
+    ("dns_opt", "remove it, and set the variable RES_OPTIONS"),
+    (
+        "dns_search",
+        "remove it, and name the domains in the workers' /etc/resolv.conf",
+    ),
+    ("domainname", "write the full name in `hostname`"),
     ("external_links", "use the name of the service"),
     ("gpus", "name the devices under `devices`"),
-    ("ipc", "the worker sets up the namespaces of tasks"),
-    ("isolation", "the worker sets up the namespaces of tasks"),
-    ("mac_address", "the worker sets up the network of tasks"),
+    ("ipc", "remove it; for more shared memory, set `shm_size`"),
+    ("isolation", "remove this key"),
+    ("mac_address", "remove it, or use `network_mode: host`"),
     (
         "mem_swappiness",
         "a task with a memory limit gets no more through swap",
@@ -53,7 +59,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "oom_score_adj",
         "a task that exceeds its memory limit is killed",
     ),
-    ("pid", "the worker sets up the namespaces of tasks"),
+    ("pid", "use host, or run both programs in one container"),
     ("post_start", "do it in the command"),
     (
         "pre_stop",
@@ -63,9 +69,8 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("pull_policy", "workers pull images: push it to a registry"),
     ("runtime", "the worker chooses the runtime"),
     ("use_api_socket", "remove this key"),
-    ("userns_mode", "the worker sets up the namespaces of tasks"),
-    ("uts", "the worker sets up the namespaces of tasks"),
-    ("volumes_from", "list the volumes under `volumes`"),
+    ("userns_mode", "remove this key"),
+    ("uts", "use `hostname: '{{.Node.Hostname}}'`"),
 ];
 
 /// Converts one service.
@@ -117,6 +122,13 @@ pub(super) fn read(
         let path = format!("{}.deploy", reading.path);
         deploy::read(&path, node, &mut reading.spec, reading.report);
     }
+    volumes::inherit(
+        &reading.path,
+        node,
+        defined,
+        &mut reading.spec,
+        reading.report,
+    );
     reading.check_program(name.line, node);
     super::templates::read(name.line, &reading.path, &mut reading.spec, reading.report);
     reading.finish(name.line)
@@ -133,7 +145,7 @@ struct ServiceReader<'a, 'p> {
     /// Whether `deploy` has one. It overrides `restart`.
     has_restart_policy: bool,
     member: Member,
-    defined: &'a Defined,
+    defined: &'a Defined<'a>,
     report: &'a mut Report<'p>,
 }
 
@@ -164,7 +176,11 @@ impl ServiceReader<'_, '_> {
             }
             "pull_policy" if node.text().is_some_and(is_pull) => {}
             "attach" | "develop" => {} // No effect on `docker compose up -d`.
-            "depends_on" | "links" => dependencies::read(&path, node, &spec.name, report),
+            "depends_on" | "volumes_from" => dependencies::read(&path, node, &spec.name, report),
+            "links" => {
+                dependencies::read(&path, node, &spec.name, report);
+                self.member.add_links(&path, node);
+            }
             "networks" => self
                 .member
                 .join(&path, node, &self.defined.networks, report),

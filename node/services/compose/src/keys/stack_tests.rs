@@ -278,7 +278,10 @@ fn impossible_stacks_are_refused() {
             "./a.conf does not exist",
         ),
         ("a: {image: a, volumes: ['./d:/a', '../d:/b']}", "overlaps"),
-        ("a: {image: a, volumes: ['./d:/a', './d/e:/b']}", "overlaps"),
+        (
+            "a: {image: a, volumes_from: [b]}, b: {image: a}",
+            "list the VOLUMEs",
+        ),
         (
             "a: {image: a, container_name: b}, b: {image: a}",
             "b is already a name of b",
@@ -373,4 +376,47 @@ fn words_and_unquoted_values_are_those_of_compose() {
     assert_eq!(a.container.args, ["x", "ad\t", "c\\n"]);
     assert!(a.env.values().eq(["true", "1.1", "18", "022", "0-7"]));
     assert_eq!(a.restart.condition, RestartCondition::OnFailure);
+}
+
+#[test]
+fn services_with_data_in_a_path_of_the_worker_stay_together() {
+    let text = "x-shared-paths: [/nfs]
+services:
+  a: {image: a, volumes: ['/srv/db/a:/a']}
+  b: {image: a, volumes: ['/srv/db:/a:ro']}
+  c: {image: a, volumes: ['/etc/localtime:/a', '/nfs/c:/b', '/srv/pages:/c:ro']}
+  d: {image: a, volumes: ['/srv/d:/a'], deploy: {mode: global}}
+  e: {image: a, volumes: ['/own:/a'], deploy: {placement: {constraints: [node.hostname==e]}}}
+  f: {image: a, volumes: ['/own:/a'], deploy: {placement: {constraints: [node.hostname==f]}}}";
+    let specs = stack(text, &[]).unwrap().specs;
+    assert!(
+        specs
+            .iter()
+            .map(|spec| spec.volumes.len())
+            .eq([1, 1, 0, 0, 1, 1])
+    );
+    assert_eq!(
+        specs[0].placement.with_volumes,
+        [&*specs[1].volumes[0].volume]
+    );
+    assert!(specs[0].is_single_writer() && specs[0].container.binds[0].create);
+    assert!(specs[2].container.binds.iter().all(|bind| !bind.create));
+    assert_eq!(specs[4].placement.constraints.len(), 1);
+}
+
+#[test]
+fn nested_and_inherited_mounts_lead_to_the_same_volumes() {
+    let text = "services:
+  a: {image: a, volumes: ['./d/e:/e', './d:/d', /own]}
+  b: {image: a, volumes_from: ['a:ro'], links: ['a:db'], volumes: ['v:/d', 'v:/v:nocopy']}
+volumes: {v: }";
+    let specs = stack(text, &[("d/e/f", "1")]).unwrap().specs;
+    let (a, b) = (&specs[0].volumes, &specs[1].volumes);
+    assert_eq!(
+        (&a[0].volume, a[0].subpath.as_deref()),
+        (&a[1].volume, Some("e"))
+    );
+    assert_eq!([&b[2].volume, &b[3].volume], [&a[0].volume, &a[2].volume]);
+    assert!(!b[0].shared && b[1].no_copy && b[3].shared && b[3].read_only);
+    assert!(specs[0].container.aliases.contains("db"));
 }

@@ -1,11 +1,11 @@
 //! `volumes`: named volumes, paths of the worker, files beside the Compose file, and tmpfs.
 
-use super::{Report, dashed, field, local};
+use super::{Defined, Report, dashed, field, local};
 use crate::project::Entry;
 use crate::yaml::{Key, Node, Value};
 use service::Spec;
 use service::check::{LIST_LEN_MAX, NAME_LEN_MAX, PER_REPLICA_NAME_LEN_MAX};
-use service::container::{Bind, Tmpfs, is_below, normal_path};
+use service::container::{Bind, Tmpfs, is_below, is_target, normal_path};
 use service::spec::{Mode, Mount, VolumeBackup, check_size_limit, volume_groups};
 use service::units::bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,12 @@ struct Item {
     size_bytes: u64,
     /// Of a tmpfs.
     options: Vec<String>,
+    subpath: Option<String>,
+    no_copy: bool,
+    follow_mounts: bool,
+    must_exist: bool,
+    /// The service that has it, if it comes from `volumes_from`.
+    lender: Option<String>,
 }
 
 /// The volumes of the file, as mounts without a target.
@@ -123,6 +129,107 @@ pub(super) fn mount(
     spec: &mut Spec,
     report: &mut Report,
 ) {
+    add(
+        item(path, node, report),
+        (path, node.line),
+        volumes,
+        spec,
+        report,
+    );
+}
+
+/// Adds what `service` gets through `volumes_from`.
+pub(super) fn inherit(
+    path: &str,
+    service: &Node,
+    defined: &Defined,
+    spec: &mut Spec,
+    report: &mut Report,
+) {
+    let Some(node) = field(service, "volumes_from") else {
+        return;
+    };
+    let (path, own) = (format!("{path}.volumes_from"), spec.volumes.len());
+    match inherited(service, defined, report) {
+        Ok(all) => {
+            for (item, line) in all {
+                add(item, (&path, line), &defined.volumes, spec, report);
+            }
+        }
+        Err(why) => report.error(node.line, &path, &why),
+    }
+    if spec.replicas > 1 && spec.volumes[own..].iter().any(|mount| mount.per_replica) {
+        report.error(
+            node.line,
+            &path,
+            "replicas cannot share an anonymous volume: give it a name",
+        );
+    }
+    report.note_item(
+        "these services get only the `volumes` of others, not the VOLUMEs of their images",
+        &spec.name,
+    );
+}
+
+/// The entries that `volumes_from` leads to, with their lines. The nearest one for a target wins.
+fn inherited(
+    service: &Node,
+    defined: &Defined,
+    report: &mut Report,
+) -> Result<Vec<(Item, usize)>, String> {
+    let (mut found, mut seen, mut targets) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let mut open = vec![(None, service, false)];
+    while let Some((lender, service, read_only)) = open.pop() {
+        for (mut item, line) in items(service, report) {
+            if targets.insert(normal_path(&item.target)) && lender.is_some() && item.kind != "tmpfs"
+            {
+                item.read_only |= read_only;
+                item.lender.clone_from(&lender);
+                found.push((item, line));
+            }
+        }
+        let Some(Value::List(sources)) = field(service, "volumes_from").map(|node| &node.value)
+        else {
+            continue;
+        };
+        for text in sources
+            .iter()
+            .filter_map(Node::text)
+            .filter(|text| seen.insert(*text))
+        {
+            let (name, mode) = text.split_once(':').unwrap_or((text, "rw"));
+            let other = defined
+                .services
+                .and_then(|all| field(all, name))
+                .filter(|_| ["ro", "rw"].contains(&mode));
+            let other = other.ok_or_else(|| {
+                format!("{text}: write SERVICE or SERVICE:ro, with a service of this file")
+            })?;
+            if field(other, "volumes")
+                .or(field(other, "volumes_from"))
+                .is_none()
+            {
+                return Err(format!(
+                    "{name} has no `volumes`: list the VOLUMEs of its image there"
+                ));
+            }
+            open.push((
+                Some(report.full_name(name)),
+                other,
+                read_only || mode == "ro",
+            ));
+        }
+    }
+    Ok(found)
+}
+
+fn add(
+    item: Item,
+    (path, line): (&str, usize),
+    volumes: &BTreeMap<String, Mount>,
+    spec: &mut Spec,
+    report: &mut Report,
+) {
     let Item {
         kind,
         source,
@@ -131,12 +238,25 @@ pub(super) fn mount(
         read_only,
         size_bytes,
         options,
-    } = item(path, node, report);
-    let (line, target) = (node.line, normal_path(&target));
+        subpath,
+        no_copy,
+        follow_mounts,
+        must_exist,
+        lender,
+    } = item;
+    let target = normal_path(&target);
     match kind.as_str() {
         _ if !target.starts_with('/') => {
             report.error(line, path, "the target must be an absolute path")
         }
+        _ if spec.volumes.iter().any(|mount| mount.target == target) => {
+            report.error(line, path, "another mount has this target: remove one")
+        }
+        _ if follow_mounts && !source.starts_with('/') => report.error(
+            line,
+            path,
+            "`rslave` needs an absolute path of the worker: use one, or remove it",
+        ),
         "tmpfs" if read_only || !source.is_empty() => {
             report.error(line, path, "a tmpfs has neither `source` nor `read_only`")
         }
@@ -147,7 +267,9 @@ pub(super) fn mount(
         }),
         "volume" if source.is_empty() => spec.volumes.push(Mount {
             read_only,
-            ..anonymous_volume(&spec.name, &target)
+            subpath,
+            no_copy,
+            ..anonymous_volume(lender.as_ref().unwrap_or(&spec.name), &target)
         }),
         "bind" if source.is_empty() => report.error(line, path, "the source is empty: set it"),
         "bind" if source.ends_with("/docker.sock") => report.unsupported(
@@ -156,24 +278,28 @@ pub(super) fn mount(
             "tasks do not run in Docker, so its socket shows none of them",
         ),
         "bind" if source.starts_with('/') => {
-            report.note_item("these paths must exist on the workers", &source);
             let source = normal_path(&source);
             spec.container.binds.push(Bind {
+                create: !must_exist && local::has_name_of_dir(&source),
                 source,
                 target,
                 read_only,
+                follow_mounts,
+                shared: false,
             });
         }
         "bind" => {
             let source = local::rebased(&source, line, report);
-            let mounted = if report.data_dirs.contains(&source) {
+            let mounted = if let Some(dir) = data_dir(&source, report) {
                 let mount = Mount {
-                    volume: data_volume(&source, report),
+                    volume: data_volume(&dir, report),
+                    subpath: source.get(dir.len() + 1..).map(str::to_owned),
+                    no_copy: true,
                     target,
                     read_only,
                     ..Mount::default()
                 };
-                mount_data_dir(&source, mount, volumes, spec, report)
+                mount_data_dir(&dir, mount, volumes, spec, report)
             } else if must_write {
                 Err(format!(
                     "tasks cannot write to a copy of {source}: write `ro`, or mount a directory with `seaworthy apply`"
@@ -195,6 +321,8 @@ pub(super) fn mount(
             Some(volume) => spec.volumes.push(Mount {
                 target,
                 read_only,
+                subpath,
+                no_copy,
                 ..volume.clone()
             }),
             None => {
@@ -214,11 +342,11 @@ pub(super) fn mount(
 /// same volume.
 pub(super) fn find_data_dirs(services: &[(Key, Node)], report: &mut Report) {
     for (_, service) in services {
-        for (item, path) in items(service, report) {
+        for (item, line) in items(service, report) {
             let is_data = |path: &String| {
                 !item.read_only && report.stack.is_some() && local::is_dir(path, report)
             };
-            let path = path.filter(is_data);
+            let path = local_path(&item, line, report).filter(is_data);
             report.data_dirs.extend(path);
         }
     }
@@ -231,20 +359,25 @@ pub(super) fn find_data_dirs(services: &[(Key, Node)], report: &mut Report) {
 pub(super) fn share(
     specs: &mut [Spec],
     inactive: &[(Key, Node)],
-    volumes: &BTreeMap<String, Mount>,
+    defined: &Defined,
     report: &mut Report,
 ) {
     let mut later = Vec::new();
     for (key, service) in inactive {
-        let mounts = items(service, report)
-            .into_iter()
-            .filter_map(|(item, path)| match path {
-                Some(path) => report.data_dirs.contains(&path).then(|| Mount {
-                    volume: data_volume(&path, report),
-                    ..Mount::default()
-                }),
-                None => volumes.get(&item.source).cloned(),
-            });
+        let mut all = items(service, report);
+        all.extend(inherited(service, defined, report).unwrap_or_default());
+        let mounts =
+            all.into_iter()
+                .filter_map(|(item, line)| match local_path(&item, line, report) {
+                    Some(path) => Some(Mount {
+                        volume: data_volume(&data_dir(&path, report)?, report),
+                        ..Mount::default()
+                    }),
+                    None if item.source.is_empty() => {
+                        Some(anonymous_volume(&item.lender?, &normal_path(&item.target)))
+                    }
+                    None => defined.volumes.get(&item.source).cloned(),
+                });
         later.push(Spec {
             volumes: mounts.collect(),
             ..Spec::new(&key.name, &[])
@@ -256,7 +389,12 @@ pub(super) fn share(
             Mode::Global => 2,
             Mode::Replicated => spec.replicas as usize,
         };
-        for mount in &spec.volumes {
+        let mut seen = BTreeSet::new();
+        for mount in spec
+            .volumes
+            .iter()
+            .filter(|mount| seen.insert(&mount.volume))
+        {
             let tasks = if mount.per_replica { 1 } else { tasks };
             *users.entry(mount.volume.clone()).or_default() += tasks;
         }
@@ -270,6 +408,7 @@ pub(super) fn share(
     for mount in specs.iter_mut().flat_map(|spec| &mut spec.volumes) {
         mount.shared = users.get(&mount.volume).is_some_and(|count| *count > 1);
     }
+    later.extend(super::worker_paths::joins(specs));
     let groups = volume_groups(specs.iter().chain(&later));
     let alone = users.into_keys().map(|name| BTreeSet::from([name]));
     for group in alone.chain(groups) {
@@ -312,14 +451,15 @@ fn mount_data_dir(
     let volume = &mount.volume;
     // Of two directories, only the second one is refused.
     let mut earlier = report.data_dirs.iter().take_while(|dir| *dir != source);
-    if earlier.any(|dir| is_nested(dir, source) || data_volume(dir, report) == *volume)
+    if earlier.any(|dir| data_volume(dir, report) == *volume)
         || volumes.values().any(|other| other.volume == *volume)
     {
         return Err(format!(
-            "{source} cannot become the volume {volume}, because its name or path overlaps with another one: add `:ro`, or use a named volume"
+            "{source} cannot become the volume {volume}, because its name overlaps with another one: add `:ro`, or use a named volume"
         ));
     }
-    if let Entry::Dir { entries, .. } = local::inspect(source, report)?
+    if spec.volumes.iter().all(|other| other.volume != *volume)
+        && let Entry::Dir { entries, .. } = local::inspect(source, report)?
         && !entries.iter().all(|name| PLACEHOLDERS.contains(&&**name))
     {
         local::import(source, &mount.target, spec, report)?;
@@ -327,6 +467,21 @@ fn mount_data_dir(
     report.note_item("these directories become volumes on a worker, and what tasks write stays there (with `:ro`, tasks can run anywhere)", source);
     spec.volumes.push(mount);
     Ok(())
+}
+
+/// The outermost writable directory of the project that is or contains the directory `path`.
+fn data_dir(path: &str, report: &Report) -> Option<String> {
+    let contains = |dir: &&String| {
+        path.strip_prefix(*dir)
+            .is_some_and(|rest| rest.is_empty() || is_target(rest))
+    };
+    let outer = report.data_dirs.iter().filter(contains).min()?;
+    local::is_dir(path, report).then(|| outer.clone())
+}
+
+fn local_path(item: &Item, line: usize, report: &Report) -> Option<String> {
+    let is_local = item.kind == "bind" && item.source.starts_with(|first| first != '/');
+    is_local.then(|| local::rebased(&item.source, line, report))
 }
 
 fn is_nested(one: &str, other: &str) -> bool {
@@ -362,7 +517,7 @@ pub fn anonymous_volume(service: &str, target: &str) -> Mount {
 }
 
 /// As much of `name` as fits, and a hash of it and of `more`.
-fn with_hash(name: &str, more: &str, len_max: usize) -> String {
+pub(super) fn with_hash(name: &str, more: &str, len_max: usize) -> String {
     let hash = format!("-{:08x}", crc32c::crc32c([name, more].concat().as_bytes()));
     name.chars()
         .take(len_max - hash.len())
@@ -370,15 +525,12 @@ fn with_hash(name: &str, more: &str, len_max: usize) -> String {
         .collect()
 }
 
-/// The `volumes` of a service, each with its local path if it has one. Reports nothing.
-fn items(service: &Node, report: &mut Report) -> Vec<(Item, Option<String>)> {
+/// The `volumes` of a service, with their lines. Reports nothing.
+fn items(service: &Node, report: &mut Report) -> Vec<(Item, usize)> {
     let (errors, notes) = (report.errors.len(), report.notes.len());
     let mut found = Vec::new();
     for node in field(service, "volumes").map_or(&[][..], |node| report.list("", node)) {
-        let item = item("", node, report);
-        let is_local = item.kind == "bind" && item.source.starts_with(|first| first != '/');
-        let path = is_local.then(|| local::rebased(&item.source, node.line, report));
-        found.push((item, path));
+        found.push((item("", node, report), node.line));
     }
     report.errors.truncate(errors);
     report.notes.truncate(notes);
@@ -412,12 +564,14 @@ fn short(path: &str, node: &Node, report: &mut Report) -> Item {
         match option {
             "ro" => item.read_only = true,
             "rw" => item.must_write = true,
+            "nocopy" => item.no_copy = true,
+            "rslave" | "slave" => item.follow_mounts = true,
             // They have no effect in Docker on Linux without SELinux either.
             "" | "cached" | "delegated" | "consistent" | "rprivate" | "z" | "Z" => {}
             _ => report.unsupported(
                 node.line,
                 path,
-                &format!("the option {option}: use ro or rw"),
+                &format!("the option {option}: use ro, rw, nocopy or rslave"),
             ),
         }
     }
@@ -451,21 +605,33 @@ fn long(path: &str, node: &Node, report: &mut Report) -> Item {
             }
             "volume" | "bind" => {
                 for (key, node, path) in report.fields(&path, node) {
-                    match (key.name.as_str(), node.text()) {
-                        ("selinux", _)
-                        | ("create_host_path", Some("true"))
-                        | ("propagation", Some("rprivate"))
-                        | ("nocopy", Some("false")) => {}
-                        _ => report.unsupported(key.line, &path, "the only option is `read_only`"),
-                    }
+                    option(&path, key, node, &mut item, report);
                 }
             }
-            "tmpfs" | "image" => {
-                report.unsupported(key.line, &path, "the only option is `read_only`");
-            }
+            "tmpfs" | "image" => report.unsupported(key.line, &path, "remove it, or set `type`"),
             name if name.starts_with("x-") => {}
             _ => report.unknown(key, &path),
         }
     }
     item
+}
+
+/// A key below `volume` or `bind`.
+fn option(path: &str, key: &Key, node: &Node, item: &mut Item, report: &mut Report) {
+    let subpath = |text: &str| {
+        let path = normal_path(&format!("/{text}"));
+        let inside = is_target(&path).then(|| path[1..].to_owned());
+        inside.ok_or_else(|| "must be a directory in the volume, without `..`".to_owned())
+    };
+    match (key.name.as_str(), node.text()) {
+        ("selinux", _) | ("propagation", Some("rprivate" | "private")) => {}
+        ("propagation", Some("rslave" | "slave")) => item.follow_mounts = true,
+        ("propagation", _) => report.unsupported(key.line, path, "use rprivate or rslave"),
+        ("create_host_path", _) => item.must_exist = !report.switch(path, node),
+        ("nocopy", _) => item.no_copy = report.switch(path, node),
+        ("subpath", _) if item.kind == "volume" => {
+            item.subpath = report.parsed(path, node, subpath)
+        }
+        _ => report.unsupported(key.line, path, "remove this option"),
+    }
 }

@@ -207,7 +207,7 @@ impl Fleet {
             None => Some((name.clone(), true)),
         };
         let names = task.volumes.iter().map(|mount| &mount.volume);
-        let volumes: Vec<(String, bool)> = names.filter_map(fresh).collect();
+        let volumes: BTreeMap<String, bool> = names.filter_map(fresh).collect();
         self.view.apply(change, at.time_ms);
         self.pin_secrets(id);
         self.mark_dirty(Key::Task(id));

@@ -97,7 +97,10 @@ fn spec_bytes(spec: &Spec) -> u64 {
 /// Each task has a copy of the mounts and of the names of the secrets.
 fn task_bytes(spec: &Spec) -> u64 {
     let volumes = spec.volumes.iter();
-    let volumes = volumes.map(|mount| mount.volume.len() + mount.target.len());
+    let volumes = volumes.map(|mount| {
+        let paths = mount.subpath.iter().chain(&mount.worker_path);
+        mount.volume.len() + mount.target.len() + paths.map(String::len).sum::<usize>()
+    });
     let texts = volumes.chain(spec.secret_names().map(String::len));
     (TASK_BYTES + texts.map(|text| text + MOUNT_BYTES).sum::<usize>()) as u64
 }

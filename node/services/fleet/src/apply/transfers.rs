@@ -120,6 +120,7 @@ impl Fleet {
                 staying.push(volume);
                 continue;
             }
+            volume.check_has_files().or_else(conflict)?;
             if let Some(from) = volume
                 .worker
                 .filter(|id| volume.copy.is_some() && !self.is_ready(*id))
@@ -159,6 +160,7 @@ impl Fleet {
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         let mut volume = self.idle_or_new_volume(name)?;
+        volume.check_has_files().or_else(conflict)?;
         self.check_room(1)?;
         let home = volume.worker.and_then(|id| self.view.workers.get(&id));
         if let Some(Worker { name: home, .. }) = home.filter(|home| !self.is_ready(home.id)) {
@@ -234,6 +236,7 @@ impl Fleet {
                 name,
                 worker: Some(transfer.to),
                 copy: volume.is_being_copied().then_some(copy),
+                stack: volume.stack,
                 size_bytes: transfer.size_bytes,
                 ..Volume::default()
             });

@@ -82,6 +82,10 @@ impl Fleet {
             return refuse(Refusal::Conflict, message);
         }
         let files = match place.zip(volume.copy) {
+            Some((worker, copy)) if volume.worker_path.is_some() => {
+                self.discard(worker, name, copy);
+                "; the path for which it stood keeps its files".to_owned()
+            }
             Some((worker, copy)) if orphan => format!(
                 "; its files remain on {}, in volumes/{}",
                 self.view.worker_name(worker),

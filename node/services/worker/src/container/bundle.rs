@@ -367,13 +367,13 @@ impl Bundle<'_> {
             let options = ["rbind", "ro", "nosuid", "nodev", "noexec"];
             mounts.push(bind(self.secrets, IN_CONTAINER, &options));
         }
-        for Mount {
-            volume,
-            target,
-            read_only,
-            ..
-        } in &self.spec().volumes
-        {
+        for (index, mount) in self.spec().volumes.iter().enumerate() {
+            let Mount {
+                volume,
+                target,
+                read_only,
+                ..
+            } = mount;
             if !target.starts_with('/')
                 || target == "/"
                 || target.split('/').any(|part| part == "..")
@@ -383,7 +383,10 @@ impl Bundle<'_> {
                 )));
             }
             let source = self.volumes.join(self.assignment.volume_dir(volume));
-            let source = source.join(crate::files::volumes::FILES);
+            let source = match mount.subpath {
+                Some(_) => super::subpaths::source(index),
+                None => source.join(crate::files::volumes::FILES),
+            };
             let access = if *read_only { "ro" } else { "rw" };
             mounts.push(bind(&source, target, &["rbind", access]));
         }
@@ -412,6 +415,12 @@ impl Bundle<'_> {
         }
         if !container.unconfined && !container.privileged {
             linux["seccomp"] = super::seccomp::profile(&self.capabilities());
+        }
+        if container.host_pid {
+            namespaces.retain(|namespace| namespace["type"] != "pid");
+        }
+        if container.binds.iter().any(|bind| bind.follow_mounts) {
+            linux["rootfsPropagation"] = json!("rslave");
         }
         linux["namespaces"] = json!(namespaces);
         linux

@@ -52,7 +52,7 @@ pub(super) fn configure(
         add_init(config)?;
     }
     if !is_root {
-        return check_rootless(&spec.container);
+        return check_rootless(spec);
     }
     limit_swap(spec, config);
     add_devices(&spec.container, &mut config["linux"])
@@ -70,8 +70,27 @@ pub(super) fn capabilities() -> BTreeSet<&'static str> {
         .collect()
 }
 
-fn check_rootless(container: &Container) -> Result<(), ExecutorError> {
+/// Whether the kernel has killed a process of the container `id` for memory. Its cgroup must still
+/// exist.
+pub(super) fn was_out_of_memory(id: &str) -> bool {
+    let files = [
+        format!("/sys/fs/cgroup/seaworthy/{id}/memory.events"),
+        format!("/sys/fs/cgroup/memory/seaworthy/{id}/memory.oom_control"),
+    ];
+    let text: String = files.iter().flat_map(fs::read_to_string).collect();
+    text.lines()
+        .filter_map(|line| line.strip_prefix("oom_kill "))
+        .any(|count| count != "0")
+}
+
+fn check_rootless(spec: &Spec) -> Result<(), ExecutorError> {
+    let container = &spec.container;
     let settings = [
+        ("`pid: host`", container.host_pid),
+        (
+            "a mount of a directory inside a volume",
+            spec.volumes.iter().any(|mount| mount.subpath.is_some()),
+        ),
         ("`privileged`", container.privileged),
         ("`devices`", !container.devices.is_empty()),
         ("`group_add`", !container.group_add.is_empty()),

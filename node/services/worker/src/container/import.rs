@@ -3,6 +3,7 @@
 //! Tasks change the files of a volume, and so do the authors of the project. A record beside the
 //! volume's files has the hashes of the last import, so only what the authors have changed since is
 //! written. If tasks have changed one of these files too, nothing is: it may be part of a database.
+//! The task then starts with the files of the volume, and with a warning.
 
 use super::files::{disk_error, make_dir, sync_tree, write_atomic};
 use super::permanent_error;
@@ -22,8 +23,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Room for the headers and the padding of an entry.
 const HEADER_BYTES: u64 = 2048;
 
-/// Hashes of files by path. A directory has none.
-type Record = BTreeMap<PathBuf, Option<u64>>;
+/// Hashes and modes by path. A directory has no hash.
+type Record = BTreeMap<PathBuf, (Option<u64>, u32)>;
 
 struct Entry {
     /// Empty for the top directory.
@@ -41,15 +42,16 @@ pub(super) fn source(index: usize, archive: &Archive) -> PathBuf {
     path
 }
 
-/// Unpacks the archives of a task. `owner` replaces the owners that they have.
+/// Unpacks the archives of a task. `owner` replaces the owners that they have. Returns a warning
+/// about a conflict.
 pub(super) fn unpack_all(
     assignment: &Assignment,
     parts: &[SecretFile],
     volumes: &Path,
     bundle: &Path,
     owner: Option<(u32, u32)>,
-) -> Result<(), ExecutorError> {
-    let mut parts = parts.iter();
+) -> Result<Option<String>, ExecutorError> {
+    let (mut parts, mut warning) = (parts.iter(), None);
     for (index, archive) in assignment.spec.container.archives.iter().enumerate() {
         let own = parts.by_ref().take(archive.parts.len());
         let bytes = Vec::from_iter(own.flat_map(|part| part.value.iter().copied()));
@@ -61,9 +63,14 @@ pub(super) fn unpack_all(
             Some(mount) => volumes.join(assignment.volume_dir(&mount.volume)),
             None => bundle.join(copy_dir(index)),
         };
-        import(&entries, &dir, target)?;
+        if let Some(file) = import(&entries, &dir)? {
+            warning = Some(format!(
+                "{target} keeps its old files, because {} has changed both in the project and in the volume: delete one copy or make them equal, then apply or restart",
+                file.display()
+            ));
+        }
     }
-    Ok(())
+    Ok(warning)
 }
 
 fn copy_dir(index: usize) -> PathBuf {
@@ -108,7 +115,8 @@ fn entries(bytes: &[u8], owner: Option<(u32, u32)>) -> io::Result<Vec<Entry>> {
 }
 
 /// Can be repeated after a crash: each file is replaced atomically, and the record comes last.
-fn import(entries: &[Entry], dir: &Path, target: &str) -> Result<(), ExecutorError> {
+/// Returns a file with a conflict, if nothing was imported for that reason.
+fn import(entries: &[Entry], dir: &Path) -> Result<Option<PathBuf>, ExecutorError> {
     let (files, record) = (dir.join(FILES), dir.join(RECORD));
     let failed = |error: io::Error| disk_error("import files into", &files, &error);
     let old: Record = match std::fs::read(&record) {
@@ -117,10 +125,15 @@ fn import(entries: &[Entry], dir: &Path, target: &str) -> Result<(), ExecutorErr
             .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
             .map_err(failed)?,
     };
-    let hashed = |entry: &Entry| (entry.path.clone(), entry.contents.as_deref().map(xxh3_64));
+    let hashed = |entry: &Entry| {
+        (
+            entry.path.clone(),
+            (entry.contents.as_deref().map(xxh3_64), entry.mode),
+        )
+    };
     let new: Record = entries.iter().map(hashed).collect();
     if old == new {
-        return Ok(());
+        return Ok(None);
     }
     make_dir(&files)?;
     let tree = Tree::open(&files).map_err(failed)?;
@@ -128,21 +141,24 @@ fn import(entries: &[Entry], dir: &Path, target: &str) -> Result<(), ExecutorErr
         tree.read(path, BYTES_MAX + 1)
             .map(|bytes| bytes.as_deref().map(xxh3_64))
     };
-    let changed = entries
-        .iter()
-        .filter(|entry| old.get(&entry.path) != new.get(&entry.path));
+    let changed = entries.iter().filter(|entry| {
+        old.get(&entry.path)
+            .is_none_or(|(hash, _)| *hash != new[&entry.path].0)
+    });
     let changed = Vec::from_iter(changed);
     for Entry { path, .. } in &changed {
-        let known = [None, old.get(path).copied().flatten(), new[path]];
+        let known = [None, old.get(path).and_then(|(hash, _)| *hash), new[path].0];
         if !present(path).is_ok_and(|hash| known.contains(&hash)) {
-            return Err(permanent_error(format!(
-                "{target}/{} has changed both in the project and in the volume: roll the service back, delete the copy that you do not want, and apply again",
-                path.display()
-            )));
+            return Ok(Some(path.clone()));
         }
     }
-    for (path, hash) in &old {
-        let is_gone = hash.is_some() && new.get(path).is_none_or(Option::is_none);
+    for (path, (hash, mode)) in &old {
+        if let Some((_, mode)) = new.get(path).filter(|now| now.0 == *hash && now.1 != *mode)
+            && let Ok((dir, name)) = parent(&tree, path)
+        {
+            dir.set_mode(name, *mode).map_err(failed)?;
+        }
+        let is_gone = hash.is_some() && new.get(path).is_none_or(|(hash, _)| hash.is_none());
         if is_gone && present(path).is_ok_and(|now| now == *hash) {
             parent(&tree, path)
                 .and_then(|(dir, name)| dir.remove(name))
@@ -163,7 +179,7 @@ fn import(entries: &[Entry], dir: &Path, target: &str) -> Result<(), ExecutorErr
     sync_tree(&files)?;
     let bytes = serde_json::to_vec(&new).map_err(|error| failed(error.into()))?;
     write_atomic(&bytes, &record.with_extension("tmp"), &record)?;
-    sync_tree(dir)
+    sync_tree(dir).map(|()| None)
 }
 
 /// Creates a directory, or a file under the name `staged`.
@@ -205,14 +221,14 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn put(dir: &Path, files: &[(&str, &str)]) -> Result<(), ExecutorError> {
+    fn put(dir: &Path, files: &[(&str, &str)]) -> Result<Option<PathBuf>, ExecutorError> {
         let entries = files.iter().map(|(path, text)| Entry {
             path: path.into(),
             contents: Some(text.as_bytes().to_vec()),
             mode: 0o644,
             owner: (0, 0),
         });
-        import(&Vec::from_iter(entries), dir, "/data")
+        import(&Vec::from_iter(entries), dir)
     }
 
     #[test]
@@ -227,8 +243,10 @@ mod tests {
         fs::write(files.join("db"), "rows").unwrap();
         put(dir, &[("a/conf", "2"), ("db", "1")]).unwrap();
         assert_eq!(read(), ["2", "rows", ""]);
-        let error = put(dir, &[("a/conf", "3"), ("db", "3")]).unwrap_err();
-        assert!(error.message.contains("/data/db has changed both"));
+        assert_eq!(
+            put(dir, &[("a/conf", "3"), ("db", "3")]),
+            Ok(Some("db".into()))
+        );
         assert_eq!(read(), ["2", "rows", ""]);
         put(dir, &[("a/conf", "3")]).unwrap();
         assert_eq!(read(), ["3", "rows", ""]);

@@ -22,15 +22,13 @@
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
-//! the machine; [`shim`], their standard streams; [`image_volumes`].
+//! the machine; [`shim`], their standard streams; [`image_volumes`]; `import`; `subpaths`.
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.
 //! - The first process of a container is process 1 and receives only signals that it handles: a
 //!   program that does not handle TERM is killed after its grace period, unless it has `init`.
-//! - Exit codes are those of the runtime: 128 + N means signal N. An out-of-memory kill looks like
-//!   any other kill, unless the worker is not root (then the limits are cgroups of the
-//!   worker).
+//! - Exit codes are those of the runtime: 128 + N means signal N.
 //! - A worker that is not root gives a container a single user; images that switch users do not run
 //!   there.
 //! - `crun` refuses hosts that use cgroups v1 and v2 together with controllers in v2; `runc` does
@@ -64,6 +62,7 @@ mod seccomp;
 pub mod shim;
 mod start;
 mod store;
+mod subpaths;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;
@@ -102,6 +101,8 @@ use store::{RECORD_FILE, Store, TaskImage};
 use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 
+/// The exit code of a container after SIGKILL.
+const KILLED: i32 = 128 + 9;
 /// Timeout of all runtime commands except running a container.
 const RUNTIME_TIME: Duration = Duration::from_secs(20);
 
@@ -143,6 +144,8 @@ pub struct ContainerExecutor {
     early: Arc<Mutex<BTreeMap<ProcessId, ExitInfo>>>,
     /// Attempts that were killed for their files, until they have ended.
     evicted: Arc<Mutex<BTreeSet<Key>>>,
+    /// See [`Executor::take_warning`].
+    warnings: Arc<Mutex<BTreeMap<TaskId, String>>>,
     /// The worker's directory.
     dir: PathBuf,
     /// See [`ContainerExecutor::with_shim`].
@@ -178,6 +181,7 @@ impl ContainerExecutor {
             tasks: env.tasks(),
             early: Arc::default(),
             evicted: Arc::default(),
+            warnings: Arc::default(),
             shim: None,
         }
     }
@@ -327,7 +331,7 @@ impl ContainerExecutor {
                 // Ignored: if a file cannot be removed, the runtime reports it.
                 drop(fs::remove_file(dir.join(old)));
             }
-            mounts::check_binds(&assignment.spec)?;
+            mounts::prepare_binds(&this.dir, &assignment)?;
             let (id, mark) = (this.id(key), this.mark(key));
             let (mut config, user) = this.with_bundle(&assignment, &id, &mark, |bundle| {
                 let user = (bundle.user.uid, bundle.user.gid);
@@ -468,6 +472,10 @@ impl Executor for ContainerExecutor {
         }
     }
 
+    fn take_warning(&self, task: TaskId) -> Option<String> {
+        lock(&self.warnings).remove(&task)
+    }
+
     fn is_udp_port_taken(&self, port: u16) -> bool {
         self.process.is_udp_port_taken(port)
     }
@@ -540,10 +548,22 @@ impl Executor for ContainerExecutor {
                         .await
                 }
             };
+            let id = this.id(key);
+            let oom = this.shim.is_some()
+                && this
+                    .io_thread
+                    .run(move || host::was_out_of_memory(&id))
+                    .await
+                    == Ok(true);
             this.clear(key).await;
             let exit = this.process.exit(task, this.mark(key), ended).await;
             let evicted = this.end_eviction(key).await && !exit.is_success();
-            Exit { evicted, ..exit }
+            let oom = exit.oom || oom && exit.code == Some(KILLED);
+            Exit {
+                oom,
+                evicted,
+                ..exit
+            }
         })
     }
 

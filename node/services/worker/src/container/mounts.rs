@@ -1,18 +1,22 @@
 //! What a service mounts besides volumes, and the first contents of volumes.
 
+use super::files::disk_error;
 use super::layers::{self, Budget};
 use super::tree::{Missing, Tree};
 use super::{permanent_error, temporary_error};
 use crate::files::secret_files::path_of;
+use crate::files::volumes;
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Value, json};
 use service::Spec;
-use service::container::is_below;
-use std::os::unix::fs::{MetadataExt, chown};
+use service::container::{Bind, is_below};
+use service::spec::Mount;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+use worker_protocol::assignment::Assignment;
 
 /// Directories whose symbolic links belong to the system: `/lib`, `/var/run`, `/etc/localtime`.
 const SYSTEM_DIRS: [&str; 3] = ["/", "/var", "/etc"];
@@ -49,11 +53,13 @@ pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
     }
     for bind in &container.binds {
         // With `rbind`, other file systems below a read-only source would be writable.
-        let options = if bind.read_only {
-            ["bind", "ro"]
+        let kind = if bind.read_only && !bind.follow_mounts {
+            "bind"
         } else {
-            ["rbind", "rw"]
+            "rbind"
         };
+        let mut options = vec![kind, if bind.read_only { "ro" } else { "rw" }];
+        options.extend(bind.follow_mounts.then_some("rslave"));
         add("bind", Path::new(&bind.source), &bind.target, &options);
     }
     let dirs = &container.secret_dirs;
@@ -78,15 +84,64 @@ pub(super) fn add(mounts: &mut Vec<Value>, spec: &Spec, secrets: &Path) {
 }
 
 /// Checks that the worker's paths exist and lead nowhere else: rights are given by path.
-pub(super) fn check_binds(spec: &Spec) -> Result<(), ExecutorError> {
-    for bind in &spec.container.binds {
-        let source = &bind.source;
-        fs::symlink_metadata(source).map_err(|error| {
+/// `dir` is the worker's directory.
+pub(super) fn prepare_binds(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
+    for bind in &assignment.spec.container.binds {
+        let (source, path) = (&bind.source, Path::new(&bind.source));
+        check_no_link(&format!("mount {source}"), path)?;
+        let mut mounts = assignment.spec.volumes.iter();
+        let is_lost = mounts.any(|mount| {
+            mount.target == bind.target && assignment.lost_volumes.contains(&mount.volume)
+        });
+        if is_lost && !path.is_file() && !volumes::has_files(path).unwrap_or(false) {
+            return Err(temporary_error(format!(
+                "{source} has no files, and the worker's disk was replaced: restore them; to start without them, create any file there"
+            )));
+        }
+        find_source(dir, bind).map_err(|error| {
             temporary_error(format!(
                 "cannot mount {source}: {error}; create it on this worker, or use a constraint"
             ))
         })?;
-        check_no_link(&format!("mount {source}"), Path::new(source))?;
+    }
+    Ok(())
+}
+
+/// As with a volume, a directory that has been there is never created again.
+fn find_source(dir: &Path, bind: &Bind) -> io::Result<()> {
+    let source = Path::new(&bind.source);
+    let record = format!(
+        "path_{:016x}",
+        xxhash_rust::xxh3::xxh3_64(bind.source.as_bytes())
+    );
+    if bind.create && !source.try_exists()? {
+        if dir.join(volumes::RECORDS).join(&record).try_exists()? {
+            return Err(io::Error::other(
+                "it was deleted, or its file system is not mounted",
+            ));
+        }
+        let missing = Vec::from_iter(source.ancestors().take_while(|path| !path.exists()));
+        for path in missing.into_iter().rev() {
+            fs::DirBuilder::new().mode(0o755).create(path)?;
+            crate::disk::sync_dir(path.parent().unwrap_or(path)).map_err(io::Error::other)?;
+        }
+    }
+    fs::symlink_metadata(source)?;
+    if bind.create || bind.is_local_data() {
+        volumes::record(dir, &record)?;
+    }
+    Ok(())
+}
+
+/// Gives the files in `secrets` their owners, before a container can reach them.
+pub(super) fn set_secret_owners(spec: &Spec, secrets: &Path) -> Result<(), ExecutorError> {
+    for mount in &spec.secrets {
+        if let Some((uid, gid)) = mount.owner {
+            let file = path_of(secrets, &mount.target);
+            chown(&file, Some(uid), Some(gid))
+                .and_then(|()| fs::set_permissions(secrets, fs::Permissions::from_mode(0o755)))
+                .map_err(|error| disk_error("change the owner of", &file, &error))?;
+        }
     }
     Ok(())
 }
@@ -113,13 +168,13 @@ pub(super) fn check_no_link(action: &str, path: &Path) -> Result<(), ExecutorErr
 /// Docker does. No container has run in `root` yet.
 pub(super) fn fill_volume(
     root: &Path,
-    target: &str,
+    mount: &Mount,
     volume: &Path,
     is_root: bool,
     budget: &mut Budget,
 ) -> io::Result<()> {
     // The runtime reports a target that is not a directory.
-    let Ok(Some(dir)) = Tree::open(root)?.dir(Path::new(target), Missing::Skip) else {
+    let Ok(Some(dir)) = Tree::open(root)?.dir(Path::new(&mount.target), Missing::Skip) else {
         return Ok(());
     };
     // The copy is made outside of the volume, where no other task can replace its paths by links.
@@ -139,16 +194,15 @@ pub(super) fn fill_volume(
         if is_mounted || fs::read_dir(volume)?.next().is_some() {
             return Ok(());
         }
+        if mount.no_copy {
+            return copy_access(&root.join(&dir.path), volume, is_root);
+        }
         remove_dir(&part);
         layers::copy(&root.join(&dir.path), &part, is_root, budget)?;
         rustix::fs::syncfs(&lock)?;
         fs::rename(&part, &copy)?;
     }
-    let metadata = fs::metadata(&copy)?;
-    // Some file systems have no owners; the task may be able to write anyway.
-    if !is_root || chown(volume, Some(metadata.uid()), Some(metadata.gid())).is_ok() {
-        fs::set_permissions(volume, metadata.permissions())?;
-    }
+    copy_access(&copy, volume, is_root)?;
     for entry in fs::read_dir(&copy)?.collect::<io::Result<Vec<_>>>()? {
         let to = volume.join(entry.file_name());
         match renameat_with(CWD, entry.path(), CWD, to, RenameFlags::NOREPLACE) {
@@ -158,4 +212,40 @@ pub(super) fn fill_volume(
     }
     remove_dir(&copy);
     Ok(())
+}
+
+fn copy_access(from: &Path, to: &Path, is_root: bool) -> io::Result<()> {
+    let metadata = fs::metadata(from)?;
+    // Some file systems have no owners; the task may be able to write anyway.
+    if !is_root || chown(to, Some(metadata.uid()), Some(metadata.gid())).is_ok() {
+        fs::set_permissions(to, metadata.permissions())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{assignment, writer};
+
+    #[test]
+    fn a_path_is_created_unless_its_files_were_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut spec) = (dir.path().join("srv/db"), writer("data"));
+        let (source, target) = (path.display().to_string(), spec.volumes[0].target.clone());
+        spec.container.binds.push(Bind {
+            source,
+            target,
+            create: true,
+            ..Bind::default()
+        });
+        let mut task = assignment(1, spec);
+        let refusal = |task: &Assignment| prepare_binds(dir.path(), task).unwrap_err().message;
+        task.lost_volumes.insert("data".to_owned());
+        assert!(refusal(&task).contains("disk was replaced"));
+        task.lost_volumes.clear();
+        prepare_binds(dir.path(), &task).unwrap();
+        fs::remove_dir(&path).unwrap();
+        assert!(refusal(&task).contains("was deleted"));
+    }
 }

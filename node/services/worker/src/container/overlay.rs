@@ -33,6 +33,8 @@ use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::Path;
 use std::{fs, io};
 
+/// As a slave, the namespace does not keep file systems that the machine unmounts.
+pub(super) const UNSHARE: [&str; 4] = ["unshare", "--mount", "--propagation", "slave"];
 const LOWER: &str = "lower";
 pub(super) const LIMITED: &str = "limited";
 pub(super) const UPPER: &str = "upper";
@@ -161,9 +163,7 @@ pub(super) fn is_overlay(bundle: &Path) -> bool {
 /// The command line that runs `argv` where the overlay of `bundle` is mounted.
 pub(super) fn mounted(bundle: &Path, argv: Vec<String>) -> Vec<String> {
     let bundle = bundle.display().to_string();
-    // As a slave, the namespace does not keep file systems that the machine unmounts.
-    let unshare = ["unshare", "--mount", "--propagation", "slave"];
-    let front = unshare.into_iter().chain(["/bin/sh", "-c", MOUNT, &bundle]);
+    let front = UNSHARE.into_iter().chain(["/bin/sh", "-c", MOUNT, &bundle]);
     front.map(str::to_owned).chain(argv).collect()
 }
 

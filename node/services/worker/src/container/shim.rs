@@ -29,6 +29,8 @@ pub struct Options {
     pub stdin_open: bool,
     /// With a terminal: the directory of [`CONSOLE_SOCKET`] and [`PID_FILE`].
     pub terminal_dir: Option<PathBuf>,
+    /// Set if the runtime exits after the start although there is no terminal.
+    pub pid_file: Option<PathBuf>,
 }
 
 impl ContainerExecutor {

@@ -30,6 +30,8 @@ impl ContainerExecutor {
         let mut run = vec!["--log", &log, "run", "--bundle", &at, "--pid-file", &pid];
         if assignment.spec.container.tty {
             run.extend(shim::TERMINAL_ARGUMENTS);
+        } else if self.keeps_cgroup(assignment) {
+            run.push("--detach");
         }
         run.push(&id);
         Command {
@@ -51,6 +53,13 @@ impl ContainerExecutor {
         }
     }
 
+    /// A runtime in the foreground deletes the cgroup, which has the evidence of a kill for memory.
+    fn keeps_cgroup(&self, assignment: &Assignment) -> bool {
+        self.shim.is_some()
+            && self.runtime.is_root()
+            && assignment.spec.resources.limits.memory_bytes > 0
+    }
+
     fn shim_options(&self, assignment: &Assignment) -> shim::Options {
         let container = &assignment.spec.container;
         let older = container
@@ -63,6 +72,9 @@ impl ContainerExecutor {
         shim::Options {
             logs: Some((self.process.task_dir(assignment.task), limits)),
             stdin_open: container.stdin_open,
+            pid_file: self
+                .keeps_cgroup(assignment)
+                .then(|| self.bundle(assignment.task).join(shim::PID_FILE)),
             terminal_dir: container.tty.then(|| self.bundle(assignment.task)),
         }
     }
@@ -98,8 +110,11 @@ impl ContainerExecutor {
         let owner = self
             .write_config(Arc::clone(&assignment), key, attachment)
             .await?;
+        let secrets = self.unpack_archives(&assignment, secrets, owner).await?;
+        let (dir, task) = (self.dir.clone(), Arc::clone(&assignment));
         let (mut command, bundle) = (self.run(&assignment, key), self.bundle(key.task));
         let command = on_io_thread(&self.io_thread, move || {
+            command.argv = super::subpaths::mounted(&dir, &bundle, &task, owner, command.argv)?;
             if overlay::is_overlay(&bundle) {
                 command.argv = overlay::mounted(&bundle, command.argv);
             }
@@ -107,8 +122,16 @@ impl ContainerExecutor {
         });
         let mut command = command.await?;
         self.add_shim(&mut command, &self.shim_options(&assignment));
-        let secrets = self.unpack_archives(&assignment, secrets, owner).await?;
+
         self.process.put_secrets(key.task, secrets, owner).await?;
+        if self.runtime.is_root() && owner.is_none() && !assignment.spec.secrets.is_empty() {
+            let dir = self.process.secrets_dir(key.task);
+            let change = move || super::mounts::set_secret_owners(&assignment.spec, &dir);
+            if let Err(error) = on_io_thread(&self.io_thread, change).await {
+                self.process.clear_secrets(key.task).await;
+                return Err(error);
+            }
+        }
         let started = self.processes.start(command).await;
         let process = match started {
             Ok(process) => process,
@@ -136,10 +159,13 @@ impl ContainerExecutor {
         if !assignment.spec.container.archives.is_empty() {
             let parts = secrets.split_off(assignment.spec.secrets.len());
             let (volumes, bundle) = (self.dir.join("volumes"), self.bundle(assignment.task));
-            let assignment = Arc::clone(assignment);
+            let (task, assignment) = (assignment.task, Arc::clone(assignment));
             let unpack =
                 move || super::import::unpack_all(&assignment, &parts, &volumes, &bundle, owner);
-            on_io_thread(&self.io_thread, unpack).await?;
+            if let Some(warning) = on_io_thread(&self.io_thread, unpack).await? {
+                tracing::warn!(%task, "{warning}");
+                lock(&self.warnings).insert(task, warning);
+            }
         }
         Ok(secrets)
     }

@@ -97,8 +97,8 @@ pub(super) struct BundleOptions {
     /// Replaces the user of the image.
     user: Option<String>,
     group_add: Vec<String>,
-    /// Targets and directories of its writable volumes.
-    volumes: Vec<(String, PathBuf)>,
+    /// Its writable volumes, with their directories.
+    volumes: Vec<(service::spec::Mount, PathBuf)>,
     /// Whether it gets an overlay on an image in the cache, instead of a copy.
     pub(super) is_overlay: bool,
 }
@@ -114,21 +114,23 @@ impl BundleOptions {
             .volumes
             .iter()
             .zip(crate::files::volumes::paths(dir, assignment)?);
-        let volumes = volumes.filter(|(mount, _)| !mount.read_only);
+        let volumes = volumes.filter(|(mount, _)| {
+            !mount.read_only && mount.subpath.is_none() && mount.worker_path.is_none()
+        });
         // A directory of the project hides the files of the image.
         let archives = &assignment.spec.container.archives;
+        let imported = Vec::from_iter(
+            archives
+                .iter()
+                .filter_map(|own| assignment.spec.volume_for(own)),
+        );
         let volumes =
-            volumes.filter(|(mount, _)| archives.iter().all(|own| own.target != mount.target));
+            volumes.filter(|(mount, _)| imported.iter().all(|own| own.volume != mount.volume));
         Ok(BundleOptions {
             user: assignment.spec.container.user.clone(),
             group_add: assignment.spec.container.group_add.clone(),
             volumes: volumes
-                .map(|(mount, (_, path))| {
-                    (
-                        mount.target.clone(),
-                        path.join(crate::files::volumes::FILES),
-                    )
-                })
+                .map(|(mount, (_, path))| (mount.clone(), path.join(crate::files::volumes::FILES)))
                 .collect(),
             is_overlay: false,
         })
@@ -529,8 +531,8 @@ fn fill_bundle(
         layers::copy(from, &root, is_root, &mut budget)
     };
     laid.map_err(|error| unpacking(image, tmp, &error))?;
-    for (target, volume) in &options.volumes {
-        super::mounts::fill_volume(&root, target, volume, is_root, &mut budget)
+    for (mount, volume) in &options.volumes {
+        super::mounts::fill_volume(&root, mount, volume, is_root, &mut budget)
             .map_err(|error| disk_error("copy the image's files to", volume, &error))?;
     }
     let user_name = options.user.as_deref().or(kept.config.user.as_deref());

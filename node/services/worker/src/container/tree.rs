@@ -246,6 +246,20 @@ impl Dir {
         }
     }
 
+    /// Changes the mode of `name`, if it is a regular file or a directory.
+    pub(crate) fn set_mode(&self, name: &OsStr, mode: u32) -> io::Result<()> {
+        if let Some(FileType::RegularFile | FileType::Directory) =
+            self.stat(name)?.as_ref().map(kind)
+        {
+            let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            fs::fchmod(
+                fs::openat(&self.fd, name, flags, Mode::empty())?,
+                Mode::from_raw_mode(mode),
+            )?;
+        }
+        Ok(())
+    }
+
     /// The entries of the directory `name`; empty if it is not a directory.
     pub(crate) fn list(&self, name: &OsStr) -> io::Result<Vec<OsString>> {
         let Some(dir) = self.open_dir(name)? else {

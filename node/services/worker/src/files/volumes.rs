@@ -122,7 +122,10 @@ pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
                 }
                 (None, false) => "",
             };
-            if !why.is_empty() {
+            // The files of a path are elsewhere, and are checked when they are mounted.
+            let mut mounts = assignment.spec.volumes.iter();
+            let is_path = mounts.any(|mount| mount.volume == *name && mount.worker_path.is_some());
+            if !why.is_empty() && !is_path {
                 return Err(temporary_error(format!(
                     "volume {name} was used before, but {why}; to start with an empty volume, create the directory {}",
                     path.display()
@@ -173,7 +176,7 @@ pub fn make(dir: &Path, assignment: &Assignment) -> Result<(), ExecutorError> {
     Ok(())
 }
 
-fn has_files(dir: &Path) -> io::Result<bool> {
+pub(crate) fn has_files(dir: &Path) -> io::Result<bool> {
     let is_used = |entry: fs::DirEntry| entry.file_name() != "lost+found";
     Ok(fs::read_dir(dir)?.flatten().any(is_used))
 }

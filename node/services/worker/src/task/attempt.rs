@@ -63,6 +63,7 @@ impl Task {
         );
         self.attempts = self.attempts.saturating_add(1);
         self.message.clear();
+        self.warning.clear();
         self.check_error.clear();
         self.phase = Phase::Launching;
         effects.push(Effect::Start {

@@ -125,6 +125,9 @@ pub struct Task {
     pub(crate) exit: Option<Exit>,
     /// Reason for the current state.
     pub(crate) message: String,
+    /// See [`Input::Warned`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    warning: String,
     /// Why the last health check has failed; may be empty.
     #[serde(skip)]
     check_error: String,
@@ -148,6 +151,7 @@ impl Task {
             recent_failures: 0,
             exit: None,
             message: String::new(),
+            warning: String::new(),
             check_error: String::new(),
             permit_until_ms: 0,
             is_shutting_down: false,
@@ -196,7 +200,10 @@ impl Task {
             restarting: self.is_restarting && self.state == State::Running,
             attempts: self.attempts,
             exit: self.exit,
-            message: self.message.clone(),
+            message: match self.state {
+                State::Running if self.message.is_empty() => self.warning.clone(),
+                _ => self.message.clone(),
+            },
             ports: if listens {
                 self.assignment.ports.clone()
             } else {
@@ -421,6 +428,9 @@ impl Task {
             Input::Permit { until_ms } => self.permit_until_ms = until_ms,
             Input::Prepared(result) if self.phase == Phase::Preparing => {
                 self.prepared(result, now_ms);
+            }
+            Input::Warned { attempt, text } if attempt == self.attempts => {
+                self.warning = text[..text.floor_char_boundary(MESSAGE_LEN_MAX)].to_owned();
             }
             Input::Started { attempt, result } if attempt == self.attempts => {
                 self.started(result, now_ms, timing, effects);
