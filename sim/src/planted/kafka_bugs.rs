@@ -3,7 +3,7 @@
 use super::{BrokerBug, Bug, Injection};
 use scenarios::Checker;
 
-pub(super) static KAFKA_BUGS: [Bug; 12] = [
+pub(super) static KAFKA_BUGS: [Bug; 13] = [
     Bug {
         name: "answer-before-majority",
         description: "a producer gets its answer before a majority has the records",

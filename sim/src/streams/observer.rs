@@ -206,7 +206,7 @@ impl StreamObserver {
             let topic = answer
                 .topics
                 .iter()
-                .find(|topic| topic.name == partition.topic);
+                .find(|topic| topic.name.as_ref() == Some(&partition.topic));
             let listed = topic.and_then(|topic| topic.partitions.get(partition.number as usize));
             let is_short = listed.is_some_and(|listed| listed.isr_nodes.len() < wanted);
             sample.under_replicated += usize::from(is_short);
