@@ -64,6 +64,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
                 .and_then(|sites| sites.copy_bytes_per_s),
         },
         topics: base::config::Topics::default(),
+        acme: Default::default(),
         log: Log::default(),
     }
 }
