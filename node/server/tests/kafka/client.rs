@@ -1,4 +1,5 @@
 //! Managers that serve Kafka clients, and a client that sends single requests.
+#![expect(clippy::disallowed_types, reason = "these tests are not simulated")]
 
 use base::config::Config;
 use base::knobs::Knobs;
