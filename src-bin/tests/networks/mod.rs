@@ -224,7 +224,9 @@ fn only_the_intended_ways_are_open(one: &Machine, two: &Machine) {
     // It cannot be a port that the machine uses.
     one.start("sshd", "busybox httpd -f -p 22");
     one.wait(&format!("{CURL} 127.0.0.1:22/node.toml"), "n1");
-    one.run("$S service create ssh --image oci:$PWD/image --publish 22/host --constraint node.name==w1");
+    one.run(
+        "$S service create ssh --image oci:$PWD/image --publish 22/host --constraint node.name==w1",
+    );
     two.wait("$S service ps ssh", "cannot use host port 22");
     one.run("$S service rm ssh");
     one.wait(&format!("{CURL} 127.0.0.1:82"), "web-");

@@ -166,8 +166,8 @@ kinds! {
         ["service needs a certificate", "services need certificates"], EXPLAIN;
     /// A disk of the worker is full, or the worker cannot write its state.
     WorkerDiskFull "worker_disk_full": Failure Workers "WorkerDegraded",
-        ["worker cannot write", "workers cannot write"],
-        "free space on its machine; until then: seaworthy node drain NAME";
+        ["worker has a full disk or volume", "workers have full disks or volumes"],
+        "free space; if its own disk is full, until then: seaworthy node drain NAME";
     /// The worker was marked down.
     WorkerDown "worker_down": Warning Workers "WorkerDown",
         ["worker is down", "workers are down"], INSPECT_NODE;

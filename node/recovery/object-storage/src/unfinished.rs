@@ -13,8 +13,8 @@ use std::time::Duration;
 /// An unfinished backup that was not written for this long has no writer any more.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-/// The ends of the names of backups and of their partitions. Other files are never touched.
-const SUFFIXES: [&str; 2] = [".backup", ".partition"];
+/// The ends of the names of large objects. Other files are never removed.
+const SUFFIXES: [&str; 3] = [".backup", ".partition", ".volume"];
 
 /// Makes the unfinished backup `name`, which is still empty, readable for its owner only. Removes
 /// abandoned ones of other commands.
@@ -28,7 +28,7 @@ pub(super) fn protect(dir: &Path, name: &str) -> io::Result<()> {
         else {
             continue;
         };
-        let is_own = SUFFIXES.iter().any(|suffix| backup.ends_with(suffix));
+        let is_own = backup == name || SUFFIXES.iter().any(|suffix| backup.ends_with(suffix));
         if !is_own || !number.bytes().all(|byte| byte.is_ascii_digit()) {
             continue;
         }

@@ -473,7 +473,7 @@ fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
     view.removed.insert(WorkerId(2), removed);
     let why = explain(&view, TaskId(1)).summary.clone();
     assert!(
-        why.contains("volume data is on w2, which was removed (use `volume rm`"),
+        why.contains("volume data is on w2, which was removed (use `backup restore-volumes`"),
         "{why}"
     );
 }

@@ -146,6 +146,9 @@ pub enum Backup {
         /// Also if it still has files: delete them, and restart its tasks
         #[arg(long, requires = "volumes")]
         replace: bool,
+        /// Give the files to this volume instead
+        #[arg(long, value_name = "NAME", requires = "volumes")]
+        into: Option<String>,
     },
     /// Restore a backup to a temporary cluster on this machine, check it, and report how long that
     /// took and how much would be lost; exit code 7 if the check fails

@@ -73,12 +73,14 @@ pub async fn run(
             place,
             volumes,
             replace,
+            into,
         } => {
             let restore = Restore {
                 remote: &remote()?,
                 storage: &open(&place, false, context)?.storage,
                 volumes,
                 replace,
+                into,
                 progress: &|line| context.note(line),
             };
             volumes::restored(restore.run(name).await?)

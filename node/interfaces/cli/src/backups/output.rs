@@ -95,7 +95,10 @@ pub(crate) fn verified(verified: &Verified) -> CommandOutput {
     json["log"] = json!({
         "last_entry": log.last, "last_ms": log.last_ms, "gaps": gaps, "damaged": damaged_parts,
     });
-    CommandOutput::of_check(json, text, damaged.is_empty() && log.is_intact())
+    let mut answer = CommandOutput::of_check(json, text, damaged.is_empty() && log.is_intact());
+    let chosen = Vec::from_iter(manifest.volumes.iter().map(|stored| stored.name.clone()));
+    super::volumes::describe(&mut answer, manifest, &chosen);
+    answer
 }
 
 pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput {
@@ -140,6 +143,15 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
         Err(error) => json!({ "name": backup.object.name, "damaged": error.to_string() }),
     });
     let mut text = table::table(&heading, listed.iter().map(row));
+    for backup in listed {
+        let volumes = backup
+            .manifest
+            .iter()
+            .flat_map(|manifest| &manifest.volumes);
+        for failed in volumes.filter(|stored| stored.error.is_some()) {
+            text += &format!("{} lacks the volume {}\n", backup.object.name, failed.name);
+        }
+    }
     // The last archived entry after the newest backup of each cluster.
     let mut newest = BTreeMap::new();
     for manifest in listed

@@ -10,6 +10,7 @@ use api_types::operations::{ListServiceTasks, ListServices, ListVolumes, ShowExe
 use api_types::params::{CONSISTENCY, EXEC, SERVICE, STDERR_OFFSET, STDOUT_OFFSET, TASK};
 use api_types::volumes::{ImportRequest, VolumeInfo};
 use backup::Manifest;
+use backup::archive::manifests_of;
 use backup::fetched::Until;
 use backup::volumes::{StoredVolume, VolumeObjects};
 use base::types::TaskId;
@@ -17,6 +18,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::{Error, Remote};
 use rt::storage::Storage;
+use service::spec::Mode;
 use service::{Spec, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,13 +56,7 @@ pub(super) async fn store(
     if names.is_empty() || choice.without_volumes {
         return Ok(names);
     }
-    let call = Call::<ListServices>::new().with(&CONSISTENCY, ConsistencyName::Local);
-    let services = remote.list(call).await?.0.services.into_iter();
-    let specs = Vec::from_iter(
-        services
-            .map(|service| service.spec)
-            .filter(|spec| spec.backup.is_some()),
-    );
+    let specs = list_specs(remote).await?;
     volumes.retain(
         |VolumeInfo {
              name, worker_path, ..
@@ -70,6 +66,7 @@ pub(super) async fn store(
                 || specs.iter().any(|spec| spec.backs_up(name))
         },
     );
+    volumes.retain(|volume| !has_lost_its_slot(volume, &specs));
     // They change the name of the backup.
     manifest.volumes = volumes
         .iter()
@@ -114,6 +111,8 @@ pub struct Restore<'a> {
     pub volumes: Vec<String>,
     /// Whether those that still have files get the old ones.
     pub replace: bool,
+    /// The volume that gets the files, instead of the only one in `volumes`.
+    pub into: Option<String>,
     pub progress: Progress<'a>,
 }
 
@@ -123,6 +122,9 @@ impl Restore<'_> {
         &self,
         backup: Option<String>,
     ) -> Result<BTreeMap<String, Result<String, String>>, Error> {
+        if self.into.is_some() && self.volumes.len() != 1 {
+            return Err(Error::usage("--into needs exactly one --volume", ""));
+        }
         let manifest = find(self.storage, backup, Until::default())
             .await?
             .manifest
@@ -135,12 +137,14 @@ impl Restore<'_> {
             .await?
             .0
             .volumes;
+        let specs = list_specs(self.remote).await?;
         let mut results = BTreeMap::new();
         for VolumeInfo {
             name, worker_path, ..
         } in present
             .iter()
             .filter(|volume| is_lost(volume) && self.volumes.is_empty())
+            .filter(|volume| !has_lost_its_slot(volume, &specs))
         {
             let why = match worker_path {
                 Some(path) => format!(
@@ -154,34 +158,54 @@ impl Restore<'_> {
         }
         for stored in &manifest.volumes {
             if self.volumes.is_empty() || self.volumes.contains(&stored.name) {
-                let now = present.iter().find(|volume| volume.name == stored.name);
-                let result = self.restore(&manifest.object_name(), stored, now).await;
-                results.insert(stored.name.clone(), result.map_err(|error| reason(&error)));
+                let name = self.into.as_ref().unwrap_or(&stored.name);
+                let now = present.iter().find(|volume| volume.name == *name);
+                let result = self.restore(&manifest, stored, name, now, &specs).await;
+                results.insert(name.clone(), result.map_err(|error| reason(&error)));
             }
         }
         Ok(results)
     }
 
+    /// Gives the files of `stored` to the volume `name`.
     async fn restore(
         &self,
-        backup: &str,
+        manifest: &Manifest,
         stored: &StoredVolume,
+        name: &str,
         now: Option<&VolumeInfo>,
+        specs: &[Spec],
     ) -> Result<String, Error> {
-        let (name, replace) = (&stored.name, self.replace);
+        let (backup, replace) = (manifest.object_name(), self.replace);
+        let flags = format!("--volume {} --replace", stored.name);
         let kept = now.filter(|now| now.copy.is_some() && !is_lost(now) && !replace);
         if let Some(node) = kept.and_then(|now| now.node.as_ref()) {
             return match Export::start(self.remote, name).await {
-                Ok(_) => Ok(format!("kept: {node} still has its files")),
+                Ok(_) => Ok(format!("kept as it is on {node}; to overwrite it: {flags}")),
                 Err(error) => Err(local(format!(
-                    "{}; if the machine is lost, first run: seaworthy node rm --force {node}",
+                    "{}; if its files are gone for good, use {flags}",
                     reason(&error)
                 ))),
             };
         }
         if let Some(why) = &stored.error {
+            let has_it = |other: &StoredVolume| other.name == stored.name && other.error.is_none();
+            let all = manifests_of(self.storage, manifest.cluster)
+                .await
+                .map_err(local)?;
+            let others = all
+                .into_iter()
+                .filter(|other| other.volumes.iter().any(has_it));
+            let newest = others.max_by_key(Manifest::position);
+            let other = newest.map_or("no other one".to_owned(), |other| other.object_name());
             return Err(local(format!(
-                "name an older backup, because this one lacks it: {why}"
+                "this backup lacks it ({why}); {other} has it"
+            )));
+        }
+        if now.is_some_and(|now| has_lost_its_slot(now, specs)) {
+            return Err(local(format!(
+                "its worker was removed, and its service has a new volume on each other one: \
+                 choose one in `seaworthy volume ls`, and use {flags} --into NAME"
             )));
         }
         (self.progress)(&format!("restoring volume {name} ..."));
@@ -194,7 +218,7 @@ impl Restore<'_> {
             },
         )
         .await?;
-        let mut objects = VolumeObjects::new(self.storage, backup, name);
+        let mut objects = VolumeObjects::new(self.storage, &backup, &stored.name);
         let writing = async {
             while let Some(object) = objects.read(stored).await.map_err(local)? {
                 import.write(&object).await?;
@@ -210,6 +234,19 @@ impl Restore<'_> {
             }
         })
     }
+}
+
+/// Whether it is the volume of a global service on a removed worker. No task will use it again.
+fn has_lost_its_slot(volume: &VolumeInfo, specs: &[Spec]) -> bool {
+    let global = specs.iter().filter(|spec| spec.mode == Mode::Global);
+    let mut mounts = global.filter_map(|spec| spec.mount_of(&volume.name, 0));
+    volume.node_removed && mounts.any(|mount| mount.per_replica)
+}
+
+async fn list_specs(remote: &Remote) -> Result<Vec<Spec>, Error> {
+    let call = Call::<ListServices>::new().with(&CONSISTENCY, ConsistencyName::Local);
+    let services = remote.list(call).await?.0.services;
+    Ok(services.into_iter().map(|service| service.spec).collect())
 }
 
 fn is_lost(volume: &VolumeInfo) -> bool {

@@ -1,6 +1,7 @@
 //! The free space of a worker's disks. It reads the real ones, so it belongs on an I/O thread.
 #![expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]
 
+use crate::files::size_limit::image;
 use crate::files::volumes::FILES;
 use std::path::Path;
 
@@ -20,15 +21,24 @@ pub(crate) fn free_and_reserve(path: &Path) -> Option<(u64, u64)> {
 
 /// Says so if the disk of the worker's directory is full, or else that of one of its volumes.
 pub(crate) fn full_disk(dir: &Path) -> Option<String> {
-    let volumes = std::fs::read_dir(dir.join("volumes")).into_iter().flatten();
-    let volumes = volumes.flatten().map(|entry| entry.path().join(FILES));
-    [dir.to_owned()]
-        .into_iter()
-        .chain(volumes)
-        .find_map(|path| {
-            let (free, reserve) = free_and_reserve(&path)?;
-            let (path, free_mib) = (path.display(), free >> 20);
-            (free < reserve / FULL_DIVISOR)
-                .then(|| format!("the disk of {path} is full: {free_mib} MiB are free"))
+    let full = |path: &Path| {
+        let (free, reserve) = free_and_reserve(path)?;
+        let (path, free_mib) = (path.display(), free >> 20);
+        (free < reserve / FULL_DIVISOR)
+            .then(|| format!("the disk of {path} is full: {free_mib} MiB are free"))
+    };
+    let all = dir.join("volumes");
+    full(dir).or_else(|| full(&all)).or_else(|| {
+        std::fs::read_dir(&all).ok()?.flatten().find_map(|entry| {
+            let volume = entry.path();
+            let why = full(&volume.join(FILES))?;
+            if !image(&volume).exists() {
+                return Some(why);
+            }
+            let name = volume.file_stem()?.display();
+            Some(format!(
+                "volume {name} has reached its size limit: seaworthy volume resize {name} SIZE"
+            ))
         })
+    })
 }

@@ -37,7 +37,13 @@ pub(super) async fn choose_name(
         .filter(|node| !own.contains(&node.address));
     match others.find(|node| node.name == record.name) {
         Some(other) if is_given => return Err(name_taken(&other.name, &other.address)),
-        Some(_) => record.name += &format!("-{}", record.address).replace(['.', ':'], "-"),
+        Some(other) => {
+            record.name += &format!("-{}", record.address).replace(['.', ':'], "-");
+            super::say(&format!(
+                "This machine is called {}: the cluster has a node {} at {}.",
+                record.name, other.name, other.address
+            ));
+        }
         None => {}
     }
     Ok(())
