@@ -273,7 +273,7 @@ async fn compaction_needs_the_role_admin() {
 }
 
 #[tokio::test]
-async fn a_transaction_without_keys_needs_the_role_operate() {
+async fn a_transaction_without_keys_writes_no_entry() {
     let server = TestServer::new().await;
     let mut client = server.client().await;
     client.token = require_key(&server, "read:topic/zz");
@@ -281,8 +281,9 @@ async fn a_transaction_without_keys_needs_the_role_operate() {
         success: vec![op(Operation::Txn(TxnRequest::default()))],
         ..TxnRequest::default()
     };
-    let refused = client.call::<TxnResponse>("KV/Txn", &empty).await;
-    assert_eq!(refused.unwrap_err().0, 7);
+    *server.reads.outcomes.lock().unwrap() = vec![Err(Error::new(Code::Internal, "proposed"))];
+    let done: TxnResponse = client.call("KV/Txn", &empty).await.unwrap();
+    assert!(done.succeeded);
     server.stop().await;
 }
 
