@@ -1,20 +1,39 @@
-//! Port 80 of hosts whose certificates come by ACME: challenges, and redirects to HTTPS. Pure.
+//! Port 80 of hosts whose certificates come by ACME: challenges, and redirects to HTTPS.
 //!
 //! The answer to a challenge is its token and the thumbprint of the account (RFC 8555, 8.1). So a
 //! proxy knows nothing of orders, and answers also while it is cut off from the managers. That
 //! helps no stranger: the answer is valid only for the holder of the account's key.
 
-use crate::{Table, http_headers};
+use crate::{Proxy, Table, http_headers};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{Response, StatusCode};
 use service::routes::{CHALLENGE_PORT, Route};
+use std::time::Duration;
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// How long a challenge waits for the thumbprint. Let's Encrypt gives up after 10 s.
+const THUMBPRINT_WAIT_MAX: Duration = Duration::from_secs(8);
+const TOO_EARLY: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
-/// None if the request is one for the routes.
-pub(crate) fn respond(table: &Table, port: u16, head: &Parts) -> Option<Response<Bytes>> {
+/// None if the request is one for the routes. The first challenge of a cluster can arrive before
+/// the table with the thumbprint, and a failure would count for a rate limit. So it waits.
+pub(crate) async fn answer(proxy: &Proxy, port: u16, head: &Parts) -> Option<Response<Bytes>> {
+    let mut response = respond(&proxy.table(), port, head)?;
+    let (mut tables, began) = (proxy.tables(), proxy.clock.now());
+    tables.mark_changed();
+    while response.status() == TOO_EARLY {
+        let left = THUMBPRINT_WAIT_MAX.saturating_sub(proxy.clock.now().since(began));
+        let Ok(Ok(())) = proxy.clock.timeout(left, tables.changed()).await else {
+            break;
+        };
+        response = respond(&proxy.table(), port, head)?;
+    }
+    Some(response)
+}
+
+fn respond(table: &Table, port: u16, head: &Parts) -> Option<Response<Bytes>> {
     if port != CHALLENGE_PORT {
         return None;
     }
@@ -31,9 +50,12 @@ pub(crate) fn respond(table: &Table, port: u16, head: &Parts) -> Option<Response
     if let Some(token) = path
         .strip_prefix(CHALLENGE_PATH)
         .filter(|token| is_token(token))
-        && let Some(thumbprint) = thumbprint
     {
         let response = Response::builder().header(CONTENT_TYPE, "text/plain");
+        let Some(thumbprint) = thumbprint else {
+            let why = Bytes::from_static(b"this worker does not know the ACME account yet\n");
+            return response.status(TOO_EARLY).body(why).ok();
+        };
         return response.body(format!("{token}.{thumbprint}").into()).ok();
     }
     let plain = table.route(port, host, &http_headers::route_path(path)?);
@@ -80,5 +102,15 @@ mod tests {
             ask("a.b", "/x?y").unwrap().headers()[LOCATION],
             "https://a.b/x?y"
         );
+    }
+
+    #[test]
+    fn a_challenge_before_the_thumbprint_is_not_redirected() {
+        let mut table = Table::default();
+        let web = table.services.entry(Default::default()).or_default();
+        web.routes = vec!["a.b=1,acme".parse().unwrap()];
+        let request = http::Request::get(format!("{CHALLENGE_PATH}t")).header("host", "a.b");
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        assert_eq!(respond(&table, 80, &head).unwrap().status(), TOO_EARLY);
     }
 }

@@ -247,7 +247,7 @@ impl Client {
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let near = hyper::upgrade::on(&mut request);
         let (mut head, body) = request.into_parts();
-        if let Some(response) = acme::respond(&self.proxy.table(), self.port, &head) {
+        if let Some(response) = acme::answer(&self.proxy, self.port, &head).await {
             return Ok(response.map(full));
         }
         let (host, mut call) = self.begin(&head)?;
