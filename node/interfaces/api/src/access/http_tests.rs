@@ -356,6 +356,25 @@ async fn no_role_includes_rights_over_machines_and_people() {
 }
 
 #[tokio::test]
+async fn a_plain_route_for_a_host_with_acme_needs_the_right_to_its_certificate() {
+    let world = TestServer::new().await;
+    load_sample_fleet(&world).await;
+    let key = set_up(&world, AuthMode::Required, &["operate:service/z"]);
+    world.cluster(|cluster| {
+        let id = cluster.fleet.service("web").unwrap().id;
+        let web = cluster.fleet.view.services.get_mut(&id).unwrap();
+        std::sync::Arc::make_mut(&mut web.current.spec).routes =
+            vec!["a.b=1,acme".parse().unwrap()];
+    });
+    let headers = format!("content-type: application/json\r\nauthorization: Bearer {key}\r\n");
+    let body = br#"{"name":"z","image":"a","routes":[{"host":"a.b","target":1}]}"#;
+    let answer = world.request_with_headers("POST", "/v1/services", &headers, body);
+    let (_, text) = answer.await;
+    assert!(text.contains("secret-values:acme.a.b"), "{text}");
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn aliases_need_the_right_for_their_whole_stack() {
     let world = TestServer::new().await;
     load_sample_fleet(&world).await;

@@ -363,6 +363,7 @@ fn check_extra_right(
     };
     let check_new_spec = |spec: &Spec| {
         check_spec(spec, caller)?;
+        check_plain_routes(spec, cluster, caller)?;
         let Some(port) = reserved_ports::find(spec, cluster, &call.api) else {
             return Ok(());
         };
@@ -412,6 +413,25 @@ fn check_extra_right(
         // certificate authority in later backups, which gives all rights, too.
         ExtraRight::AllRights => check_all_rights(caller),
     }
+}
+
+/// A route without TLS replaces the redirect of a host with ACME, and gets all who type its name.
+fn check_plain_routes(
+    spec: &Spec,
+    cluster: &ClusterState,
+    caller: &Caller<'_>,
+) -> Result<(), Error> {
+    if spec.routes.is_empty() {
+        return Ok(());
+    }
+    let hosts = cluster.fleet.acme_hosts();
+    for route in &spec.routes {
+        if route.certificate.is_none() && hosts.contains(route.host.as_str()) {
+            let secret = service::routes::acme_secret(&route.host);
+            caller.check(&Needed::Right(Right::SecretValues, secret.as_bytes()))?;
+        }
+    }
+    Ok(())
 }
 
 fn check_all_rights(caller: &Caller<'_>) -> Result<(), Error> {
