@@ -451,6 +451,10 @@ async fn without_disk_and_registration_the_number_of_waiting_effects_is_bounded(
     let obstacle = cluster.dir().join("worker.state.tmp");
     std::fs::create_dir(&obstacle).unwrap();
     cluster.script().assign(vec![web(1), web(2)]);
+    // If the registration ended before the task arrives, the next one would wait for nothing.
+    cluster
+        .until_status(&worker, "a failed save", |status| status.unsaved.is_some())
+        .await;
     cluster.script().is_over = true;
     for _ in 0..3 {
         let status = cluster
