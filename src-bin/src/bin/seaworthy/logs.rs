@@ -15,9 +15,9 @@ use tracing_subscriber::{EnvFilter, Layer, fmt};
 const QUIET: &str = "fjall=warn,lsm_tree=warn";
 
 /// The crates of the node that write log messages. In a filter, `node` stands for all of them.
-const NODE_CRATES: [&str; 15] = [
+const NODE_CRATES: [&str; 16] = [
     "api", "bridge", "broker", "control", "etcd", "handle", "host", "kafka", "manager", "proxy",
-    "restore", "rt", "secrets", "site", "worker",
+    "restore", "rt", "secrets", "site", "tls", "worker",
 ];
 
 /// Starts logging. Call it once per process. `recent` gets no debug messages: those of libraries
