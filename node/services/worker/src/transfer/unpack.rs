@@ -8,10 +8,10 @@ use super::pax::{self, BLOCK_BYTES, Records};
 use crate::container::tree::{DEPTH_MAX, Dir, Missing, Tree, invalid};
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, fchown};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Component, Path, PathBuf};
 use tar::{EntryType, Header};
 
@@ -337,7 +337,7 @@ impl Entry {
                 set.map_err(|error| about(name.as_ref(), &error.into()))?;
             }
         }
-        fs::fchmod(file, Mode::from_raw_mode(self.mode))?;
+        file.set_permissions(Permissions::from_mode(self.mode))?;
         Ok(fs::futimens(file, &self.times)?)
     }
 }
