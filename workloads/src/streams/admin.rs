@@ -5,7 +5,7 @@ use super::history::{AGING, AGING_RETENTION, COMPACTED, RESIZED, StreamRecorder,
 use kafka::apis::{ALTER_REASSIGNMENTS, CREATE_TOPICS, DELETE_TOPICS, METADATA};
 use kafka::messages::admin::{
     ConfigValue, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
-    DeleteTopicsResponse, NewTopic,
+    DeleteTopicsResponse, NewTopic, TopicToDelete,
 };
 use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use kafka::messages::replicas::{
@@ -203,8 +203,11 @@ impl Admin {
             topic.removed = Some(now);
         }
         let request = DeleteTopicsRequest {
-            topics: Vec::new(),
-            topic_names: vec![name.to_owned()],
+            topics: vec![TopicToDelete {
+                name: Some(name.to_owned()),
+                ..TopicToDelete::default()
+            }],
+            topic_names: Vec::new(),
             timeout_ms: 10_000,
         };
         let address = loop {
