@@ -141,7 +141,10 @@ impl Streams {
                 // If the target of a move is gone, its source stays. That is safe until a new voter
                 // is reported: only then the leader removes an old one.
                 let sources = partition.voters.iter().copied().filter(stays);
-                let sources = sources.filter(|_| partition.voters.len() <= wanted);
+                // A partition that was to shrink to removed brokers would otherwise move for ever.
+                let has_no_target =
+                    replicas.is_empty() && !old.iter().any(|node| self.brokers.contains_key(node));
+                let sources = sources.filter(|_| partition.voters.len() <= wanted || has_no_target);
                 let next = self.choose(self.active().filter(is_free), &replicas, &loads);
                 let Some(next) = next.or_else(|| self.choose(sources, &replicas, &loads)) else {
                     break;

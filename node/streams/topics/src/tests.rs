@@ -86,6 +86,18 @@ fn the_number_of_replicas_changes_with_the_last_partition() {
 }
 
 #[test]
+fn a_partition_that_shrinks_to_a_removed_broker_stays_on_a_voter() {
+    let mut streams = with_brokers(3);
+    run(&mut streams, &create("a", 1, 3)).unwrap();
+    let (group, node) = (streams.topic("a").unwrap().partitions[0], NodeId(1));
+    let (name, assignments) = ("a".to_owned(), vec![(group, vec![node])]);
+    run(&mut streams, &Command::TopicAssign { name, assignments }).unwrap();
+    run(&mut streams, &Command::BrokerRemove { node }).unwrap();
+    let replicas = &streams.partitions.get(&group).unwrap().replicas;
+    assert!(matches!(replicas[..], [NodeId(2 | 3)]), "{replicas:?}");
+}
+
+#[test]
 fn a_name_is_free_when_no_majority_of_an_old_partition_is_left() {
     let mut streams = with_brokers(3);
     let mut create_and_remove = |name: &str, replicas| {
