@@ -460,7 +460,7 @@ fn task_waits_for_a_volume_on_a_down_worker_and_says_so() {
     assert_eq!(why.summary, expected, "also while another task may use it");
     view.workers.remove(&WorkerId(2));
     let why = explain(&view, TaskId(1)).summary.clone();
-    let expected = "volume data is on removed worker 2, use `volume rm`";
+    let expected = "volume data is on removed worker 2, use `backup restore-volumes`";
     assert!(
         why.contains(expected),
         "the name of the worker is unknown: {why}"
