@@ -3,10 +3,14 @@ import java.io.InputStreamReader;
 import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.*;
+import org.apache.kafka.common.acl.*;
+import org.apache.kafka.common.errors.SecurityDisabledException;
+import org.apache.kafka.common.resource.*;
 import org.apache.kafka.common.serialization.*;
 
 /**
@@ -31,7 +35,50 @@ public class WithJava {
                 () -> transaction(protocol));
         }
         run("consumer: a regular expression finds a new topic", WithJava::pattern);
+        run("each manager coordinates groups, whose offsets one transaction commits",
+            WithJava::coordinators);
+        run("ACLs: security is disabled", WithJava::acls);
         admin.close();
+    }
+
+    @SuppressWarnings("removal") // The metadata of a group without members.
+    static void coordinators() throws Exception {
+        var id = topic(name(), 1);
+        var offsets = Map.of(new TopicPartition(id, 0), new OffsetAndMetadata(7));
+        var groups = List.of("spread-0", "spread-1", "spread-2", "spread-3", "spread-4");
+        try (var producer = producer("transactional.id", id)) {
+            producer.initTransactions();
+            producer.beginTransaction();
+            for (var group : groups) {
+                producer.sendOffsetsToTransaction(offsets, new ConsumerGroupMetadata(group));
+            }
+            producer.commitTransaction();
+        }
+        for (var group : groups) {
+            var committed = admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata();
+            expect(offsets, committed.get());
+        }
+        waitFor(() -> admin.describeConsumerGroups(groups).all().get().values().stream()
+            .map(group -> group.coordinator().id()).distinct().count() == 3);
+        waitFor(() -> admin.listGroups().all().get().stream()
+            .map(GroupListing::groupId).toList().containsAll(groups));
+        admin.deleteConsumerGroupOffsets(groups.get(0), offsets.keySet()).all().get();
+        admin.deleteConsumerGroups(groups).all().get();
+    }
+
+    /** MirrorMaker and web interfaces go on without ACLs after this exception. */
+    static void acls() throws Exception {
+        var acl = new AclBinding(new ResourcePattern(ResourceType.TOPIC, "a", PatternType.LITERAL),
+            new AccessControlEntry("User:a", "*", AclOperation.READ, AclPermissionType.ALLOW));
+        for (var result : List.of(admin.describeAcls(AclBindingFilter.ANY).values(),
+                admin.createAcls(List.of(acl)).all(),
+                admin.deleteAcls(List.of(acl.toFilter())).all())) {
+            try {
+                throw new AssertionError("accepted: " + result.get());
+            } catch (ExecutionException error) {
+                expect(SecurityDisabledException.class, error.getCause().getClass());
+            }
+        }
     }
 
     static void staticMembers(String protocol) throws Exception {

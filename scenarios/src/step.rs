@@ -422,7 +422,7 @@ pub enum Target {
     /// The leader of the first partition of the topic `replicated`, on which pauses are measured;
     /// any manager if there is none: `the partition leader`.
     PartitionLeader,
-    /// The coordinator of consumer groups; any manager if there is none: `the coordinator`.
+    /// The coordinator of the main consumer group, or else any manager: `the coordinator`.
     Coordinator,
     /// The worker with this number: `worker w2`.
     Worker(u32),

@@ -444,7 +444,10 @@ impl Faults {
         let leader_of = |topic| self.streams.as_ref()?.leader_of(topic);
         Nodes {
             partition_leader: leader_of(Topic::Replicated.name()),
-            coordinator: leader_of(topics::OFFSETS),
+            coordinator: self
+                .streams
+                .as_ref()
+                .and_then(|streams| streams.coordinator()),
             running_managers: cluster.running_managers(),
             removed_managers,
             leader: cluster.leader(),

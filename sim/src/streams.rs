@@ -67,6 +67,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(100);
 const SESSION_MS: i32 = 3_000;
 /// The shortest session that brokers accept, milliseconds.
 const SESSION_MS_MIN: i32 = 1_000;
+/// The consumer group that reads all topics.
+const READERS: &str = "readers";
 
 /// The address for Kafka clients of the manager `name`.
 pub fn address(name: &str) -> String {
@@ -142,10 +144,10 @@ impl StreamClients {
         for number in 1..=2 {
             let name = format!("member{number}");
             let (client, rng) = self.client(&name);
-            let group = Some("readers".to_owned());
+            let group = Some(READERS.to_owned());
             let fetcher = Fetcher::new(client, self.recorder.clone(), group);
             let session_ms = (SESSION_MS / speedup.cast_signed()).max(SESSION_MS_MIN);
-            let mut member = Member::new(fetcher, rng, "readers", session_ms);
+            let mut member = Member::new(fetcher, rng, READERS, session_ms);
             member.speedup = speedup;
             let is_over = is_done(done);
             self.spawn(&name, async move {
@@ -188,7 +190,7 @@ impl StreamClients {
                     producer,
                     number: 0,
                 },
-                coordinator: None,
+                coordinators: Default::default(),
                 speedup: self.cluster.plan.scenario.speedup(),
                 is_done: Box::new(move || done.load(Ordering::Relaxed)),
             };

@@ -176,7 +176,7 @@ async fn transact(pair: Pair, site: usize) {
             producer: site as u32,
             number: 0,
         },
-        coordinator: None,
+        coordinators: Default::default(),
         speedup: pair.speedup(),
         is_done: Box::new(move || !state.pair_state().is_writing),
     };

@@ -71,6 +71,16 @@ impl StreamObserver {
         self.name_of(self.partition(topic)?.1.leader)
     }
 
+    /// The manager that coordinates the group of the steady members, or else that of the readers.
+    pub fn coordinator(&self) -> Option<String> {
+        let group = match self.cluster.plan.scenario.streams.members {
+            0 => super::READERS,
+            _ => super::further::STEADY,
+        };
+        let (_, offsets) = self.partition(topics::OFFSETS)?;
+        self.name_of(offsets.holder(workloads::streams::share_of(group)).node)
+    }
+
     /// Whether a partition has other voters than it should have.
     pub fn is_moving(&self) -> bool {
         let state = self.control_leader().map(|handle| handle.cluster());

@@ -21,3 +21,5 @@ pub mod measures;
 pub mod member;
 pub mod producer;
 pub mod transactional;
+
+pub use stream::group::shares::share_of;

@@ -41,7 +41,8 @@ pub struct TransactionalProducer {
     pub rng: ChaCha8Rng,
     /// The id of the next transaction.
     pub next: RecordId,
-    pub coordinator: Option<String>,
+    /// The known addresses of its coordinators, by the key type of `FindCoordinator`.
+    pub coordinators: [Option<String>; 2],
     /// Factor by which pauses and the time-out of transactions are shorter.
     pub speedup: u32,
     pub is_done: Box<dyn Fn() -> bool + Send + Sync>,
@@ -52,6 +53,11 @@ struct Epoch {
     id: i64,
     epoch: i16,
     sequences: [i32; PARTITIONS as usize],
+}
+
+/// Which coordinator gets a request: 0 for that of the group, 1 for that of the transactions.
+fn key_type(key: i16) -> usize {
+    usize::from(![OFFSET_FETCH, TXN_OFFSET_COMMIT].contains(&key))
 }
 
 impl TransactionalProducer {
@@ -118,6 +124,9 @@ impl TransactionalProducer {
         }
         record(Ending::Committed);
         recorder.sometimes("a transaction was committed");
+        if self.coordinators[0] != self.coordinators[1] {
+            recorder.sometimes("a transaction committed offsets of another coordinator");
+        }
         Some(())
     }
 
@@ -296,7 +305,7 @@ impl TransactionalProducer {
             }
             match place {
                 Some(place) => self.client.forget_leader(place),
-                None => self.coordinator = None,
+                None => self.coordinators[key_type(key)] = None,
             }
             self.client.clock.sleep(RETRY_PAUSE).await;
         }
@@ -311,7 +320,7 @@ impl TransactionalProducer {
     ) -> Option<A> {
         let address = match place {
             Some(place) => self.client.leader(place).await?.0,
-            None => self.find_coordinator().await?,
+            None => self.find_coordinator(key_type(key)).await?,
         };
         // As real clients do. So the broker has accepted a connection before `EndTxn` is sent.
         if !self.client.is_connected(&address) {
@@ -325,10 +334,10 @@ impl TransactionalProducer {
         self.client.call(&address, key, request).await.ok()
     }
 
-    async fn find_coordinator(&mut self) -> Option<String> {
-        if self.coordinator.is_none() {
+    async fn find_coordinator(&mut self, key_type: usize) -> Option<String> {
+        if self.coordinators[key_type].is_none() {
             let request = FindCoordinatorRequest {
-                key_type: 1,
+                key_type: key_type as i8,
                 coordinator_keys: vec![self.client.name.clone()],
                 ..FindCoordinatorRequest::default()
             };
@@ -338,9 +347,9 @@ impl TransactionalProducer {
                 .call(&address, FIND_COORDINATOR, &request)
                 .await
                 .ok()?;
-            self.coordinator = self.client.broker(found.coordinators[0].node_id);
+            self.coordinators[key_type] = self.client.broker(found.coordinators[0].node_id);
         }
-        self.coordinator.clone()
+        self.coordinators[key_type].clone()
     }
 
     async fn any_broker(&mut self) -> Option<String> {

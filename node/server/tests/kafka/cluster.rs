@@ -1,5 +1,6 @@
 //! Streams on three managers.
 
+mod coordinators;
 mod listeners;
 mod members;
 mod placement;
@@ -254,10 +255,10 @@ impl<'h> Cluster<'h> {
         cluster.streams.topics.get(topic).unwrap().partitions[0]
     }
 
-    /// The manager that coordinates consumer groups.
-    async fn coordinator(&self) -> Option<usize> {
+    /// The manager that coordinates a consumer group.
+    async fn coordinator(&self, group: &str) -> Option<usize> {
         let request = FindCoordinatorRequest {
-            key: "g".to_owned(),
+            key: group.to_owned(),
             ..FindCoordinatorRequest::default()
         };
         let mut client = self.any().connect().await;
@@ -265,10 +266,29 @@ impl<'h> Cluster<'h> {
         self.with_id(found.node_id)
     }
 
-    /// Commits an offset of the group `g`. Returns the connection to its coordinator.
-    async fn commit(&self, topic: &str, offset: i64) -> Client {
+    /// The only offset of a group.
+    async fn committed(&self, group: &str) -> Option<i64> {
+        let request = OffsetFetchRequest {
+            group_id: group.to_owned(),
+            topics: None,
+            ..OffsetFetchRequest::default()
+        };
+        loop {
+            if let Some(at) = self.coordinator(group).await {
+                let mut client = self.nodes[at].as_ref().unwrap().connect().await;
+                let answer: OffsetFetchResponse = client.call(OFFSET_FETCH, 7, &request).await;
+                if answer.error_code == 0 {
+                    return Some(answer.topics.first()?.partitions[0].committed_offset);
+                }
+            }
+            self.any().env.clock.sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Commits an offset. Returns the manager that has accepted it.
+    async fn commit(&self, group: &str, topic: &str, offset: i64) -> usize {
         let request = OffsetCommitRequest {
-            group_id: "g".to_owned(),
+            group_id: group.to_owned(),
             topics: vec![CommitTopic {
                 name: topic.to_owned(),
                 partitions: vec![CommitPartition {
@@ -280,11 +300,11 @@ impl<'h> Cluster<'h> {
             ..OffsetCommitRequest::default()
         };
         loop {
-            if let Some(at) = self.coordinator().await {
+            if let Some(at) = self.coordinator(group).await {
                 let mut client = self.nodes[at].as_ref().unwrap().connect().await;
                 let answer: OffsetCommitResponse = client.call(OFFSET_COMMIT, 8, &request).await;
                 if answer.topics[0].partitions[0].error_code == 0 {
-                    return client;
+                    return at;
                 }
             }
             let clock = &self.any().env.clock;
@@ -386,14 +406,8 @@ async fn a_new_topic_of_an_old_name_begins_anew() {
     cluster.create("a", 1).await;
     cluster.produce("a", "x", NONE).await;
     let before = cluster.metadata("a").await.partitions[0].leader_epoch;
-    let mut coordinator = cluster.commit("a", 1).await;
-    let request = OffsetFetchRequest {
-        group_id: "g".to_owned(),
-        topics: None,
-        ..OffsetFetchRequest::default()
-    };
-    let committed: OffsetFetchResponse = coordinator.call(OFFSET_FETCH, 7, &request).await;
-    assert_eq!(committed.topics[0].partitions[0].committed_offset, 1);
+    cluster.commit("g", "a", 1).await;
+    assert_eq!(cluster.committed("g").await, Some(1));
 
     let delete = DeleteTopicsRequest {
         topics: Vec::new(),
@@ -406,8 +420,7 @@ async fn a_new_topic_of_an_old_name_begins_anew() {
     cluster.create("a", 1).await;
     assert_eq!(cluster.produce("a", "y", NONE).await, 0);
     assert!(cluster.metadata("a").await.partitions[0].leader_epoch > before);
-    let committed: OffsetFetchResponse = coordinator.call(OFFSET_FETCH, 7, &request).await;
-    assert!(committed.topics.is_empty(), "{committed:?}");
+    assert_eq!(cluster.committed("g").await, None);
     cluster.stop_all().await;
 }
 
@@ -595,8 +608,8 @@ async fn a_coordinator_without_majority_returns_no_offsets() {
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
     cluster.create("a", 1).await;
-    let mut client = cluster.commit("a", 100).await;
-    let coordinator = cluster.coordinator().await.unwrap();
+    let coordinator = cluster.commit("g", "a", 100).await;
+    let mut client = cluster.nodes[coordinator].as_ref().unwrap().connect().await;
     for at in (0..3).filter(|at| *at != coordinator) {
         cluster.stop(at).await;
     }

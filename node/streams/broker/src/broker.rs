@@ -4,7 +4,6 @@
 use crate::command::{Commits, Op};
 use crate::compaction::Compactor;
 use crate::control::ControlGroup;
-use crate::coordinator::Coordinator;
 use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
@@ -12,6 +11,7 @@ use crate::options::Options;
 use crate::reads::Reads;
 use crate::reconcile::Reconciler;
 use crate::shared::{Led, Shared, broker_id, leader_of, settings_of};
+use crate::shares::{self, Coordinators};
 use crate::topics::{PARTITIONS_DEFAULT, info};
 use crate::{remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
@@ -29,7 +29,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
-use stream::group::{GroupInfo, Sender};
+use stream::group::shares::share_of;
+use stream::group::{GroupInfo, GroupSummary, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::partition::{self, AdvanceStart};
@@ -38,7 +39,7 @@ use stream_log::batch;
 use stream_log::validation::ValidBatch;
 use telemetry::Metrics;
 use tokio::sync::watch;
-use topics::Command;
+use topics::{Command, Streams};
 
 /// Ids of idempotent producers that a broker reserves at once.
 const PRODUCER_IDS: u32 = 1_000;
@@ -48,7 +49,7 @@ pub struct ClusterBroker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) reads: Reads,
     create_on_use: bool,
-    pub(crate) coordinator: Coordinator,
+    pub(crate) coordinators: Coordinators,
     pub(crate) markers: Arc<Markers>,
     /// Reserved ids of producers, and the version of the site's role in which they were reserved.
     producers: tokio::sync::Mutex<(Range<i64>, Option<u64>)>,
@@ -81,9 +82,9 @@ impl ClusterBroker {
             is_reserve_near: AtomicBool::new(false),
         });
         let incarnation = env.rngs.stream("broker").next_u64();
-        let coordinator = Coordinator::start(Arc::clone(&shared), incarnation, tasks);
+        let coordinators = Coordinators::start(&shared, incarnation, tasks);
         let reads = env.io_threads.open("stream-read");
-        let retention = retention::run(Arc::clone(&shared), coordinator.clone(), reads.clone());
+        let retention = retention::run(Arc::clone(&shared), reads.clone());
         tasks.spawn(retention);
         tasks.spawn(rolling::run(Arc::clone(&shared), reads.clone()));
         tasks.spawn(scrub::run(Arc::clone(&shared), reads.clone()));
@@ -103,7 +104,7 @@ impl ClusterBroker {
         ));
         let reconciler = Reconciler {
             shared: Arc::clone(&shared),
-            coordinator: coordinator.clone(),
+            coordinators: coordinators.clone(),
             options: options.clone(),
             sizes: Sizes {
                 segment_bytes: knobs.stream_segment_bytes,
@@ -145,7 +146,7 @@ impl ClusterBroker {
             create_on_use: options.create_on_use,
             shared,
             reads,
-            coordinator,
+            coordinators,
             markers,
             producers: tokio::sync::Mutex::new((0..0, None)),
         }
@@ -161,6 +162,12 @@ impl ClusterBroker {
         }
         Ok(())
     }
+}
+
+/// False for an offset of a deleted topic. A new topic of the same name begins at 0.
+fn has_topic(streams: &Streams, place: &TopicPartition, offset: &Committed) -> bool {
+    let topic = streams.topics.get(&place.topic);
+    topic.is_some_and(|topic| topic.id == offset.topic_id)
 }
 
 fn to_commits(group: &str, commits: Vec<Commit>) -> Commits {
@@ -447,7 +454,23 @@ impl Broker for ClusterBroker {
         })
     }
 
-    fn coordinator(&self, _group: &str) -> Result<i32, ErrorCode> {
+    fn coordinator(&self, group: &str) -> Result<i32, ErrorCode> {
+        let view = self.shared.control.view();
+        let holder = view
+            .streams()
+            .offsets()
+            .map(|(id, offsets)| shares::holder(&self.shared, id, offsets, share_of(group)).node);
+        let holder = holder.filter(|node| node.0 != 0 && !self.shared.control.is_removed());
+        holder
+            .map(broker_id)
+            .ok_or(ErrorCode::CoordinatorNotAvailable)
+    }
+
+    fn is_coordinator(&self, group: &str) -> bool {
+        self.coordinator(group) == Ok(broker_id(self.shared.control.id()))
+    }
+
+    fn offsets_leader(&self) -> Result<i32, ErrorCode> {
         let view = self.shared.control.view();
         let offsets = view.streams().offsets();
         let leader = offsets.and_then(|(_, partition)| leader_of(partition));
@@ -461,63 +484,68 @@ impl Broker for ClusterBroker {
         mut commits: Vec<Commit>,
     ) -> Pending<'a, ()> {
         Box::pin(async move {
-            let led = self.shared.offsets()?;
+            let tenure = self.coordinators.of(&sender.group)?;
             self.stamp(&mut commits).await?;
-            lock(&led.local.state)
+            lock(&tenure.local().state)
                 .offsets
                 .check_bytes(&sender.group, &commits)?;
             let op = Op::CommitOffsets(to_commits(&sender.group, commits));
-            // Checked and proposed in one step. Otherwise the next owner of a partition could
-            // commit in between, and this older offset would replace the newer one.
-            let proposed = self.coordinator.tell(&led, |groups, now| {
-                let allowed = groups.check_commit(sender, now);
-                allowed.map(|()| self.shared.propose(led.group, op))
-            })?;
-            match self.confirm_refusal(&led, proposed).await?.await {
-                Err(ErrorCode::NotLeaderOrFollower) => Err(ErrorCode::NotCoordinator),
-                result => result.map(drop),
-            }
+            tenure
+                .execute(op, |groups, now| groups.check_commit(sender, now))
+                .await
         })
     }
 
     fn confirm_coordinator(&self) -> Pending<'_, ()> {
         Box::pin(async move {
-            let led = self.shared.offsets()?;
-            self.confirm(&led, ErrorCode::NotCoordinator).await
+            let view = self.shared.control.view();
+            let (group, _) = view
+                .streams()
+                .offsets()
+                .ok_or(ErrorCode::CoordinatorNotAvailable)?;
+            let read = self
+                .shared
+                .groups
+                .wait_for_read(group, Consistency::Linearizable);
+            read.await.map_err(|_| {
+                self.coordinators.resign();
+                ErrorCode::NotCoordinator
+            })
         })
     }
 
     fn committed(&self, group: &str) -> Result<BTreeMap<TopicPartition, Committed>, ErrorCode> {
-        let led = self.shared.offsets()?;
-        let offsets = lock(&led.local.state).offsets.get(group).cloned();
+        let tenure = self.coordinators.of(group)?;
+        let offsets = lock(&tenure.local().state).offsets.get(group).cloned();
         let mut offsets = offsets.unwrap_or_default();
         let view = self.shared.control.view();
-        offsets.retain(|place, offset| {
-            // A new topic of the same name begins at 0.
-            let topic = view.streams().topics.get(&place.topic);
-            topic.is_some_and(|topic| topic.id == offset.topic_id)
-        });
+        offsets.retain(|place, offset| has_topic(view.streams(), place, offset));
         Ok(offsets)
     }
 
-    fn groups(&self) -> Vec<String> {
-        let Ok(led) = self.shared.offsets() else {
-            return Vec::new();
+    fn groups(&self) -> BTreeMap<String, GroupSummary> {
+        let view = self.shared.control.view();
+        let offsets = view.streams().offsets();
+        let Some(local) = offsets.and_then(|(group, _)| self.shared.local(group)) else {
+            return BTreeMap::new();
         };
-        let mut names = self.coordinator.names(&led).unwrap_or_default();
-        let state = lock(&led.local.state);
-        names.extend(state.offsets.groups().map(str::to_owned));
-        names.sort();
-        names.dedup();
-        names
+        let state = lock(&local.state);
+        let mut groups = state.groups.summaries();
+        for name in state.offsets.groups() {
+            let topics = &mut groups.entry(name.to_owned()).or_default().topics;
+            for (place, offset) in state.offsets.get(name).into_iter().flatten() {
+                if !topics.contains(&place.topic) && has_topic(view.streams(), place, offset) {
+                    topics.insert(place.topic.clone());
+                }
+            }
+        }
+        groups
     }
 
     fn describe_group(&self, group: &str) -> Result<Option<GroupInfo>, ErrorCode> {
-        let led = self.shared.offsets()?;
-        let described = self
-            .coordinator
-            .tell(&led, |groups, _| groups.describe(group))?;
-        let has_offsets = lock(&led.local.state).offsets.get(group).is_some();
+        let tenure = self.coordinators.of(group)?;
+        let described = tenure.tell(|groups, _| groups.describe(group))?;
+        let has_offsets = lock(&tenure.local().state).offsets.get(group).is_some();
         Ok(described.or_else(|| {
             has_offsets.then(|| GroupInfo {
                 state: "Empty",
@@ -532,14 +560,19 @@ impl Broker for ClusterBroker {
     fn delete_group<'a>(&'a self, group: &'a str) -> Pending<'a, ()> {
         Box::pin(async move {
             self.shared.check_writable()?;
-            let led = self.shared.offsets()?;
-            self.coordinator
-                .tell(&led, |groups, _| groups.remove(group))??;
-            if lock(&led.local.state).offsets.get(group).is_none() {
-                return Err(ErrorCode::GroupIdNotFound);
-            }
+            let tenure = self.coordinators.of(group)?;
+            // A transaction may just have stored its first offsets.
+            tenure.confirm().await?;
             let op = Op::DeleteGroup(to_commits(group, Vec::new()));
-            self.shared.propose(led.group, op).await.map(drop)
+            let deleting = tenure.execute(op, |groups, _| {
+                groups.remove(group)?;
+                let offsets = &lock(&tenure.local().state).offsets;
+                offsets
+                    .get(group)
+                    .map(drop)
+                    .ok_or(ErrorCode::GroupIdNotFound)
+            });
+            deleting.await
         })
     }
 
@@ -550,18 +583,9 @@ impl Broker for ClusterBroker {
     ) -> Pending<'a, ()> {
         Box::pin(async move {
             self.shared.check_writable()?;
-            let led = self.shared.offsets()?;
+            let tenure = self.coordinators.of(group)?;
             if self.describe_group(group)?.is_none() {
                 return Err(ErrorCode::GroupIdNotFound);
-            }
-            // The members of the group could commit again at any time.
-            if self
-                .coordinator
-                .names(&led)?
-                .iter()
-                .any(|name| name == group)
-            {
-                return Err(ErrorCode::GroupSubscribedToTopic);
             }
             let commits = places.into_iter().map(|place| Commit {
                 topic: place.topic,
@@ -569,7 +593,14 @@ impl Broker for ClusterBroker {
                 committed: Committed::default(),
             });
             let op = Op::DeleteOffsets(to_commits(group, commits.collect()));
-            self.shared.propose(led.group, op).await.map(drop)
+            let deleting = tenure.execute(op, |groups, _| {
+                // The members of the group could commit again at any time.
+                if groups.names().any(|name| name == group) {
+                    return Err(ErrorCode::GroupSubscribedToTopic);
+                }
+                Ok(())
+            });
+            deleting.await
         })
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use stream::follow::{self, Fence, OffsetsPage, Position};
 use stream::group::Change;
+use stream::group::shares::{Claim, Stamp};
 use stream::offsets::{Commit, Expire};
 use stream::transactions::{self, ProducerEpoch};
 use stream::{ErrorCode, partition};
@@ -11,11 +12,14 @@ use stream::{ErrorCode, partition};
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Command {
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 17, 41, 42, 43")]
+    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 17, 19, 41, 42, 43")]
     pub(crate) op: Option<Op>,
     /// Only in partitions that two sites share.
     #[prost(message, optional, tag = "40")]
     pub(crate) fence: Option<Fence>,
+    /// Only from the coordinator of consumer groups.
+    #[prost(message, optional, tag = "18")]
+    pub(crate) stamp: Option<Stamp>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -41,6 +45,8 @@ pub(crate) enum Op {
     Transaction(transactions::Command),
     #[prost(message, tag = "17")]
     SaveGroups(GroupChanges),
+    #[prost(message, tag = "19")]
+    Claim(Claim),
     /// Only raises the fence.
     #[prost(message, tag = "41")]
     Fence(Nothing),
@@ -57,9 +63,6 @@ pub(crate) struct Nothing {}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct GroupChanges {
-    /// The term of the coordinator. Refused in a later one, which has loaded the groups.
-    #[prost(uint64, tag = "1")]
-    pub(crate) term: u64,
     #[prost(message, repeated, tag = "2")]
     pub(crate) changes: Vec<Change>,
 }
@@ -81,8 +84,12 @@ pub(crate) struct Topics {
 impl Op {
     /// The payload of the log entry.
     pub(crate) fn into_fenced(self, fence: Option<Fence>) -> Vec<u8> {
+        self.into_stamped(fence, None)
+    }
+
+    pub(crate) fn into_stamped(self, fence: Option<Fence>, stamp: Option<Stamp>) -> Vec<u8> {
         let op = Some(self);
-        Command { op, fence }.encode_to_vec()
+        Command { op, fence, stamp }.encode_to_vec()
     }
 }
 
@@ -98,6 +105,8 @@ pub(crate) enum Outcome {
     Producer(ProducerEpoch),
     /// The number of an open transaction.
     Transaction(u64),
+    /// The epoch of a claim.
+    Claimed(u64),
     /// How far the copy of a partition is now.
     Followed(Position),
 }
@@ -142,6 +151,7 @@ impl Outcome {
             Outcome::Appended(offset) => (1, offset),
             Outcome::Refused(code) => (2, i64::from(code)),
             Outcome::Transaction(number) => (3, number.cast_signed()),
+            Outcome::Claimed(epoch) => (6, epoch.cast_signed()),
             Outcome::Followed(Position { end, stable }) => {
                 let numbers = [end, stable].map(i64::to_be_bytes);
                 return [&[FOLLOWED], numbers.as_flattened()].concat().into();
@@ -173,6 +183,7 @@ impl Outcome {
             1 => Some(Outcome::Appended(number)),
             2 => Some(Outcome::Refused(i16::try_from(number).ok()?)),
             3 => Some(Outcome::Transaction(number.cast_unsigned())),
+            6 => Some(Outcome::Claimed(number.cast_unsigned())),
             _ => None,
         }
     }

@@ -1,18 +1,19 @@
-//! Runs the state machine of consumer groups on the node that leads the partition of the committed
-//! offsets: keeps the waiting requests and the time, and writes the changes of groups to the log.
+//! Runs the state machine of one share of the consumer groups, while this node holds that share:
+//! keeps the waiting requests and the time, and sends the changes of groups to the log.
 //!
 //! Changes are written in rounds, one at a time. A round is repeated until it is applied or the
-//! term is over, so the saved groups are always the base of the next one.
+//! tenure is over, so the saved groups are always the base of the next one.
 
 use crate::command::{GroupChanges, Op};
-use crate::local::lock;
-use crate::shared::{Led, Shared};
-use base::types::{GroupId, Term};
+use crate::local::{LocalPartition, lock};
+use crate::shared::Shared;
+use base::types::{Consistency, GroupId};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ErrorCode;
+use stream::group::shares::Stamp;
 use stream::group::{Answer, Answers, Change, Groups, Options, Sender, Ticket};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -22,11 +23,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long an answer waits until its group is saved.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The partition of the offsets, and the term in which this node leads it. Later ones are greater.
-type Leadership = (GroupId, Term);
+/// The claim by which this node holds the share.
+#[derive(Clone)]
+struct Held {
+    /// The partition of the offsets.
+    group: GroupId,
+    local: Arc<LocalPartition>,
+    /// That of the replica: a snapshot may replace its state by an older one.
+    generation: u64,
+    epoch: u64,
+}
 
 struct State {
-    leadership: Option<Leadership>,
+    held: Option<Held>,
+    /// That of the last stamp.
+    sequence: u64,
     groups: Groups,
     waiting: BTreeMap<Ticket, oneshot::Sender<Answer>>,
     tickets: Ticket,
@@ -42,6 +53,7 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct Coordinator {
     shared: Arc<Shared>,
+    share: u32,
     /// Locked before the state of the partition.
     state: Arc<Mutex<State>>,
     /// Distinguishes the ids of members from those of other coordinators.
@@ -52,12 +64,23 @@ pub(crate) struct Coordinator {
     changed: Arc<Notify>,
 }
 
+/// A coordinator during one claim. Afterwards all its functions fail with `NotCoordinator`.
+pub(crate) struct Tenure {
+    coordinator: Coordinator,
+    held: Held,
+}
+
 impl Coordinator {
-    pub(crate) fn start(shared: Arc<Shared>, incarnation: u64, tasks: &rt::TaskGroup) -> Self {
-        let state = State::new(None, Groups::new(Options::default(), incarnation));
+    pub(crate) fn start(
+        shared: Arc<Shared>,
+        share: u32,
+        incarnation: u64,
+        tasks: &rt::TaskGroup,
+    ) -> Self {
         let coordinator = Coordinator {
             shared,
-            state: Arc::new(Mutex::new(state)),
+            share,
+            state: Arc::new(Mutex::new(State::idle())),
             incarnation,
             earlier: Arc::default(),
             changed: Arc::default(),
@@ -67,73 +90,68 @@ impl Coordinator {
         coordinator
     }
 
-    /// Begins the sessions of all members if this node has become the coordinator. Refuses the
-    /// waiting requests if it is none; its groups then expire.
-    pub(crate) fn follow_role(&self) {
-        let led = self.shared.offsets();
-        if led.and_then(|led| self.tell(&led, |_, _| ())).is_err() {
-            let mut state = lock(&self.state);
-            state.waiting.clear();
-            let saved = *state.saved.borrow();
-            state.saved = watch::Sender::new(saved);
+    /// Loads the groups after the claim of `epoch` was applied, and begins their sessions.
+    pub(crate) fn begin(&self, group: GroupId, local: &Arc<LocalPartition>, epoch: u64) {
+        let (saved, generation) = {
+            let applied = lock(&local.state);
+            (applied.groups.of_share(self.share), applied.generation)
+        };
+        let groups = Groups::load(
+            Options::default(),
+            self.incarnation ^ epoch,
+            &saved,
+            self.now(),
+        );
+        let local = Arc::clone(local);
+        *lock(&self.state) = State::new(
+            Some(Held {
+                group,
+                local,
+                generation,
+                epoch,
+            }),
+            groups,
+        );
+        self.earlier.notify_one();
+    }
+
+    /// `NotCoordinator` unless this node holds the share, as far as it knows.
+    pub(crate) fn tenure(&self) -> Result<Tenure, ErrorCode> {
+        let held = lock(&self.state)
+            .held
+            .clone()
+            .filter(|held| self.is_last(held));
+        Ok(Tenure {
+            held: held.ok_or(ErrorCode::NotCoordinator)?,
+            coordinator: self.clone(),
+        })
+    }
+
+    /// Forgets the groups, and refuses their waiting requests.
+    pub(crate) fn resign(&self) {
+        *lock(&self.state) = State::idle();
+    }
+
+    pub(crate) fn resign_if_replaced(&self) {
+        let mut state = lock(&self.state);
+        if state.held.as_ref().is_some_and(|held| !self.is_last(held)) {
+            *state = State::idle();
         }
     }
 
-    /// Passes a request to `group`. Waits for the answer, and until that holds at any coordinator.
-    pub(crate) async fn ask(
-        &self,
-        group: &str,
-        request: impl FnOnce(&mut Groups, Ticket, u64) -> Answers,
-    ) -> Result<Answer, ErrorCode> {
-        let led = self.shared.offsets()?;
-        let (answer, answered) = oneshot::channel();
-        self.step(&led, |state, now| {
-            state.tickets += 1;
-            let ticket = state.tickets;
-            state.waiting.insert(ticket, answer);
-            let answers = request(&mut state.groups, ticket, now);
-            state.deliver(answers);
-        })?;
-        let answer = answered.await.map_err(|_| ErrorCode::NotCoordinator)?;
-        if matches!(answer, Answer::Joined(_) | Answer::Synced(_)) {
-            self.wait_until_saved(&led, group).await?;
-        }
-        Ok(answer)
-    }
-
-    /// A request that is answered at once, and answers no other one.
-    pub(crate) fn tell<T>(
-        &self,
-        led: &Led,
-        request: impl FnOnce(&mut Groups, u64) -> T,
-    ) -> Result<T, ErrorCode> {
-        self.step(led, |state, now| request(&mut state.groups, now))
-    }
-
-    pub(crate) fn leave(&self, led: &Led, sender: &Sender) -> Result<(), ErrorCode> {
-        self.step(led, |state, now| {
-            let (result, answers) = state.groups.leave(sender, now);
-            state.deliver(answers);
-            result
-        })?
-    }
-
-    /// Names of the groups with members.
-    pub(crate) fn names(&self, led: &Led) -> Result<Vec<String>, ErrorCode> {
-        self.tell(led, |groups, _| groups.names().map(str::to_owned).collect())
-    }
-
-    /// Waits until all changes of `group` so far are applied, and so the commits before them.
-    pub(crate) async fn wait_until_saved(&self, led: &Led, group: &str) -> Result<(), ErrorCode> {
-        let (round, mut saved) = self.step(led, |state, _| {
-            (state.round_of(group), state.saved.subscribe())
-        })?;
-        let waiting = async move { saved.wait_for(|saved| *saved >= round).await.is_ok() };
-        match self.shared.clock.timeout(SAVE_TIMEOUT, waiting).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(ErrorCode::NotCoordinator),
-            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
-        }
+    /// Whether this node knows no later claim, and still has the replica with which it began.
+    fn is_last(&self, held: &Held) -> bool {
+        let (view, local) = (self.shared.control.view(), self.shared.local(held.group));
+        let offsets = view.streams().partitions.get(&held.group);
+        // A removed manager does not learn any more which topics were deleted.
+        let has_replica = !self.shared.control.is_removed()
+            && offsets.is_some_and(|offsets| offsets.has_replica(self.shared.control.id()))
+            && local.is_some_and(|local| Arc::ptr_eq(&local, &held.local));
+        let applied = lock(&held.local.state);
+        has_replica
+            && offsets.is_some_and(|offsets| offsets.holder(self.share).epoch <= held.epoch)
+            && applied.generation == held.generation
+            && applied.groups.shares.holder(self.share).epoch == held.epoch
     }
 
     /// Lets members expire and rebalances end.
@@ -167,71 +185,209 @@ impl Coordinator {
     async fn run_writer(self) {
         loop {
             self.changed.notified().await;
-            if let Err(code) = self.write_round().await {
+            if let Ok(tenure) = self.tenure()
+                && let Err(code) = tenure.write_round().await
+            {
                 tracing::debug!("changes of consumer groups are not saved: {code:?}");
             }
         }
     }
 
+    fn now(&self) -> u64 {
+        u64::try_from(self.shared.clock.now().0.as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl Tenure {
+    /// This node's replica of the committed offsets.
+    pub(crate) fn local(&self) -> &LocalPartition {
+        &self.held.local
+    }
+
+    /// Passes a request to `group`. Waits for the answer, and until that holds at any coordinator.
+    pub(crate) async fn ask(
+        &self,
+        group: &str,
+        request: impl FnOnce(&mut Groups, Ticket, u64) -> Answers,
+    ) -> Result<Answer, ErrorCode> {
+        let (answer, answered) = oneshot::channel();
+        self.step(|state, now| {
+            state.tickets += 1;
+            let ticket = state.tickets;
+            state.waiting.insert(ticket, answer);
+            let answers = request(&mut state.groups, ticket, now);
+            state.deliver(answers);
+        })?;
+        let answer = answered.await.map_err(|_| ErrorCode::NotCoordinator)?;
+        match answer {
+            Answer::Joined(_) | Answer::Synced(_) => self.wait_until_saved(group).await?,
+            Answer::Refused(_) => self.confirm().await?,
+            Answer::MemberIdRequired(_) => {}
+        }
+        Ok(answer)
+    }
+
+    /// A request that is answered at once, and answers no other one.
+    pub(crate) fn tell<T>(
+        &self,
+        request: impl FnOnce(&mut Groups, u64) -> T,
+    ) -> Result<T, ErrorCode> {
+        self.step(|state, now| request(&mut state.groups, now))
+    }
+
+    pub(crate) fn leave(&self, sender: &Sender) -> Result<(), ErrorCode> {
+        self.step(|state, now| {
+            let (result, answers) = state.groups.leave(sender, now);
+            state.deliver(answers);
+            result
+        })?
+    }
+
+    /// Executes `op` if `check` allows it, and waits until this node has applied it.
+    ///
+    /// It is checked and stamped in one step, so it is executed before all later decisions, or
+    /// never. Otherwise an offset could replace that of the next owner of its partition.
+    pub(crate) async fn execute(
+        &self,
+        op: Op,
+        check: impl FnOnce(&mut Groups, u64) -> Result<(), ErrorCode>,
+    ) -> Result<(), ErrorCode> {
+        let (shared, share, epoch) = (self.shared(), self.coordinator.share, self.held.epoch);
+        let proposed = self.step(|state, now| {
+            check(&mut state.groups, now)?;
+            state.sequence += 1;
+            let sequence = state.sequence;
+            let stamp = Some(Stamp {
+                share,
+                epoch,
+                sequence,
+            });
+            Ok((
+                sequence,
+                shared.propose_as_replica(self.held.group, op, stamp),
+            ))
+        })?;
+        let (sequence, proposed) = self.confirm_refusal(proposed).await?;
+        proposed.await.map_err(|code| match code {
+            ErrorCode::NotCoordinator => self.end(),
+            // The log changes its leader. After this code, clients ask the same broker again.
+            ErrorCode::NotLeaderOrFollower
+            | ErrorCode::RequestTimedOut
+            | ErrorCode::KafkaStorageError => ErrorCode::CoordinatorLoadInProgress,
+            code => code,
+        })?;
+        let is_applied = || {
+            let holder = lock(&self.local().state).groups.shares.holder(share);
+            (holder.epoch, holder.sequence) >= (epoch, sequence)
+        };
+        if !shared.wait_until_applied(is_applied).await {
+            self.end();
+        }
+        Ok(())
+    }
+
+    /// Confirms that no broker has claimed the share before this call.
+    pub(crate) async fn confirm(&self) -> Result<(), ErrorCode> {
+        let groups = &self.shared().groups;
+        let read = groups.wait_for_read(self.held.group, Consistency::Linearizable);
+        read.await.map_err(|_| self.end())?;
+        self.step(|_, _| ())
+    }
+
+    /// A member that is refused joins again. A former coordinator must not cause that.
+    pub(crate) async fn confirm_refusal<T>(
+        &self,
+        result: Result<T, ErrorCode>,
+    ) -> Result<T, ErrorCode> {
+        if result.is_err() {
+            self.confirm().await?;
+        }
+        result
+    }
+
+    /// As [`Tenure::confirm`], and each earlier commit is then applied, or never will be.
+    pub(crate) async fn settle_commits(&self) -> Result<(), ErrorCode> {
+        let writing = self.write(Vec::new());
+        let written = self.shared().clock.timeout(SAVE_TIMEOUT, writing).await;
+        written.unwrap_or(Err(ErrorCode::CoordinatorNotAvailable))
+    }
+
+    /// Waits until all changes of `group` so far are applied, which settles the commits before.
+    pub(crate) async fn wait_until_saved(&self, group: &str) -> Result<(), ErrorCode> {
+        let (round, mut saved) =
+            self.step(|state, _| (state.round_of(group), state.saved.subscribe()))?;
+        let waiting = async move { saved.wait_for(|saved| *saved >= round).await.is_ok() };
+        match self.shared().clock.timeout(SAVE_TIMEOUT, waiting).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(ErrorCode::NotCoordinator),
+            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
+        }
+    }
+
     async fn write_round(&self) -> Result<(), ErrorCode> {
-        let led = self.shared.offsets()?;
-        let mut changes = self.step(&led, |state, _| {
-            let changes = state.groups.take_changes(&lock(&led.local.state).groups);
+        let mut changes = self.step(|state, _| {
+            let changes = state.groups.take_changes(&lock(&self.local().state).groups);
             state.round += 1;
             state.saving = changes.iter().map(|change| change.name.clone()).collect();
             changes
         })?;
         while !changes.is_empty() {
-            let op = Op::SaveGroups(GroupChanges {
-                term: led.term.0,
-                changes: take_entry(&mut changes),
-            });
-            while let Err(code) = self.shared.propose(led.group, op.clone()).await {
-                if self.shared.leads(led.group) != Some(led.term) {
-                    return Err(code);
-                }
-                self.shared.clock.sleep(RETRY_PAUSE).await;
-            }
+            self.write(take_entry(&mut changes)).await?;
         }
-        self.step(&led, |state, _| {
-            let applied = lock(&led.local.state);
-            if cfg!(debug_assertions) && applied.partition.leader_term == led.term.0 {
-                state.groups.check_saved(&applied.groups);
+        self.step(|state, _| {
+            if cfg!(debug_assertions) {
+                let saved = lock(&self.local().state)
+                    .groups
+                    .of_share(self.coordinator.share);
+                if self.coordinator.is_last(&self.held) {
+                    state.groups.check_saved(&saved);
+                }
             }
             state.saved.send_replace(state.round);
         })
     }
 
-    /// The first step of a term loads the groups. No other term changes them from then on.
-    fn step<T>(&self, led: &Led, step: impl FnOnce(&mut State, u64) -> T) -> Result<T, ErrorCode> {
-        let mut state = lock(&self.state);
-        let (leadership, now) = (Some((led.group, led.term)), self.now());
-        if leadership < state.leadership {
+    /// Fails only when the tenure is over.
+    async fn write(&self, changes: Vec<Change>) -> Result<(), ErrorCode> {
+        let op = Op::SaveGroups(GroupChanges { changes });
+        loop {
+            match self.execute(op.clone(), |_, _| Ok(())).await {
+                result @ (Ok(()) | Err(ErrorCode::NotCoordinator)) => return result,
+                Err(_) => self.shared().clock.sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Gives up the groups. This node claims them again if it can follow the log.
+    fn end(&self) -> ErrorCode {
+        _ = self.step(|state, _| *state = State::idle());
+        ErrorCode::NotCoordinator
+    }
+
+    fn step<T>(&self, step: impl FnOnce(&mut State, u64) -> T) -> Result<T, ErrorCode> {
+        let (coordinator, own) = (&self.coordinator, &self.held);
+        let mut state = lock(&coordinator.state);
+        let is_own = |held: &Held| (held.group, held.epoch) == (own.group, own.epoch);
+        if !state.held.as_ref().is_some_and(is_own) {
             return Err(ErrorCode::NotCoordinator);
         }
-        if leadership > state.leadership {
-            let saved = &lock(&led.local.state).groups;
-            let groups = Groups::load(
-                Options::default(),
-                self.incarnation ^ led.term.0,
-                saved,
-                now,
-            );
-            *state = State::new(leadership, groups);
+        if !coordinator.is_last(own) {
+            *state = State::idle();
+            return Err(ErrorCode::NotCoordinator);
         }
-        let result = step(&mut state, now);
+        let result = step(&mut state, coordinator.now());
         let next = state.groups.next_deadline();
         if next.is_some_and(|next| state.timer_at.is_none_or(|at| next < at)) {
-            self.earlier.notify_one();
+            coordinator.earlier.notify_one();
         }
         if state.groups.has_changes() {
-            self.changed.notify_one();
+            coordinator.changed.notify_one();
         }
         Ok(result)
     }
 
-    fn now(&self) -> u64 {
-        u64::try_from(self.shared.clock.now().0.as_millis()).unwrap_or(u64::MAX)
+    fn shared(&self) -> &Shared {
+        &self.coordinator.shared
     }
 }
 
@@ -245,9 +401,14 @@ fn take_entry(changes: &mut Vec<Change>) -> Vec<Change> {
 }
 
 impl State {
-    fn new(leadership: Option<Leadership>, groups: Groups) -> State {
+    fn idle() -> State {
+        State::new(None, Groups::new(Options::default(), 0))
+    }
+
+    fn new(held: Option<Held>, groups: Groups) -> State {
         State {
-            leadership,
+            held,
+            sequence: 0,
             groups,
             waiting: BTreeMap::new(),
             tickets: 0,

@@ -62,7 +62,7 @@ fn is_write(op: &Op) -> bool {
             matches!(command.op, Some(Init(_) | Add(_) | Stage(_) | Decide(_)))
         }
         Op::CommitOffsets(_) | Op::DeleteGroup(_) | Op::DeleteOffsets(_) => true,
-        Op::ForgetTopics(_) | Op::ExpireOffsets(_) | Op::SaveGroups(_) => false,
+        Op::ForgetTopics(_) | Op::ExpireOffsets(_) | Op::SaveGroups(_) | Op::Claim(_) => false,
         Op::Fence(_) | Op::Follow(_) | Op::FollowOffsets(_) => false,
     }
 }

@@ -3,7 +3,7 @@
 //! Each partition is a Raft group with its own log. Its state machine (`machine`) appends committed
 //! batches to segment files. Which topics there are, where their partitions are and who leads them
 //! is part of the control group's state (`TOPICS`). The committed offsets of consumer
-//! groups are in a partition of their own, whose leader is the coordinator of all groups.
+//! groups are in a partition of their own, whose replicas each coordinate a share of the groups.
 //!
 //! ```text
 //! produce ──▶ leader of the partition ──▶ log of its group on a majority ──▶ segment files ──▶
@@ -13,8 +13,8 @@
 //! Reading order: [`control`], what a broker needs of the control group;
 //! `command`, the entries of a group; `local`, a partition on this node; `machine`
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
-//! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator`, consumer
-//! groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
+//! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator` and `shares`,
+//! consumer groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
 //! `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup` and
 //! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
 //! topics that two sites share.
@@ -55,6 +55,7 @@ mod retention;
 mod rolling;
 mod scrub;
 mod shared;
+mod shares;
 mod site_feed;
 mod snapshot;
 mod space;

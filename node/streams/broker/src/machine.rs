@@ -215,6 +215,15 @@ impl Machine {
         let (mut batch, mut copied) = (None, VecDeque::new());
         let op = command.op.ok_or_else(unknown)?;
         let is_late = command.fence.is_some_and(|fence| !partition.pass(fence));
+        if let Some(Err(code)) = command.stamp.map(|stamp| groups.shares.pass(stamp)) {
+            let outcome = code.into();
+            return Ok(Unwritten {
+                index,
+                outcome,
+                batch,
+                copied,
+            });
+        }
         let outcome = match op {
             op if is_late => fences::refusal(&op).into(),
             Op::Partition(command) => {
@@ -260,12 +269,15 @@ impl Machine {
                     .map_err(|error| error.to_string())?;
                 result.map_or_else(Outcome::from, Outcome::from)
             }
-            Op::ExpireOffsets(expire) => {
+            Op::ExpireOffsets(mut expire) => {
+                // A member may have joined since the proposal.
+                expire.used.extend(groups.names().map(str::to_owned));
                 offsets.expire(&expire);
                 Outcome::Done
             }
-            Op::SaveGroups(save) if save.term != partition.leader_term => {
-                ErrorCode::NotCoordinator.into()
+            Op::Claim(claim) => {
+                groups.shares.claim(&claim, index);
+                Outcome::Claimed(index)
             }
             Op::SaveGroups(save) => {
                 for change in save.changes {

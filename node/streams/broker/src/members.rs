@@ -1,9 +1,8 @@
 //! Answers the members of consumer groups, and binds their offsets to the ids of topics.
 
 use crate::ClusterBroker;
-use crate::shared::{Led, find_group};
+use crate::shared::find_group;
 use bytes::Bytes;
-use kafka::Broker;
 use kafka::broker::{GroupCoordinator, Pending};
 use rt::net::BoxFuture;
 use std::time::Duration;
@@ -18,18 +17,6 @@ use topics::Streams;
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterBroker {
-    /// A member that is refused joins again. A former coordinator must not cause that.
-    pub(crate) async fn confirm_refusal<T>(
-        &self,
-        led: &Led,
-        result: Result<T, ErrorCode>,
-    ) -> Result<T, ErrorCode> {
-        if result.is_err() {
-            self.confirm(led, ErrorCode::NotCoordinator).await?;
-        }
-        result
-    }
-
     /// Gives offsets their time and the id of their topic.
     pub(crate) async fn stamp(&self, commits: &mut [Commit]) -> Result<(), ErrorCode> {
         let mut view = self.shared.control.view();
@@ -65,21 +52,22 @@ fn may_be_newer(streams: &Streams, commit: &Commit) -> bool {
 
 impl GroupCoordinator for ClusterBroker {
     fn join_group(&self, join: Join) -> BoxFuture<'_, Answer> {
-        Box::pin(async move {
-            let group = join.group.clone();
-            let joining = self
-                .coordinator
-                .ask(&group, |groups, ticket, now| groups.join(join, ticket, now));
-            joining.await.unwrap_or_else(Answer::Refused)
-        })
+        let joining = async move {
+            let (tenure, group) = (self.coordinators.of(&join.group)?, join.group.clone());
+            tenure
+                .ask(&group, |groups, ticket, now| groups.join(join, ticket, now))
+                .await
+        };
+        Box::pin(async { joining.await.unwrap_or_else(Answer::Refused) })
     }
 
     fn sync_group(&self, sender: Sender, plan: Vec<(String, Bytes)>) -> BoxFuture<'_, Answer> {
         let syncing = async move {
-            // A former coordinator does not know the newest offsets.
-            self.confirm_coordinator().await?;
-            self.shared.wait_for_commits().await?;
-            self.coordinator
+            let tenure = self.coordinators.of(&sender.group)?;
+            // A member that gets a partition must begin after the commit of its last owner, also if
+            // that is slow. Otherwise its own first commit would set the offset back.
+            tenure.settle_commits().await?;
+            tenure
                 .ask(&sender.group, |groups, ticket, now| {
                     groups.sync(&sender, plan, ticket, now)
                 })
@@ -90,11 +78,9 @@ impl GroupCoordinator for ClusterBroker {
 
     fn heartbeat<'a>(&'a self, sender: &'a Sender) -> Pending<'a, ()> {
         Box::pin(async move {
-            let led = self.shared.offsets()?;
-            let heard = self
-                .coordinator
-                .tell(&led, |groups, now| groups.heartbeat(sender, now))?;
-            self.confirm_refusal(&led, heard).await
+            let tenure = self.coordinators.of(&sender.group)?;
+            let heard = tenure.tell(|groups, now| groups.heartbeat(sender, now))?;
+            tenure.confirm_refusal(heard).await
         })
     }
 
@@ -104,7 +90,7 @@ impl GroupCoordinator for ClusterBroker {
         members: &'a [(String, Option<String>)],
     ) -> Pending<'a, Vec<Result<(), ErrorCode>>> {
         Box::pin(async move {
-            let led = self.shared.offsets()?;
+            let tenure = self.coordinators.of(group)?;
             let mut sender = Sender {
                 group: group.to_owned(),
                 ..Sender::default()
@@ -112,19 +98,20 @@ impl GroupCoordinator for ClusterBroker {
             let mut results = Vec::new();
             for member in members {
                 (sender.member_id, sender.instance_id) = member.clone();
-                results.push(self.coordinator.leave(&led, &sender));
+                results.push(tenure.leave(&sender));
             }
-            self.coordinator.wait_until_saved(&led, group).await?;
+            tenure.wait_until_saved(group).await?;
             Ok(results)
         })
     }
 
     fn consumer_heartbeat(&self, request: Heartbeat) -> Pending<'_, Result<Assigned, Refusal>> {
         Box::pin(async move {
-            let (led, group) = (self.shared.offsets()?, request.sender.group.clone());
+            let group = request.sender.group.clone();
+            let tenure = self.coordinators.of(&group)?;
             // Clients name their partitions on each new connection.
             let may_be_new = request.owned.is_some();
-            let answer = self.coordinator.tell(&led, |groups, now| {
+            let answer = tenure.tell(|groups, now| {
                 // Within the lock, so that a group never goes back to older topics.
                 let view = self.shared.control.view();
                 let find = |name: &str| {
@@ -138,15 +125,15 @@ impl GroupCoordinator for ClusterBroker {
             })?;
             if answer.is_err() || may_be_new {
                 // A former coordinator has old members and assignments.
-                self.confirm(&led, ErrorCode::NotCoordinator).await?;
+                tenure.confirm().await?;
             }
-            self.coordinator.wait_until_saved(&led, &group).await?;
+            tenure.wait_until_saved(&group).await?;
             Ok(answer)
         })
     }
 
     fn pattern_of(&self, sender: &Sender) -> Result<String, ErrorCode> {
-        self.coordinator.tell(&self.shared.offsets()?, |groups, _| {
+        self.coordinators.of(&sender.group)?.tell(|groups, _| {
             let group = groups.consumer_group(&sender.group);
             let member = group.and_then(|group| group.members.get(&sender.member_id));
             member
@@ -156,9 +143,9 @@ impl GroupCoordinator for ClusterBroker {
     }
 
     fn consumer_group(&self, name: &str) -> Result<Option<ConsumerGroup>, ErrorCode> {
-        self.coordinator.tell(&self.shared.offsets()?, |groups, _| {
-            groups.consumer_group(name).cloned()
-        })
+        self.coordinators
+            .of(name)?
+            .tell(|groups, _| groups.consumer_group(name).cloned())
     }
 
     fn confirm_topics(&self) -> Pending<'_, ()> {

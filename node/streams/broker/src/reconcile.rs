@@ -6,7 +6,6 @@
 //! nothing is left to do, it seldom looks at the partitions: there may be thousands.
 
 use crate::control::Status;
-use crate::coordinator::Coordinator;
 use crate::files;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
@@ -14,6 +13,7 @@ use crate::moves::STEP_PAUSE;
 use crate::options::Options;
 use crate::removals::{self, Removals};
 use crate::shared::{Led, Shared};
+use crate::shares::Coordinators;
 use crate::space::FullPartitions;
 use base::error::Error;
 use base::types::{GroupId, NodeId, Role, Term};
@@ -45,7 +45,7 @@ const RETURN_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Reconciler {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) coordinator: Coordinator,
+    pub(crate) coordinators: Coordinators,
     pub(crate) options: Options,
     pub(crate) sizes: Sizes,
     pub(crate) files: rt::IoThread,
@@ -235,7 +235,7 @@ impl Reconciler {
         has_reported |= self.report_behind(streams, me).await?;
         self.is_beginning = self.begin_epochs(streams, me);
         let is_moving = self.move_replicas(streams, me);
-        self.coordinator.follow_role();
+        self.coordinators.check_now();
         has_reported |= self.report_lost_leaders(streams, status).await?;
         let pause = self.return_leaderships(streams, status).await;
         // Last, because it fails while the control group has no leader.
@@ -482,7 +482,7 @@ impl Reconciler {
     }
 
     /// Transfers partitions to the brokers that should lead them, if they are connected. So the
-    /// load is spread again after a restart. The coordinator of consumer groups stays where it is:
+    /// load is spread again after a restart. The leader of the committed offsets stays where it is:
     /// each change interrupts the commits and transactions of all clients.
     async fn return_leaderships(&mut self, streams: &Streams, status: &Status) -> Duration {
         let now = self.shared.clock.now();

@@ -5,7 +5,6 @@
 //! their last commands.
 
 use crate::command::{Op, Topics};
-use crate::coordinator::Coordinator;
 use crate::local::lock;
 use crate::remote;
 use crate::shared::Shared;
@@ -37,7 +36,7 @@ const USE_RECORDED_MS: i64 = 24 * 3_600_000;
 const COORDINATOR_GRACE: Duration = Duration::from_secs(3_600);
 
 /// Runs as long as the broker.
-pub(crate) async fn run(shared: Arc<Shared>, coordinator: Coordinator, thread: IoThread) {
+pub(crate) async fn run(shared: Arc<Shared>, thread: IoThread) {
     let interval = interval(&shared);
     let mut rounds = 0_u32;
     let mut coordinates = None;
@@ -57,17 +56,13 @@ pub(crate) async fn run(shared: Arc<Shared>, coordinator: Coordinator, thread: I
         }
         forget_topics(&shared).await;
         crate::markers::abort_orphans(&shared).await;
-        expire_offsets(&shared, &coordinator, &mut coordinates).await;
+        expire_offsets(&shared, &mut coordinates).await;
     }
 }
 
 /// Removes the offsets of groups that were not used for long. `coordinates` says since when this
-/// node coordinates the groups, and in which term.
-async fn expire_offsets(
-    shared: &Shared,
-    coordinator: &Coordinator,
-    coordinates: &mut Option<(Term, Instant)>,
-) {
+/// node leads the offsets, and in which term.
+async fn expire_offsets(shared: &Shared, coordinates: &mut Option<(Term, Instant)>) {
     // A standby site does not know which groups have members.
     let led = shared.offsets().ok();
     let Some(led) = led.filter(|led| !shared.control.view().is_copy(led.group)) else {
@@ -82,22 +77,26 @@ async fn expire_offsets(
         return;
     }
     let time_ms = shared.wall_ms();
-    // Decided and proposed in one step: a member that joins in between would lose its offsets.
-    let expired = coordinator.tell(&led, |groups, _| {
+    let expired = {
         let state = lock(&led.local.state);
         let is_due = |name: &&str| {
             let used = state.offsets.used_ms(name);
             used.is_some_and(|used| used < time_ms - USE_RECORDED_MS)
         };
         let expire = Expire {
-            used: groups.names().filter(is_due).map(str::to_owned).collect(),
+            used: state
+                .groups
+                .names()
+                .filter(is_due)
+                .map(str::to_owned)
+                .collect(),
             time_ms,
             before_ms: time_ms - OFFSETS_KEPT_MS,
         };
         let is_needed = state.offsets.must_expire(&expire);
         is_needed.then(|| shared.propose(led.group, Op::ExpireOffsets(expire)))
-    });
-    if let Ok(Some(expired)) = expired
+    };
+    if let Some(expired) = expired
         && let Err(code) = expired.await
     {
         tracing::debug!("unused offsets remain for now: {code:?}");

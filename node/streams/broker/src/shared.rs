@@ -7,6 +7,7 @@ use crate::local::{LocalPartition, lock};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::{GroupId, NodeId, Role, Term};
+use futures::future::Either;
 use host::Groups;
 use host::groups::GroupRoles;
 use rt::Clock;
@@ -17,6 +18,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::follow::Fence;
+use stream::group::shares::Stamp;
 use stream::offsets::TopicPartition;
 use stream::topics::Settings;
 use stream::{ErrorCode, partition};
@@ -24,9 +26,8 @@ use telemetry::Metrics;
 use tokio::sync::watch;
 use topics::{Partition, Streams};
 
-/// How long a member of a group waits for earlier commits, and how often it looks.
-const COMMITS_TIMEOUT: Duration = Duration::from_secs(5);
-const COMMITS_POLL: Duration = Duration::from_millis(10);
+/// A replica that needs longer to apply a committed entry does not keep up.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Shared {
     pub(crate) control: Arc<dyn ControlGroup>,
@@ -143,23 +144,11 @@ impl Shared {
         self.led(group).map_err(|_| ErrorCode::NotCoordinator)
     }
 
-    /// Waits until the commits of offsets that this node has proposed so far are applied. A member
-    /// that gets a partition must begin after the commit of its last owner, also if that is slow.
-    /// Otherwise its own first commit would set the offset back.
-    pub(crate) async fn wait_for_commits(&self) -> Result<(), ErrorCode> {
-        let group = self.offsets()?.group;
-        let deadline = self.clock.now().plus(COMMITS_TIMEOUT);
-        let mut last_index = None;
-        while self.clock.now() < deadline {
-            let status = self.groups.status(group).await;
-            let status = status.map_err(|_| ErrorCode::NotCoordinator)?;
-            if status.applied_index >= *last_index.get_or_insert(status.last_index) {
-                return Ok(());
-            }
-            self.clock.sleep(COMMITS_POLL).await;
-            self.offsets()?;
-        }
-        Err(ErrorCode::CoordinatorNotAvailable)
+    /// Waits until a committed entry `is_applied` on this node. False if that takes too long.
+    pub(crate) async fn wait_until_applied(&self, is_applied: impl Fn() -> bool) -> bool {
+        let mut changes = self.changes.subscribe();
+        let waiting = async move { while !is_applied() && changes.changed().await.is_ok() {} };
+        self.clock.timeout(APPLY_TIMEOUT, waiting).await.is_ok()
     }
 
     /// Reports that the records of a partition cannot be read. If there is another replica, this
@@ -185,11 +174,55 @@ impl Shared {
         group: GroupId,
         op: Op,
     ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
+        self.submit(group, op, None, None)
+    }
+
+    /// As [`Shared::propose`], on the leader that this node's replica follows. After a failure, the
+    /// command may still arrive there, also behind later ones.
+    pub(crate) fn propose_as_replica(
+        &self,
+        group: GroupId,
+        op: Op,
+        stamp: Option<Stamp>,
+    ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
+        let other_leader = move |roles: &GroupRoles| {
+            let role = roles.get(&group).filter(|role| role.role != Role::Leader)?;
+            (role.leader.0 != 0).then_some(role.leader)
+        };
+        let mut roles = self.roles.clone();
+        let leader = other_leader(&roles.borrow());
+        let proposed = self.submit(group, op, stamp, leader);
+        let replaced = async move {
+            drop(roles.wait_for(|roles| other_leader(roles) != leader).await);
+        };
+        async move {
+            tokio::select! {
+                biased; // A result is better than none.
+                result = proposed => result,
+                // A leader that has lost its power never responds.
+                () = replaced, if leader.is_some() => Err(ErrorCode::RequestTimedOut),
+            }
+        }
+    }
+
+    /// `leader` is none for this node.
+    fn submit(
+        &self,
+        group: GroupId,
+        op: Op,
+        stamp: Option<Stamp>,
+        leader: Option<NodeId>,
+    ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
         let proposed = fences::fence_of(&*self.control, group, &op).map(|fence| {
             let is_checked =
                 fences::needs_primary(&op, fence) && self.control.view().site().is_some();
             let site = is_checked.then(|| self.control.clone());
-            (self.groups.propose_now(group, op.into_fenced(fence)), site)
+            let command = op.into_stamped(fence, stamp);
+            let proposed = match leader {
+                None => Either::Left(self.groups.propose_now(group, command)),
+                Some(leader) => Either::Right(self.groups.forward(leader, group, command)),
+            };
+            (proposed, site)
         });
         async move {
             let (proposed, site) = proposed?;

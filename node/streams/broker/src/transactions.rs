@@ -13,7 +13,7 @@ use kafka::broker::{PartitionsByTopic, Pending, TransactionCoordinator, Transact
 use kafka::messages::transactions::ActiveProducer;
 use prost::Message;
 use std::collections::BTreeSet;
-use stream::group::Sender;
+use stream::group::{Groups, Sender};
 use stream::isolation::{Begin, Serial};
 use stream::offsets::{Commit, TopicPartition};
 use stream::transactions::{
@@ -66,24 +66,20 @@ impl ClusterBroker {
         let clock = &self.shared.clock;
         self.markers.wait_until(clock, is_complete).await
     }
+}
 
-    /// Refuses a member of a consumer group whose partitions may have another owner.
-    fn check_member(&self, led: &Led, member: &Sender) -> Result<(), ErrorCode> {
-        if self.shared.leads(led.group) != Some(led.term) {
-            return Err(ErrorCode::NotCoordinator);
-        }
-        // Older clients do not name the member.
-        if member.generation < 0 && member.member_id.is_empty() {
-            return Ok(());
-        }
-        let coordinator = &self.coordinator;
-        match coordinator.tell(led, |groups, now| groups.check_commit(member, now))? {
-            // The member has the current generation.
-            Err(ErrorCode::RebalanceInProgress) => Ok(()),
-            // Producers know only this code.
-            Err(ErrorCode::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration),
-            checked => checked,
-        }
+/// Refuses a member of a consumer group whose partitions may have another owner.
+fn check_member(groups: &mut Groups, member: &Sender, now: u64) -> Result<(), ErrorCode> {
+    // Older clients do not name the member.
+    if member.generation < 0 && member.member_id.is_empty() {
+        return Ok(());
+    }
+    match groups.check_commit(member, now) {
+        // The member has the current generation.
+        Err(ErrorCode::RebalanceInProgress) => Ok(()),
+        // Producers know only this code.
+        Err(ErrorCode::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration),
+        checked => checked,
     }
 }
 
@@ -200,9 +196,10 @@ impl TransactionCoordinator for ClusterBroker {
         mut commits: Vec<Commit>,
     ) -> Pending<'a, ()> {
         Box::pin(async move {
-            let led = self.shared.offsets()?;
+            // Producers send offsets to the coordinator of their group.
+            let tenure = self.coordinators.of(&member.group)?;
             self.stamp(&mut commits).await?;
-            lock(&led.local.state)
+            lock(&tenure.local().state)
                 .offsets
                 .check_bytes(&member.group, &commits)?;
             let stage = Stage {
@@ -213,11 +210,14 @@ impl TransactionCoordinator for ClusterBroker {
             if stage.encoded_len() as u64 > STAGED_BYTES_MAX {
                 return Err(ErrorCode::InvalidCommitOffsetSize);
             }
-            self.check_member(&led, member)?;
-            self.execute(&led, sender, transactions::Op::Stage(stage))
-                .await?;
-            // After a rebalance in between, the next owner may have missed these offsets.
-            self.check_member(&led, member)
+            let op = Op::Transaction(Command {
+                id: sender.id.to_owned(),
+                producer: Some(sender.producer),
+                op: Some(transactions::Op::Stage(stage)),
+            });
+            tenure
+                .execute(op, |groups, now| check_member(groups, member, now))
+                .await
         })
     }
 
@@ -305,7 +305,7 @@ impl TransactionCoordinator for ClusterBroker {
     }
 
     fn unstable(&self, group: &str) -> Result<BTreeSet<TopicPartition>, ErrorCode> {
-        let led = self.shared.offsets()?;
-        Ok(lock(&led.local.state).transactions.unstable(group))
+        let tenure = self.coordinators.of(group)?;
+        Ok(lock(&tenure.local().state).transactions.unstable(group))
     }
 }

@@ -14,7 +14,7 @@ use stream::ErrorCode;
 use stream::backup::{Checkpoint, CompactionBounds};
 use stream::follow::{OffsetsPage, Records};
 use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat};
-use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::group::{Answer, GroupInfo, GroupSummary, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::{IN_SYNC, Refusal, SETTINGS, TopicId, ValueType};
@@ -277,16 +277,21 @@ pub trait Broker: Send + Sync {
 
     /// The broker that coordinates a group.
     fn coordinator(&self, group: &str) -> Result<i32, ErrorCode>;
+    /// Whether [`Broker::coordinator`] is this broker.
+    fn is_coordinator(&self, group: &str) -> bool;
+    /// The broker that leads the committed offsets. It coordinates all transactions.
+    fn offsets_leader(&self) -> Result<i32, ErrorCode>;
     /// A commit with the id of a topic is stored only for that one, not for another of its name.
     fn commit_offsets<'a>(&'a self, sender: &'a Sender, commits: Vec<Commit>) -> Pending<'a, ()>;
     /// The committed offsets as this node knows them. A former coordinator knows older ones: see
     /// [`Broker::confirm_coordinator`].
     fn committed(&self, group: &str) -> Result<BTreeMap<TopicPartition, Committed>, ErrorCode>;
-    /// Confirms that this node coordinates all groups, and knows every offset that was committed
-    /// before the call.
+    /// Confirms that this node knows every offset that was committed before the call, and every
+    /// change of a coordinator. `NotCoordinator` otherwise.
     fn confirm_coordinator(&self) -> Pending<'_, ()>;
-    /// Names of the groups with members or offsets.
-    fn groups(&self) -> Vec<String>;
+    /// The groups of all coordinators that have members or offsets, by name. Empty on a broker
+    /// without a replica of the offsets.
+    fn groups(&self) -> BTreeMap<String, GroupSummary>;
     /// `None` if there is no such group.
     fn describe_group(&self, group: &str) -> Result<Option<GroupInfo>, ErrorCode>;
     fn delete_group<'a>(&'a self, group: &'a str) -> Pending<'a, ()>;

@@ -11,17 +11,19 @@
 //! must learn a generation or an assignment only after it is saved: otherwise the next coordinator
 //! could accept commits from the previous owner of its partitions.
 //!
-//! `describe` has the read-only view. Times are monotonic milliseconds.
+//! [`shares`] divides the groups among brokers. `describe` has the read-only view.
+//! Times are monotonic milliseconds.
 
 mod assignors;
 pub mod consumer;
 mod describe;
 mod membership;
 mod saved;
+pub mod shares;
 #[cfg(test)]
 mod tests;
 
-pub use describe::{GroupInfo, MemberInfo};
+pub use describe::{GroupInfo, GroupSummary, MemberInfo};
 pub use saved::{Change, SavedGroups};
 
 use crate::ErrorCode;
@@ -48,7 +50,7 @@ pub struct Options {
     pub member_bytes_max: usize,
     /// The same for all members of a group. They must fit into one log entry.
     pub group_bytes_max: usize,
-    /// The same for all members of all groups, bytes.
+    /// The same for all members of all groups of a share, bytes.
     pub bytes_max: usize,
 }
 
@@ -58,11 +60,11 @@ impl Default for Options {
             initial_delay_ms: 500,
             session_ms_min: 1_000,
             session_ms_max: 1_800_000,
-            groups_max: 10_000,
+            groups_max: 4_000,
             members_max: 1_000,
             member_bytes_max: 1 << 20,
             group_bytes_max: 4 << 20,
-            bytes_max: 128 << 20,
+            bytes_max: 48 << 20,
         }
     }
 }

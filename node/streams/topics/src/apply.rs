@@ -69,6 +69,11 @@ impl Streams {
             Command::PartitionsBehind { node, partitions } => self.set_behind(*node, partitions),
             Command::ReplicasRemoved { node, groups } => self.confirm_removed(*node, groups),
             Command::OffsetsCreate => self.create_offsets(),
+            Command::ShareHold {
+                group,
+                share,
+                holder,
+            } => self.set_holder(*group, *share, *holder),
             Command::ProducerIds { count } => return Ok(self.give_producer_ids(*count)),
         }
         Ok(CommandResult::Nothing)

@@ -106,6 +106,12 @@ pub enum Command {
     ReplicasRemoved { node: NodeId, groups: Vec<GroupId> },
     /// Creates the partition for committed offsets and transactions, unless it exists.
     OffsetsCreate,
+    /// A broker has claimed a share of the consumer groups in the log of `group`.
+    ShareHold {
+        group: GroupId,
+        share: u32,
+        holder: crate::ShareHolder,
+    },
     /// Reserves ids for idempotent producers. Returns `CommandResult::ProducerIds`.
     ProducerIds { count: u32 },
 }

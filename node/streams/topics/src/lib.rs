@@ -166,6 +166,17 @@ pub struct Partition {
     /// Replicas that are not up to date, as the leader has reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub behind: Vec<NodeId>,
+    /// Only for [`OFFSETS`]: see [`Partition::holder`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub holders: Vec<ShareHolder>,
+}
+
+/// The broker that coordinates a share of the consumer groups: see [`stream::group::shares`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareHolder {
+    pub node: NodeId,
+    /// Grows with each claim; zero if none is known.
+    pub epoch: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +206,24 @@ fn is_zero(index: &Index) -> bool {
 }
 
 impl Partition {
+    /// The replica of [`OFFSETS`] that should coordinate a share of the consumer groups.
+    pub fn preferred_holder(&self, share: u32) -> NodeId {
+        let node = self.replicas.iter().cycle().nth(share as usize);
+        node.copied().unwrap_or_default()
+    }
+
+    /// The last holder of a share that has reported itself, or else the preferred one.
+    pub fn holder(&self, share: u32) -> ShareHolder {
+        let reported = self
+            .holders
+            .get(share as usize)
+            .filter(|holder| holder.epoch > 0);
+        reported.copied().unwrap_or(ShareHolder {
+            node: self.preferred_holder(share),
+            epoch: 0,
+        })
+    }
+
     /// Whether a majority of the voters is left if those that `is_gone` says never return.
     pub fn survives(&self, is_gone: impl Fn(NodeId) -> bool) -> bool {
         let left = self.voters.iter().filter(|node| !is_gone(**node)).count();

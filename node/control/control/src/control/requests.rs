@@ -570,7 +570,7 @@ fn prepare_forward(level: &FeatureLevel, ask: &mut PeerRequest) -> Result<(), Er
 /// old records. A client opens a session before it deletes or compacts; their number is limited.
 fn is_allowed_when_full(command: &Command) -> bool {
     use topics::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
-    use topics::Command::{BrokerUpdate, ReplicasDeleted, TopicRemove, TopicSet};
+    use topics::Command::{BrokerUpdate, ReplicasDeleted, ShareHold, TopicRemove, TopicSet};
     if let Some(Op::Cluster(command)) = &command.op {
         return matches!(
             state::ClusterCommand::from_json(&command.json),
@@ -583,6 +583,7 @@ fn is_allowed_when_full(command: &Command) -> bool {
                     | ReplicasRemoved { .. }
                     | ReplicasDeleted { .. }
                     | PartitionsBehind { .. }
+                    | ShareHold { .. }
             ))
         );
     }

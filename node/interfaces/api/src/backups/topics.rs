@@ -74,7 +74,7 @@ fn unless_removed<T>(
         Ok(found) => Ok(Some(found)),
         Err(ErrorCode::UnknownTopicOrPartition) => Ok(None),
         Err(_) if place.topic == OFFSETS => {
-            let coordinator = broker.coordinator("").ok();
+            let coordinator = broker.offsets_leader().ok();
             Err(match coordinator.and_then(|id| other_manager(call, id)) {
                 Some(leader) => not_leader("the consumer groups", leader),
                 None => group_error(OFFSETS, ErrorCode::CoordinatorNotAvailable),

@@ -131,7 +131,7 @@ pub(crate) async fn offsets(
     let broker = broker(&call)?;
     let (_, source) = current(&call.api.handle).await?;
     let is_forwarded = std::mem::replace(&mut body.is_forwarded, true);
-    let coordinator = broker.coordinator("").ok();
+    let coordinator = broker.offsets_leader().ok();
     let coordinator = coordinator.map(|id| NodeId(id.unsigned_abs().into()));
     if let Some(leader) = other_manager(&call, coordinator.filter(|_| !is_forwarded))? {
         let request = Call::<ReadSiteOffsets>::new().body(&body);

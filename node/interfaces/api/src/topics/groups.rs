@@ -25,14 +25,23 @@ use stream::offsets::{Commit, Committed, TopicPartition};
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The coordinator, if it is another manager and the caller wants the request forwarded.
-fn forward_to(call: &ApiRequest, broker: &dyn Broker) -> Option<Leader> {
+fn forward_to(call: &ApiRequest, coordinator: Result<i32, ErrorCode>) -> Option<Leader> {
     call.get(&FORWARD).filter(|is_wanted| *is_wanted)?;
-    other_manager(call, broker.coordinator("").ok()?)
+    other_manager(call, coordinator.ok()?)
 }
 
 /// Refuses a request for a group that another manager coordinates.
 fn check_coordinator(call: &ApiRequest, broker: &dyn Broker, group: &str) -> Result<(), Error> {
-    let id = broker.coordinator(group).map_err(|code| {
+    check_here(call, broker, group, broker.coordinator(group))
+}
+
+fn check_here(
+    call: &ApiRequest,
+    broker: &dyn Broker,
+    group: &str,
+    manager: Result<i32, ErrorCode>,
+) -> Result<(), Error> {
+    let id = manager.map_err(|code| {
         // The first topic of a cluster creates the storage of groups.
         if broker.topics(None).is_empty() {
             unknown(broker, group)
@@ -58,32 +67,29 @@ async fn committed(
 
 pub(crate) async fn list(call: ApiRequest) -> Result<GroupsAnswer, Error> {
     let broker = broker(&call)?;
-    if let Some(coordinator) = forward_to(&call, &*broker) {
+    if let Some(coordinator) = forward_to(&call, broker.offsets_leader()) {
         let request = Call::<ListGroups>::new()
             .with_some(&LIMIT, call.get(&LIMIT))
             .with_some(&CONTINUE, call.get(&CONTINUE))
             .with_some(&NAME_PREFIX, call.get(&NAME_PREFIX));
         return ask(&call, &coordinator, request, FORWARD_TIMEOUT).await;
     }
-    // One manager coordinates all groups.
-    match check_coordinator(&call, &*broker, "") {
+    // The leader of the offsets has what all coordinators have saved.
+    match check_here(&call, &*broker, "", broker.offsets_leader()) {
         Err(error) if error.code != Code::NotFound => return Err(error),
         _ => {}
     }
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
-    let names = broker.groups().into_iter();
-    let names = names.filter(|name| name.starts_with(&prefix));
-    let groups = names.filter_map(|name| {
-        let group = broker.describe_group(&name).ok().flatten()?;
-        let committed = broker.committed(&name).unwrap_or_default();
-        let topics: BTreeSet<String> = committed.into_keys().map(|place| place.topic).collect();
+    let groups = broker.groups().into_iter();
+    let groups = groups.filter(|(name, _)| name.starts_with(&prefix));
+    let groups = groups.map(|(name, group)| {
         let info = GroupInfo {
             name: name.clone(),
             state: group.state.to_owned(),
-            members: group.members.len() as u32,
-            topics: topics.into_iter().collect(),
+            members: group.members as u32,
+            topics: group.topics.into_iter().collect(),
         };
-        Some((name, info))
+        (name, info)
     });
     let (groups, next_page) = page(&call, groups)?;
     Ok(GroupsAnswer { groups, next_page })
@@ -91,15 +97,15 @@ pub(crate) async fn list(call: ApiRequest) -> Result<GroupsAnswer, Error> {
 
 pub(crate) async fn show(call: ApiRequest) -> Result<GroupAnswer, Error> {
     let (broker, name) = (broker(&call)?, call.required(&GROUP));
-    if let Some(coordinator) = forward_to(&call, &*broker) {
+    if let Some(coordinator) = forward_to(&call, broker.coordinator(&name)) {
         let request = Call::<ShowGroup>::new().with(&GROUP, name);
         return ask(&call, &coordinator, request, FORWARD_TIMEOUT).await;
     }
     check_coordinator(&call, &*broker, &name)?;
+    let committed = committed(&*broker, &name).await?;
     let group = broker.describe_group(&name);
     let group = group.map_err(|code| group_error(&name, code))?;
     let group = group.ok_or_else(|| unknown(&*broker, &name))?;
-    let committed = committed(&*broker, &name).await?;
     let readers: BTreeMap<TopicPartition, &str> = group
         .members
         .iter()
@@ -149,7 +155,7 @@ pub(super) fn lag(end: i64, committed: i64) -> i64 {
 
 fn unknown(broker: &dyn Broker, name: &str) -> Error {
     let groups = broker.groups();
-    not_found("consumer group", name, groups.iter().map(String::as_str))
+    not_found("consumer group", name, groups.keys().map(String::as_str))
 }
 
 pub(crate) async fn reset(call: ApiRequest, body: ResetRequest) -> Result<ResetAnswer, Error> {
@@ -270,7 +276,7 @@ pub(crate) async fn delete(call: ApiRequest) -> Result<RemovedAnswer, Error> {
 /// The error of a change that may be in a log.
 fn changing_error(group: &str, code: ErrorCode) -> Error {
     let error = group_error(group, code);
-    if error.retryable {
+    if error.retryable && code != ErrorCode::NotCoordinator {
         error.with_unknown_outcome()
     } else {
         error

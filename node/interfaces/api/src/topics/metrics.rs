@@ -44,10 +44,11 @@ pub(crate) fn report(broker: &dyn Broker, here: i32) -> StreamReport {
             });
         }
     }
-    if broker.coordinator("") != Ok(here) {
-        return report;
-    }
-    for group in broker.groups() {
+    for group in broker
+        .groups()
+        .into_keys()
+        .filter(|group| broker.coordinator(group) == Ok(here))
+    {
         for (place, committed) in broker.committed(&group).unwrap_or_default() {
             // Without a replica of the partition, its end is unknown here.
             let Some(position) = broker.known_position(&place) else {

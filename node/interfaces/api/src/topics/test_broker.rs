@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
 use stream::follow::{OffsetsPage, Records};
-use stream::group::{GroupInfo, Sender};
+use stream::group::{GroupInfo, GroupSummary, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
 use stream::topics::{Refusal, Settings, TopicId, check_name};
@@ -302,6 +302,14 @@ impl Broker for FakeBroker {
     }
 
     fn coordinator(&self, _: &str) -> Result<i32, ErrorCode> {
+        self.offsets_leader()
+    }
+
+    fn is_coordinator(&self, _: &str) -> bool {
+        unreachable!("only Kafka clients ask for this")
+    }
+
+    fn offsets_leader(&self) -> Result<i32, ErrorCode> {
         Ok(*self.leader.lock().unwrap())
     }
 
@@ -318,8 +326,20 @@ impl Broker for FakeBroker {
         Ok(self.state().offsets.get(group).cloned().unwrap_or_default())
     }
 
-    fn groups(&self) -> Vec<String> {
-        self.state().offsets.groups().map(str::to_owned).collect()
+    fn groups(&self) -> BTreeMap<String, GroupSummary> {
+        let names = Vec::from_iter(self.state().offsets.groups().map(str::to_owned));
+        let groups = names.into_iter().map(|name| {
+            let group = self.describe_group(&name).unwrap().unwrap();
+            let places = self.committed(&name).unwrap().into_keys();
+            let summary = GroupSummary {
+                state: group.state,
+                members: group.members.len(),
+                topics: places.map(|place| place.topic).collect(),
+                ..GroupSummary::default()
+            };
+            (name, summary)
+        });
+        groups.collect()
     }
 
     fn describe_group(&self, group: &str) -> Result<Option<GroupInfo>, ErrorCode> {

@@ -380,15 +380,15 @@ impl Groups {
         .await
     }
 
-    /// Like [`Groups::propose`], on the other node `leader`.
-    pub async fn forward(
+    /// Like [`Groups::propose`], on the other node `leader`. Commands are sent in the order of the
+    /// calls, but one on a broken connection may arrive after later ones.
+    pub fn forward(
         &self,
         leader: NodeId,
         group: GroupId,
         command: Vec<u8>,
-    ) -> Result<Bytes, Error> {
-        let forwarded = (self.transport).forward(leader, group, command.into(), self.deadline());
-        forwarded.await
+    ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
+        (self.transport).forward(leader, group, command.into(), self.deadline())
     }
 
     /// Like [`Groups::propose`], for callers whose order counts: the order of the calls is the

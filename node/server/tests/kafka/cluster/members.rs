@@ -54,7 +54,7 @@ async fn records_and_offsets_survive_the_removal_of_two_managers() {
     let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
     cluster.create("a", 4).await;
     cluster.produce("a", "1", NONE).await;
-    drop(cluster.commit("a", 1).await);
+    cluster.commit("g", "a", 1).await;
     let (env, tasks) = (cluster.any().env.clone(), TaskGroup::default());
     for left in [2, 1] {
         let client = cluster.client(&tasks);
@@ -81,7 +81,7 @@ async fn records_and_offsets_survive_the_removal_of_two_managers() {
         cluster.stop(gone).await;
         assert_eq!(cluster.nodes.iter().flatten().count(), left);
         assert_eq!(cluster.read("a").await, ["1"]);
-        drop(cluster.commit("a", 1).await);
+        cluster.commit("g", "a", 1).await;
     }
     tasks.stop().await;
     cluster.stop_all().await;

@@ -116,7 +116,7 @@ async fn records_can_be_only_on_managers_that_do_not_vote() {
         cluster.stop(at).await;
         assert_eq!(cluster.read("a").await[0], "first");
         cluster.produce("b", "x", NONE).await;
-        drop(cluster.commit("a", 1).await);
+        cluster.commit("g", "a", 1).await;
         cluster.restart(at).await;
     }
     cluster.stop_all().await;

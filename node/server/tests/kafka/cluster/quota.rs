@@ -53,7 +53,7 @@ async fn the_quota_of_a_follower_stops_producers_until_retention_makes_space() {
 
     // Everything else goes on.
     assert_eq!(cluster.read("a").await[0], "first");
-    cluster.commit("a", 1).await;
+    cluster.commit("g", "a", 1).await;
     let put = Call::<PutKey>::new().with(&KEY, "k".to_owned());
     cluster.http().call(put).await.unwrap();
 

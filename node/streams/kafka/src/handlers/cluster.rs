@@ -212,7 +212,10 @@ pub(crate) async fn find_coordinator(
     let find = |key: String| {
         let found = check(&key)
             .and(prepared)
-            .and_then(|()| context.broker.coordinator(&key));
+            .and_then(|()| match request.key_type {
+                TRANSACTION => context.broker.offsets_leader(),
+                _ => context.broker.coordinator(&key),
+            });
         let brokers = context
             .broker
             .cluster(header.session.listener.as_deref())

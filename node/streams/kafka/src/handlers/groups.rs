@@ -230,10 +230,10 @@ pub(crate) async fn list(
     let passes = |filter: &BTreeSet<String>, name: &str| {
         filter.is_empty() || filter.contains(&name.to_lowercase())
     };
-    let mut names = context.broker.groups();
-    names.retain(|name| header.caller.sees(Group, name));
-    let groups = names.into_iter().filter_map(|group_id| {
-        let group = context.broker.describe_group(&group_id).ok().flatten()?;
+    let mut groups = context.broker.groups();
+    // Clients ask all brokers, and some describe a group where it was listed.
+    groups.retain(|name, _| header.caller.sees(Group, name) && context.broker.is_coordinator(name));
+    let groups = groups.into_iter().filter_map(|(group_id, group)| {
         let is_wanted = passes(&states, group.state) && passes(&types, group.group_type);
         is_wanted.then(|| ListedGroup {
             group_id,

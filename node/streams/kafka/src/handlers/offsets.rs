@@ -295,6 +295,7 @@ pub(crate) async fn delete(
             ..OffsetDeleteResponse::default()
         };
     }
+    let confirmed = context.broker.confirm_coordinator().await;
     let topics = request
         .topics
         .iter()
@@ -304,14 +305,18 @@ pub(crate) async fn delete(
         partitions.map(|partition| place(&topic.name, partition.partition_index))
     });
     // Only those with an offset: a request can name many partitions of a topic with a long name.
-    let committed = context.broker.committed(&request.group_id);
-    let committed = committed.unwrap_or_default();
-    let places = places.filter(|place| committed.contains_key(place));
-    let places = places.collect();
-    let deleted = context
-        .broker
-        .delete_offsets(&request.group_id, places)
-        .await;
+    let deleted = match confirmed.and_then(|()| context.broker.committed(&request.group_id)) {
+        Ok(committed) => {
+            let places = places
+                .filter(|place| committed.contains_key(place))
+                .collect();
+            context
+                .broker
+                .delete_offsets(&request.group_id, places)
+                .await
+        }
+        Err(code) => Err(code),
+    };
     let topics = request.topics.into_iter().map(|topic| {
         let error_code = code(&may_read(header, &topic.name).and(deleted));
         let partitions = topic
@@ -328,9 +333,14 @@ pub(crate) async fn delete(
         }
     });
     OffsetDeleteResponse {
-        // The code of the whole request says only that the group is unknown.
+        // Clients look here for what concerns the group or its coordinator.
         error_code: match deleted {
-            Err(ErrorCode::GroupIdNotFound) => code(&deleted),
+            Err(
+                ErrorCode::GroupIdNotFound
+                | ErrorCode::NotCoordinator
+                | ErrorCode::CoordinatorNotAvailable
+                | ErrorCode::CoordinatorLoadInProgress,
+            ) => code(&deleted),
             _ => 0,
         },
         topics: topics.collect(),

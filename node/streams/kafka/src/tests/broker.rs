@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::backup::Checkpoint;
 use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat};
-use stream::group::{Answer, GroupInfo, Join, Sender};
+use stream::group::{Answer, GroupInfo, GroupSummary, Join, Sender};
 use stream::isolation::{Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
 use stream::topics::{Refusal, TopicId};
@@ -206,8 +206,18 @@ impl Broker for OneTopic {
         unreachable!()
     }
 
-    fn groups(&self) -> Vec<String> {
-        vec!["g".to_owned(), "other".to_owned()]
+    fn is_coordinator(&self, _: &str) -> bool {
+        true
+    }
+
+    fn offsets_leader(&self) -> Result<i32, ErrorCode> {
+        unreachable!()
+    }
+
+    fn groups(&self) -> BTreeMap<String, GroupSummary> {
+        ["g", "other"]
+            .map(|name| (name.to_owned(), GroupSummary::default()))
+            .into()
     }
 
     fn delete_group<'a>(&'a self, _: &'a str) -> Pending<'a, ()> {

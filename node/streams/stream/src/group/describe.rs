@@ -3,6 +3,7 @@
 use super::consumer::{ConsumerGroup, TopicPartitions};
 use super::{Groups, Phase};
 use bytes::{BufMut, Bytes};
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupInfo {
@@ -13,6 +14,30 @@ pub struct GroupInfo {
     pub protocol_type: String,
     pub protocol: String,
     pub members: Vec<MemberInfo>,
+}
+
+/// A group in a list. See [`GroupInfo`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupSummary {
+    pub state: &'static str,
+    pub group_type: &'static str,
+    pub protocol_type: String,
+    pub members: usize,
+    /// Those with committed offsets.
+    pub topics: BTreeSet<String>,
+}
+
+/// A group without members.
+impl Default for GroupSummary {
+    fn default() -> Self {
+        GroupSummary {
+            state: "Empty",
+            group_type: "classic",
+            protocol_type: "consumer".to_owned(),
+            members: 0,
+            topics: BTreeSet::new(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,8 @@
 //! waiting requests are not part of it: sessions begin again, and clients ask again.
 
 use super::consumer::{ConsumerGroup, TimedGroup};
-use super::{Group, Groups, Member, Options, Phase};
+use super::shares::{Shares, share_of};
+use super::{Group, GroupSummary, Groups, Member, Options, Phase};
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -12,6 +13,8 @@ use std::collections::BTreeMap;
 pub struct SavedGroups {
     #[prost(btree_map = "string, message", tag = "1")]
     groups: BTreeMap<String, SavedGroup>,
+    #[prost(message, required, tag = "2")]
+    pub shares: Shares,
 }
 
 /// Only one of its parts has members.
@@ -80,7 +83,58 @@ pub struct Change {
     removed: Vec<String>,
 }
 
+impl SavedGroup {
+    fn summary(&self) -> GroupSummary {
+        let SavedGroup { classic, consumer } = self;
+        if classic.members.is_empty() {
+            return GroupSummary {
+                state: consumer.state(),
+                group_type: "consumer",
+                members: consumer.members.len(),
+                ..GroupSummary::default()
+            };
+        }
+        GroupSummary {
+            state: match classic.phase() {
+                SavedPhase::Joining => "PreparingRebalance",
+                SavedPhase::Assigning => "CompletingRebalance",
+                SavedPhase::Stable => "Stable",
+            },
+            protocol_type: classic.protocol_type.clone(),
+            members: classic.members.len(),
+            ..GroupSummary::default()
+        }
+    }
+}
+
 impl SavedGroups {
+    /// Names of the groups. Each has members.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.groups.keys().map(String::as_str)
+    }
+
+    /// By name, without topics.
+    pub fn summaries(&self) -> BTreeMap<String, GroupSummary> {
+        let groups = self.groups.iter();
+        groups
+            .map(|(name, group)| (name.clone(), group.summary()))
+            .collect()
+    }
+
+    /// A copy with only the groups of one share.
+    pub fn of_share(&self, share: u32) -> SavedGroups {
+        let own = self
+            .groups
+            .iter()
+            .filter(|(name, _)| share_of(name) == share);
+        SavedGroups {
+            groups: own
+                .map(|(name, group)| (name.clone(), group.clone()))
+                .collect(),
+            shares: self.shares.clone(),
+        }
+    }
+
     pub fn apply(&mut self, change: Change) {
         let Change {
             name,

@@ -1,10 +1,11 @@
 //! Commands about topics and their partitions.
 
 use crate::records::Key;
-use crate::{Broker, OFFSETS, Partition, RemovedReplica, Streams, Topic, refused};
+use crate::{Broker, OFFSETS, Partition, RemovedReplica, ShareHolder, Streams, Topic, refused};
 use base::records::{CommandResult, EntryContext, Event, Refused};
 use base::types::{GroupId, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
+use stream::group::shares::SHARES;
 
 impl Streams {
     pub(super) fn create_offsets(&mut self) {
@@ -218,6 +219,19 @@ impl Streams {
                 partition.behind.clone_from(behind);
                 self.mark_dirty(Key::Partition(*group));
             }
+        }
+    }
+
+    pub(super) fn set_holder(&mut self, group: GroupId, share: u32, holder: ShareHolder) {
+        if let Some(partition) = self.partitions.get_mut(&group)
+            && share < SHARES
+            && partition.holder(share).epoch < holder.epoch
+        {
+            partition
+                .holders
+                .resize(SHARES as usize, ShareHolder::default());
+            partition.holders[share as usize] = holder;
+            self.mark_dirty(Key::Partition(group));
         }
     }
 
