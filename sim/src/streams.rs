@@ -180,7 +180,10 @@ impl StreamClients {
 
     fn start_transactions(&mut self, done: &Arc<AtomicBool>) {
         for producer in 1..=2 {
-            let (name, done) = (format!("transactor{producer}"), Arc::clone(done));
+            // Their groups have different coordinators.
+            let mut names = (1..100).map(|number| format!("transactor{number}"));
+            let name = names.find(|name| workloads::streams::share_of(name) == producer - 1);
+            let (name, done) = (name.expect("each share has names"), Arc::clone(done));
             let ((client, rng), replicas) = (self.client(&name), self.replicas());
             let mut producer = TransactionalProducer {
                 client,

@@ -22,7 +22,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use store::snapshot::{self, SnapshotInfo};
-use stream::ErrorCode;
 use stream::compaction::Progress;
 use stream::group::SavedGroups;
 use stream::offsets::{Commit, Offsets, SavedOffsets};

@@ -21,7 +21,8 @@ impl Member {
         let clock = self.fetcher.client.clock.clone();
         self.session_ms = SESSION_MS as i32;
         self.topic = Some("none".to_owned());
-        let mut number = 0;
+        // The name decides the coordinator.
+        let mut number: u32 = self.rng.random_range(0..100);
         while !is_done() {
             number += 1;
             // A request to join that got no answer may still arrive, and is a reason to rebalance.
