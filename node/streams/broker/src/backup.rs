@@ -3,6 +3,7 @@
 
 use crate::broker::ClusterBroker;
 use crate::local::{LocalPartition, lock};
+use crate::markers::PausedFor;
 use crate::shared::Led;
 use kafka::Broker;
 use kafka::broker::BackupRecords;
@@ -38,22 +39,28 @@ impl ClusterBroker {
     ) -> Result<Checkpoint, ErrorCode> {
         let led = self.find_for_backup(place)?;
         self.confirm(&led, ErrorCode::NotLeaderOrFollower).await?;
-        let partitions = self.shared.control.view().streams().partitions.len();
-        let state = lock(&led.local.state);
         if place.topic == OFFSETS {
-            let more = MARKERS_PAUSE_PER_PARTITION * u32::try_from(partitions).unwrap_or(0);
-            let until = self.shared.clock.now().plus(MARKERS_PAUSE + more);
-            self.markers.pause(&state.transactions, until);
+            return Ok(self.pause_markers(&led, PausedFor::Backup));
         }
-        Ok(state.checkpoint(led.group))
+        Ok(lock(&led.local.state).checkpoint(led.group))
+    }
+
+    /// Returns the checkpoint of the committed offsets, at which the pause begins.
+    pub(crate) fn pause_markers(&self, led: &Led, owner: PausedFor) -> Checkpoint {
+        let partitions = self.shared.control.view().streams().partitions.len();
+        let more = MARKERS_PAUSE_PER_PARTITION * u32::try_from(partitions).unwrap_or(0);
+        let until = self.shared.clock.now().plus(MARKERS_PAUSE + more);
+        let state = lock(&led.local.state);
+        self.markers.pause(owner, &state.transactions, until);
+        state.checkpoint(led.group)
     }
 
     pub(crate) async fn read_with_bounds(
         &self,
+        Led { group, local, .. }: Led,
         place: &TopicPartition,
         offset: i64,
     ) -> Result<BackupRecords, ErrorCode> {
-        let Led { group, local, .. } = self.find_for_backup(place)?;
         let before = {
             let state = lock(&local.state);
             (state.generation, state.progress.done.end)
@@ -79,7 +86,7 @@ impl ClusterBroker {
         })
     }
 
-    fn find_for_backup(&self, place: &TopicPartition) -> Result<Led, ErrorCode> {
+    pub(crate) fn find_for_backup(&self, place: &TopicPartition) -> Result<Led, ErrorCode> {
         let led = if place.topic == OFFSETS && place.partition == 0 {
             self.shared.offsets()?
         } else {

@@ -424,7 +424,14 @@ impl Broker for ClusterBroker {
         place: &'a TopicPartition,
         offset: i64,
     ) -> Pending<'a, BackupRecords> {
-        Box::pin(self.read_with_bounds(place, offset))
+        Box::pin(async move {
+            self.read_with_bounds(self.find_for_backup(place)?, place, offset)
+                .await
+        })
+    }
+
+    fn topic_archive(&self) -> Option<&dyn TopicArchive> {
+        Some(self)
     }
 
     fn site_feed(&self) -> Option<&dyn SiteFeed> {

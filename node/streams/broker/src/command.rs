@@ -6,13 +6,17 @@ use stream::follow::{self, Fence, OffsetsPage, Position};
 use stream::group::Change;
 use stream::group::shares::{Claim, Stamp};
 use stream::offsets::{Commit, Expire};
+use stream::restore::RestoredOffsets;
 use stream::transactions::{self, ProducerEpoch};
 use stream::{ErrorCode, partition};
 
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Command {
-    #[prost(oneof = "Op", tags = "10, 11, 12, 13, 14, 15, 16, 17, 19, 41, 42, 43")]
+    #[prost(
+        oneof = "Op",
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 19, 41, 42, 43, 50, 51"
+    )]
     pub(crate) op: Option<Op>,
     /// Only in partitions that two sites share.
     #[prost(message, optional, tag = "40")]
@@ -56,6 +60,11 @@ pub(crate) enum Op {
     /// Stores committed offsets of the primary site.
     #[prost(message, tag = "43")]
     FollowOffsets(OffsetsPage),
+    /// A restored partition has all its records.
+    #[prost(message, tag = "50")]
+    EndRestore(Nothing),
+    #[prost(message, tag = "51")]
+    RestoreOffsets(RestoredOffsets),
 }
 
 #[derive(Clone, PartialEq, Message)]

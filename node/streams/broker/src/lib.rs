@@ -15,7 +15,7 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator` and `shares`,
 //! consumer groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
-//! `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup` and
+//! `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup`, `archive` and
 //! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
 //! topics that two sites share.
 //!
@@ -27,6 +27,7 @@
 //! - A partition whose files are damaged stops on this node, and gets a new copy from its leader.
 //!   Its other replicas and all other groups, with the control group, go on.
 
+mod archive;
 mod backup;
 mod broker;
 mod command;

@@ -118,13 +118,18 @@ impl State {
     /// What a backup or a restore keeps of this replica of `group`.
     pub(crate) fn checkpoint(&self, group: GroupId) -> Checkpoint {
         let (offsets, transactions) = (self.offsets.save(), &self.transactions);
-        Checkpoint::new(
+        let checkpoint = Checkpoint::new(
             group.0,
             &self.partition,
             &self.progress,
             offsets,
             transactions,
-        )
+        );
+        let index = self.hashes.list().last().map_or(0, |(index, _)| index.0);
+        Checkpoint {
+            index,
+            ..checkpoint
+        }
     }
 
     pub(crate) fn is_compaction_saved(&self) -> bool {

@@ -284,6 +284,13 @@ impl Machine {
                 }
                 Outcome::Done
             }
+            Op::EndRestore(_) => {
+                partition.end_restore();
+                Outcome::Done
+            }
+            Op::RestoreOffsets(restored) => restored
+                .apply(offsets)
+                .map_or_else(Outcome::from, |()| Outcome::Done),
             Op::Fence(_) => Outcome::Done,
             Op::Follow(append) => match follow::apply(partition, &append) {
                 Ok(batches) => {

@@ -41,7 +41,14 @@ pub(crate) struct Markers {
     ending: Mutex<BTreeSet<Serial>>,
     warned: Mutex<Option<Instant>>,
     /// Locked after the state of the coordinator.
-    pause: Mutex<Pause>,
+    pauses: Mutex<[Pause; 2]>,
+}
+
+/// Each has its own pause: the archive must not end that of a backup.
+#[derive(Clone, Copy)]
+pub(crate) enum PausedFor {
+    Backup,
+    Archive,
 }
 
 /// Delays markers while a backup takes the checkpoints of the partitions.
@@ -55,16 +62,21 @@ struct Pause {
 
 impl Markers {
     /// Delays the markers of the transactions that are decided after `transactions`.
-    pub(crate) fn pause(&self, transactions: &Transactions, until: Instant) {
+    pub(crate) fn pause(&self, owner: PausedFor, transactions: &Transactions, until: Instant) {
         let open = transactions.open.values();
         let decided = open.filter(|transaction| transaction.is_committed.is_some());
         let decided = decided.map(|transaction| transaction.number).collect();
-        *lock(&self.pause) = Pause { until, decided };
+        lock(&self.pauses)[owner as usize] = Pause { until, decided };
+    }
+
+    pub(crate) fn resume(&self, owner: PausedFor) {
+        lock(&self.pauses)[owner as usize] = Pause::default();
+        self.decided.notify_one();
     }
 
     fn is_paused(&self, number: u64, now: Instant) -> bool {
-        let pause = lock(&self.pause);
-        now < pause.until && !pause.decided.contains(&number)
+        let delays = |pause: &Pause| now < pause.until && !pause.decided.contains(&number);
+        lock(&self.pauses).iter().any(delays)
     }
 
     /// Whether a transaction must be aborted, or get its markers. A pause delays only markers:
@@ -78,10 +90,11 @@ impl Markers {
 
     /// The time until the next look at the transactions, unless one is decided.
     fn next_check(&self, now: Instant) -> Duration {
-        match lock(&self.pause).until {
-            until if now < until => until.since(now).min(CHECK_INTERVAL),
-            _ => CHECK_INTERVAL,
-        }
+        let ends = lock(&self.pauses).each_ref().map(|pause| pause.until);
+        let ahead = ends.into_iter().filter(|until| now < *until);
+        ahead
+            .map(|until| until.since(now))
+            .fold(CHECK_INTERVAL, Duration::min)
     }
 
     /// Waits for a while until the end of a transaction makes `is_done` true. False otherwise.
@@ -298,7 +311,9 @@ mod tests {
             (open.number, open.is_committed) = (number, is_committed);
             transactions.open.insert(number.to_string(), open);
         }
-        markers.pause(&transactions, at(1_200));
+        markers.pause(PausedFor::Backup, &transactions, at(1_200));
+        markers.pause(PausedFor::Archive, &transactions, at(2_000));
+        markers.resume(PausedFor::Archive);
         let paused = |ms| [1, 2, 3].map(|number| markers.is_paused(number, at(ms)));
         assert_eq!(paused(1_199), [false, true, true]);
         assert_eq!(paused(1_200), [false; 3]);

@@ -130,7 +130,7 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
         if !settings.has_retention {
             continue;
         }
-        let retention = retention_of(topic.id, &settings, view.restored(), now_ms);
+        let retention = retention_of(topic, &settings, view.restored(), now_ms);
         // A copy begins where the primary site's partition does. A primary without its lease may
         // have to export its records.
         let has_refusal = !shared.control.is_primary();
@@ -151,14 +151,15 @@ fn expired(shared: &Shared, now_ms: i64) -> Vec<(GroupId, i64)> {
 /// The age of records in a restored topic counts from the restore. Otherwise those of an old backup
 /// would be removed before anybody can read them.
 fn retention_of(
-    topic_id: u64,
+    topic: &topics::Topic,
     settings: &Settings,
     restored: Option<RestoredFrom>,
     now_ms: i64,
 ) -> Retention {
-    let restored = restored.filter(|from| topic_id <= from.index.0);
+    let restored = restored.filter(|from| topic.id <= from.index.0);
+    let restored_ms = restored.map(|from| from.time_ms).max(topic.restored_ms);
     // In both directions: a wrong clock during the restore must not stop retention for years.
-    let since_ms = restored.map(|from| from.time_ms.abs_diff(now_ms.unsigned_abs()));
+    let since_ms = restored_ms.map(|time_ms| time_ms.abs_diff(now_ms.unsigned_abs()));
     let has_passed = |age: &i64| since_ms.is_none_or(|since| since >= age.unsigned_abs());
     Retention {
         age_ms: settings.retention_ms.filter(has_passed),
@@ -211,7 +212,11 @@ mod tests {
             (10, Some(from), 50_001, Some(1_000)),
             (9, None, 50_001, Some(1_000)),
         ] {
-            let retention = retention_of(topic_id, &settings, restored, now_ms);
+            let topic = topics::Topic {
+                id: topic_id,
+                ..Default::default()
+            };
+            let retention = retention_of(&topic, &settings, restored, now_ms);
             assert_eq!((retention.age_ms, retention.bytes), (age_ms, Some(5)));
         }
     }

@@ -293,13 +293,17 @@ impl Shared {
     }
 }
 
-/// The group of a partition.
+/// The group of a partition. While it is restored, it has no leader for clients.
 pub(crate) fn find_group(streams: &Streams, place: &TopicPartition) -> Result<GroupId, ErrorCode> {
     let topic = streams.topics.get(&place.topic);
     let number = usize::try_from(place.partition).ok();
     let groups = topic.map(|topic| &topic.partitions);
     let group = groups.zip(number).and_then(|(all, at)| all.get(at));
-    group.copied().ok_or(ErrorCode::UnknownTopicOrPartition)
+    let group = *group.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if streams.is_restoring(group) {
+        return Err(ErrorCode::LeaderNotAvailable);
+    }
+    Ok(group)
 }
 
 /// None if there is no such topic, or if a newer version has written its settings.

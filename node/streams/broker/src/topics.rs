@@ -217,7 +217,8 @@ pub(crate) fn info(
             .count();
         let has_majority = votes * 2 > partition.voters.len();
         PartitionInfo {
-            leader: leader_of(partition).filter(|_| is_ready && has_majority),
+            leader: leader_of(partition)
+                .filter(|_| is_ready && has_majority && partition.restore.is_none()),
             leader_epoch: partition.epoch,
             replicas: replicas.iter().copied().map(broker_id).collect(),
             in_sync: in_sync.copied().map(broker_id).collect(),

@@ -143,7 +143,9 @@ impl TransactionCoordinator for ClusterBroker {
             let groups = places
                 .iter()
                 .map(|place| Ok(find_group(view.streams(), place)?.0));
-            let groups: Vec<u64> = groups.collect::<Result<_, ErrorCode>>()?;
+            // Clients retry this code, also for a partition that is being restored.
+            let groups = groups.collect::<Result<Vec<u64>, ErrorCode>>();
+            let groups = groups.map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
             if !self.wait_for_markers(&led, sender.id).await {
                 return Err(ErrorCode::ConcurrentTransactions);
             }

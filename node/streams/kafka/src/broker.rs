@@ -17,12 +17,31 @@ use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat};
 use stream::group::{Answer, GroupInfo, GroupSummary, Join, Sender};
 use stream::isolation::{Aborted, Isolation, Serial};
 use stream::offsets::{Commit, Committed, TopicPartition};
+use stream::restore::RestoreStep;
 use stream::topics::{IN_SYNC, Refusal, SETTINGS, TopicId, ValueType};
 use stream::transactions::{ProducerEpoch, TransactionInfo};
 use stream_log::validation::ValidBatch;
 
 /// A result that takes time.
 pub type Pending<'a, T, E = ErrorCode> = BoxFuture<'a, Result<T, E>>;
+
+/// What the archive of topics, and a restore into the running cluster, need.
+pub trait TopicArchive: Send + Sync {
+    /// The checkpoint of the committed offsets. The markers of later decisions wait until
+    /// [`TopicArchive::end_cut`], or for about a second.
+    fn begin_cut(&self) -> Pending<'_, Checkpoint>;
+    /// The checkpoints of all other partitions that this node leads, without their history.
+    fn cut_partitions(&self) -> BoxFuture<'_, Vec<Checkpoint>>;
+    fn end_cut(&self);
+    /// As [`Broker::read_for_backup`], but compaction goes on.
+    fn read_for_archive<'a>(
+        &'a self,
+        place: &'a TopicPartition,
+        offset: i64,
+    ) -> Pending<'a, BackupRecords>;
+    /// Fills the partition of `group`, on whichever node leads it. Returns its end.
+    fn restore(&self, group: u64, step: RestoreStep) -> Pending<'_, i64, Refusal>;
+}
 
 /// The cluster as a client on one listener sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -269,6 +288,10 @@ pub trait Broker: Send + Sync {
         place: &'a TopicPartition,
         offset: i64,
     ) -> Pending<'a, BackupRecords>;
+    /// `None` if the topics of this broker cannot be archived and restored.
+    fn topic_archive(&self) -> Option<&dyn TopicArchive> {
+        None
+    }
 
     /// `None` if this broker cannot be read by a standby site.
     fn site_feed(&self) -> Option<&dyn SiteFeed> {

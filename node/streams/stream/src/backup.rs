@@ -2,6 +2,7 @@
 //! `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
 use crate::compaction::{Compaction, Progress};
+use crate::follow::{CopiedBatch, Fence};
 use crate::isolation::{End, Serial};
 use crate::offsets::{Offsets, SavedOffsets};
 use crate::partition::{Lead, Partition};
@@ -31,6 +32,9 @@ pub struct Checkpoint {
     /// The numbers of the transactions without a decision. In the same partition.
     #[prost(uint64, repeated, tag = "7")]
     pub undecided: Vec<u64>,
+    /// The last applied entry of its group. It orders checkpoints of the committed offsets.
+    #[prost(uint64, tag = "20")]
+    pub index: u64,
 }
 
 /// How far a replica was compacted while records were read from it.
@@ -61,6 +65,7 @@ impl Checkpoint {
         });
         Checkpoint {
             group,
+            index: 0,
             partition: portable(partition),
             progress: progress.clone(),
             offsets,
@@ -108,6 +113,53 @@ impl Checkpoint {
         self.partition.advance_start(offset);
     }
 
+    /// Leaves out what [`Checkpoint::add_archived`] reads from the batches.
+    pub fn without_history(mut self) -> Checkpoint {
+        self.partition.producers.clear();
+        self.partition.arrivals = Default::default();
+        self.partition.transactions.forget_aborted(i64::MAX);
+        self
+    }
+
+    /// Leaves out what only [`Checkpoint::has_later_commits`] needs.
+    pub fn forget_ended(&mut self) {
+        self.partition.transactions.forget_ended();
+    }
+
+    /// Continues with the archived batch at `offset`. A later checkpoint cannot replace this: it
+    /// has forgotten the aborted transactions that were compacted, and the copy has their records.
+    pub fn add_archived(&mut self, batch: &CopiedBatch, offset: i64, time_ms: i64) {
+        let (partition, info) = (&mut self.partition, batch.info);
+        let transactions = &mut partition.transactions;
+        if let Some(is_commit) = batch.is_commit {
+            transactions.follow_marker(info.producer_id, is_commit, offset);
+        } else if info.producer_id >= 0 {
+            if info.is_transactional {
+                transactions.follow_batch(info, offset);
+                transactions.on_append(info.producer_id, offset);
+            }
+            partition.remember(info, offset, time_ms);
+        }
+        partition.end = offset + i64::from(info.records);
+        partition.arrivals.record(partition.end, time_ms);
+    }
+
+    /// Completes it with the checkpoint of the archive, after all batches before that were added.
+    pub fn end_at(mut self, cut: &Checkpoint) -> Checkpoint {
+        let (own, later) = (&mut self.partition, &cut.partition);
+        (own.end, own.leader_epoch) = (later.end, later.leader_epoch);
+        own.epochs.clone_from(&later.epochs);
+        own.transactions.identify_open(&later.transactions);
+        own.advance_start(later.start);
+        Checkpoint {
+            partition: self.partition,
+            progress: self.progress,
+            // The earlier ones are for partitions that the archive does not follow.
+            committed: [self.committed, cut.committed.clone()].concat(),
+            ..cut.clone()
+        }
+    }
+
     /// The first state of the partition in a new cluster, in the leader epoch `epoch`. Its open
     /// transactions end: those in `committed` are committed, all others aborted. Returns them with
     /// the offsets of their markers, which the caller must append.
@@ -144,6 +196,23 @@ impl Checkpoint {
         let mut offsets = Offsets::load(&self.offsets);
         offsets.limit(end_of);
         offsets.save()
+    }
+}
+
+impl Partition {
+    /// Ends a restore into a running cluster. Its commands have the lowest fence, so late ones are
+    /// refused from now on. Repeating this does nothing.
+    pub fn end_restore(&mut self) {
+        let ended = Some(Fence {
+            term: 1,
+            ..Fence::default()
+        });
+        if self.fence < ended {
+            self.fence = ended;
+            // A producer may count from 0 again here. Its records must not look like repeated ones.
+            self.producers.clear();
+            self.transactions.forget_ended();
+        }
     }
 }
 
@@ -269,6 +338,47 @@ mod tests {
         assert_eq!(new.end_of_epoch(9), Some((9, 2)), "the markers are new");
         assert_eq!(new.leader_epoch, 70);
         assert_eq!(begin(&mut new, 101, 1), Outcome::Done);
+    }
+
+    #[test]
+    fn archived_transactions_end_as_they_did_in_their_cluster() {
+        let mut old = Partition::default();
+        begin(&mut old, 101, 1);
+        let mut copy = checkpoint(old.clone());
+        append(&mut old, 101, 0);
+        let first = old.transactions.open().next().unwrap();
+        let mut abort = End::default();
+        (abort.serial, abort.producer) = (first.serial, first.producer);
+        run(&mut old, Op::End(abort), None);
+        begin(&mut old, 101, 2);
+        append(&mut old, 101, 1);
+        for (offset, is_commit) in [(0, None), (1, Some(false)), (2, None)] {
+            let info = BatchInfo {
+                records: 1,
+                producer_id: 101,
+                producer_epoch: 0,
+                first_sequence: offset / 2,
+                is_transactional: true,
+            };
+            copy.add_archived(
+                &CopiedBatch {
+                    leader_epoch: 0,
+                    info,
+                    is_commit,
+                },
+                offset.into(),
+                5,
+            );
+        }
+        let second = old.transactions.open().next().unwrap();
+        let copy = copy.end_at(&checkpoint(old.clone()).without_history());
+        let (new, markers) = copy.restart(70, &[second.serial]);
+        new.check_invariants();
+        assert!(matches!(markers[..], [(3, End { commit: true, .. })]));
+        assert_eq!(
+            new.transactions.aborted(0..4),
+            old.transactions.aborted(0..3)
+        );
     }
 
     #[test]

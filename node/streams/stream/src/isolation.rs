@@ -320,6 +320,13 @@ impl PartitionTransactions {
         });
     }
 
+    /// Gives the open transactions the serials that they have in `original`: batches have none.
+    pub(crate) fn identify_open(&mut self, original: &PartitionTransactions) {
+        for (id, open) in &mut self.open {
+            open.begin = original.open.get(id).unwrap_or(open).begin;
+        }
+    }
+
     pub(crate) fn forget_open(&mut self) {
         self.open.clear();
     }

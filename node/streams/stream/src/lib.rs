@@ -35,6 +35,7 @@ pub mod isolation;
 pub mod offsets;
 pub mod partition;
 pub mod remote;
+pub mod restore;
 pub mod topics;
 pub mod transactions;
 pub mod unknown_producers;

@@ -1,11 +1,12 @@
 //! The effect of each command: `topics`; `brokers`; `moves`, drains and rebalances; `assign`;
-//! `restart`. `invariants` says what no command may do.
+//! `restart`; `restore`. `invariants` says what no command may do.
 
 mod assign;
 mod brokers;
 mod invariants;
 mod moves;
 mod restart;
+mod restore;
 mod topics;
 
 use crate::records::Key;
@@ -58,6 +59,12 @@ impl Streams {
                 self.check_id(name, *id)?;
                 self.remove_topic(name, at)?
             }
+            Command::TopicRestore { name, restore } => self.begin_restore(name, restore, at)?,
+            Command::TopicRestoreEnd { name, id } => self.end_restore(name, *id, at)?,
+            Command::ArchiveReport { age_ms, lag_ms_max } => {
+                self.report_archive(*age_ms, *lag_ms_max, at)
+            }
+            Command::ArchiveForget => self.forget_archive(at),
             Command::PartitionsLead { node, terms } => self.lead_partitions(*node, terms),
             Command::PartitionVoters {
                 group,

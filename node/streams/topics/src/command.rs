@@ -79,6 +79,18 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
     },
+    /// Gives a topic empty partitions for a restore to fill. The records of those that they replace
+    /// are removed.
+    TopicRestore { name: String, restore: TopicRestore },
+    /// Lets clients use the partitions of the restore `id`. Ignored if there are none.
+    TopicRestoreEnd { name: String, id: u64 },
+    /// The archive has all records that are older than `age_ms`; none if it has only begun.
+    ArchiveReport {
+        age_ms: Option<u64>,
+        lag_ms_max: u64,
+    },
+    /// Nobody archives the topics any more.
+    ArchiveForget,
     /// A manager has become the leader of these groups. Each gets a new leader epoch, unless it has
     /// a leader of the same or a later term.
     PartitionsLead {
@@ -116,6 +128,22 @@ pub enum Command {
     ProducerIds { count: u32 },
 }
 
+/// The beginning of a restore. Repeating it does nothing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TopicRestore {
+    /// A random number.
+    pub id: u64,
+    /// The last group that the operator has seen. Refused if it would replace a later one.
+    pub last_group: u64,
+    /// The only partition to restore; by default the first `partitions`.
+    pub partition: Option<u32>,
+    /// The topic gets at least so many partitions.
+    pub partitions: u32,
+    /// This and the settings are used if the topic does not exist.
+    pub replicas: u32,
+    pub settings: BTreeMap<String, String>,
+}
+
 impl JsonCommand for Command {
     fn to_json(&self) -> Bytes {
         write(self)
@@ -130,6 +158,8 @@ impl Command {
             | Command::TopicGrow { name, .. }
             | Command::TopicSet { name, .. }
             | Command::TopicAssign { name, .. }
+            | Command::TopicRestore { name, .. }
+            | Command::TopicRestoreEnd { name, .. }
             | Command::TopicRemove { name, .. } => Some(name),
             _ => None,
         }

@@ -26,7 +26,7 @@ pub mod site;
 mod view;
 
 pub use cluster_types::site_topics::OFFSETS;
-pub use command::Command;
+pub use command::{Command, TopicRestore};
 pub use view::StreamsView;
 
 use base::map::PersistentMap;
@@ -122,6 +122,9 @@ pub struct Topic {
     /// Settings that differ from the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// When partitions of it were last restored into this cluster, milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,6 +169,9 @@ pub struct Partition {
     /// Replicas that are not up to date, as the leader has reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub behind: Vec<NodeId>,
+    /// The id of the restore that fills it. Until that ends, clients cannot use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<u64>,
     /// Only for [`OFFSETS`]: see [`Partition::holder`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<ShareHolder>,
@@ -190,6 +196,18 @@ pub struct Counters {
     pub epochs: i32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
+    /// None if nobody archives the topics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
+}
+
+/// What `backup archive` has last reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveStatus {
+    /// The archive has the records up to this time of the log, or began then; milliseconds.
+    pub complete_ms: u64,
+    /// It lags if that is longer ago than this, milliseconds.
+    pub lag_ms_max: u64,
 }
 
 /// A rebalance in progress. Its plan is in [`Partition::planned`].

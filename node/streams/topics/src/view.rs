@@ -28,9 +28,9 @@ pub trait StreamsView: Send + Sync {
         site.topics.follows(topic).then_some(site)
     }
 
-    /// Whether the other site decides what happens to this partition.
+    /// Whether the other site, or a restore, decides what happens to this partition.
     fn is_copy(&self, group: GroupId) -> bool {
         let site = self.site_of(group);
-        site.is_some_and(|site| !site.state.role.is_active())
+        site.is_some_and(|site| !site.state.role.is_active()) || self.streams().is_restoring(group)
     }
 }

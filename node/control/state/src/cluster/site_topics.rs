@@ -116,6 +116,13 @@ impl ClusterState {
         };
         let role = site.state.role;
         let name = match command {
+            // The standby would continue its copy with other records at the same offsets.
+            Command::TopicRestore { name, .. } if matches(&site.topics.patterns, name) => {
+                let message = format!(
+                    "the sites share topic {name}: restore it under another name, with --into"
+                );
+                return refuse(Refusal::Invalid, message);
+            }
             Command::TopicRemove { name, .. } if role != SiteRole::Standby => name,
             Command::TopicCreate { name, .. }
             | Command::TopicGrow { name, .. }

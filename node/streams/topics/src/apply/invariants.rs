@@ -29,7 +29,11 @@ impl Streams {
             assert!(self.is_marked(&Key::Topic(name.clone())));
             match (before.topics.get(name), self.topics.get(name)) {
                 // Producers choose a partition by its number.
-                (Some(old), Some(new)) => assert!(new.partitions.starts_with(&old.partitions)),
+                (Some(old), Some(new)) => {
+                    assert!(new.partitions.len() >= old.partitions.len());
+                    let mut pairs = old.partitions.iter().zip(&new.partitions);
+                    assert!(pairs.all(|(old, new)| old == new || self.is_restoring(*new)));
+                }
                 // Replicas of the earlier topic could acknowledge records that this one never gets.
                 (None, _) => assert!(before.check_removed(name).is_ok()),
                 (Some(old), None) => {

@@ -47,6 +47,7 @@ impl Streams {
         let counters = &mut self.counters;
         counters.epochs = epoch;
         counters.rebalance = None;
+        counters.archive = None;
         let by_clock = i64::try_from(at.time_ms).unwrap_or(0).saturating_mul(1_000);
         let known = counters.producers.saturating_add(PRODUCER_MARGIN);
         counters.producers = known.max(by_clock);

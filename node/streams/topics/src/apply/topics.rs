@@ -48,6 +48,7 @@ impl Streams {
             replicas,
             partitions: groups.collect(),
             settings: settings.clone(),
+            restored_ms: None,
         };
         self.topics.insert(name.to_owned(), topic);
         self.mark_dirty(Key::Topic(name.to_owned()));
@@ -57,7 +58,7 @@ impl Streams {
         Ok(())
     }
 
-    fn add_partition(&mut self, topic: &str, number: u32, replicas: u32) -> GroupId {
+    pub(super) fn add_partition(&mut self, topic: &str, number: u32, replicas: u32) -> GroupId {
         let replicas = self.place(replicas);
         let partition = Partition {
             topic: topic.to_owned(),
@@ -136,7 +137,7 @@ impl Streams {
     }
 
     /// Asks the brokers of a partition to confirm that they have stopped their replicas.
-    fn await_removal(&mut self, group: GroupId) {
+    pub(super) fn await_removal(&mut self, group: GroupId) {
         let Some(partition) = self.partitions.get(&group) else {
             return;
         };
@@ -185,7 +186,7 @@ impl Streams {
         }
     }
 
-    fn remove_partition(&mut self, group: GroupId) {
+    pub(super) fn remove_partition(&mut self, group: GroupId) {
         if let Some(partition) = self.partitions.remove(&group) {
             let epochs = &mut self.counters.epochs;
             *epochs = partition.epoch.max(*epochs);
