@@ -88,6 +88,15 @@ groups:
           summary: "{{ $value }} partitions of topics lack a replica"
           description: "Records are safe, but another failure can make them unavailable."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytopicunderreplicated
+      - alert: SeaworthyArchiveLags
+        expr: >-
+          min by (cluster) (seaworthy_health_conditions{kind="archive_lags"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive of topics is minutes behind"
+          description: "A restore would lose these records. `seaworthy backup archive` prints why."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyarchivelags
       - alert: SeaworthyDataLost
         expr: >-
           seaworthy_data_lost == 1 unless seaworthy_data_lost offset 1d == 1

@@ -201,10 +201,15 @@ fn topics_are_restored_after_the_loss_of_all_machines() {
     assert!(made.iter().all(|(code, _)| *code == 0), "{made:?}");
     assert!(made[1].1.contains("not in the backup: the records of logs"));
     let objects = fs::read_dir(&storage).unwrap().count();
-    assert_eq!(objects, PARTITIONS + 2, "the first backup is gone");
+    assert_eq!(
+        objects,
+        2 * PARTITIONS + 2,
+        "only the records of the first backup stay"
+    );
     write(usize::MAX);
-    succeed(&servers, "group reset-offsets billing --to end");
+    succeed(&servers, "group reset-offsets billing --to 900");
     succeed(&servers, "topic create later");
+    let later = produce(&servers, ("later", 0), 0);
     succeed(&servers, &format!("backup archive --once {from}"));
     assert!(succeed(&servers, &format!("backup ls {from}")).contains("1 left out"));
     let verified = json(&servers, &format!("backup verify {from}"));
@@ -219,21 +224,25 @@ fn topics_are_restored_after_the_loss_of_all_machines() {
     let restore = format!("backup restore {from} --config {}", config.display());
     check_damage(&mut servers, &storage, &restore);
     let printed = succeed(&servers, &restore);
-    let empty = "created after the backup.\n  topic later: 0\n  topic logs: 0\n";
+    let empty = "created after the backup.\n  topic logs: 0\n";
     assert!(printed.contains(empty), "{printed}");
     servers.iter_mut().for_each(Server::start);
     for (partition, records) in written.iter_mut().enumerate() {
         let stored = &verified["topics"]["partitions"][partition + 1];
         let end = stored["end_offset"].as_i64().unwrap();
-        assert!(end >= 1_200 && !records.split_off(&end).is_empty());
+        assert!(
+            end >= 1_200 && records.contains_key(&end),
+            "only the archive has these"
+        );
+        let end = records.keys().last().unwrap() + 1;
         assert!(consume(&servers, ("orders", partition)) == *records);
         let more = produce(&servers, ("orders", partition), 0);
         assert_eq!(more.keys().next(), Some(&end));
         records.extend(more);
     }
-    assert_eq!(offsets(&servers, "billing"), [700; PARTITIONS]);
+    assert_eq!(offsets(&servers, "billing"), [900; PARTITIONS]);
     assert_eq!(offsets(&servers, "tail"), [0], "its topic is empty");
-    assert!(produce(&servers, ("later", 0), 0).contains_key(&0));
+    assert_eq!(consume(&servers, ("later", 0)), later);
     let epochs = of_partitions(&servers, "leader_epoch");
     for (old, new) in old_epochs.iter().zip(epochs) {
         assert!(new.as_i64() > old.as_i64());
@@ -245,6 +254,70 @@ fn topics_are_restored_after_the_loss_of_all_machines() {
     for (partition, records) in written.iter().enumerate() {
         assert!(consume(&servers[1..], ("orders", partition)) == *records);
     }
+}
+
+/// S-F14, S-S4, N-F19.
+#[test]
+fn a_topic_and_a_partition_are_restored_into_the_running_cluster() {
+    let home = tempfile::tempdir().unwrap();
+    let servers = brokers(home.path());
+    let from = format!("--storage {}", home.path().join("backups").display());
+    for (round, command) in ["create", "create --keep 1", "archive --once"]
+        .iter()
+        .enumerate()
+    {
+        produce(&servers, ("orders", 0), round);
+        produce(&servers, ("orders", 1), round);
+        succeed(
+            &servers,
+            "group reset-offsets billing --topic orders --to end",
+        );
+        succeed(&servers, &format!("backup {command} {from}"));
+    }
+    // With their offsets and times.
+    let read = |topic: &str, partition: usize| {
+        let path = format!("/v1/topics/{topic}/partitions/{partition}/records?offset=start");
+        ask_leader(&servers, "GET", &path, "")["records"].clone()
+    };
+    let all = |topic: &str| [0, 1, 2].map(|partition| read(topic, partition));
+    let (archived, ends) = (all("orders"), offsets(&servers, "billing"));
+    assert!(archived[1].as_array().unwrap().len() >= 30);
+    produce(&servers, ("orders", 0), 3);
+    produce(&servers, ("orders", 1), 3);
+    succeed(&servers, "group reset-offsets late --topic orders --to end");
+    let (untouched, late) = (read("orders", 0), offsets(&servers, "late"));
+
+    let restore = format!("backup restore-topic orders {from}");
+    let (code, text) = run(&servers, &restore);
+    assert!(code != 0 && text.contains("--replace"), "{text}");
+    succeed(&servers, &format!("{restore} --partition 1 --replace"));
+    assert!(read("orders", 0) == untouched && read("orders", 1) == archived[1]);
+    assert_eq!(offsets(&servers, "late"), [late[0], ends[1], 0]);
+
+    ask_leader(&servers, "DELETE", "/v1/topics/orders", "");
+    succeed(&servers, &format!("backup archive --once {from}"));
+    succeed(&servers, &format!("backup create {from}"));
+    until(WAIT_TIMEOUT, "the name is free", || {
+        (run(&servers, &restore).0 == 0).then_some(())
+    });
+    assert!(all("orders") == archived);
+    assert_eq!(offsets(&servers, "billing"), ends);
+    produce(&servers, ("orders", 1), 4);
+    assert!(consume(&servers, ("orders", 1)).contains_key(&ends[1]));
+
+    succeed(&servers, &format!("{restore} --into copy"));
+    assert!(all("copy") == archived);
+
+    let report = json!({ "age_ms": 90_000, "lag_ms_max": 60_000 }).to_string();
+    ask_leader(&servers, "PUT", "/v1/backup/archive", &report);
+    let lags = || {
+        run(&servers, "cluster health")
+            .1
+            .contains("archive of topics")
+    };
+    until(WAIT_TIMEOUT, "a warning", || lags().then_some(()));
+    succeed(&servers, "backup archive --forget");
+    until(WAIT_TIMEOUT, "no warning", || (!lags()).then_some(()));
 }
 
 #[test]

@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PROCEDURE_BUGS: [Bug; 15] = [
+pub(super) static PROCEDURE_BUGS: [Bug; 16] = [
     Bug {
         name: "restore-older-backup",
         description: "a restore takes the oldest backup, not the newest one",
@@ -56,6 +56,15 @@ pub(super) static PROCEDURE_BUGS: [Bug; 15] = [
         description: "a restore leaves a topic empty",
         injected_how: "procedure: the restore gets --exclude-topic",
         injection: Injection::Procedure(ProcedureBug::WithoutRecords),
+        scenarios: &["restore-topics"],
+        checkers: &[Checker::Records],
+        crash_mode: None,
+    },
+    Bug {
+        name: "archive-skips-topic",
+        description: "the archive does not follow a topic",
+        injected_how: "procedure: the archive gets --exclude-topic",
+        injection: Injection::Procedure(ProcedureBug::ArchiveWithoutRecords),
         scenarios: &["restore-topics"],
         checkers: &[Checker::Records],
         crash_mode: None,

@@ -14,6 +14,7 @@ pub(crate) enum ProcedureBug {
     EndsEarly,
     HiddenDamage,
     WithoutRecords,
+    ArchiveWithoutRecords,
     KeepsCounters,
     KeepsClusterId,
     NewestFiles,
@@ -28,6 +29,9 @@ pub(crate) enum ProcedureBug {
 pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {
     if run.bug == Some(ProcedureBug::NoGate) && args[1..] == ["cluster", "restart"] {
         args.push("--force".to_owned());
+    }
+    if run.bug == Some(ProcedureBug::ArchiveWithoutRecords) && args[1..3] == ["backup", "archive"] {
+        args.extend(["--exclude-topic", "replicated"].map(str::to_owned));
     }
     if run.bug == Some(ProcedureBug::WithoutRecords) && args[1..3] == ["backup", "restore"] {
         args.extend(["--exclude-topic", "replicated"].map(str::to_owned));

@@ -16,9 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use workloads::ledger::TaskProcess;
+use workloads::streams::transactional;
 
 /// Attempts of a backup that an election may interrupt.
 const TRIES: u32 = 3;
+/// A restore has the records that were acknowledged so long before the end of the archive.
+const ARCHIVE_LAG_MAX: Duration = Duration::from_secs(3);
 /// The service that is created after the backup.
 const LATE_SERVICE: &str = "late";
 
@@ -86,12 +89,34 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     let done = Arc::new(AtomicBool::new(false));
     let mut clients = StreamClients::start_for_restore(&run.cluster, &done).await;
     create_key(run).await?;
-    run.pause(2_000..5_000).await;
-    let at_backup = clients.knowledge();
-    let before = back_up(run).await?;
-    run.pause(0..1_500).await;
-    run.step("All managers are lost.");
-    let old = run.end_cluster(load).await;
+    run.pause(500..1_500).await;
+    back_up(run).await?;
+    let (has_archive, mut lost) = match run.draw(0..4) {
+        0 => return into_running_cluster(run, load, clients, &done).await,
+        kind => (kind > 1, None),
+    };
+    let lose_all = async {
+        run.pause(500..1_500).await;
+        let mut kept = clients.knowledge();
+        // It builds on the first one, and the archive must continue both.
+        let before = back_up(run).await;
+        run.pause(0..1_000).await;
+        if has_archive {
+            kept = clients.knowledge();
+            madsim::time::sleep(ARCHIVE_LAG_MAX).await;
+            run.recorder
+                .sometimes("records were restored from the archive");
+        }
+        run.step("All managers are lost.");
+        lost = Some((kept, before, run.end_cluster(load).await));
+    };
+    if has_archive {
+        archive_until(run, lose_all).await?;
+    } else {
+        lose_all.await;
+    }
+    let (kept, before, old) = lost.ok_or("the managers were not lost")?;
+    let before = before?;
     // A producer records its answers together, when the last one has timed out.
     madsim::time::sleep(CLIENT_TIMEOUT).await;
     let at_loss = clients.knowledge();
@@ -102,11 +127,56 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     done.store(true, Ordering::Relaxed);
     clients.stop().await;
     let mut report = Report::default();
-    clients
-        .check_restored(at_backup..at_loss, &mut report)
-        .await;
+    clients.check_restored(kept..at_loss, &mut report).await;
     run.progress().report.records = report.records;
     Ok(())
+}
+
+/// Replaces partitions by their copies after the clients have ended. So nothing may be lost.
+async fn into_running_cluster(
+    run: &Run,
+    load: &Load,
+    mut clients: StreamClients,
+    done: &AtomicBool,
+) -> Result<(), Failure> {
+    archive_until(run, run.pause(2_000..4_000)).await?;
+    done.store(true, Ordering::Relaxed);
+    load.stop(run).await?;
+    clients.stop().await;
+    run.succeed(&format!("backup archive {STORAGE} --once"))
+        .await?;
+    run.step("The operator restores topics into the running cluster.");
+    let mut names = clients.topic_names();
+    names.push(transactional::TOPIC.to_owned());
+    for name in names {
+        let (only, began) = (run.pick(&["", " --partition 0"]), run.now());
+        let line = format!("backup restore-topic {name} {STORAGE} --replace{only}");
+        if run.draw(0..3) == 0 {
+            run.command_until("archiver", &line, run.pause(0..400))
+                .await;
+            // Its last request may still arrive.
+            run.pause(300..400).await;
+            run.succeed(&format!("backup archive {STORAGE} --once"))
+                .await?;
+        }
+        run.succeed(&line).await?;
+        run.measure("restore_ms", run.now() - began);
+    }
+    run.recorder
+        .sometimes("a topic was restored into its cluster");
+    let (mut report, nothing) = (Report::default(), clients.knowledge()..clients.knowledge());
+    clients.check_restored(nothing, &mut report).await;
+    run.progress().report.records = report.records;
+    Ok(())
+}
+
+/// Archives the log and the topics until `stop` ends.
+async fn archive_until(run: &Run, stop: impl Future<Output = ()>) -> Result<(), Failure> {
+    let line = format!("backup archive {STORAGE} --interval 500ms");
+    match run.command_until("archiver", &line, stop).await {
+        printed if printed.exit == TERMINATED => Ok(()),
+        printed => Err(failure!("`{line}` has ended: {}", printed.text)),
+    }
 }
 
 pub(super) async fn with_archive(run: &Run, load: &Load) -> Result<(), Failure> {

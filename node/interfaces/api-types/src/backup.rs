@@ -37,6 +37,110 @@ pub struct BackupSnapshot {
     /// The partitions of all topics, and the one of the committed offsets. The snapshot does not
     /// contain their records.
     pub partitions: Vec<BackupPartition>,
+    pub topics: Vec<BackupTopic>,
+}
+
+/// The topics after all changes that were acknowledged before the request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupTopics {
+    pub cluster_id: ClusterId,
+    /// The last applied entry.
+    pub index: Index,
+    /// By the clock of the node, milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    pub topics: Vec<BackupTopic>,
+    /// With the one of the committed offsets.
+    pub partitions: Vec<BackupPartition>,
+}
+
+/// What a restore needs to create a topic again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupTopic {
+    pub name: String,
+    /// Index of the entry that created it.
+    pub id: u64,
+    pub partitions: u32,
+    pub replicas: u32,
+    /// Those that differ from the defaults.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// One step of a cut through all partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = CutRequest { step: CutStep::Partitions })]
+pub struct CutRequest {
+    pub step: CutStep,
+}
+
+/// The steps of a cut, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CutStep {
+    /// On the leader of the committed offsets. Delays the ends of transactions for about a second.
+    Offsets,
+    /// On each leader of partitions.
+    Partitions,
+    /// On the leader of the committed offsets. Ends the delay.
+    End,
+}
+
+/// The states of the requested partitions that the node leads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CutAnswer {
+    /// Protobuf messages, base64.
+    pub checkpoints: Vec<String>,
+}
+
+/// How current the archive of topics is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = ArchiveReport { age_ms: Some(40), lag_ms_max: 60_000 })]
+pub struct ArchiveReport {
+    /// It has all records that are older than this, milliseconds. Absent if it has only begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
+    /// Health has a warning when the age exceeds this, milliseconds.
+    pub lag_ms_max: u64,
+}
+
+/// Begins to restore a topic, or one of its partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = RestoreRequest { last_group: 100, partitions: 1, replicas: 1, ..Default::default() })]
+pub struct RestoreRequest {
+    /// The cluster that made the backup: this one, which is the default, or one that it was
+    /// restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<ClusterId>,
+    /// Partitions with a greater id of their Raft group are not replaced.
+    pub last_group: u64,
+    /// Only this partition; by default the first `partitions`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+    /// The topic gets at least so many partitions.
+    pub partitions: u32,
+    /// Used if the topic does not exist.
+    pub replicas: u32,
+    /// Used if the topic does not exist.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// Records or committed offsets for a partition that is being restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = RestoreData { group: 2, data: String::new() })]
+pub struct RestoreData {
+    /// Id of its Raft group.
+    pub group: u64,
+    /// A protobuf message, base64.
+    pub data: String,
+}
+
+/// How far a partition is restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreProgress {
+    pub end_offset: i64,
 }
 
 /// A partition that a backup can copy.
@@ -50,6 +154,9 @@ pub struct BackupPartition {
     /// HTTP address of its last leader; absent if it has had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_http: Option<String>,
+    /// Id of the restore that fills it. Until that ends, it cannot be copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<u64>,
 }
 
 /// The state of a partition without its records.

@@ -190,6 +190,9 @@ kinds! {
     /// Partitions of the topic lack a replica.
     UnderReplicated "under_replicated": Warning Topics "TopicUnderReplicated",
         ["topic lacks replicas", "topics lack replicas"], INSPECT_TOPIC;
+    /// `backup archive` has stopped, or cannot keep up with the topics.
+    ArchiveLags "archive_lags": Warning Topics "ArchiveLags",
+        ["archive of topics lags"; 2], "on its machine: journalctl -u seaworthy-archive";
     /// The manager has applied far fewer entries than another one.
     ManagerBehind "manager_behind": Warning Managers "ManagerBehind", MANAGER, DIAGNOSE;
     /// Clients of the manager wait for memory again and again.

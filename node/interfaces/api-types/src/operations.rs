@@ -23,10 +23,7 @@ use crate::access::{
     CertificateRequest, KeysRequest, ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
     SignedTokenIssued, SignedTokenRequest,
 };
-use crate::backup::{
-    BackupCheckpoint, BackupLogPart, BackupRecords, BackupSettingsAnswer, BackupSnapshot,
-    RecoveryKeyRequest, SnapshotPart,
-};
+use crate::backup::*;
 use crate::brokers::{BrokersAnswer, RebalanceAnswer, RebalanceRequest};
 use crate::cluster::{
     ClusterAnswer, HealthAnswer, LiveAnswer, ManagersHealthAnswer, MemberAnswer, MemberRequest,
@@ -549,7 +546,28 @@ operations! {
     /// Returns records of a partition as they are stored, for a backup. Its compaction pauses for a
     /// minute.
     ReadBackupRecords: GET "/v1/backup/topics/{name}/partitions/{partition}/records" -> Json<BackupRecords>,
-        PartitionRead, Admin, [TOPIC, PARTITION, BACKUP_OFFSET], [NotFound, Conflict, TooStale];
+        PartitionRead, Admin, [TOPIC, PARTITION, BACKUP_OFFSET, FOR_ARCHIVE], [NotFound, Conflict, TooStale];
+    /// Returns the topics and their partitions, for the archive or a restore.
+    ListBackupTopics: GET "/v1/backup/topics" -> Json<BackupTopics>,
+        Read, Admin, [], [];
+    /// Returns the ends of the partitions that this node leads, for the archive.
+    CutTopics: POST "/v1/backup/cut" (Json<CutRequest>) -> Json<CutAnswer>,
+        Read, Admin, [], [Conflict];
+    /// Tells the cluster how current the archive of topics is.
+    ReportArchive: PUT "/v1/backup/archive" (Json<ArchiveReport>) -> Json<WriteHeader>,
+        IdempotentWrite, Admin, [], [];
+    /// Tells the cluster that nobody archives its topics any more.
+    ForgetArchive: DELETE "/v1/backup/archive" -> Json<WriteHeader>,
+        Write, Admin, [], [];
+    /// Gives a topic empty partitions that clients cannot use yet. Deletes those that they replace.
+    BeginTopicRestore: POST "/v1/backup/topics/{name}/restore" (Json<RestoreRequest>) -> Json<WriteHeader>,
+        IdempotentWrite, Admin, [TOPIC, RESTORE_ID], [Conflict];
+    /// Fills one of these partitions.
+    ContinueTopicRestore: POST "/v1/backup/records" (Json<RestoreData>) -> Json<RestoreProgress>,
+        IdempotentWrite, Admin, [], [NotFound, Conflict];
+    /// Lets clients use these partitions.
+    EndTopicRestore: POST "/v1/backup/topics/{name}/restored" -> Json<WriteHeader>,
+        IdempotentWrite, Admin, [TOPIC, RESTORE_ID], [];
     /// Lets the workers of the clusters from which this one was restored, directly or not, register
     /// here. Tasks that this cluster does not know are stopped.
     AdoptWorkers: POST "/v1/backup/adopt" -> Json<WriteHeader>,

@@ -498,6 +498,10 @@ params! {
     FIRST_ENTRY: Index = Query "from", required(), example("4");
     /// Offset of the first record.
     BACKUP_OFFSET: u64 = Query "offset", required(), example("0");
+    /// The read is for the archive: compaction does not pause.
+    FOR_ARCHIVE: bool = Query "archive";
+    /// A random number that identifies the restore.
+    RESTORE_ID: u64 = Query "id", required(), example("7");
     /// Offset in the file, bytes.
     FROM_OFFSET: u64 = Query "offset", required(), example("0");
 

@@ -224,7 +224,7 @@ pub async fn fetch_snapshot(
 }
 
 /// Removes the oldest backups of a cluster, except the newest `keep` that have a readable manifest,
-/// with their topics and the parts of its log that no backup needs.
+/// with their topics and the parts of its archive, unless another backup needs them.
 /// Returns the names of those removed.
 pub async fn remove_old(
     storage: &Storage,
@@ -247,6 +247,7 @@ pub async fn remove_old(
     }
     if let Some(oldest) = oldest_kept {
         removed.extend(super::log::remove_before(storage, cluster, oldest.index).await?);
+        super::records::remove_before(storage, cluster, oldest.index).await?;
         // Also those that interrupted commands have left.
         let is_older = |of: Position| of.cluster == cluster && of < oldest;
         super::topics::remove_unused(storage, is_older).await?;

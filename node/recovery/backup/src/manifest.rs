@@ -21,7 +21,7 @@ const MAGIC: [u8; 8] = *b"SEABKUP\x01";
 /// Length of the footer, bytes.
 pub const FOOTER_BYTES: usize = 16;
 /// Longest manifest, bytes.
-pub const MANIFEST_BYTES_MAX: usize = 1 << 20;
+pub const MANIFEST_BYTES_MAX: usize = 16 << 20;
 
 /// Describes a backup. Unknown fields are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// The ends of the names of large objects. Other files are never removed.
-const SUFFIXES: [&str; 3] = [".backup", ".partition", ".volume"];
+const SUFFIXES: [&str; 4] = [".backup", ".partition", ".records", ".volume"];
 
 /// Makes the unfinished backup `name`, which is still empty, readable for its owner only. Removes
 /// abandoned ones of other commands.

@@ -1,4 +1,4 @@
-//! Hands out cuts through all partitions for the archive, and fills the partitions that are restored
+//! Hands out cuts through all partitions for the archive, and fills partitions that are restored
 //! into this cluster. `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
 use crate::broker::ClusterBroker;

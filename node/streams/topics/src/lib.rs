@@ -122,7 +122,7 @@ pub struct Topic {
     /// Settings that differ from the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-    /// When partitions of it were last restored into this cluster, milliseconds since the Unix epoch.
+    /// When it was last restored into this cluster, milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
 }

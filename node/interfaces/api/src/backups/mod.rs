@@ -86,6 +86,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
             .map(|(name, sealed)| (name.clone(), sealed.as_str().to_owned()))
             .collect(),
         partitions: topics::partitions(&call, &cluster.streams),
+        topics: topics::definitions(&cluster.streams),
     })
 }
 

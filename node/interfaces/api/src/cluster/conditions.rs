@@ -304,6 +304,7 @@ fn of_all_but_services(
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
     let mut found = of_topics(api);
+    found.extend(of_archive(cluster, api.handle.log_time_ms()));
     found.extend(certificates::conditions(
         &cluster.fleet,
         api.clock.wall_ms(),
@@ -380,11 +381,28 @@ impl Standing {
     }
 }
 
+fn of_archive(cluster: &ClusterState, now_ms: u64) -> Option<HealthCondition> {
+    let archive = cluster.streams.counters.archive?;
+    let lag_ms = now_ms.saturating_sub(archive.complete_ms);
+    (lag_ms > archive.lag_ms_max).then(|| {
+        let lag_s = lag_ms / 1_000;
+        let message = format!(
+            "the archive of topics is {lag_s} s behind: a restore would lose those records"
+        );
+        Kind::ArchiveLags.of("", message)
+    })
+}
+
 fn of_topics(api: &Api) -> Vec<HealthCondition> {
     let (mut found, cluster) = (Vec::new(), api.handle.cluster());
     for topic in api.streams.iter().flat_map(|broker| broker.topics(None)) {
         let topic = topic_info(&cluster, &topic);
-        let (kind, count, what) = if topic.without_leader > 0 {
+        let stored = cluster.streams.topics.get(&topic.name);
+        let mut groups = stored.iter().flat_map(|stored| &stored.partitions);
+        let (kind, count, what) = if groups.any(|group| cluster.streams.is_restoring(*group)) {
+            let what = "wait for `backup restore-topic`; if it was interrupted, run it again";
+            (Kind::TopicUnavailable, topic.without_leader, what)
+        } else if topic.without_leader > 0 {
             let what = "cannot be used: they have no leader";
             (Kind::TopicUnavailable, topic.without_leader, what)
         } else if topic.full > 0 {

@@ -236,6 +236,13 @@ handlers! {
     ReadBackupSnapshot => backup::part,
     ReadBackupCheckpoint => backup_topics::checkpoint,
     ReadBackupRecords => backup_topics::records,
+    ListBackupTopics => backup_topics::list,
+    CutTopics => backup_topics::cut,
+    ReportArchive => backup_topics::report_archive,
+    ForgetArchive => backup_topics::forget_archive,
+    BeginTopicRestore => backup_topics::begin_restore,
+    ContinueTopicRestore => backup_topics::continue_restore,
+    EndTopicRestore => backup_topics::end_restore,
     AdoptWorkers => backup::adopt,
 
     ShowSite => site::show,

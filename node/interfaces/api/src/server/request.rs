@@ -122,6 +122,11 @@ impl ApiRequest {
                 bytes_max: bytes_max.max(WORKER_BODY.bytes_max),
                 ..WORKER_BODY
             },
+            // The longest batch, in base64.
+            _ if route.id == Id::ContinueTopicRestore => BodyLimits {
+                bytes_max: stream::topics::BATCH_BYTES_MAX / 2 * 3,
+                items_max: ITEMS_MAX,
+            },
             _ if matches!(route.id, Id::ContinueKeyImport | Id::SeedSite) => BodyLimits {
                 bytes_max: bytes_max.saturating_mul(2).max(PAGE_BYTES_MAX),
                 items_max: ITEMS_MAX,

@@ -15,6 +15,7 @@ use stream::follow::{OffsetsPage, Records};
 use stream::group::{GroupInfo, GroupSummary, Sender};
 use stream::isolation::Isolation;
 use stream::offsets::{Commit, Committed, Offsets, TopicPartition};
+use stream::restore::RestoreStep;
 use stream::topics::{Refusal, Settings, TopicId, check_name};
 use stream_log::batch::{self, Header};
 use stream_log::records::decode;
@@ -279,6 +280,10 @@ impl Broker for FakeBroker {
         Box::pin(ready(taken))
     }
 
+    fn topic_archive(&self) -> Option<&dyn TopicArchive> {
+        Some(self)
+    }
+
     fn site_feed(&self) -> Option<&dyn SiteFeed> {
         Some(self)
     }
@@ -442,5 +447,31 @@ impl Broker for FakeBroker {
             Ok(())
         });
         Box::pin(ready(set))
+    }
+}
+
+impl TopicArchive for FakeBroker {
+    fn begin_cut(&self) -> Pending<'_, Checkpoint> {
+        Box::pin(ready(Ok(Checkpoint::default())))
+    }
+
+    fn cut_partitions(&self) -> BoxFuture<'_, Vec<Checkpoint>> {
+        Box::pin(ready(vec![Checkpoint::default()]))
+    }
+
+    fn end_cut(&self) {}
+
+    fn read_for_archive<'a>(
+        &'a self,
+        place: &'a TopicPartition,
+        offset: i64,
+    ) -> Pending<'a, BackupRecords> {
+        self.read_for_backup(place, offset)
+    }
+
+    fn restore(&self, _: u64, step: RestoreStep) -> Pending<'_, i64, Refusal> {
+        Box::pin(ready(Ok(step
+            .append
+            .map_or(0, |append| append.records.end))))
     }
 }

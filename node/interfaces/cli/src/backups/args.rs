@@ -32,7 +32,17 @@ Examples:
 
 This runs until it is stopped, for example as a systemd service. It continues where the archived
 log ends. It creates a backup if there is none, or if the managers have already removed the next
-entries. A restore applies the archived log after the backup. The log has no records of topics.";
+entries. It also stores the records of topics and the offsets of consumer groups. A restore
+applies both after the backup.";
+
+const RESTORE_TOPIC_HELP: &str = "\
+Examples:
+  seaworthy backup restore-topic orders
+  seaworthy backup restore-topic orders --into orders-old --to-time 2026-12-24T18:30:00Z
+  seaworthy backup restore-topic orders --partition 3 --replace
+
+Records keep their offsets and times, and consumer groups get their offsets back. Clients wait until
+the restore is complete. If it is interrupted, run it again.";
 
 const ADOPT_HELP: &str = "\
 After a restore, the workers of the old cluster keep their tasks but are refused. This command asks
@@ -71,6 +81,9 @@ pub enum Backup {
         /// A word to recognize the backup by
         #[arg(long, value_name = "TAG")]
         tag: Option<String>,
+        /// Copy all records again, also those that the last backup has
+        #[arg(long)]
+        full: bool,
         /// Create the backup although it cannot contain the values of secrets
         #[arg(long)]
         without_secrets: bool,
@@ -79,17 +92,20 @@ pub enum Backup {
         #[command(flatten)]
         volumes: VolumeFlags,
     },
-    /// Store the log next to the backups, so that a restore loses only seconds
+    /// Store the log and the topics next to the backups, so that a restore loses only seconds
     #[command(after_help = ARCHIVE_HELP)]
     Archive {
         #[command(flatten)]
         place: StorageArgs,
-        /// Upload interval; a restore loses at most this much
+        /// Upload interval; a restore loses about twice this much
         #[arg(long, value_name = "TIME", default_value = "2s", value_parser = nonzero_duration)]
         interval: Duration,
         /// Store what is new, then end
         #[arg(long)]
         once: bool,
+        /// Only tell the cluster that the archive was stopped for good, which ends its warning
+        #[arg(long, conflicts_with = "once")]
+        forget: bool,
         /// Create backups although they cannot contain the values of secrets
         #[arg(long)]
         without_secrets: bool,
@@ -133,6 +149,29 @@ pub enum Backup {
         to_time: Option<u64>,
         #[command(flatten)]
         topics: TopicFlags,
+    },
+    /// Bring one topic or partition back into the running cluster
+    #[command(after_help = RESTORE_TOPIC_HELP)]
+    RestoreTopic {
+        /// Name of the topic in the backup
+        topic: String,
+        #[command(flatten)]
+        place: StorageArgs,
+        /// Only this partition
+        #[arg(long, value_name = "NUMBER")]
+        partition: Option<u32>,
+        /// Give the records to this topic instead
+        #[arg(long, value_name = "NAME")]
+        into: Option<String>,
+        /// Also if the partitions exist: delete their records
+        #[arg(long)]
+        replace: bool,
+        /// Begin with this backup [default: the newest one that has the topic]
+        #[arg(long, value_name = "NAME")]
+        backup: Option<String>,
+        /// End before this time, such as 2026-12-24T18:30:00Z [default: where the archive ends]
+        #[arg(long, value_name = "TIME", value_parser = utc)]
+        to_time: Option<u64>,
     },
     /// Give lost volumes their files from a backup; exit code 7 if one stays without
     RestoreVolumes {

@@ -20,7 +20,7 @@ pub struct Loss {
     pub discarded_entries: u64,
     /// The time that they cover, milliseconds.
     pub discarded_ms: u64,
-    /// The age of the records of topics, which are not archived; none without topics.
+    /// The age of the records of topics; none without topics.
     pub records_age_ms: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ impl Loss {
                 0 => 0,
                 _ => stored_ms.saturating_sub(since_ms),
             },
-            records_age_ms: has_records.then(|| now_ms.saturating_sub(manifest.time_ms)),
+            records_age_ms: has_records.then(|| now_ms.saturating_sub(backup.topics.time_ms)),
         }
     }
 

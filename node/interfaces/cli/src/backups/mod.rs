@@ -12,13 +12,17 @@ pub mod volumes;
 
 use crate::backups::args::{Backup, KeySource, StorageArgs};
 use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output};
+use api_types::Call;
+use api_types::operations::ForgetArchive;
 use backup::archive::list;
 use backup::fetched::{FetchedBackup, Until};
 use backup::log::list_log;
+use backup::records::list_parts;
 use base::types::Index;
 use client::remote::Remote;
 use operator::backups::archive::Archive;
 use operator::backups::fetch::{self, Selection};
+use operator::backups::restore_topic::RestoreTopic;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::{Restore, VolumeChoice, verify};
 use operator::backups::{self, Options, Repository, adopt, newest_entry};
@@ -48,6 +52,7 @@ pub async fn run(
             keep,
             node,
             tag,
+            full,
             without_secrets,
             topics,
             volumes,
@@ -56,6 +61,7 @@ pub async fn run(
                 node,
                 tag,
                 keep,
+                is_full: full,
                 without_secrets,
                 topics: topics.into(),
                 volumes: VolumeChoice {
@@ -85,7 +91,40 @@ pub async fn run(
             };
             volumes::restored(restore.run(name).await?)
         }
+        Backup::RestoreTopic {
+            topic,
+            place,
+            partition,
+            into,
+            replace,
+            backup,
+            to_time,
+        } => {
+            let restore = RestoreTopic {
+                remote: &remote()?,
+                repository: &open(&place, false, context)?,
+                backup,
+                until: Until {
+                    entry: None,
+                    time_ms: to_time,
+                },
+                into: into.unwrap_or_else(|| topic.clone()),
+                topic,
+                partition,
+                replace,
+                progress: &|line| context.note(line),
+            };
+            output::restored_topic(&restore.into, &Box::pin(restore.run()).await?)
+        }
+        Backup::Archive { forget: true, .. } => {
+            let json = remote()?.send(Call::<ForgetArchive>::new()).await?;
+            CommandOutput::new(
+                json,
+                "the cluster no longer expects an archive\n".to_owned(),
+            )
+        }
         Backup::Archive {
+            forget: false,
             place,
             interval,
             once,
@@ -111,7 +150,8 @@ pub async fn run(
             let storage = open(&place, false, context)?.storage;
             let local = |error: backup::Error| Error::local(error.to_string(), "");
             let log = list_log(&storage).await.map_err(local)?;
-            output::listing(&list(&storage).await.map_err(local)?, &log)
+            let records = list_parts(&storage).await.map_err(local)?;
+            output::listing(&list(&storage).await.map_err(local)?, &log, &records)
         }
         Backup::Verify { name, place } => {
             output::verified(&fetch::verify(&open(&place, false, context)?, name).await?)

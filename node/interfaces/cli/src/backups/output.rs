@@ -4,10 +4,12 @@ use crate::{CommandOutput, table};
 use backup::Manifest;
 use backup::archive::ListedBackup;
 use backup::log::{LogPart, after};
+use backup::records::PartName;
 use operator::backups::Created;
 use operator::backups::adopt::Adoption;
 use operator::backups::archive::Archived;
 use operator::backups::fetch::Verified;
+use operator::backups::restore_topic::RestoredTopic;
 use operator::backups::topics::names;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +103,11 @@ pub(crate) fn verified(verified: &Verified) -> CommandOutput {
     answer
 }
 
-pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput {
+pub(crate) fn listing(
+    listed: &[ListedBackup],
+    log: &[LogPart],
+    records: &[(PartName, u64)],
+) -> CommandOutput {
     let row = |backup: &ListedBackup| {
         let name = backup.object.name.clone();
         let size = table::size(backup.object.bytes);
@@ -163,6 +169,11 @@ pub(crate) fn listing(listed: &[ListedBackup], log: &[LogPart]) -> CommandOutput
     }
     let mut logs = Vec::new();
     for (cluster, index) in newest {
+        if let Some((last, _)) = records.iter().rfind(|(part, _)| part.cluster == cluster) {
+            let time = table::time(last.time_ms);
+            text +=
+                &format!("the last archived change of the topics of {cluster} is from {time}\n");
+        }
         if let Some(last) = after(log, cluster, index).last() {
             text += &format!(
                 "the log of {cluster} is archived up to entry {}\n",
@@ -214,16 +225,24 @@ fn topics_of(manifest: &Manifest) -> String {
     let Some(topics) = &manifest.topics else {
         return "none".to_owned();
     };
-    let bytes = topics
+    let bytes: u64 = topics
         .partitions
         .iter()
         .map(|partition| partition.bytes)
         .sum();
-    let text = format!(
-        "{} ({})",
-        names(&topics.partitions).len(),
-        table::size(bytes)
-    );
+    let earlier = topics
+        .partitions
+        .iter()
+        .flat_map(|partition| &partition.earlier);
+    let size = match earlier.map(|objects| objects.bytes).sum::<u64>() {
+        0 => table::size(bytes),
+        earlier => format!(
+            "{}, {} new",
+            table::size(bytes + earlier),
+            table::size(bytes)
+        ),
+    };
+    let text = format!("{} ({size})", names(&topics.partitions).len());
     match topics
         .left_out
         .iter()
@@ -298,4 +317,26 @@ pub(crate) fn archived(archived: &Archived) -> CommandOutput {
         json!({ "cluster": cluster, "last_entry": last, "stored": stored }),
         format!("{stored} entries stored; the log is archived up to entry {last}\n"),
     )
+}
+
+pub(crate) fn restored_topic(topic: &str, restored: &RestoredTopic) -> CommandOutput {
+    let RestoredTopic {
+        backup,
+        time_ms,
+        partitions,
+    } = restored;
+    let (mut rows, mut listed) = (Vec::new(), Vec::new());
+    for (number, offsets) in partitions {
+        let (start, end) = (offsets.start, offsets.end);
+        rows.push(vec![number.to_string(), start.to_string(), end.to_string()]);
+        listed.push(json!({ "partition": number, "start_offset": start, "end_offset": end }));
+    }
+    let text = format!(
+        "{}topic {topic} is restored as of {}; new records get the offsets from the end on\n",
+        table::table(&["partition", "start", "end"], rows.into_iter()),
+        table::time(*time_ms)
+    );
+    let json =
+        json!({ "topic": topic, "backup": backup, "time_ms": time_ms, "partitions": listed });
+    CommandOutput::new(json, text)
 }

@@ -1,7 +1,8 @@
 //! The partitions of backups.
 
 use super::*;
-use crate::topics::{PartitionWriter, StoredPartition, StoredTopics, Topics};
+use crate::records::{Cut, CutPartition, PartName, PartWriter};
+use crate::topics::{Definition, PartitionWriter, StoredPartition, StoredTopics, Topics};
 use stream::backup::Checkpoint;
 use stream_log::batch;
 use stream_log::records::{ProducerStamp, Record, encode};
@@ -131,6 +132,85 @@ async fn old_backups_and_leftovers_lose_their_objects_but_a_running_backup_does_
     let left = world.partition_objects();
     let is_right = left.len() == 2 && left[0].contains("-10.") && left[1].contains("-11.");
     assert!(is_right, "{left:?}");
+}
+
+#[tokio::test]
+async fn the_archive_continues_a_backup_up_to_its_last_complete_cut() {
+    let (world, base) = (World::new(), [10, 12, 14, 16, 18].map(pair));
+    let manifest = world.back_up_topic(5, &base).await;
+    // The first piece overlaps the backup.
+    for offsets in [18..22, 22..24, 24..26] {
+        let mut partition = CutPartition {
+            topic: "orders".to_owned(),
+            number: 3,
+            ..Default::default()
+        };
+        partition.checkpoint.partition.end = offsets.end;
+        let topic = Definition {
+            name: "orders".to_owned(),
+            ..Default::default()
+        };
+        let cut = Cut {
+            topics: vec![topic],
+            partitions: vec![partition],
+        };
+        let number = offsets.end.unsigned_abs();
+        let name = PartName {
+            cluster: manifest.cluster,
+            entry: manifest.index,
+            number,
+            time_ms: number,
+        };
+        let batches = Vec::from_iter(offsets.clone().step_by(2).flat_map(pair));
+        let mut writer = PartWriter::default();
+        writer.add(0, offsets, 0, &batches);
+        writer
+            .store(&world.storage, name, Some((&cut, 0)))
+            .await
+            .unwrap();
+    }
+    remove_old(&world.storage, manifest.cluster, 1)
+        .await
+        .unwrap();
+    let restore = async |time_ms| {
+        let mut topics = StoredTopics::list(&world.storage, &manifest).await?;
+        let until = crate::fetched::Until {
+            entry: None,
+            time_ms,
+        };
+        topics.add_archive(&manifest, until, None).await?;
+        let (mut reader, mut batches, mut end) =
+            (topics.reader(&topics.partitions[0]), Vec::new(), 0);
+        while let Some(part) = reader.next_part().await? {
+            batches.extend(part.batches);
+            end = part.checkpoint.map_or(0, |last| last.partition.end);
+        }
+        assert_eq!(batches, Vec::from_iter((10..end).step_by(2).flat_map(pair)));
+        Ok::<_, Error>((end, topics.archive_gap.is_some()))
+    };
+    assert_eq!(restore(None).await.unwrap(), (26, false));
+    assert_eq!(restore(Some(25)).await.unwrap(), (24, false));
+    assert_eq!(restore(Some(21)).await.unwrap(), (20, false));
+    let objects = world.objects.lock().unwrap().clone();
+    let (name, intact) = objects
+        .iter()
+        .find(|(name, _)| name.ends_with("-24.records"))
+        .unwrap();
+    for at in 0..intact.len() {
+        let mut bytes = intact.to_vec();
+        bytes[at] ^= 1;
+        world
+            .objects
+            .lock()
+            .unwrap()
+            .insert(name.clone(), bytes.into());
+        assert!(matches!(
+            restore(Some(25)).await,
+            Ok((22, true)) | Err(Error::Damaged { .. })
+        ));
+    }
+    world.objects.lock().unwrap().remove(name);
+    assert_eq!(restore(None).await.unwrap(), (22, true));
 }
 
 /// `seaworthy backup create` wrote them. Add a directory for a new format, and never change one.

@@ -1,12 +1,13 @@
-//! `backup archive`: stores the log of a cluster next to its backups, so that a restore loses only
-//! seconds, and can end at any entry.
+//! `backup archive`: stores the log and the topics of a cluster next to its backups, so that a
+//! restore loses only seconds, and can end at any entry.
 
+use super::topic_archive::{Failure, TopicArchiver};
 use super::topics::TopicChoice;
 use super::{Created, Options, Repository, create, managers};
 use crate::{Progress, local};
 use api_types::Call;
-use api_types::backup::BackupLogPart;
-use api_types::operations::ReadBackupLog;
+use api_types::backup::{ArchiveReport, BackupLogPart};
+use api_types::operations::{ReadBackupLog, ReportArchive};
 use api_types::params::FIRST_ENTRY;
 use backup::archive::manifests_of;
 use backup::log::{list_log, store_part};
@@ -28,6 +29,12 @@ const READ_INTERVAL: Duration = Duration::from_millis(500);
 const PART_BYTES: usize = 16 << 20;
 /// Longest pause between attempts to create a backup with topics. Each takes a snapshot.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Rounds of the topics that fail in a row before the operator is told. Elections cause a few.
+const FAILURES_MAX: u32 = 20;
+/// How often the cluster is told how current the archive of topics is. Each report is an entry.
+const REPORT_INTERVAL: Duration = Duration::from_secs(20);
+/// Health has a warning if the topics are behind by this time and two intervals.
+const LAG_MAX: Duration = Duration::from_secs(60);
 
 const NO_TOPICS: &str = "WARNING: a restore of the newest backup would lose the records of topics";
 
@@ -80,11 +87,11 @@ impl Archive<'_> {
             return archiving.await;
         }
         // At the same time: an attempt may wait long for a partition, and the log must not.
-        let retrying = Box::pin(self.retry_with_topics(&lacks_topics));
+        let following = Box::pin(self.follow_topics(&lacks_topics));
         tokio::select! {
             biased; // The order does not matter: only one of them ends.
             result = archiving => result,
-            never = retrying => match never {},
+            never = following => match never {},
         }
     }
 
@@ -108,6 +115,12 @@ impl Archive<'_> {
             }
         };
         check_topics(&archiver);
+        // Before the log, which must reach the entry of the cut. An error does not hold the log up.
+        let topics = if self.once {
+            Box::pin(self.store_topics_once()).await
+        } else {
+            Ok(())
+        };
         let mut failed = false;
         loop {
             let now = self.remote.clock.now();
@@ -117,7 +130,7 @@ impl Archive<'_> {
             }
             let result = archiver.read_new_entries(stores).await;
             match result {
-                Ok(()) if self.once => return Ok(archiver.summary()),
+                Ok(()) if self.once => return topics.map(|()| archiver.summary()),
                 Ok(()) => {
                     if std::mem::take(&mut failed) {
                         (self.progress)("the log is archived again");
@@ -179,28 +192,100 @@ impl Archive<'_> {
         Ok(())
     }
 
-    /// Creates a backup with topics whenever `lacks_topics` is set.
-    async fn retry_with_topics(&self, lacks_topics: &AtomicBool) -> Infallible {
-        let first_pause = self.interval.min(RETRY_PAUSE_MAX);
-        let mut pause = first_pause;
-        loop {
-            self.remote.clock.sleep(pause).await;
-            // Before the attempt: a newer backup without topics may be created meanwhile.
-            if !lacks_topics.swap(false, Ordering::Relaxed) {
-                pause = first_pause;
-                continue;
+    fn topic_archiver(&self) -> TopicArchiver<'_> {
+        TopicArchiver::new(self.remote, &self.repository.storage, &self.backups.topics)
+    }
+
+    async fn store_topics_once(&self) -> Result<(), Error> {
+        let (mut topics, mut failures) = (self.topic_archiver(), 0);
+        while let Err(failure) = topics.round().await {
+            failures += 1;
+            match failure {
+                Failure::Passing(error) if failures == FAILURES_MAX => return Err(error),
+                Failure::Passing(_) => self.remote.clock.sleep(READ_INTERVAL).await,
+                Failure::NeedsBackup(why) => {
+                    (self.progress)(&format!("{why}: creating a new backup"));
+                    return self.back_up().await;
+                }
             }
+        }
+        Ok(())
+    }
+
+    /// Archives the topics. Creates a backup with them whenever `lacks_topics` is set.
+    async fn follow_topics(&self, lacks_topics: &AtomicBool) -> Infallible {
+        let (clock, mut topics) = (&self.remote.clock, self.topic_archiver());
+        let (mut failures, mut complete_at, mut reported_at) = (0, None, None);
+        loop {
+            let began = clock.now();
+            match topics.round().await {
+                Ok(()) => {
+                    complete_at = Some(began);
+                    if std::mem::take(&mut failures) >= FAILURES_MAX {
+                        (self.progress)("topics are archived again");
+                    }
+                }
+                Err(Failure::Passing(error)) => {
+                    failures += 1;
+                    if failures == FAILURES_MAX {
+                        (self.progress)(&format!(
+                            "WARNING: topics cannot be archived now; retrying: {error}"
+                        ));
+                    }
+                }
+                Err(Failure::NeedsBackup(why)) => {
+                    (self.progress)(&format!("{why}: creating a new backup"));
+                    lacks_topics.store(true, Ordering::Relaxed);
+                }
+            }
+            if topics.has_topics && reported_at.is_none_or(|at| began.since(at) >= REPORT_INTERVAL)
+            {
+                reported_at = Some(began);
+                self.report(complete_at).await;
+            }
+            // Before the attempt: a newer backup without topics may be created meanwhile.
+            if lacks_topics.swap(false, Ordering::Relaxed) {
+                self.back_up_topics().await;
+                topics = self.topic_archiver();
+            }
+            let pause = match failures {
+                0 => self.interval.saturating_sub(clock.now().since(began)),
+                1..FAILURES_MAX => self.interval.min(READ_INTERVAL),
+                _ => self.interval,
+            };
+            clock.sleep(pause).await;
+        }
+    }
+
+    async fn report(&self, complete_at: Option<Instant>) {
+        let to_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let report = ArchiveReport {
+            age_ms: complete_at.map(|at| to_ms(self.remote.clock.now().since(at))),
+            lag_ms_max: to_ms(LAG_MAX.saturating_add(self.interval.saturating_mul(2))),
+        };
+        // Health tells of reports that do not arrive.
+        drop(
+            self.remote
+                .send(Call::<ReportArchive>::new().body(&report))
+                .await,
+        );
+    }
+
+    /// Tries until there is a new backup with topics.
+    async fn back_up_topics(&self) {
+        let mut pause = self.interval.min(RETRY_PAUSE_MAX);
+        loop {
             match create(self.remote, self.repository, &self.backups).await {
                 Ok(created) => {
                     (self.on_backup)(&created);
-                    (self.progress)("topics are backed up again");
+                    return (self.progress)("topics are backed up again");
                 }
                 Err(error) => {
-                    lacks_topics.store(true, Ordering::Relaxed);
                     pause = RETRY_PAUSE_MAX.min(pause * 2);
                     (self.progress)(&format!("{error}\n{NO_TOPICS}; next attempt in {pause:?}"));
                 }
             }
+            self.remote.clock.sleep(pause).await;
         }
     }
 }

@@ -60,7 +60,13 @@ pub async fn fetch(
         Error::local(error.to_string(), hint)
     })?;
     let data_key = data_key(&manifest, recovery_key)?;
-    let topics = Arc::new(topics::find(storage, &manifest, &choice).await?);
+    // A later cut could have transactions in topics that the restored state does not know.
+    let parts = list_log(storage).await.map_err(local)?;
+    let last = after(&parts, manifest.cluster, manifest.index).pop();
+    let last = last.map_or(manifest.index, |part| part.last);
+    let entry = Some(until.entry.unwrap_or(last).min(last));
+    let topics =
+        Arc::new(topics::find(storage, &manifest, Until { entry, ..until }, &choice).await?);
     let dir = repository.temp_dir()?;
     let snapshot = dir.path().join("snapshot");
     let io_thread = repository.io_thread();

@@ -5,7 +5,10 @@
 
 pub mod adopt;
 pub mod archive;
+mod cut;
 pub mod fetch;
+pub mod restore_topic;
+mod topic_archive;
 pub mod topics;
 pub mod volumes;
 
@@ -55,6 +58,8 @@ pub struct Options {
     pub keep: Option<u32>,
     pub without_secrets: bool,
     pub topics: TopicChoice,
+    /// Copies all records again, also those that the last backup has.
+    pub is_full: bool,
     pub volumes: volumes::VolumeChoice,
 }
 
@@ -106,8 +111,7 @@ pub async fn create(
     let io_thread = repository.io_thread();
     download(remote, &address, &taken, &path, &io_thread).await?;
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
-    let partitions = &taken.partitions;
-    topics::store(remote, storage, &mut manifest, partitions, &wanted.topics).await?;
+    topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
     let source = remote.starting_with(Some(&address));
     let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes).await?;
     let object = store(storage, &io_thread, path, &manifest).await;

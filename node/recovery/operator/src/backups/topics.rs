@@ -1,14 +1,17 @@
 //! The topics of a backup: copies partitions from their leaders to the storage, and verifies them.
 //! `docs/internals/decisions/topics-in-backups.md` has the reasons.
 
+use super::Options;
 use crate::local;
 use api_types::Call;
-use api_types::backup::{BackupPartition, BackupRecords};
+use api_types::backup::{BackupPartition, BackupRecords, BackupSnapshot, BackupTopic};
 use api_types::operations::{ReadBackupCheckpoint, ReadBackupRecords};
 use api_types::params::{BACKUP_OFFSET, PARTITION, TOPIC};
 use backup::Manifest;
+use backup::archive::manifests_of;
+use backup::fetched::Until;
 use backup::topics::{
-    OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics, remove_unused,
+    Definition, OBJECT_BYTES, PartitionWriter, StoredPartition, StoredTopics, Topics, remove_unused,
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -67,14 +70,15 @@ impl TopicChoice {
     }
 }
 
-/// Stores the chosen `partitions`, and adds them to the manifest.
+/// Stores the chosen partitions of `taken`, and adds them to the manifest.
 pub(crate) async fn store(
     remote: &Remote,
     storage: &Storage,
     manifest: &mut Manifest,
-    partitions: &[BackupPartition],
-    choice: &TopicChoice,
+    taken: &BackupSnapshot,
+    wanted: &Options,
 ) -> Result<(), Error> {
+    let (partitions, choice) = (&taken.partitions, &wanted.topics);
     let names: BTreeSet<&str> = partitions
         .iter()
         .map(|partition| &*partition.topic)
@@ -83,16 +87,25 @@ pub(crate) async fn store(
     if partitions.is_empty() {
         return Ok(());
     }
+    let base = if wanted.is_full {
+        None
+    } else {
+        last_with_topics(storage, manifest).await.map_err(local)?
+    };
     // It changes the name.
     manifest.topics = Some(Topics::default());
     let name = manifest.object_name();
     let chosen = partitions
         .iter()
-        .filter(|partition| choice.includes(&partition.topic));
+        .filter(|partition| choice.includes(&partition.topic) && partition.restore.is_none());
     let sources = chosen.map(|partition| {
         let mut remote = remote.starting_with(partition.leader_http.as_deref());
         remote.timeout = remote.timeout.max(REQUEST_TIMEOUT);
-        Source { remote, partition }
+        Source {
+            remote,
+            partition,
+            base: base.as_ref(),
+        }
     });
     let sources: Vec<Source<'_>> = sources.collect();
     let mut stored = match copy_all(&sources, (storage, &name)).await {
@@ -106,15 +119,43 @@ pub(crate) async fn store(
     stored.sort_by(|partition, other| {
         (&partition.topic, partition.partition).cmp(&(&other.topic, other.partition))
     });
-    let is_left_out = |name: &&str| !stored.iter().any(|partition| partition.topic == **name);
+    let is_left_out = |name: &&str| !choice.includes(name);
     let left_out = names.into_iter().filter(is_left_out).map(str::to_owned);
     manifest.topics = Some(Topics {
         left_out: left_out.collect(),
         partitions: stored,
+        definitions: taken.topics.iter().map(definition).collect(),
     });
     // Another command with `--keep` takes them for leftovers if its backup is newer.
     let stored = StoredTopics::list(storage, manifest).await.map_err(local)?;
     stored.check_complete().map_err(local)
+}
+
+/// The newest backup of the cluster of `new` that has partitions.
+async fn last_with_topics(
+    storage: &Storage,
+    new: &Manifest,
+) -> Result<Option<StoredTopics>, backup::Error> {
+    let mut all = manifests_of(storage, new.cluster).await?;
+    all.retain(|old| {
+        old.topics
+            .as_ref()
+            .is_some_and(|topics| !topics.partitions.is_empty())
+    });
+    match all.into_iter().max_by_key(Manifest::position) {
+        Some(last) => StoredTopics::list(storage, &last).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+pub(super) fn definition(topic: &BackupTopic) -> Definition {
+    Definition {
+        name: topic.name.clone(),
+        id: topic.id,
+        partitions: topic.partitions,
+        replicas: topic.replicas,
+        settings: topic.settings.clone(),
+    }
 }
 
 async fn copy_all(
@@ -203,6 +244,8 @@ struct Source<'a> {
     /// Tries its leader first.
     remote: Remote,
     partition: &'a BackupPartition,
+    /// The backup whose records are not copied again.
+    base: Option<&'a StoredTopics>,
 }
 
 impl Source<'_> {
@@ -239,7 +282,11 @@ impl Source<'_> {
     ) -> Result<Option<StoredPartition>, Error> {
         let place = (&*self.partition.topic, self.partition.partition);
         let begin = |checkpoint: &Checkpoint| {
-            PartitionWriter::new(backup, place, checkpoint.clone(), OBJECT_BYTES)
+            let mut writer = PartitionWriter::new(backup, place, checkpoint.clone(), OBJECT_BYTES);
+            if let Some(base) = self.base {
+                writer.build_on(base);
+            }
+            writer
         };
         let (mut writer, mut retries) = (begin(&checkpoint), 0);
         while let Some(offset) = writer.wanted() {
@@ -307,13 +354,20 @@ fn bounds(read: &BackupRecords) -> CompactionBounds {
     }
 }
 
-/// The chosen partitions of a backup, for a restore. They are not downloaded yet.
+/// The chosen partitions of a backup and its archive, for a restore. They are not downloaded yet.
 pub(crate) async fn find(
     storage: &Storage,
     manifest: &Manifest,
+    until: Until,
     choice: &TopicChoice,
 ) -> Result<StoredTopics, Error> {
     let mut topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    if !choice.without_topics {
+        topics
+            .add_archive(manifest, until, None)
+            .await
+            .map_err(local)?;
+    }
     choice.check(&names(&topics.partitions), "the backup")?;
     topics
         .partitions
@@ -324,9 +378,32 @@ pub(crate) async fn find(
     Ok(topics)
 }
 
-/// Downloads and verifies all partitions of a backup. Returns an error for each damaged one.
+/// Downloads and verifies all partitions of a backup, and their archive. Returns an error for each
+/// damaged one, and for a gap that no newer backup covers.
 pub(crate) async fn verify(storage: &Storage, manifest: &Manifest) -> Result<Vec<String>, Error> {
-    let topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    let mut topics = StoredTopics::list(storage, manifest).await.map_err(local)?;
+    let mut own = topics.clone();
+    let mut damaged = match topics.add_archive(manifest, Until::default(), None).await {
+        Err(error @ backup::Error::Damaged { .. }) => vec![error.to_string()],
+        added => added.map(|()| Vec::new()).map_err(local)?,
+    };
+    // A restore that ends earlier needs the partitions that the archive has replaced.
+    own.partitions
+        .retain(|stored| !topics.partitions.contains(stored));
+    damaged.extend(find_damage(&own).await?);
+    damaged.extend(find_damage(&topics).await?);
+    let all = manifests_of(storage, manifest.cluster)
+        .await
+        .map_err(local)?;
+    let is_newest = all
+        .iter()
+        .all(|other| other.position() <= manifest.position());
+    damaged.extend(topics.archive_gap.filter(|_| is_newest));
+    Ok(damaged)
+}
+
+/// Downloads all partitions. Returns an error for each damaged one.
+pub(super) async fn find_damage(topics: &StoredTopics) -> Result<Vec<String>, Error> {
     let mut damaged = Vec::new();
     for partition in &topics.partitions {
         let mut reader = topics.reader(partition);

@@ -36,8 +36,8 @@ pub fn restored(
             table::time(replayed.last_ms)
         ),
     };
-    if replayed.entries > 0 && !partitions.is_empty() {
-        log += "Records of topics and offsets of consumer groups are not archived: they are those of the backup.\n";
+    if let Some(gap) = &backup.topics.archive_gap {
+        log += &format!("WARNING: topics end before their archive does: {gap}.\n");
     }
     log += &format!("Lost: {}.\n", loss.describe());
     if loss.discarded_entries > 0 {
