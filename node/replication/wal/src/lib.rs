@@ -158,6 +158,9 @@ pub struct Options {
     /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups that are not
     /// overdue.
     pub rewritten_bytes_max: u64,
+    /// [`Wal::trim`] recycles files until so many are prepared, and deletes the others. If a trim
+    /// frees more, appends wait for their deletion, and later for the zeros of new files.
+    pub prepared_max: usize,
 }
 
 impl Options {
@@ -167,6 +170,7 @@ impl Options {
             segment_bytes,
             segments_held_max: 8,
             rewritten_bytes_max: segment_bytes / 4,
+            prepared_max: 1,
         }
     }
 
@@ -544,7 +548,7 @@ impl Wal {
         let each = self.options.segment_bytes / SECTOR as u64;
         let needed = sectors.div_ceil(each);
         while (self.prepared.len() as u64) < needed {
-            let made = self.new_spare_job("next")?.run();
+            let made = self.new_spare_job("next")?.run_in_steps(u64::MAX);
             let spare = self.poison_on_error(made)?;
             self.adopt_spare(spare)?;
         }

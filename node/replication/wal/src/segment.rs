@@ -12,6 +12,9 @@ use std::io;
 /// one write together, and `/proc/self/io` then counts all of it for each later append, instead of
 /// the page that went to the disk.
 const FILL_BYTES: usize = 4 << 10;
+/// A spare is synced after each so many bytes. A disk completes no sync of an append before the
+/// writes that it has got earlier, so it must never get a whole segment at once.
+const STEP_BYTES: u64 = 1 << 20;
 const SUFFIX: &str = ".wal";
 /// Suffix of unfinished files, which are removed when the log is opened.
 pub(super) const TEMPORARY_SUFFIX: &str = ".tmp";
@@ -90,8 +93,12 @@ impl SpareJob {
     /// Writes and syncs the zeros. An error does not affect the log; [`Error::Full`] leaves no file
     /// after.
     pub fn run(self) -> Result<Spare, Error> {
+        self.run_in_steps(STEP_BYTES)
+    }
+
+    pub(super) fn run_in_steps(self, step_bytes: u64) -> Result<Spare, Error> {
         let made = self.dir.create(&self.name).and_then(|file| {
-            fill(&file, self.bytes)?;
+            fill(&file, self.bytes, step_bytes)?;
             file.sync_all()?;
             Ok(file)
         });
@@ -110,7 +117,7 @@ impl SpareJob {
     }
 }
 
-fn fill(file: &FileHandle, bytes: u64) -> io::Result<()> {
+fn fill(file: &FileHandle, bytes: u64, step_bytes: u64) -> io::Result<()> {
     let zeros = vec![0; FILL_BYTES];
     let mut at = 0;
     while at < bytes {
@@ -119,6 +126,9 @@ fn fill(file: &FileHandle, bytes: u64) -> io::Result<()> {
             .min(FILL_BYTES);
         file.write_at(&zeros[..part], at)?;
         at += part as u64;
+        if at < bytes && at.is_multiple_of(step_bytes) {
+            file.sync()?;
+        }
     }
     Ok(())
 }

@@ -296,7 +296,8 @@ impl Wal {
         for segment in gone {
             let fits = segment.bytes == self.options.segment_bytes;
             let name = segment::name(segment.number);
-            if fits && self.prepared.is_empty() && self.recycle(segment)? {
+            let is_wanted = self.prepared.len() < self.options.prepared_max;
+            if fits && is_wanted && self.recycle(segment)? {
                 recycled += 1;
             } else {
                 self.dir.remove(&name)?;

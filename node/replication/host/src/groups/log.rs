@@ -25,6 +25,10 @@ use wal::{GroupLog, Record, Wal};
 /// Pause before the log is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 
+/// Files that the log keeps for reuse. A round of saves frees `Knobs::stream_unsaved_bytes` at
+/// once, which are four or five.
+const PREPARED_MAX: usize = 6;
+
 /// What to do if the log has lost something.
 const REPLACE: &str = "its replicas of all partitions stay closed, and everything else goes on. To get them back, \
     check that its disks work and are mounted, and restart this manager. If this error returns, \
@@ -78,7 +82,10 @@ impl GroupsLog {
             state: State::Unused,
             place: LogLocation {
                 dirs: Dirs::new(&shared.config.data_dir),
-                options: wal_options(&shared.knobs),
+                options: wal::Options {
+                    prepared_max: PREPARED_MAX,
+                    ..wal_options(&shared.knobs)
+                },
                 me: me.clone(),
             },
             lost: None,

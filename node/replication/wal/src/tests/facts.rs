@@ -79,7 +79,7 @@ fn old_entries_in_recycled_segments_never_come_back() {
             fs::remove_dir_all(&copy).unwrap();
         }
     }
-    assert!(recycled > 10, "{recycled}");
+    assert!(recycled > 20, "{recycled}");
 }
 
 fn image_of_files(path: &Path) -> Image {
