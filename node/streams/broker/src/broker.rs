@@ -8,6 +8,7 @@ use crate::local::lock;
 use crate::machine::Sizes;
 use crate::markers::{self, Markers};
 use crate::options::Options;
+use crate::produce::Appender;
 use crate::reads::Reads;
 use crate::reconcile::Reconciler;
 use crate::shared::{Led, Shared, broker_id, leader_of, settings_of};
@@ -48,6 +49,7 @@ const PRODUCER_IDS: u32 = 1_000;
 pub struct ClusterBroker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) reads: Reads,
+    appender: Arc<Appender>,
     create_on_use: bool,
     pub(crate) coordinators: Coordinators,
     pub(crate) markers: Arc<Markers>,
@@ -143,6 +145,7 @@ impl ClusterBroker {
             remote,
         };
         ClusterBroker {
+            appender: Appender::start(Arc::clone(&shared), tasks),
             create_on_use: options.create_on_use,
             shared,
             reads,
@@ -274,7 +277,7 @@ impl Broker for ClusterBroker {
         id: TopicId,
         batch: ValidBatch,
     ) -> Pending<'static, Produced> {
-        let appending = crate::produce::append(&self.shared, place, id, batch);
+        let appending = self.appender.append(place, id, batch);
         Box::pin(async move { appending?.await })
     }
 

@@ -154,6 +154,9 @@ const PRODUCER: u8 = 4;
 const FOLLOWED: u8 = 5;
 
 impl Outcome {
+    /// Length of the encoded outcome of a batch.
+    pub(crate) const NUMBER_BYTES: usize = 9;
+
     pub(crate) fn encode(self) -> Bytes {
         let (kind, number) = match self {
             Outcome::Done => (0, 0),
@@ -169,7 +172,7 @@ impl Outcome {
                 return [vec![PRODUCER], producer.encode_to_vec()].concat().into();
             }
         };
-        let mut bytes = [kind; 9];
+        let mut bytes = [kind; Outcome::NUMBER_BYTES];
         bytes[1..].copy_from_slice(&number.to_be_bytes());
         Bytes::copy_from_slice(&bytes)
     }

@@ -15,7 +15,7 @@
 //! with `files` and `snapshot`; `shared`, who leads what; `reconcile`; `retention`, `compaction`,
 //! `rolling`, `scrub` and `space`, the disk; `remote`, tiered storage; `coordinator` and `shares`,
 //! consumer groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
-//! `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup`, `archive` and
+//! `bundle`, `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup`, `archive` and
 //! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
 //! topics that two sites share.
 //!
@@ -30,6 +30,7 @@
 mod archive;
 mod backup;
 mod broker;
+mod bundle;
 mod command;
 mod compaction;
 pub mod control;

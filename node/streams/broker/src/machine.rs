@@ -8,7 +8,7 @@
 use crate::command::{Command, Commits, Op, Outcome};
 use crate::local::{LocalPartition, SavedCompaction, State, lock};
 use crate::snapshot::Frozen;
-use crate::{fences, files, follow};
+use crate::{bundle, fences, files, follow};
 use base::disk_error::is_shortage;
 use base::types::{ClusterId, GroupId, Index, Revision, Term};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use stream::group::SavedGroups;
 use stream::offsets::{Commit, Offsets, SavedOffsets};
 use stream::partition::{self, BatchInfo, Partition};
 use stream::transactions::Transactions;
-use stream_log::batch::{self, Header};
+use stream_log::batch::Header;
 use stream_log::records::encode_marker;
 use stream_log::{Error, StreamLog};
 use tokio::sync::watch;
@@ -38,6 +38,10 @@ pub(crate) const DIR: &str = "partition";
 
 /// With debug assertions, the whole state is checked after one entry in so many.
 const CHECK_INTERVAL: u64 = 32;
+
+/// Records go to the disk in pieces of this size. If a save wrote all at once, the syncs of the log
+/// and the entries of all partitions would wait for that.
+const WRITE_BACK_BYTES: usize = 1 << 20;
 
 /// The state without the records, as it is saved and sent to other replicas.
 #[derive(Clone, PartialEq, Message)]
@@ -81,7 +85,9 @@ impl Saved {
 /// A command that has changed the state, while its batch is not written yet.
 struct Unwritten {
     index: u64,
-    outcome: Outcome,
+    /// Encoded.
+    outcome: Bytes,
+    /// One or more.
     batch: Option<Vec<u8>>,
     /// Batches of the primary site.
     copied: VecDeque<Vec<u8>>,
@@ -160,7 +166,7 @@ impl Machine {
 
     /// Applies a command, and writes its batch. After [`Error::Full`] the same command must be
     /// applied again.
-    fn run(&mut self, index: u64, data: &Bytes) -> Result<Outcome, Failure> {
+    fn run(&mut self, index: u64, data: &Bytes) -> Result<Bytes, Failure> {
         // Its command has changed the state, so no other one may come first.
         debug_assert!(
             self.unwritten
@@ -179,7 +185,7 @@ impl Machine {
         let log = records.as_mut().ok_or("the partition is not open")?;
         log.set_options(self.options());
         let written = match &unwritten.batch {
-            Some(batch) => log.append(batch),
+            Some(batch) => log.append_all(batch),
             None => follow::write(log, &mut unwritten.copied)
                 .and_then(|()| log.advance_start(lock(&self.local.state).partition.local_start())),
         };
@@ -211,7 +217,7 @@ impl Machine {
             groups,
             ..
         } = &mut *state;
-        let (mut batch, mut copied) = (None, VecDeque::new());
+        let mut copied = VecDeque::new();
         let op = command.op.ok_or_else(unknown)?;
         let is_late = command.fence.is_some_and(|fence| !partition.pass(fence));
         if let Some(Err(code)) = command.stamp.map(|stamp| groups.shares.pass(stamp)) {
@@ -226,19 +232,13 @@ impl Machine {
         let outcome = match op {
             op if is_late => fences::refusal(&op).into(),
             Op::Partition(command) => {
-                let outcome = partition
-                    .apply(&command, read_info)
-                    .map_err(|error| error.to_string())?;
-                if let partition::Outcome::Appended {
-                    base_offset,
-                    leader_epoch,
-                } = outcome
-                {
-                    let mut records = batch_of(command);
-                    batch::stamp(&mut records, base_offset, leader_epoch);
-                    batch = Some(records);
-                }
-                outcome.into()
+                let (outcome, batch) = bundle::apply(partition, command).map_err(|_| unknown())?;
+                return Ok(Unwritten {
+                    index,
+                    outcome,
+                    batch,
+                    copied,
+                });
             }
             Op::CommitOffsets(Commits { group, commits }) => {
                 match offsets.commit(&group, &commits) {
@@ -306,8 +306,8 @@ impl Machine {
         };
         Ok(Unwritten {
             index,
-            outcome,
-            batch,
+            outcome: outcome.encode(),
+            batch: None,
             copied,
         })
     }
@@ -318,7 +318,7 @@ impl Machine {
         if let Some(conf) = &conf {
             self.conf = conf.clone();
         } else if !entry.data.is_empty() {
-            outcome = Some(self.run(entry.index, &entry.data)?.encode());
+            outcome = Some(self.run(entry.index, &entry.data)?);
         }
         let entry_hash = xxh3::xxh3_64(&entry.data);
         let result_hash = xxh3::xxh3_64(outcome.as_deref().unwrap_or_default());
@@ -390,10 +390,19 @@ impl Machine {
 
     fn save_if_due(&mut self) -> Result<(), String> {
         if self.unsaved_bytes < self.sizes.unsaved_bytes_max.load(Ordering::Relaxed) {
-            Ok(())
+            self.write_back()
         } else {
             self.try_save()
         }
+    }
+
+    fn write_back(&mut self) -> Result<(), String> {
+        let mut records = lock(&self.local.log);
+        let written = records
+            .as_mut()
+            .map_or(Ok(()), |log| log.write_back(WRITE_BACK_BYTES));
+        self.has_failed_save |= written.is_err();
+        written.map_err(|error| error.to_string())
     }
 
     fn try_save(&mut self) -> Result<(), String> {

@@ -1,54 +1,168 @@
-//! Checks a batch against the settings of its topic and the space on the disks, and proposes it.
+//! Checks batches against the settings of their topic and the space on the disks, and proposes
+//! them.
+//!
+//! An entry of the log costs far more than a short batch. So the batches that arrive for a
+//! partition during one turn of the executor become one entry, a `bundle`. No timer delays them.
 
-use crate::command::Outcome;
 use crate::local::lock;
 use crate::shared::{Led, Shared, find_group, settings_of};
-use crate::space;
+use crate::{bundle, space};
+use base::types::GroupId;
+use bytes::Bytes;
+use futures::FutureExt;
 use kafka::broker::Produced;
+use rt::TaskGroup;
+use rt::net::BoxFuture;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::partition::{Append, Op};
 use stream::topics::{Settings, TopicId};
 use stream_log::batch;
 use stream_log::validation::ValidBatch;
+use tokio::sync::{Notify, oneshot};
 
-/// Proposes the batch now. The result completes when it is durable on a majority.
-pub(crate) fn append(
-    shared: &Shared,
-    place: &TopicPartition,
-    id: TopicId,
-    valid: ValidBatch,
-) -> Result<impl Future<Output = Result<Produced, ErrorCode>> + use<>, ErrorCode> {
-    let (led, settings) = find_writable(shared, place, id)?;
-    let append_time_ms = check(&valid, &settings, shared.wall_ms())?;
-    let mut batch = valid.bytes;
-    if let Some(time_ms) = append_time_ms {
-        let mut changed = Vec::from(batch);
-        batch::set_append_time(&mut changed, time_ms);
-        batch = changed.into();
-    }
-    let (metrics, topic) = (shared.metrics.clone(), place.topic.clone());
-    let (records, bytes) = (batch::count_records(&batch), batch.len());
-    let appended = shared.propose_to(led.group, Op::Append(Append { batch }));
-    Ok(async move {
-        let Outcome::Appended(base_offset) = appended.await? else {
-            return Err(ErrorCode::UnknownServerError);
-        };
-        metrics.count_records_in(&topic, records, bytes);
-        Ok(Produced {
-            base_offset,
-            append_time_ms: append_time_ms.unwrap_or(-1),
-            start: lock(&led.local.state).partition.start,
-        })
-    })
+/// Most bytes of a bundle with several batches.
+const BUNDLE_BYTES_MAX: u64 = 64 << 10;
+
+/// The encoded outcomes of a bundle.
+type Proposed = BoxFuture<'static, Result<Bytes, ErrorCode>>;
+
+pub(crate) struct Appender {
+    shared: Arc<Shared>,
+    /// Bundles are proposed while this is locked, so that none overtakes another.
+    open: Mutex<BTreeMap<GroupId, OpenBundle>>,
+    opened: Notify,
 }
 
-fn find_writable(
-    shared: &Shared,
-    place: &TopicPartition,
-    id: TopicId,
-) -> Result<(Led, Settings), ErrorCode> {
+/// Batches that are not proposed yet.
+struct OpenBundle {
+    /// Of the topic. Reading them costs more than a short batch, too.
+    settings: Settings,
+    batches: Vec<Bytes>,
+    bytes: u64,
+    proposed: oneshot::Sender<Proposed>,
+    outcomes: futures::future::Shared<Proposed>,
+}
+
+impl Appender {
+    pub(crate) fn start(shared: Arc<Shared>, tasks: &TaskGroup) -> Arc<Appender> {
+        let appender = Arc::new(Appender {
+            shared,
+            open: Mutex::default(),
+            opened: Notify::new(),
+        });
+        tasks.spawn(Arc::clone(&appender).run());
+        appender
+    }
+
+    /// The order of the calls is the order in the partition. The result completes when the batch is
+    /// durable on a majority.
+    pub(crate) fn append(
+        &self,
+        place: &TopicPartition,
+        id: TopicId,
+        valid: ValidBatch,
+    ) -> Result<impl Future<Output = Result<Produced, ErrorCode>> + use<>, ErrorCode> {
+        let shared = &*self.shared;
+        let led = find_writable(shared, place, id)?;
+        let (records, bytes) = (batch::count_records(&valid.bytes), valid.bytes.len());
+        // A bundle goes into one segment.
+        let bytes_max = BUNDLE_BYTES_MAX.min(shared.knobs.stream_segment_bytes);
+        let mut open = lock(&self.open);
+        if let Entry::Occupied(bundle) = open.entry(led.group)
+            && bundle.get().bytes + bytes as u64 > bytes_max
+        {
+            bundle.remove().propose(shared, led.group);
+        }
+        let bundle = match open.entry(led.group) {
+            Entry::Occupied(bundle) => bundle.into_mut(),
+            Entry::Vacant(vacant) => {
+                let settings = settings_of(shared.control.view().streams(), &place.topic);
+                self.opened.notify_one();
+                vacant.insert(OpenBundle::new(settings.ok_or(ErrorCode::InvalidConfig)?))
+            }
+        };
+        let append_time_ms = check(&valid, &bundle.settings, shared.wall_ms())?;
+        let appended = bundle.add(valid.bytes, append_time_ms);
+        let (metrics, topic) = (shared.metrics.clone(), place.topic.clone());
+        Ok(async move {
+            let base_offset = appended.await?;
+            metrics.count_records_in(&topic, records, bytes);
+            Ok(Produced {
+                base_offset,
+                append_time_ms: append_time_ms.unwrap_or(-1),
+                start: lock(&led.local.state).partition.start,
+            })
+        })
+    }
+
+    async fn run(self: Arc<Self>) {
+        loop {
+            self.opened.notified().await;
+            let mut open = lock(&self.open);
+            while let Some((group, bundle)) = open.pop_first() {
+                bundle.propose(&self.shared, group);
+            }
+        }
+    }
+}
+
+impl OpenBundle {
+    fn new(settings: Settings) -> OpenBundle {
+        let (proposed, proposal) = oneshot::channel::<Proposed>();
+        let outcomes: Proposed = Box::pin(async {
+            // It fails only if the node stops.
+            proposal
+                .await
+                .map_err(|_| ErrorCode::NotLeaderOrFollower)?
+                .await
+        });
+        OpenBundle {
+            settings,
+            batches: Vec::new(),
+            bytes: 0,
+            proposed,
+            outcomes: outcomes.shared(),
+        }
+    }
+
+    /// The result is the offset of the batch.
+    fn add(
+        &mut self,
+        mut batch: Bytes,
+        append_time_ms: Option<i64>,
+    ) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
+        if let Some(time_ms) = append_time_ms {
+            let mut changed = Vec::from(batch);
+            batch::set_append_time(&mut changed, time_ms);
+            batch = changed.into();
+        }
+        let (position, outcomes) = (self.batches.len(), self.outcomes.clone());
+        self.bytes += batch.len() as u64;
+        self.batches.push(batch);
+        async move { bundle::offset_at(&outcomes.await?, position) }
+    }
+
+    fn propose(self, shared: &Shared, group: GroupId) {
+        let batch = match &self.batches[..] {
+            [] => return,
+            [batch] => batch.clone(),
+            batches => batches.concat().into(),
+        };
+        let op = shared.with_time(Op::Append(Append { batch }));
+        // The requesters may have given up.
+        drop(
+            self.proposed
+                .send(Box::pin(shared.propose_encoded(group, op))),
+        );
+    }
+}
+
+fn find_writable(shared: &Shared, place: &TopicPartition, id: TopicId) -> Result<Led, ErrorCode> {
     if shared.is_full.load(Ordering::Relaxed) {
         return Err(ErrorCode::KafkaStorageError);
     }
@@ -71,8 +185,7 @@ fn find_writable(
     if shared.is_at_quota.load(Ordering::Relaxed) {
         return Err(ErrorCode::KafkaStorageError);
     }
-    let settings = settings_of(streams, &place.topic).ok_or(ErrorCode::InvalidConfig)?;
-    Ok((led, settings))
+    Ok(led)
 }
 
 /// Returns the time that replaces those of the records, if any.

@@ -174,6 +174,16 @@ impl Shared {
         group: GroupId,
         op: Op,
     ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
+        let proposed = self.propose_encoded(group, op);
+        async move { outcome_of(Ok(proposed.await?)) }
+    }
+
+    /// As [`Shared::propose`], without decoding the outcome.
+    pub(crate) fn propose_encoded(
+        &self,
+        group: GroupId,
+        op: Op,
+    ) -> impl Future<Output = Result<bytes::Bytes, ErrorCode>> + Send + use<> {
         self.submit(group, op, None, None)
     }
 
@@ -198,7 +208,7 @@ impl Shared {
         async move {
             tokio::select! {
                 biased; // A result is better than none.
-                result = proposed => result,
+                result = proposed => outcome_of(Ok(result?)),
                 // A leader that has lost its power never responds.
                 () = replaced, if leader.is_some() => Err(ErrorCode::RequestTimedOut),
             }
@@ -212,7 +222,7 @@ impl Shared {
         op: Op,
         stamp: Option<Stamp>,
         leader: Option<NodeId>,
-    ) -> impl Future<Output = Result<Outcome, ErrorCode>> + Send + use<> {
+    ) -> impl Future<Output = Result<bytes::Bytes, ErrorCode>> + Send + use<> {
         let proposed = fences::fence_of(&*self.control, group, &op).map(|fence| {
             let is_checked =
                 fences::needs_primary(&op, fence) && self.control.view().site().is_some();
@@ -226,9 +236,10 @@ impl Shared {
         });
         async move {
             let (proposed, site) = proposed?;
-            let outcome = outcome_of(proposed.await)?;
+            let outcome = proposed.await.map_err(|error| code_of(&error))?;
+            let is_refused = matches!(Outcome::decode(&outcome), Some(Outcome::Refused(_)));
             // The lease may have ended meanwhile, and the other site may have taken over.
-            if site.is_some_and(|control| !control.is_primary()) {
+            if !is_refused && site.is_some_and(|control| !control.is_primary()) {
                 Err(ErrorCode::RequestTimedOut)
             } else {
                 Ok(outcome)
@@ -280,7 +291,7 @@ impl Shared {
         outcome_of(self.groups.forward(partition.leader, group, command).await)
     }
 
-    fn with_time(&self, op: partition::Op) -> Op {
+    pub(crate) fn with_time(&self, op: partition::Op) -> Op {
         Op::Partition(partition::Command {
             time_ms: self.wall_ms(),
             op: Some(op),
@@ -321,7 +332,7 @@ pub(crate) fn leader_of(partition: &Partition) -> Option<i32> {
     (partition.leader.0 != 0).then(|| broker_id(partition.leader))
 }
 
-fn outcome_of(result: Result<bytes::Bytes, Error>) -> Result<Outcome, ErrorCode> {
+pub(crate) fn outcome_of(result: Result<bytes::Bytes, Error>) -> Result<Outcome, ErrorCode> {
     match Outcome::decode(&result.map_err(|error| code_of(&error))?) {
         Some(Outcome::Refused(number)) => {
             Err(ErrorCode::from_number(number).unwrap_or(ErrorCode::UnknownServerError))

@@ -36,6 +36,11 @@ impl FileHandle {
         self.0.set_len(bytes)
     }
 
+    /// Like [`FileHandle::sync`], without the times of the file.
+    pub(crate) fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
     /// Makes contents and length durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.0.sync_all()

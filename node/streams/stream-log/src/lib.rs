@@ -61,7 +61,7 @@ const EMPTY_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A segment ends before it becomes longer than this, bytes. A single batch may be longer.
+    /// A segment ends before it becomes longer than this, bytes. A single append may be longer.
     pub segment_bytes: u64,
 }
 
@@ -165,6 +165,8 @@ pub struct StreamLog {
     start: i64,
     /// First offset of the closed segment that was read last.
     read_last: Option<i64>,
+    /// Appended since the last sync or [`StreamLog::write_back`].
+    cached_bytes: usize,
     scrubbing: scrub::Cursor,
     /// The offsets of a compacted segment whose file does not have its final name yet.
     swap: Option<Range<i64>>,
@@ -205,6 +207,7 @@ impl StreamLog {
             segments,
             start: durable.start,
             read_last: None,
+            cached_bytes: 0,
             scrubbing: scrub::Cursor::default(),
             swap: None,
         };
@@ -243,30 +246,52 @@ impl StreamLog {
     /// Appends a batch whose base offset is [`StreamLog::end`]. Not durable before
     /// [`StreamLog::sync`].
     pub fn append(&mut self, batch: &[u8]) -> Result<(), Error> {
-        let header = batch::check(batch)?;
-        // Committed entries are applied through here: a panic would return with each restart.
-        debug_assert_eq!(
-            header.base_offset,
-            self.end(),
-            "the owner assigns offsets without gaps"
-        );
+        batch::check(batch)?;
+        self.write(batch)
+    }
+
+    /// Like [`StreamLog::append`] for one or more consecutive batches: all or none, with one write
+    /// to one segment.
+    pub fn append_all(&mut self, batches: &[u8]) -> Result<(), Error> {
+        let mut checked_bytes = 0;
+        for (_, batch) in batch::split(batches) {
+            checked_bytes += batch::check(batch)?.bytes;
+        }
+        if batches.is_empty() || checked_bytes < batches.len() {
+            return Err(BatchError::Incomplete.into());
+        }
+        self.write(batches)
+    }
+
+    fn write(&mut self, batches: &[u8]) -> Result<(), Error> {
         let last = self.last();
-        let is_full = last.bytes + batch.len() as u64 > self.options.segment_bytes;
+        let is_full = last.bytes + batches.len() as u64 > self.options.segment_bytes;
         if last.bytes > 0 && is_full {
-            self.begin_segment(header.base_offset)?;
+            self.begin_segment(self.end())?;
         }
         let last = self.segments.back_mut().expect("there is always a segment");
         let segment = last.open.as_mut().expect("the last segment is open");
         last.dirty = true;
         segment
-            .append(&header, batch)
+            .append(batches)
             .map_err(|source| Error::io("writing to a segment", source))?;
         last.next = segment.index.next;
         last.bytes = segment.index.bytes;
         last.max_time = segment.index.max_time;
         last.checksum = segment.index.checksum;
-        debug_assert_eq!(self.end(), header.next_offset());
+        self.cached_bytes += batches.len();
         Ok(())
+    }
+
+    /// Passes appended batches to the disk if they have `bytes_min`, so that [`StreamLog::sync`]
+    /// has little left to do. Promises no durability. An error is as final as that of a sync.
+    pub fn write_back(&mut self, bytes_min: usize) -> Result<(), Error> {
+        if self.cached_bytes < bytes_min {
+            return Ok(());
+        }
+        self.cached_bytes = 0;
+        let last = self.last().open.as_ref().expect("the last segment is open");
+        last.file.sync_data().map_err(Error::sync)
     }
 
     /// Whole batches from the one that contains `offset`: at least one, and more while they fit
@@ -370,6 +395,7 @@ impl StreamLog {
             return Ok(());
         }
         self.dir.sync().map_err(Error::sync)?;
+        self.cached_bytes = 0;
         let last = self.segments.len() - 1;
         for (at, segment) in self.segments.iter_mut().enumerate() {
             segment.dirty = false;

@@ -78,10 +78,12 @@ impl Segment {
         Ok(segment)
     }
 
-    /// Writes a checked batch after the last one.
-    pub(crate) fn append(&mut self, header: &Header, batch: &[u8]) -> io::Result<()> {
-        self.file.write_at(batch, self.index.bytes)?;
-        self.index.add(header, batch);
+    /// Writes checked batches after the last one.
+    pub(crate) fn append(&mut self, batches: &[u8]) -> io::Result<()> {
+        self.file.write_at(batches, self.index.bytes)?;
+        for (header, batch) in batch::split(batches) {
+            self.index.add(&header, batch);
+        }
         Ok(())
     }
 
