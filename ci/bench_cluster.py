@@ -199,7 +199,7 @@ def table():
         show(["what", "result", "unit", ""], [row[:3] + row[5:] for row in rows])
 
 
-def main(description, *functions):
+def main(description, *functions, report=table):
     """Runs the parts that the command line selects. Each one is a function of `quick`."""
     parts = {function.__name__: function for function in functions}
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -222,4 +222,4 @@ def main(description, *functions):
     if args.keep:
         with open(args.keep, "a") as kept:
             kept.writelines(json.dumps(row) + "\n" for row in results)
-    table()
+    report()
