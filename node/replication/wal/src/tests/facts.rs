@@ -170,7 +170,7 @@ fn trimming_keeps_promises_marks_and_genesis() {
         trimmed.segments > 5 && trimmed.rewritten == 3,
         "{trimmed:?}"
     );
-    assert_eq!(wal.stats().prepared, 1);
+    assert_eq!(wal.stats().prepared, options().prepared_max);
     drop(wal);
     let (_, recovered) = open(dir.path());
     assert_eq!(recovered.genesis.as_ref().unwrap().node_id, NodeId(4));
