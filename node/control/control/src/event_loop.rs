@@ -39,8 +39,9 @@ const PERIODIC_INTERVAL: Duration = Duration::from_millis(50);
 /// block inputs.
 const COMMITTED_MAX: usize = 4_096;
 
-/// Longest time for which a sync delays applying on a follower. The tick checks again.
-const APPLY_DELAY_MAX: Duration = Duration::from_millis(5);
+/// Longest time for which a sync delays new writes, and applying on a follower. The tick checks
+/// again.
+const SYNC_WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// Results of tasks that may wait for the event loop.
 const RESULTS_LEN_MAX: usize = 64;
@@ -257,6 +258,10 @@ impl EventLoop {
     fn process(&mut self) {
         let mut handed = 0;
         self.has_more = false;
+        // Commands that arrive during a sync would wait for it anyway.
+        if !self.waits_for_sync() {
+            self.control.close_bundle(&mut self.host);
+        }
         loop {
             let advanced = self.control.advance(&mut self.host);
             let others = self.groups.advance(&mut self.host);
@@ -306,11 +311,14 @@ impl EventLoop {
     /// Starts the next batch of the applier. On a follower the batch waits for the current sync, as
     /// the leader does, and includes everything committed until then, unless the sync takes long.
     fn start_applier(&mut self) {
-        let syncs = self.host.writer.running_for(self.host.now());
-        let group = &mut self.control.group;
-        if group.replica.leads() || syncs.is_none_or(|since| since >= APPLY_DELAY_MAX) {
-            group.applier.start();
+        if self.control.group.replica.leads() || !self.waits_for_sync() {
+            self.control.group.applier.start();
         }
+    }
+
+    fn waits_for_sync(&self) -> bool {
+        let running = self.host.writer.running_for(self.host.now());
+        running.is_some_and(|running| running < SYNC_WAIT_MAX)
     }
 
     fn next_tick(&self) -> Sleep {

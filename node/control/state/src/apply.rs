@@ -4,7 +4,7 @@
 //! A [`Batch`] applies several entries over one view and returns all their writes at the end. After
 //! an [`Error`] the batch may contain some of an entry's writes and must be dropped.
 
-use super::command::{Command, Done, Nothing, Op, Outcome, WRITER};
+use super::command::{Bundle, BundleDone, Command, Done, Nothing, Op, Outcome, WRITER};
 use super::record::{self, Meta};
 use crate::ClusterState;
 use base::error::Refusal;
@@ -216,7 +216,7 @@ impl<'a> Batch<'a> {
         self.applied.term = term.0;
     }
 
-    /// Decodes an entry and executes its command, within its session if it has one.
+    /// Decodes an entry and executes its command.
     fn run_command(&mut self, entry: &Entry) -> Result<Outcome, Error> {
         let mut context = CommandContext::at(entry.index);
         if entry.payload.is_empty() {
@@ -239,11 +239,20 @@ impl<'a> Batch<'a> {
             return self.finish_command(context, Err(stop));
         }
         self.check_level(entry.index, &command)?;
-        if let Err(stop) = self.check_site(&command) {
+        self.run_in_session(context, &command)
+    }
+
+    /// Executes a command, within its session if it has one.
+    fn run_in_session(
+        &mut self,
+        context: CommandContext,
+        command: &Command,
+    ) -> Result<Outcome, Error> {
+        if let Err(stop) = self.check_site(command) {
             return self.finish_command(context, Err(stop));
         }
         if command.session == 0 {
-            let result = self.execute(&context, &command);
+            let result = self.execute(&context, command);
             return self.finish_command(context, result);
         }
         match self.begin_session(&context, command.session, command.seq) {
@@ -251,7 +260,7 @@ impl<'a> Batch<'a> {
             Ok(None) => {}
             Err(stop) => return self.finish_command(context, Err(stop)),
         }
-        let result = self.execute(&context, &command);
+        let result = self.execute(&context, command);
         let outcome = self.finish_command(context, result)?;
         self.end_session(command.session, command.seq, &outcome)?;
         Ok(outcome)
@@ -302,8 +311,24 @@ impl<'a> Batch<'a> {
             Some(Op::Cluster(command)) => self.cluster_command(context, command),
             Some(Op::Site(command)) => self.site_command(context, command),
             Some(Op::RaiseLevel(raise)) => self.raise_level(raise),
+            Some(Op::Bundle(bundle)) if command.session == 0 => self.run_bundle(context, bundle),
+            Some(Op::Bundle(_)) => Err(context.unreadable("a bundle has no session".to_owned())),
             None => Err(context.unreadable("unknown operation".to_owned())),
         }
+    }
+
+    fn run_bundle(&mut self, context: &CommandContext, bundle: &Bundle) -> Result<Done, Abort> {
+        // Other commands take ids from the index of their entry.
+        let may_share = |command: &Command| matches!(command.op, Some(Op::Put(_) | Op::Txn(_)));
+        if !bundle.commands.iter().all(may_share) {
+            return Err(context.unreadable("a bundle has only puts and transactions".to_owned()));
+        }
+        let mut outcomes = Vec::with_capacity(bundle.commands.len());
+        for command in &bundle.commands {
+            let user = command.user.clone();
+            outcomes.push(self.run_in_session(CommandContext { user, ..*context }, command)?);
+        }
+        Ok(Done::Bundle(BundleDone { outcomes }))
     }
 
     /// Executes a command that may change keys, and counts what it has used.

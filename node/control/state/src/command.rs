@@ -58,7 +58,7 @@ pub struct Command {
     pub site_lease_epoch: u64,
     #[prost(
         oneof = "Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 30"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 30"
     )]
     pub op: Option<Op>,
 }
@@ -126,6 +126,16 @@ pub enum Op {
     /// Changes the role of this site, or applies changes of the primary.
     #[prost(message, tag = "24")]
     Site(crate::site::SiteCommand),
+    #[prost(message, tag = "25")]
+    Bundle(Bundle),
+}
+
+/// Puts and transactions that share an entry and its time. They are executed in order, each with a
+/// revision and an outcome of its own.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Bundle {
+    #[prost(message, repeated, tag = "1")]
+    pub commands: Vec<Command>,
 }
 
 /// Raises the feature level of the cluster.
@@ -187,7 +197,7 @@ pub struct Outcome {
     /// missing.
     #[prost(bool, tag = "4")]
     pub is_partial: bool,
-    #[prost(oneof = "Done", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18")]
+    #[prost(oneof = "Done", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
     pub done: Option<Done>,
 }
 
@@ -218,6 +228,15 @@ pub enum Done {
     /// Of raising the feature level.
     #[prost(message, tag = "18")]
     Level(LevelDone),
+    #[prost(message, tag = "19")]
+    Bundle(BundleDone),
+}
+
+/// The outcomes of a [`Bundle`], in its order.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct BundleDone {
+    #[prost(message, repeated, tag = "1")]
+    pub outcomes: Vec<Outcome>,
 }
 
 /// Result of a command for services, topics, access or the cluster as a whole.

@@ -2,9 +2,10 @@
 //! and the status of the node.
 //!
 //! Reading order: [`Control`], here; `control_state`, the state machine; `requests` with
-//! `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`; `leases` with
-//! `renewals`; `periodic` with `retention`; `status`; `repair`.
+//! `bundles` and `responder`; `reads` and `long_reads`; `members` with `demotion` and `removal`;
+//! `leases` with `renewals`; `periodic` with `retention`; `status`; `repair`.
 
+mod bundles;
 pub mod control_state;
 mod demotion;
 mod leases;
@@ -215,7 +216,7 @@ impl Control {
 
     pub(crate) fn on_result(&mut self, result: ControlResult) {
         match result {
-            ControlResult::Retry(request) => self.requests.pending.push(*request),
+            ControlResult::Retry(request) => self.requests.park(*request),
             ControlResult::OlderCluster(reason) => self.on_older_cluster(reason),
         }
     }
@@ -323,6 +324,7 @@ impl Control {
         if self.stopping.is_some() {
             return;
         }
+        self.close_bundle(host);
         host.record(Event::Stopping {
             reason: reason.clone(),
         });

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod retry_tests;
 
+use super::bundles::OpenBundle;
 use super::level::FeatureLevel;
 use super::reads::Query;
 use super::responder::Responder;
@@ -57,6 +58,7 @@ pub(crate) struct PendingRequest {
 pub(super) struct Requests {
     /// Requesters of proposals. Reads have their ids from here, too.
     pub(super) responders: Requesters<Responder>,
+    pub(super) bundle: OpenBundle,
     /// Requests that wait for a leader.
     pub(super) pending: Vec<PendingRequest>,
     /// Operators that wait for a snapshot. Each has the index of the newest entry that was applied
@@ -67,6 +69,32 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    /// Lets a request wait for a leader. The commands of a bundle wait alone, each until its own
+    /// deadline.
+    pub(super) fn park(&mut self, parked: PendingRequest) {
+        let PendingRequest {
+            request:
+                PeerRequest::Propose(Command {
+                    op: Some(Op::Bundle(bundle)),
+                    ..
+                }),
+            responder: Responder::Bundle(replies),
+            not_before,
+            ..
+        } = parked
+        else {
+            return self.pending.push(parked);
+        };
+        for (command, (reply, deadline)) in bundle.commands.into_iter().zip(replies) {
+            self.pending.push(PendingRequest {
+                request: PeerRequest::Propose(command),
+                responder: Responder::Command(reply),
+                deadline,
+                not_before,
+            });
+        }
+    }
+
     /// Sets the current leader; zero if unknown.
     pub(super) fn set_leader(&self, leader: NodeId) {
         self.leader
@@ -83,12 +111,11 @@ impl Control {
                 deadline,
                 reply,
             } => {
-                if let Err(error) = host.check_command_size(command.encoded_len()) {
-                    return respond_error(reply, error);
+                let bytes = command.encoded_len();
+                match host.check_command_size(bytes) {
+                    Ok(()) => self.propose(host, (command, bytes), reply, deadline),
+                    Err(error) => respond_error(reply, error),
                 }
-                let (request, responder) =
-                    (PeerRequest::Propose(command), Responder::Command(reply));
-                self.handle_or_forward(host, request, responder, deadline);
             }
             Request::Change {
                 change,
@@ -348,7 +375,7 @@ impl Control {
         if let Responder::Remote(_) = responder {
             return responder.fail(no_leader());
         }
-        self.requests.pending.push(PendingRequest {
+        self.requests.park(PendingRequest {
             request,
             responder,
             deadline,

@@ -6,13 +6,15 @@ use base::error::{Code, Error, Leader};
 use base::types::NodeId;
 use bytes::Bytes;
 use replica::raft;
-use rt::Reply;
-use state::command::Outcome;
+use rt::{Instant, Reply};
+use state::command::{Done, Outcome};
 
 /// The receiver of a response.
 pub(super) enum Responder {
     /// A client that waits for a command.
     Command(Reply<Outcome>),
+    /// The clients of a bundle, each with its deadline.
+    Bundle(Vec<(Reply<Outcome>, Instant)>),
     /// A client that waits for a change of this member.
     Change(NodeId, Reply<NodeId>),
     /// A worker that waits for a call.
@@ -40,7 +42,10 @@ impl Responder {
             Responder::RemoteChange(id, reply) => {
                 drop(reply.send(Ok(PeerResponse::Member(id).encode())))
             }
-            Responder::Command(_) | Responder::Dispatch(_) | Responder::Remote(_) => {}
+            Responder::Command(_)
+            | Responder::Bundle(_)
+            | Responder::Dispatch(_)
+            | Responder::Remote(_) => {}
         }
     }
 
@@ -55,6 +60,16 @@ impl Responder {
             (Responder::Command(reply), Ok(PeerResponse::Outcome(outcome))) => {
                 drop(reply.send(Ok(outcome)));
             }
+            (Responder::Bundle(replies), Ok(PeerResponse::Outcome(outcome))) => {
+                match outcome.done {
+                    Some(Done::Bundle(done)) if done.outcomes.len() == replies.len() => {
+                        for ((reply, _), outcome) in replies.into_iter().zip(done.outcomes) {
+                            drop(reply.send(Ok(outcome)));
+                        }
+                    }
+                    _ => Responder::Bundle(replies).fail(odd()),
+                }
+            }
             (Responder::Change(_, reply), Ok(PeerResponse::Member(id))) => drop(reply.send(Ok(id))),
             (Responder::Dispatch(reply), Ok(PeerResponse::Dispatch(answer))) => {
                 drop(reply.send(Ok(answer)))
@@ -68,6 +83,7 @@ impl Responder {
     pub(super) fn is_closed(&self) -> bool {
         match self {
             Responder::Command(reply) => reply.is_closed(),
+            Responder::Bundle(replies) => replies.iter().all(|(reply, _)| reply.is_closed()),
             Responder::Change(_, reply) => reply.is_closed(),
             Responder::Dispatch(reply) => reply.is_closed(),
             Responder::Remote(reply) | Responder::RemoteChange(_, reply) => reply.is_closed(),
@@ -94,6 +110,11 @@ impl Responder {
     pub(super) fn fail(self, error: Error) {
         match self {
             Responder::Command(reply) => drop(reply.send(Err(error))),
+            Responder::Bundle(replies) => {
+                for (reply, _) in replies {
+                    drop(reply.send(Err(error.clone())));
+                }
+            }
             Responder::Change(_, reply) => drop(reply.send(Err(error))),
             Responder::Dispatch(reply) => drop(reply.send(Err(error))),
             Responder::Remote(reply) | Responder::RemoteChange(_, reply) => {
