@@ -221,19 +221,18 @@ impl Layers {
         }
         self.check_space(table.bytes())?;
         let written = write_tables(&self.keyspace, |sink| {
-            let mut records = table.scan(Bound::Unbounded, Bound::Unbounded, u64::MAX);
-            records.try_for_each(|(key, value)| {
+            table.write_to(&mut |key, value| {
                 if self.is_dropped() {
                     return Err(Error::unusable("it was dropped"));
                 }
-                if value.is_none() && is_current_key(&key) {
+                if value.is_none() && is_current_key(key) {
                     // A key that came and went in memory, as those of locks do, leaves no trace.
-                    if matches!(self.keyspace.contains_key(&key), Ok(false)) {
+                    if matches!(self.keyspace.contains_key(key), Ok(false)) {
                         return Ok(());
                     }
                     self.flushed_deleted_keys.fetch_add(1, Ordering::Relaxed);
                 }
-                sink(&key, value.as_deref())
+                sink(key, value)
             })
         });
         if self.is_dropped() {

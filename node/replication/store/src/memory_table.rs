@@ -4,6 +4,8 @@
 //! A record keeps a former version only while a view can see it. So a write copies nothing, and
 //! memory is bounded by the written bytes.
 
+use super::Error;
+use super::layers::RecordSink;
 use base::view::{Write, Writes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -19,6 +21,24 @@ const RECORD_OVERHEAD_BYTES: usize = 200;
 /// Maximum number of records that a scan copies under one lock. A scan begins with fewer, because
 /// many read only the first record.
 const CHUNK_LEN_MAX: usize = 256;
+
+/// A key, with its first bytes as numbers: most comparisons then read only the tree's own memory.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// Big-endian, and padded with zeros, so it never contradicts the order of `bytes`.
+    head: (u64, u64, u64),
+    bytes: Bytes,
+}
+
+impl From<Bytes> for Key {
+    fn from(bytes: Bytes) -> Self {
+        let mut head = [[0; 8]; 3];
+        let len = bytes.len().min(size_of_val(&head));
+        head.as_flattened_mut()[..len].copy_from_slice(&bytes[..len]);
+        let head = head.map(u64::from_be_bytes).into();
+        Key { head, bytes }
+    }
+}
 
 /// The versions of one record. A version without a value is a deletion.
 #[derive(Debug)]
@@ -70,7 +90,7 @@ fn length(value: Option<&Bytes>) -> usize {
 
 #[derive(Debug, Default)]
 pub(super) struct MemoryTable {
-    records: RwLock<BTreeMap<Bytes, Versions>>,
+    records: RwLock<BTreeMap<Key, Versions>>,
     /// Approximate memory, bytes.
     bytes: AtomicUsize,
 }
@@ -81,7 +101,7 @@ impl MemoryTable {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Bytes, Versions>> {
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Key, Versions>> {
         self.records
             .read()
             .expect("no code panics while it holds this lock")
@@ -99,10 +119,10 @@ impl MemoryTable {
             .expect("no code panics while it holds this lock");
         for (key, value) in writes {
             added += length(value.as_ref());
-            match records.entry(key) {
+            match records.entry(key.into()) {
                 Entry::Occupied(mut known) => dropped += known.get_mut().add(batch, value, views),
                 Entry::Vacant(free) => {
-                    added += free.key().len() + RECORD_OVERHEAD_BYTES;
+                    added += free.key().bytes.len() + RECORD_OVERHEAD_BYTES;
                     free.insert(Versions {
                         batch,
                         value,
@@ -120,7 +140,15 @@ impl MemoryTable {
     /// The record after `batch`: `Some(None)` if it was deleted, none if this table does not have
     /// it.
     pub(super) fn get(&self, key: &[u8], batch: u64) -> Option<Option<Bytes>> {
-        self.read().get(key)?.at(batch).cloned()
+        let key = Bytes::copy_from_slice(key).into();
+        self.read().get(&key)?.at(batch).cloned()
+    }
+
+    /// Passes the newest records to `sink`, in key order. Writes wait until it ends.
+    pub(super) fn write_to(&self, sink: &mut RecordSink<'_>) -> Result<(), Error> {
+        let records = self.read();
+        let mut records = records.iter();
+        records.try_for_each(|(key, versions)| sink(&key.bytes, versions.value.as_deref()))
     }
 
     /// The records of a range after `batch`, with deletions, in key order.
@@ -155,12 +183,15 @@ pub(super) struct MemoryScan {
 
 impl MemoryScan {
     fn read_chunk(&mut self) {
-        let range = (self.start.clone(), self.end.clone());
+        let range = (
+            self.start.clone().map(Key::from),
+            self.end.clone().map(Key::from),
+        );
         let records = self.table.read();
         let seen = records
             .range(range)
             .filter_map(|(key, versions)| Some((key, versions.at(self.batch)?)));
-        let copied = seen.map(|(key, value)| (key.clone(), value.clone()));
+        let copied = seen.map(|(key, value)| (key.bytes.clone(), value.clone()));
         let chunk: Vec<Write> = copied.take(self.chunk_len).collect();
         drop(records);
         match chunk.last() {
@@ -203,6 +234,15 @@ mod tests {
     }
 
     #[test]
+    fn keys_have_the_order_of_their_bytes() {
+        let key = |len, last: &[u8]| Bytes::from([&vec![0; len], last].concat());
+        let keys = (0..27).flat_map(|len| [key(len, b""), key(len, b"\x01"), key(len, b"\xff\0")]);
+        let mut keys = Vec::from_iter(keys.map(Key::from));
+        keys.sort();
+        assert!(keys.is_sorted_by(|one, next| one.bytes < next.bytes));
+    }
+
+    #[test]
     fn a_view_sees_the_version_of_its_batch() {
         let table = MemoryTable::default();
         table.write(writes(&[("a", Some("1"))]), 1, &[]);
@@ -218,7 +258,7 @@ mod tests {
     #[test]
     fn versions_that_no_view_sees_are_dropped() {
         let table = MemoryTable::default();
-        let versions = |table: &MemoryTable| table.read()[&b"a"[..]].former.len();
+        let versions = |table: &MemoryTable| table.read()[&Bytes::from("a").into()].former.len();
         for batch in 1..100 {
             table.write(writes(&[("a", Some("x"))]), batch, &[]);
         }
