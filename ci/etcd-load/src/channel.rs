@@ -11,8 +11,13 @@ use bytes::{Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use prost::Message;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
 
 /// Bytes that a member may send without a window update.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -58,11 +63,12 @@ impl Channel {
         let base = format!("http://{}", endpoint.trim_start_matches("http://"));
         let socket = TcpStream::connect(&base["http://".len()..]).await?;
         socket.set_nodelay(true)?;
+        let (reader, writer) = socket.into_split();
         let (streams, connection) = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .enable_push(false)
-            .handshake(socket)
+            .handshake(tokio::io::join(reader, Unvectored(writer)))
             .await?;
         // Ends when the last clone of `streams` is dropped. A failure shows in the calls.
         tokio::spawn(async move { connection.await.ok() });
@@ -95,6 +101,28 @@ impl Channel {
         let (answer, mut sender) = streams.send_request(head(method), false)?;
         sender.send_data(body, true)?;
         receive(answer).await
+    }
+}
+
+/// Makes `h2` collect small requests for one write, as Go's gRPC does. With a vectored writer, each
+/// one of more than 256 bytes takes a system call.
+struct Unvectored(OwnedWriteHalf);
+
+impl AsyncWrite for Unvectored {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 
