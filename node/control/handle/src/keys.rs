@@ -28,7 +28,7 @@ impl Handle {
             return Ok(());
         }
         let reading = self.read_cluster(Consistency::Linearizable, timeout);
-        reading.await?;
+        Box::pin(reading).await?; // Rare, and large.
         *confirmed_at() = Some(now);
         Ok(())
     }

@@ -480,6 +480,11 @@ impl Handle {
         self.status.borrow().clone()
     }
 
+    /// The status without a copy. The replica waits until it is dropped.
+    pub fn borrow_status(&self) -> watch::Ref<'_, Status> {
+        self.status.borrow()
+    }
+
     /// The error for requests, if this manager was removed from the cluster.
     pub fn removed_error(&self) -> Option<Error> {
         self.status.borrow().removed_error()

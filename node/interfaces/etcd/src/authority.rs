@@ -8,7 +8,7 @@
 //! the newest, and this side only keeps old ones longer than the client expects. Nothing is checked
 //! here: `h2` refuses what is malformed.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -201,6 +201,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
     }
 }
 
+/// Not vectored: `h2` would then write each answer of more than 256 bytes to the socket by itself.
 impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
@@ -208,18 +209,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -5,7 +5,7 @@ use crate::status::{CANCELLED, Code, REQUEST_TOO_LARGE, Status};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use prost::Message;
 use rt::Clock;
 use rt::budget::SMALL_BYTES;
@@ -44,7 +44,8 @@ impl Requests {
     /// The only message of a call.
     pub(crate) async fn single(&mut self) -> Result<Received, Status> {
         let clock = self.clock.clone();
-        let receiving = clock.timeout(TRANSFER_MAX, self.next());
+        let next = std::pin::pin!(self.next());
+        let receiving = clock.timeout(TRANSFER_MAX, next);
         let message = receiving.await.map_err(|_| late())??;
         message.ok_or_else(|| Status::new(Code::Internal, "grpc: the request has no message"))
     }
@@ -210,8 +211,10 @@ fn head() -> Response<()> {
 
 fn trailers(error: Option<&Status>) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    let code = error.map_or(0, |status| status.code as u16);
-    trailers.insert("grpc-status", HeaderValue::from(code));
+    let code = error.map_or(HeaderValue::from_static("0"), |status| {
+        (status.code as u16).into()
+    });
+    trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
     if let Some(status) = error {
         let text = percent_encoded(&status.message);
         let text = HeaderValue::from_str(&text).expect("only visible ASCII");

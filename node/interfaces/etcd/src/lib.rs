@@ -118,7 +118,7 @@ struct Call {
 impl Call {
     /// The header of an answer that reflects `revision`.
     fn header(&self, revision: u64) -> Option<ResponseHeader> {
-        let status = self.node.handle.status();
+        let status = self.node.handle.borrow_status();
         Some(ResponseHeader {
             cluster_id: status.cluster_id.0,
             member_id: status.id.0,

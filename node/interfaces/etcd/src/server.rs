@@ -18,8 +18,11 @@ use rt::net::Listener;
 use rt::pool::Pool;
 use rt::serve::{Connection as Client, Port};
 use rt::{Clock, Env, Stream, TaskGroup};
+use std::future::poll_fn;
 use std::io::ErrorKind;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
+use std::task::ready;
 use std::time::Duration;
 use telemetry::Metrics;
 use tls::clients::Handshake;
@@ -132,10 +135,23 @@ async fn connection(
     let (stream, handshake) = opened.map_err(|error| error.to_string())?;
     if stream.is_http2() {
         let stream = Box::new(AnyAuthority::new(stream));
-        grpc_connection(node, client, handshake, tasks, stream, timeout).await
+        let serving = grpc_connection(node, client, handshake, tasks, stream, timeout);
+        after_other_tasks(pin!(serving)).await
     } else {
         gateway::connection(node, client, handshake, tasks, Box::new(stream)).await
     }
+}
+
+/// Lets the tasks that are ready run first whenever `work` is woken. So the answers of calls that
+/// end together share a write to the socket.
+async fn after_other_tasks<T>(mut work: Pin<&mut impl Future<Output = T>>) -> T {
+    let mut others = pin!(tokio::task::yield_now());
+    poll_fn(|context| {
+        ready!(others.as_mut().poll(context));
+        others.set(tokio::task::yield_now());
+        work.as_mut().poll(context)
+    })
+    .await
 }
 
 async fn grpc_connection(

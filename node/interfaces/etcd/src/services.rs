@@ -11,6 +11,7 @@ use http::HeaderMap;
 use identity::Grants;
 use rt::TaskGroup;
 use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
+use rt::net::BoxFuture;
 use rt::serve::Connection;
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,7 +118,7 @@ pub(crate) fn start(
                 (grants, place),
                 streams,
             );
-            client.in_turns(serving).await
+            client.in_turns(Box::pin(serving)).await
         };
         let code = result.as_ref().err().map_or(0, |status| status.code as i16);
         let took = (!WAITING.contains(&name)).then(|| node.clock.now().since(began));
@@ -197,20 +198,20 @@ async fn dispatch(
         node,
     };
     match method {
-        "Watch/Watch" => watch::watch(call, requests, answer).await,
+        "Watch/Watch" => Box::pin(watch::watch(call, requests, answer)).await,
         "Lease/LeaseKeepAlive" => {
             // Without a leader, the call fails before its answer begins.
             call.node.handle.confirm_rights(call.timeout).await?;
-            lease::keep_alive(&mut call, requests, answer).await
+            Box::pin(lease::keep_alive(&mut call, requests, answer)).await
         }
         "Maintenance/Snapshot" => {
             let AnyRequest {} = receive(&mut call, method, requests).await?.decode()?;
-            snapshot::snapshot(&mut call, answer).await
+            Box::pin(snapshot::snapshot(&mut call, answer)).await
         }
         "Election/Observe" => {
             let received = receive(&mut call, method, requests).await?;
             let request = received.decode()?;
-            election::observe(&mut call, request, answer).await
+            Box::pin(election::observe(&mut call, request, answer)).await
         }
         _ => {
             let mut request = receive(&mut call, method, requests).await?;
@@ -228,14 +229,16 @@ async fn dispatch(
 }
 
 /// Does `work` for a caller that has shown no valid key. Newer calls of this kind may end it.
-async fn anonymous<T>(
-    node: &Node,
-    work: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    let evicted = CancellationToken::new();
-    let _share = node.anonymous_calls.take(1, &evicted);
-    let done = evicted.run_until_cancelled(work).await;
-    done.unwrap_or(Err(CALL_EVICTED))
+fn anonymous<'a, T>(
+    node: &'a Node,
+    work: impl Future<Output = Result<T, Status>> + Send + 'a,
+) -> BoxFuture<'a, Result<T, Status>> {
+    Box::pin(async move {
+        let evicted = CancellationToken::new();
+        let _share = node.anonymous_calls.take(1, &evicted);
+        let done = evicted.run_until_cancelled(work).await;
+        done.unwrap_or(Err(CALL_EVICTED))
+    })
 }
 
 async fn receive_login(
@@ -281,41 +284,44 @@ async fn unary(
     request: Received,
     answer: &mut Answer,
 ) -> Result<Vec<u8>, Status> {
+    // Here and in `dispatch`, handlers are boxed: each call would be as large as the largest one.
     macro_rules! encode {
-        ($result:expr) => {
-            $result.map(|message| answer.encode(&message))
+        ($handler:expr) => {
+            Box::pin($handler)
+                .await
+                .map(|message| answer.encode(&message))
         };
     }
     match method {
-        "KV/Range" => encode!(kv::range(call, request.decode()?).await),
-        "KV/Put" => encode!(kv::put(call, request.decode()?).await),
-        "KV/DeleteRange" => encode!(kv::delete_range(call, request.decode()?).await),
-        "KV/Txn" => encode!(kv::txn(call, txn::decode(&request)?).await),
-        "KV/Compact" => encode!(kv::compact(call, request.decode()?).await),
-        "Lease/LeaseGrant" => encode!(lease::grant(call, request.decode()?).await),
-        "Lease/LeaseRevoke" => encode!(lease::revoke(call, request.decode()?).await),
-        "Lease/LeaseTimeToLive" => encode!(lease::time_to_live(call, request.decode()?).await),
-        "Lease/LeaseLeases" => encode!(lease::list(call, request.decode()?).await),
-        "Cluster/MemberList" => encode!(cluster::members(call, request.decode()?).await),
-        "Cluster/MemberRemove" => encode!(cluster::remove(call, request.decode()?).await),
-        "Cluster/MemberPromote" => encode!(cluster::promote(call, request.decode()?).await),
+        "KV/Range" => encode!(kv::range(call, request.decode()?)),
+        "KV/Put" => encode!(kv::put(call, request.decode()?)),
+        "KV/DeleteRange" => encode!(kv::delete_range(call, request.decode()?)),
+        "KV/Txn" => encode!(kv::txn(call, txn::decode(&request)?)),
+        "KV/Compact" => encode!(kv::compact(call, request.decode()?)),
+        "Lease/LeaseGrant" => encode!(lease::grant(call, request.decode()?)),
+        "Lease/LeaseRevoke" => encode!(lease::revoke(call, request.decode()?)),
+        "Lease/LeaseTimeToLive" => encode!(lease::time_to_live(call, request.decode()?)),
+        "Lease/LeaseLeases" => encode!(lease::list(call, request.decode()?)),
+        "Cluster/MemberList" => encode!(cluster::members(call, request.decode()?)),
+        "Cluster/MemberRemove" => encode!(cluster::remove(call, request.decode()?)),
+        "Cluster/MemberPromote" => encode!(cluster::promote(call, request.decode()?)),
         "Cluster/MemberAdd" | "Cluster/MemberUpdate" => Err(Status::unimplemented(MEMBERS)),
-        "Maintenance/Status" => encode!(cluster::status(call, request.decode()?).await),
-        "Maintenance/Alarm" => encode!(cluster::alarm(call, request.decode()?).await),
-        "Maintenance/Defragment" => encode!(cluster::defragment(call, request.decode()?).await),
-        "Maintenance/Hash" => encode!(cluster::hash(call, request.decode()?).await),
-        "Maintenance/HashKV" => encode!(cluster::hash_kv(call, request.decode()?).await),
-        "Maintenance/MoveLeader" => encode!(cluster::move_leader(call, request.decode()?).await),
+        "Maintenance/Status" => encode!(cluster::status(call, request.decode()?)),
+        "Maintenance/Alarm" => encode!(cluster::alarm(call, request.decode()?)),
+        "Maintenance/Defragment" => encode!(cluster::defragment(call, request.decode()?)),
+        "Maintenance/Hash" => encode!(cluster::hash(call, request.decode()?)),
+        "Maintenance/HashKV" => encode!(cluster::hash_kv(call, request.decode()?)),
+        "Maintenance/MoveLeader" => encode!(cluster::move_leader(call, request.decode()?)),
         "Maintenance/Downgrade" => Err(Status::unimplemented(DOWNGRADE)),
-        "Lock/Lock" => encode!(election::lock(call, request.decode()?, answer).await),
-        "Lock/Unlock" => encode!(election::unlock(call, request.decode()?).await),
-        "Election/Campaign" => encode!(election::campaign(call, request.decode()?, answer).await),
-        "Election/Proclaim" => encode!(election::proclaim(call, request.decode()?).await),
-        "Election/Leader" => encode!(election::leader(call, request.decode()?).await),
-        "Election/Resign" => encode!(election::resign(call, request.decode()?).await),
-        "Auth/AuthStatus" => encode!(auth::status(call, AnyRequest {})),
+        "Lock/Lock" => encode!(election::lock(call, request.decode()?, answer)),
+        "Lock/Unlock" => encode!(election::unlock(call, request.decode()?)),
+        "Election/Campaign" => encode!(election::campaign(call, request.decode()?, answer)),
+        "Election/Proclaim" => encode!(election::proclaim(call, request.decode()?)),
+        "Election/Leader" => encode!(election::leader(call, request.decode()?)),
+        "Election/Resign" => encode!(election::resign(call, request.decode()?)),
+        "Auth/AuthStatus" => encode!(async { auth::status(call, AnyRequest {}) }),
         _ => match method.strip_prefix("Auth/") {
-            Some(method) => encode!(auth::other(method)),
+            Some(method) => encode!(async { auth::other(method) }),
             None => {
                 let message = format!("unknown method {method}");
                 Err(Status::new(Code::Unimplemented, message))

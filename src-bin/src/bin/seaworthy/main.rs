@@ -188,6 +188,11 @@ fn runtime(args: &[String]) -> io::Result<Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = if runs_nodes && cores > SINGLE_THREAD_CORES_MAX {
         Builder::new_multi_thread()
+    } else if has_command(args, &["server"]) {
+        // With the other scheduler, each answer of consensus would take a system call.
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1);
+        builder
     } else {
         Builder::new_current_thread()
     };
