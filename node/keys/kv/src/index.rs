@@ -22,6 +22,11 @@ pub struct ReadBudget {
 }
 
 impl ReadBudget {
+    pub(super) const UNLIMITED: Self = ReadBudget {
+        records: u64::MAX,
+        bytes: usize::MAX,
+    };
+
     pub(super) fn is_exhausted(self) -> bool {
         self.records == 0 || self.bytes == 0
     }
@@ -82,6 +87,20 @@ impl KeyRange {
             RangeEnd::Before(end) => keys::current_range(&self.start, Some(end)),
             RangeEnd::Open => keys::current_range(&self.start, None),
         }
+    }
+
+    /// The key before which it ends, if it has one.
+    pub(super) fn end(&self) -> Option<&Bytes> {
+        match &self.end {
+            RangeEnd::Before(end) => Some(end),
+            RangeEnd::Single | RangeEnd::Open => None,
+        }
+    }
+
+    /// Drops the keys before `start`, and charges the seek.
+    pub(super) fn skip_to(&mut self, start: Bytes, budget: &mut ReadBudget) {
+        budget.charge(SEEK_RECORDS, 0);
+        self.start = start;
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {

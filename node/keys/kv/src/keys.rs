@@ -142,6 +142,10 @@ pub(super) fn staged(user_key: &[u8]) -> Bytes {
     key(STAGED, &[], user_key)
 }
 
+pub(super) fn is_staged(record_key: &[u8]) -> bool {
+    record_key.first() == Some(&STAGED)
+}
+
 pub(super) fn staged_range() -> Bounds {
     family_range(STAGED)
 }

@@ -1,7 +1,7 @@
 //! Keys with versions and revisions as in etcd, their history, and leases. Pure.
 //!
 //! They are records in an ordered map of bytes ([`base::view`]). Nothing is kept in memory between
-//! batches.
+//! batches, except for a cache of readers ([`KeyCounts`]).
 //!
 //! Each value is stored once, in the event that wrote it. An index without values leads from a key
 //! and a revision to that event.
@@ -39,8 +39,8 @@ pub use index::ReadBudget;
 pub use invariants::check_invariants;
 pub use lease::{lease, lease_keys, leases};
 pub use read::{
-    Cursor, HistoryQuery, PREVIOUS_BYTES_MAX, RangeCursor, ReadError, TxnCursor, WatchBatch,
-    history, read,
+    CountReader, Cursor, HistoryQuery, KeyCounts, PREVIOUS_BYTES_MAX, RangeCursor, ReadError,
+    TxnCursor, WatchBatch, history, read,
 };
 pub use record::Lease;
 pub use txn::{Access, TXN_DEPTH_MAX};

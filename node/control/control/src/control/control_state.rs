@@ -83,6 +83,7 @@ pub(crate) struct ControlState {
     keeper: SpaceKeeper,
     /// The cluster state in the store; none until it is loaded.
     cluster: Option<Arc<ClusterState>>,
+    pub(super) key_counts: kv::KeyCounts,
 }
 
 /// I/O threads of a store, which work while later entries are applied.
@@ -115,6 +116,7 @@ impl ControlState {
             threads,
             keeper,
             cluster: None,
+            key_counts: kv::KeyCounts::default(),
         }
     }
 
@@ -226,6 +228,7 @@ impl StateMachine for ControlState {
         // The old store must close its files before a new one is created in its directory.
         self.store = None;
         self.cluster = None;
+        self.key_counts = kv::KeyCounts::default();
         let (store, meta) = match self.load(file) {
             Ok(loaded) => loaded,
             Err(error) if error.is_shortage() => return Ok(shortage(&error)),
@@ -368,6 +371,7 @@ impl ControlState {
         }
         let has_swept = swept_compaction(batch.meta()) > swept;
         let writes = batch.finish();
+        self.key_counts.apply(&writes, applied.changes.revision.0);
         store.write(writes)?;
         if has_swept {
             self.start_purge(store);

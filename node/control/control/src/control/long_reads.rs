@@ -2,11 +2,12 @@
 //! I/O thread of their own, so that they do not delay reads of single keys. Each job reads one
 //! slice, and the next slice queues behind the other reads: a small range waits for no large one.
 
-use super::reads::{HistoryRead, ReadOptions, current_view, execute_history_query};
+use super::reads::{HistoryRead, ReadOptions, current_view, execute_history_query, view_of};
 use super::responder::Responder;
 use super::{Control, respond_error};
 use crate::forwarded::PeerRequest;
 use base::error::{Code, Error};
+use base::sync::lock;
 use base::types::{GroupId, LeaseId};
 use handle::memory::cover;
 use handle::{LeaseStatus, ReadFreshness};
@@ -25,6 +26,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 const WAITING_MAX: usize = 256;
 /// A slice ends with the record that reaches this size, bytes.
 const SLICE_BYTES: usize = 1 << 20;
+/// The records of a slice make about this many spans of [`kv::KeyCounts`].
+const SLICE_SPANS: u64 = 32;
 /// Bounds for the memory of one result, bytes. The lower one lets a small budget serve every value;
 /// no message of gRPC can exceed the upper one.
 const RESULT_BYTES: (usize, usize) = (64 << 20, 2 << 30);
@@ -208,12 +211,19 @@ impl Control {
             self.damage_reporter(host),
         );
         let mut job = thread.run(move || {
-            let opened = current_view(&machine).and_then(|view| {
+            let state = lock(&machine);
+            let (view, counts) = (
+                view_of(&state),
+                state.key_counts.reader(records / SLICE_SPANS),
+            );
+            drop(state);
+            let opened = view.and_then(|view| {
                 let age = age.map(|age| age + clock.now().since(due));
                 too_old(&options, age).map_or(Ok(()), Err)?;
                 let opened = C::open(&view, &query, range_max);
                 alarm.check(&opened);
-                let (cursor, revision, index) = opened?;
+                let (mut cursor, revision, index) = opened?;
+                cursor.use_counts(counts);
                 Ok((cursor, view, options.freshness(revision, index, age)))
             });
             let (cursor, view, freshness) = match opened {

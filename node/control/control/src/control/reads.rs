@@ -372,7 +372,11 @@ pub(super) fn execute_history_query(
 
 /// A view of the current state. There is none while an installed snapshot waits for disk space.
 pub(super) fn current_view(machine: &Mutex<ControlState>) -> Result<StoreView, Error> {
-    let found = lock(machine).store().map(Store::view);
+    view_of(&lock(machine))
+}
+
+pub(super) fn view_of(state: &ControlState) -> Result<StoreView, Error> {
+    let found = state.store().map(Store::view);
     found.ok_or_else(|| Error::new(Code::NoLeader, "this node has no state yet"))
 }
 

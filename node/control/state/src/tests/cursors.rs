@@ -149,3 +149,84 @@ fn a_transaction_reads_from_a_view_what_it_would_in_an_entry() {
         assert_eq!(Some(Done::Txn(done)), m.op(Op::Txn(txn)).done);
     }
 }
+
+/// The writes that turn one state into the other.
+fn difference(before: &Memory, after: &Memory) -> base::view::Writes {
+    let mut writes = base::view::Writes::default();
+    for record in before.scan(&[], &[0xff]).chain(after.scan(&[], &[0xff])) {
+        let key = record.unwrap().0;
+        if before.get(&key) != after.get(&key) {
+            writes.set(key.clone(), after.get(&key).unwrap());
+        }
+    }
+    writes
+}
+
+#[test]
+fn cached_counts_hold_in_all_views_and_at_all_revisions() {
+    let (mut m, counts, mut views) = (TestState::new(), kv::KeyCounts::default(), Vec::new());
+    let mut random = 1u64;
+    let mut below = |end: u64| {
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (random >> 33) % end
+    };
+    let key = |number: u64| Bytes::from(format!("k{number:02}"));
+    let (mut with_cache, mut without) = (0, 0);
+    for _ in 0..100 {
+        let before = m.0.clone();
+        for _ in 0..=below(3) {
+            let key = key(below(60));
+            m.op(match below(4) {
+                0 => Op::Delete(Delete { key, ..delete("") }),
+                _ => Op::Put(Put { key, ..put("", "") }),
+            });
+        }
+        let latest = read(&m.0, &range(0, 1, None), 1).unwrap().1.0;
+        counts.apply(&difference(&before, &m.0), latest);
+        views.push((m.0.clone(), counts.reader(3), latest));
+        for (view, reader, latest) in views.iter().rev().take(4) {
+            let get = Get {
+                key: key(below(20)),
+                range_end: key(40 + below(30)),
+                count_only: below(2) == 0,
+                ..range(latest.saturating_sub(below(5)), 2, None)
+            };
+            let (mut cursor, ..) = RangeCursor::open(view, &get, 1).unwrap();
+            cursor.use_counts(reader.clone());
+            // Each slice reads one key, or skips.
+            let mut slices = std::iter::repeat_with(|| {
+                with_cache += 1;
+                cursor.advance(
+                    view,
+                    &mut ReadBudget {
+                        records: 1,
+                        bytes: 1,
+                    },
+                )
+            });
+            let done = slices.find_map(Result::unwrap).unwrap();
+            assert_eq!(done, read(view, &get, 1).unwrap().0, "{get:?}");
+            without += done.count;
+        }
+    }
+    assert!(with_cache < without, "{with_cache} slices, {without} keys");
+}
+
+#[test]
+fn a_reader_of_a_replaced_history_leaves_no_counts() {
+    let (old, mut new, counts) = (state(), TestState::new(), kv::KeyCounts::default());
+    for key in ["a", "b", "bb", "d", "e"] {
+        new.op(Op::Put(put(key, "")));
+    }
+    let count = |m: &TestState, reader| {
+        let (mut cursor, ..) = RangeCursor::open(&m.0, &range(0, 1, None), 1).unwrap();
+        cursor.use_counts(reader);
+        cursor.read_all(&m.0).unwrap().count
+    };
+    counts.apply(&difference(&old.0, &old.0), 208);
+    let late = counts.reader(1);
+    counts.apply(&difference(&old.0, &new.0), 5);
+    assert_eq!((count(&old, late), count(&new, counts.reader(1))), (6, 5));
+}

@@ -1,13 +1,15 @@
-//! Queries: `range` with `select`, keys at a revision; `compare` and `txn`, transactions that only
-//! read; `history`, events for watchers.
+//! Queries: `range` with `select` and `counts`, keys at a revision; `compare` and `txn`,
+//! transactions that only read; `history`, events for watchers.
 
 mod compare;
+mod counts;
 mod history;
 mod range;
 mod select;
 mod txn;
 
 pub(crate) use compare::Comparison;
+pub use counts::{CountReader, KeyCounts};
 pub use history::{HistoryQuery, PREVIOUS_BYTES_MAX, WatchBatch, history};
 pub use range::RangeCursor;
 pub use txn::TxnCursor;
@@ -34,6 +36,9 @@ pub trait Cursor: Sized + Send + 'static {
         range_max: u64,
     ) -> Result<(Self, Revision, Index), ReadError>;
 
+    /// Lets it skip keys that it only has to count. That does not change the result.
+    fn use_counts(&mut self, counts: CountReader);
+
     /// Reads until the result is complete, or `budget` is used up. Do not call it after a result.
     fn advance(
         &mut self,
@@ -46,10 +51,7 @@ pub trait Cursor: Sized + Send + 'static {
 
     /// Reads the rest in one slice.
     fn read_all(mut self, view: &dyn View) -> Result<Self::Done, ReadError> {
-        let mut budget = ReadBudget {
-            records: u64::MAX,
-            bytes: usize::MAX,
-        };
+        let mut budget = ReadBudget::UNLIMITED;
         Ok(self
             .advance(view, &mut budget)?
             .expect("no store is as large as this budget"))

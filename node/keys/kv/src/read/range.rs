@@ -1,6 +1,6 @@
 //! Reads a key or a range: first chooses the keys in the index, then reads only their values.
 
-use super::{Cursor, ReadError, check_revision, check_span, invalid};
+use super::{CountReader, Cursor, ReadError, check_revision, check_span, invalid};
 use crate::command::{Get, GetDone, KeyValue, Selection};
 use crate::index::{KeyRange, ReadBudget};
 use crate::record::{self, Version};
@@ -16,9 +16,22 @@ pub struct RangeCursor {
     rest: Option<KeyRange>,
     /// Zero for the latest.
     revision: u64,
+    latest: u64,
     choice: Choice,
+    counter: Option<Counter>,
     /// Number of chosen keys whose values were read.
     loaded: usize,
+}
+
+/// Stores the counts of the spans that a read passes, and finds those that it can skip.
+struct Counter {
+    counts: CountReader,
+    /// Of the read; not zero for the latest.
+    revision: u64,
+    /// End of the range.
+    end: Option<Bytes>,
+    /// The start of the span that is being read, and the number of keys before it.
+    span: Option<(Bytes, u64)>,
 }
 
 /// The keys of a result.
@@ -63,6 +76,8 @@ impl RangeCursor {
             } else {
                 get.revision
             },
+            latest,
+            counter: None,
             choice: Choice {
                 selection: get.selection,
                 limit: usize::try_from(limit).unwrap_or(usize::MAX),
@@ -80,17 +95,10 @@ impl RangeCursor {
         view: &dyn View,
         budget: &mut ReadBudget,
     ) -> Result<Option<GetDone>, Error> {
-        let choice = &mut self.choice;
-        if let Some(rest) = &mut self.rest {
-            let is_complete = rest.walk(view, self.revision, budget, |key, version, budget| {
-                choice.add(view, key, version, budget)
-            })?;
-            if !is_complete {
-                return Ok(None);
-            }
-            self.rest = None;
-            choice.keep_first();
+        if !self.choose(view, budget)? {
+            return Ok(None);
         }
+        let choice = &mut self.choice;
         for chosen in &mut choice.keys[self.loaded..] {
             if choice.keys_only {
                 chosen.kv.value = Bytes::new();
@@ -108,6 +116,63 @@ impl RangeCursor {
             more: choice.more,
             count: choice.count,
         }))
+    }
+
+    /// Reads the index. Returns false if the budget ends first.
+    fn choose(&mut self, view: &dyn View, budget: &mut ReadBudget) -> Result<bool, Error> {
+        let choice = &mut self.choice;
+        while let Some(rest) = &mut self.rest {
+            let mut known = None;
+            let has_stopped = rest.walk(view, self.revision, budget, |key, version, budget| {
+                let counter = self.counter.as_mut();
+                known = counter.and_then(|counter| counter.reach(key, choice));
+                let Some((end, count)) = &known else {
+                    return choice.add(view, key, version, budget);
+                };
+                debug_assert!(
+                    count_keys(view, KeyRange::new(key, end), self.revision)
+                        .map_or(true, |found| found == *count),
+                    "a cached count of keys differs from the index"
+                );
+                Ok(false)
+            })?;
+            if let Some((end, count)) = known {
+                choice.count += count;
+                rest.skip_to(end, budget);
+            } else if has_stopped {
+                self.rest = None;
+                choice.keep_first();
+            } else {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn count_keys(view: &dyn View, mut range: KeyRange, revision: u64) -> Result<u64, Error> {
+    let (mut count, mut budget) = (0, ReadBudget::UNLIMITED);
+    range.walk(view, revision, &mut budget, |_, _, _| {
+        count += 1;
+        Ok(true)
+    })?;
+    Ok(count)
+}
+
+impl Counter {
+    /// Sees each key before `choice` does. If the read can skip it, returns where the read
+    /// continues, and the number of keys up to there.
+    fn reach(&mut self, key: &Bytes, choice: &Choice) -> Option<(Bytes, u64)> {
+        if !choice.only_counts() || !self.counts.starts_span(key) {
+            return None;
+        }
+        if let Some((start, before)) = self.span.replace((key.clone(), choice.count)) {
+            self.counts
+                .store(&start, key, choice.count - before, self.revision);
+        }
+        let (end, count) = self.counts.skip(key, self.end.as_ref(), self.revision)?;
+        self.span = Some((end.clone(), choice.count + count));
+        Some((end, count))
     }
 }
 
@@ -132,6 +197,19 @@ impl Cursor for RangeCursor {
         Ok((cursor, Revision(meta.revision), Index(applied.index)))
     }
 
+    fn use_counts(&mut self, counts: CountReader) {
+        let range = self.rest.as_ref().filter(|range| range.single().is_none());
+        self.counter = range.map(|range| Counter {
+            counts,
+            revision: match self.revision {
+                0 => self.latest,
+                earlier => earlier,
+            },
+            end: range.end().cloned(),
+            span: None,
+        });
+    }
+
     fn advance(
         &mut self,
         view: &dyn View,
@@ -146,6 +224,11 @@ impl Cursor for RangeCursor {
 }
 
 impl Choice {
+    /// Whether further keys change nothing but the count.
+    fn only_counts(&self) -> bool {
+        self.count_only || self.more && self.selection.is_none_or(|order| order.is_in_key_order())
+    }
+
     /// Takes the next key of the range. Returns false if no more are needed.
     fn add(
         &mut self,
@@ -155,10 +238,10 @@ impl Choice {
         budget: &mut ReadBudget,
     ) -> Result<bool, Error> {
         self.count += 1;
-        let selection = self.selection.unwrap_or_default();
-        if self.count_only || self.more && selection.is_in_key_order() {
+        if self.only_counts() {
             return Ok(true);
         }
+        let selection = self.selection.unwrap_or_default();
         let mut kv = version.without_value(key.clone());
         if !selection.includes(&kv) {
             return Ok(true);

@@ -1,6 +1,6 @@
 //! Transactions that only read. They run on a view, so they need no entry and have no budget.
 
-use super::{Comparison, Cursor, RangeCursor, ReadError, invalid};
+use super::{Comparison, CountReader, Cursor, RangeCursor, ReadError, invalid};
 use crate::batch::Abort;
 use crate::command::{Step, StepDone, Txn, TxnDone, TxnOp, TxnStep};
 use crate::index::ReadBudget;
@@ -14,6 +14,7 @@ pub struct TxnCursor {
     success: Vec<TxnOp>,
     failure: Vec<TxnOp>,
     range_max: u64,
+    counts: Option<CountReader>,
     /// The step after those in `done`, if it has begun.
     step: Option<StepCursor>,
     done: TxnDone,
@@ -49,6 +50,7 @@ impl Cursor for TxnCursor {
             success: txn.success.clone(),
             failure: txn.failure.clone(),
             range_max,
+            counts: None,
             step: None,
             done: TxnDone {
                 succeeded: true,
@@ -57,6 +59,10 @@ impl Cursor for TxnCursor {
             bytes: 0,
         };
         Ok((cursor, Revision(meta.revision), Index(applied.index)))
+    }
+
+    fn use_counts(&mut self, counts: CountReader) {
+        self.counts = Some(counts);
     }
 
     fn advance(
@@ -81,7 +87,7 @@ impl Cursor for TxnCursor {
         for op in &branch[self.done.results.len()..] {
             let mut cursor = match self.step.take() {
                 Some(begun) => begun,
-                None => StepCursor::open(view, op, self.range_max)?,
+                None => StepCursor::open(view, op, self.range_max)?.with(self.counts.clone()),
             };
             let step = match &mut cursor {
                 StepCursor::Get(get) => get.advance(view, budget)?.map(Step::Get),
@@ -109,6 +115,15 @@ impl StepCursor {
             Some(TxnStep::Txn(txn)) => Self::Txn(TxnCursor::open(view, txn, range_max)?.0.into()),
             _ => return Err(invalid("a read cannot change keys")),
         })
+    }
+
+    fn with(mut self, counts: Option<CountReader>) -> Self {
+        match (&mut self, counts) {
+            (StepCursor::Get(get), Some(counts)) => get.use_counts(counts),
+            (StepCursor::Txn(txn), Some(counts)) => txn.use_counts(counts),
+            (_, None) => {}
+        }
+        self
     }
 
     fn bytes(&self) -> usize {
