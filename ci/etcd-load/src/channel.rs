@@ -51,6 +51,9 @@ pub(crate) struct Channel {
     base: String,
 }
 
+/// The call ends when this is dropped.
+pub(crate) type OpenCall = (h2::SendStream<Bytes>, h2::RecvStream);
+
 /// The URI of an etcd method on one member.
 #[derive(Clone)]
 pub(crate) struct Method {
@@ -93,6 +96,24 @@ impl Channel {
             .await
             .map_err(|_| Error::Timeout)?
             .and_then(|answer| wire::unframe(&answer).ok_or(Error::Malformed))
+    }
+
+    /// Starts a streaming call, and waits for its first response.
+    pub(crate) async fn open<M: Message + Default>(
+        &self,
+        method: &Method,
+        request: &impl Message,
+    ) -> Result<(M, OpenCall), Error> {
+        let mut streams = self.streams.clone().ready().await?;
+        let (answer, mut sender) = streams.send_request(head(method), false)?;
+        sender.send_data(wire::frame(request), false)?;
+        let (mut receiver, mut body) = (answer.await?.into_body(), Vec::new());
+        loop {
+            body.extend(receiver.data().await.ok_or(Error::Malformed)??);
+            if let Some(first) = wire::unframe(&body.clone().into()) {
+                return Ok((first, (sender, receiver)));
+            }
+        }
     }
 
     async fn exchange(&mut self, method: &Method, body: Bytes) -> Result<Bytes, Error> {

@@ -10,22 +10,24 @@
 //! clients the leader alone is 10 to 20 % faster; with 1,000 clients all members are as fast or
 //! faster (reads: up to twice). The comparison tries both and uses the better result.
 //!
-//! Before reads every key is written once, so that each read finds a value. A read without one is
+//! Before gets every key is written once, so that each read finds a value. A read without one is
 //! an error.
 
-use crate::channel::{Channel, Error, Method};
+use crate::channel::{Channel, Error, OpenCall};
+use crate::client::{Client, Data, Random};
 use crate::cost::Cost;
 use crate::report::{Report, Tally};
-use crate::wire::StatusResponse;
-use crate::wire::{PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest};
+use crate::wire::{StatusRequest, StatusResponse};
 use crate::{Op, Options};
 use anyhow::Context;
-use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Maximum number of clients that write the keys before reads. More do not help.
-const FILL_CLIENTS_MAX: u64 = 64;
+/// Number of clients that write all keys. More do not help.
+const FILL_CLIENTS: u64 = 4;
+/// Bounds of their transactions, within the defaults of etcd.
+const FILL_KEYS_MAX: usize = 100;
+const FILL_BYTES_MAX: usize = 1 << 20;
 
 /// Pause of a client after an error, so that a broken connection causes no busy loop.
 const AFTER_ERROR: Duration = Duration::from_millis(20);
@@ -46,21 +48,16 @@ struct Shared {
     tally: Mutex<Tally>,
 }
 
-#[derive(Clone)]
-struct Client {
-    /// Shared with other clients.
-    channel: Channel,
-    put: Method,
-    range: Method,
-    value: Bytes,
-}
-
 /// Runs the benchmark.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<Report> {
     let clients = connect(options).await?;
-    if options.op == Op::Get {
-        fill(&clients, options.keys).await?;
+    if matches!(options.op, Op::Get | Op::Fill) {
+        fill(&clients, options).await?;
     }
+    if options.op == Op::Fill {
+        return Ok(Report::new(options, &Tally::new(), None));
+    }
+    let _watches = watch(options).await.context("open an idle watch")?;
     let start = Instant::now();
     let measure_from = start + Duration::from_secs_f64(options.warmup);
     let window = Window {
@@ -108,12 +105,26 @@ async fn connect(options: &Options) -> anyhow::Result<Vec<Client>> {
     } else {
         options.endpoints.clone()
     };
-    let value = Bytes::from(vec![b'x'; options.value_bytes]);
+    let data = Data::new(options);
     let mut clients = Vec::new();
     for target in targets.iter().cycle().take(connections(options) as usize) {
-        clients.push(Client::connect(target, value.clone()).await?);
+        clients.push(Client::connect(target, data.clone()).await?);
     }
     Ok(clients)
+}
+
+/// Opens the idle watches, on connections of their own to all members.
+async fn watch(options: &Options) -> anyhow::Result<Vec<OpenCall>> {
+    let watchers = Options {
+        clients: options.idle_watches.try_into()?,
+        leader_only: false,
+        ..options.clone()
+    };
+    let (clients, mut calls) = (connect(&watchers).await?, Vec::new());
+    for (number, client) in (0..options.idle_watches).zip(clients.iter().cycle()) {
+        calls.push(client.watch(number).await?);
+    }
+    Ok(calls)
 }
 
 /// The endpoint of the leader.
@@ -132,14 +143,17 @@ async fn leader(endpoints: &[String]) -> anyhow::Result<String> {
 }
 
 /// Writes every key once.
-async fn fill(clients: &[Client], keys: u64) -> anyhow::Result<()> {
-    let writers = FILL_CLIENTS_MAX.min(keys);
-    let running: Vec<_> = (0..writers)
+async fn fill(clients: &[Client], options: &Options) -> anyhow::Result<()> {
+    let keys = options.keys;
+    let batch = (FILL_BYTES_MAX / options.value_bytes.max(1)).clamp(1, FILL_KEYS_MAX) as u64;
+    let running: Vec<_> = (0..FILL_CLIENTS)
         .map(|first| {
             let mut client = clients[first as usize % clients.len()].clone();
             tokio::spawn(async move {
-                for number in (first..keys).step_by(writers as usize) {
-                    client.put(number).await?;
+                for start in (first * batch..keys).step_by((FILL_CLIENTS * batch) as usize) {
+                    client
+                        .batch(Op::Put, start..keys.min(start + batch))
+                        .await?;
                 }
                 Ok::<(), Error>(())
             })
@@ -161,14 +175,14 @@ async fn spent(pids: &[u32], window: Window) -> Option<Cost> {
 
 /// The loop of one client.
 async fn drive(mut client: Client, number: u64, shared: Arc<Shared>) {
-    let (op, keys, window) = (shared.options.op, shared.options.keys, shared.window);
+    let (keys, window) = (shared.options.keys, shared.window);
     let mut random = Random::of(number);
     loop {
         let start = Instant::now();
         if start >= window.end {
             return;
         }
-        let result = client.call(op, random.next() % keys).await;
+        let result = client.call(random.next() % keys).await;
         let end = Instant::now();
         let failed = result.is_err();
         if start >= window.measure_from {
@@ -187,73 +201,11 @@ async fn drive(mut client: Client, number: u64, shared: Arc<Shared>) {
     }
 }
 
-impl Client {
-    async fn connect(endpoint: &str, value: Bytes) -> anyhow::Result<Self> {
-        let channel = Channel::connect(endpoint)
-            .await
-            .with_context(|| format!("connect to etcd at {endpoint}"))?;
-        Ok(Client {
-            put: channel.method("/etcdserverpb.KV/Put")?,
-            range: channel.method("/etcdserverpb.KV/Range")?,
-            channel,
-            value,
-        })
-    }
-
-    async fn call(&mut self, op: Op, key: u64) -> Result<(), Error> {
-        match op {
-            Op::Put => self.put(key).await,
-            Op::Get => self.get(key).await,
-        }
-    }
-
-    async fn put(&mut self, key: u64) -> Result<(), Error> {
-        let request = PutRequest {
-            key: name(key),
-            value: self.value.clone(),
-        };
-        let answer: PutResponse = self.channel.call(&self.put, &request).await?;
-        // An applied write has a revision.
-        let revision = answer.header.map_or(0, |header| header.revision);
-        (revision > 0).then_some(()).ok_or(Error::Malformed)
-    }
-
-    async fn get(&mut self, key: u64) -> Result<(), Error> {
-        let request = RangeRequest { key: name(key) };
-        let answer: RangeResponse = self.channel.call(&self.range, &request).await?;
-        let found = answer.kvs.first().map(|record| record.value.len());
-        (found == Some(self.value.len()))
-            .then_some(())
-            .ok_or(Error::Malformed)
-    }
-}
-
-/// Key `number`.
-fn name(number: u64) -> Bytes {
-    Bytes::from(format!("bench/{number:012}"))
-}
-
-/// Selects the keys of a client: splitmix64, with the same sequence in every run.
-struct Random(u64);
-
-impl Random {
-    fn of(client: u64) -> Self {
-        Random(client.wrapping_mul(0xD134_2543_DE82_EF95))
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::channel::fake;
-    use crate::wire::{Header, KeyValue, frame};
+    use crate::wire::{Header, KeyValue, PutResponse, RangeResponse, frame};
     use clap::Parser;
 
     fn options(line: &str) -> Options {
@@ -312,19 +264,15 @@ mod tests {
 
     #[tokio::test]
     async fn read_without_a_value_is_an_error() {
-        let endpoint = fake::serve(frame(&RangeResponse::default()), "0").await;
-        let mut client = Client::connect(&endpoint, Bytes::from_static(b"1234"))
-            .await
-            .unwrap();
-        assert_eq!(client.get(1).await, Err(Error::Malformed));
+        let data = Data::new(&options("--endpoints a:1 --op get"));
         let record = KeyValue {
-            value: Bytes::from_static(b"4321"),
+            value: "4321".into(),
         };
-        let endpoint = fake::serve(frame(&RangeResponse { kvs: vec![record] }), "0").await;
-        let mut client = Client::connect(&endpoint, Bytes::from_static(b"1234"))
-            .await
-            .unwrap();
-        assert_eq!(client.get(1).await, Ok(()));
+        for (kvs, expected) in [(vec![], Err(Error::Malformed)), (vec![record], Ok(()))] {
+            let endpoint = fake::serve(frame(&RangeResponse { kvs, count: 1 }), "0").await;
+            let mut client = Client::connect(&endpoint, data.clone()).await.unwrap();
+            assert_eq!(client.call(1).await, expected);
+        }
     }
 
     #[tokio::test]

@@ -5,9 +5,9 @@
 //! request, so etcd is measured through the protocol of its own clients. The messages are declared
 //! by hand ([`wire`]), so that the build needs no protoc.
 //!
-//! Reading order: [`wire`], the bytes of a call; [`channel`], one HTTP/2 connection; [`load`], what
-//! the clients do and when; [`cost`], resources used by the servers; [`report`], the results, with
-//! the names of `seaworthy bench`.
+//! Reading order: [`wire`], the bytes of a call; [`channel`], one HTTP/2 connection; [`client`],
+//! the calls; [`load`], when they are made; [`cost`], resources used by the servers; [`report`],
+//! the results, with the names of `seaworthy bench`.
 //!
 //! Left out: open loop, TLS, authentication, and reconnecting. It measures a healthy cluster on
 //! this machine; a call on a broken connection is counted as an error.
@@ -19,6 +19,7 @@
 )]
 
 mod channel;
+mod client;
 mod cost;
 mod load;
 mod report;
@@ -31,7 +32,7 @@ use std::time::Duration;
 /// Timeout of one call, seconds. It is longer than etcd's own limit of about seven.
 pub(crate) const CALL_SECONDS_MAX: u64 = 10;
 
-/// Loads an etcd cluster with puts or linearizable gets and reports throughput and latency
+/// Loads an etcd cluster with writes or linearizable reads and reports throughput and latency
 #[derive(Clone, Debug, Parser)]
 #[command(
     version,
@@ -59,6 +60,18 @@ pub(crate) struct Options {
     /// Number of different keys
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
+    /// What the keys begin with, before a slash and their number
+    #[arg(long, default_value = "bench")]
+    pub(crate) prefix: String,
+    /// Puts or gets of consecutive keys in one transaction, which counts as one operation
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=128))]
+    pub(crate) batch: u64,
+    /// Revision at which ranges are read; 0 for the latest
+    #[arg(long, default_value_t = 0)]
+    pub(crate) revision: u64,
+    /// Number of streams that each watch a prefix which nobody writes
+    #[arg(long, default_value_t = 0, value_name = "STREAMS")]
+    pub(crate) idle_watches: usize,
     /// Connect only to the leader instead of to all endpoints in turn
     #[arg(long)]
     pub(crate) leader_only: bool,
@@ -82,6 +95,14 @@ pub(crate) enum Op {
     Put,
     /// Read a key, linearizably.
     Get,
+    /// Write every key once, and measure nothing. The following ones need that.
+    Fill,
+    /// Count all keys.
+    Count,
+    /// Read all keys with a limit of 1.
+    First,
+    /// Read from a random key on, with a limit of 200.
+    Page,
 }
 
 impl Op {
@@ -90,6 +111,10 @@ impl Op {
         match self {
             Op::Put => "put",
             Op::Get => "get",
+            Op::Fill => "fill",
+            Op::Count => "count",
+            Op::First => "first",
+            Op::Page => "page",
         }
     }
 }

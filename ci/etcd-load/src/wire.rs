@@ -26,17 +26,76 @@ pub(crate) struct PutResponse {
     pub(crate) header: Option<Header>,
 }
 
-/// Reads one key. The read is linearizable, because `serializable` (field 7) is not set.
+/// Reads a key or a range. The read is linearizable, because `serializable` (field 7) is not set.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) range_end: Bytes,
+    #[prost(uint64, tag = "3")]
+    pub(crate) limit: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) revision: u64,
+    #[prost(bool, tag = "9")]
+    pub(crate) count_only: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RangeResponse {
     #[prost(message, repeated, tag = "2")]
     pub(crate) kvs: Vec<KeyValue>,
+    #[prost(uint64, tag = "4")]
+    pub(crate) count: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TxnRequest {
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) success: Vec<RequestOp>,
+}
+
+/// Exactly one field is set.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) put: Option<PutRequest>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TxnResponse {
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) responses: Vec<ResponseOp>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) range: Option<RangeResponse>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WatchRequest {
+    #[prost(message, required, tag = "1")]
+    pub(crate) create: WatchCreateRequest,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WatchCreateRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) range_end: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WatchResponse {
+    #[prost(bool, tag = "3")]
+    pub(crate) created: bool,
+    #[prost(bool, tag = "4")]
+    pub(crate) canceled: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,6 +185,7 @@ mod tests {
     fn truncated_or_compressed_body_is_refused() {
         let good = frame(&RangeRequest {
             key: Bytes::from_static(b"key"),
+            ..RangeRequest::default()
         });
         assert!(unframe::<RangeRequest>(&good).is_some());
         for cut in 0..good.len() {
