@@ -30,7 +30,7 @@ CHECKS = {
     "snapshot": ([ETCDCTL], "with_snapshot.py", "`snapshot save`, then a restore from that file"),
     "curl": ([program("curl"), ETCDCTL], "with_curl.py", "JSON and gRPC over TLS; rights of an API key, also for locks and snapshots"),
     "tls": ([ETCDCTL], "with_tls.py", "Mutual TLS 1.2 and 1.3 with an own authority, also for Kafka; rights by certificate; renewal"),
-    "import": ([ETCD], "with_import.py", "`kv import` with mutual TLS: interrupted, during writes, and complete; the way back"),
+    "import": ([ETCD], "with_import.py", "`kv import` with mutual TLS: interrupted, during writes, and complete; the way back; with a password"),
     "etcd3": ([package("etcd3")], "compare.py --python", "Keys, transactions, watches, leases and locks over gRPC"),
     "etcd3gw": ([package("etcd3gw")], "with_etcd3gw.py", "Keys, transactions, watches, leases and locks over JSON"),
     "crate": (
@@ -49,10 +49,15 @@ CHECKS = {
         "move_kubernetes.py",
         "Import from etcd; mutual TLS; under load, `kill -9` of each manager and of the API server. No watch misses an event",
     ),
+    "kubeadm": (
+        [lambda: "kubeadm " + output("kubeadm", "version", "--output=short").strip("v\n")],
+        "with_kubeadm.py",
+        "Mutual TLS with the certificates that it creates; its preflight checks of an external etcd",
+    ),
     "patroni": (
         [package("patroni"), program("postgres")],
         "with_patroni.py",
-        "Three servers; `kill -9` of the leading manager, then of the primary; both cut off together."
+        "Three servers move from etcd, to TLS and a key for their prefix; `kill -9` of the leading manager, then of the primary; both cut off together."
         " Never two primaries, no committed row lost",
     ),
 }

@@ -78,6 +78,8 @@ class Servers:
                 process.wait(15)
             self.kill(name)
         self.temporary.cleanup()
+        TOKENS.clear()
+        CONTEXTS.clear()
 
     def start(self, name, *command):
         """Without a command, starts the process again."""
@@ -127,18 +129,27 @@ class Servers:
         context.load_cert_chain(*own)
         return context
 
+    def etcd_members(self, count, security=None, flags=(), host="127.0.0.1"):
+        """Starts the processes etcd, etcd2, ... and returns their endpoints by these names."""
+        ports = {f"etcd{n + 1 if n else ''}": PORT + 1 + 20 * n for n in range(count)}
+        peers = {name: f"http://127.0.0.1:{port}" for name, port in ports.items()}
+        endpoints = {name: f"{host}:{port + 1}" for name, port in ports.items()}
+        members = ",".join(f"n{n}={peer}" for n, peer in enumerate(peers.values(), 1))
+        if security == "certificate":
+            flags = [*flags, "--client-cert-auth", *self.flags("server", "--trusted-ca-file --cert-file --key-file")]
+            CONTEXTS.update(dict.fromkeys(endpoints.values(), self.context("root")))
+        for n, (name, endpoint) in enumerate(endpoints.items(), 1):
+            self.start(
+                name, "etcd", "--listen-client-urls", url(endpoint), "--advertise-client-urls", url(endpoint),
+                "--listen-peer-urls", peers[name], "--initial-advertise-peer-urls", peers[name],
+                f"--name=n{n}", f"--data-dir={name}", "--initial-cluster", members, "--bcrypt-cost=4", *flags,
+            )  # fmt: skip
+        wait_for("etcd", lambda: all(get(endpoint, "/health") for endpoint in endpoints.values()))
+        return endpoints
+
     def etcd(self, security=None):
         """`security` is None, "password" or "certificate"."""
-        endpoint, peer, flags = f"127.0.0.1:{PORT + 2}", f"http://127.0.0.1:{PORT + 1}", []
-        if security == "certificate":
-            flags = ["--client-cert-auth", *self.flags("server", "--trusted-ca-file --cert-file --key-file")]
-            CONTEXTS[endpoint] = self.context("root")
-        self.start(
-            "etcd", "etcd", "--listen-client-urls", url(endpoint), "--advertise-client-urls", url(endpoint),
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-            "--name=n1", "--initial-cluster", f"n1={peer}", "--bcrypt-cost=4", *flags,
-        )  # fmt: skip
-        wait_for("etcd", lambda: get(endpoint, "/health"))
+        endpoint = self.etcd_members(1, security)["etcd"]
         if security == "password":
             for command in ("user add root:secret", "role add root", "user grant-role root root", "auth enable"):
                 output("etcdctl", "--endpoints", endpoint, *command.split())

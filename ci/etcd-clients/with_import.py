@@ -1,4 +1,4 @@
-"""`seaworthy kv import` from an etcd with mutual TLS, and the way back."""
+"""`seaworthy kv import` from an etcd with mutual TLS, the way back, and from one with users."""
 
 import os
 import subprocess
@@ -84,4 +84,16 @@ with Servers() as servers:
     servers.start("etcd", *servers.commands["etcd"], "--data-dir=back")
     wait_for("etcd", lambda: values(etcd) == values(own))
     assert revision(put(etcd, "back")) > 1_000_000
+
+with Servers() as servers:
+    etcd, [own] = servers.etcd("password"), servers.managers(1)
+    put(etcd, "leased", "x", lease=post(etcd, "lease/grant", TTL=600)["ID"])
+    command = ["kv", "import", url(etcd), "--user=root"]
+    for words, password, error in ((command[:-1], "", "user name is empty"), (command, "wrong", "authentication failed")):
+        servers.variables["ETCDCTL_PASSWORD"] = password
+        done = subprocess.run([os.environ["SEAWORTHY"], *words], env=servers.environment(), capture_output=True, text=True)
+        assert done.returncode != 0 and error in done.stderr, done
+    servers.variables["ETCDCTL_PASSWORD"] = "secret"
+    servers.seaworthy(*command)
+    assert post(own, "kv/range", **ALL)["kvs"] == post(etcd, "kv/range", **ALL)["kvs"]
 print("import: as expected")

@@ -1,4 +1,4 @@
-"""Patroni keeps one PostgreSQL primary and all committed rows, through kills and a partition.
+"""Patroni keeps one PostgreSQL primary and all committed rows, through a move from etcd, kills and a partition.
 
 Three machines, each a network namespace with a manager, Patroni and PostgreSQL. Needs root. The
 script first moves into new network and PID namespaces, so it leaves nothing behind.
@@ -15,7 +15,7 @@ import time
 
 import psycopg2
 
-from servers import Servers, output, post, wait_for
+from servers import Servers, get, output, post, wait_for
 
 if sys.argv[1:] != ["--inside"]:
     namespaces = ["--net", "--pid", "--ipc", "--kill-child", "--mount-proc"]
@@ -41,7 +41,7 @@ def ip(*commands, prefix=()):
 
 
 def create_network():
-    ip("link add switch up type bridge", f"address add {host(254)}/24 dev switch")
+    ip("link set lo up", "link add switch up type bridge", f"address add {host(254)}/24 dev switch")
     for n in MACHINES:
         pid = servers.start(f"machine{n}", "unshare", "--net", "sleep", "infinity").pid
         wait_for("a namespace", lambda: os.readlink(f"/proc/{pid}/ns/net") != os.readlink("/proc/self/ns/net"))
@@ -49,13 +49,13 @@ def create_network():
         ip("link set lo up", "link set eth0 up", f"address add {host(n)}/24 dev eth0", prefix=on(n))
 
 
-def start_patroni(number, endpoints):
+def start_patroni(number, store):
     home = f"{servers.dir}/pg{number}"
     output("install", "-d", "-o", "nobody", home)
     config = {
         "scope": "shop",
         "name": f"pg{number}",
-        "etcd3": {"hosts": endpoints},
+        "etcd3": store,
         "restapi": {"listen": f"{host(number)}:8008", "connect_address": f"{host(number)}:8008"},
         "watchdog": {"mode": "off"},
         "bootstrap": {
@@ -122,12 +122,34 @@ def fail_over(old, after):
     print(f"{after}: pg{new} takes writes after {time.monotonic() - began:.0f} s", flush=True)
 
 
+def patronictl(*words):
+    return output(os.path.dirname(sys.executable) + "/patronictl", "-c", f"{servers.dir}/pg1.yaml", *words)
+
+
+def move(etcd, endpoints, primary):
+    """The steps of docs/use/move-from-etcd.md."""
+    key = servers.create_key("patroni", "--grant=operate:key//service/")
+    authority = servers.write("ca.pem", servers.seaworthy("cluster", "ca"))
+    patronictl("pause", "--wait")
+    for n in MACHINES:
+        servers.processes[f"pg{n}"].terminate()
+        servers.processes[f"pg{n}"].wait()
+    servers.seaworthy("kv", "import", f"http://{etcd}")
+    servers.kill("etcd")
+    store = {"hosts": endpoints, "protocol": "https", "cacert": authority, "username": key["id"], "password": key["key"]}
+    for n in sorted(MACHINES, key=lambda n: n != primary):
+        start_patroni(n, store)
+        wait_for(f"Patroni on pg{n}", lambda: "dcs_last_seen" in get(f"{host(n)}:8008", "/patroni"))
+    wait_for("all members", lambda: len(json.loads(patronictl("list", "--format=json"))) == len(MACHINES))
+    patronictl("resume", "--wait")
+
+
 with Servers() as servers:
     os.chmod(servers.dir, 0o755)
     create_network()
-    endpoints = servers.managers(3, host, on)
+    [etcd] = servers.etcd_members(1, host=host(254)).values()
     for n in MACHINES:
-        start_patroni(n, endpoints)
+        start_patroni(n, {"hosts": [etcd]})
     primary = settle()
     assert sql(primary, "create table rows (id int); select 1")
     threading.Thread(target=count_primaries, daemon=True).start()
@@ -135,11 +157,13 @@ with Servers() as servers:
         threading.Thread(target=write, args=[n], daemon=True).start()
 
     started = sql(primary, "select pg_postmaster_start_time()")
+    endpoints = servers.managers(3, host, on, "password")
+    move(etcd, endpoints, primary)
     leader = servers.leader()
     servers.kill(leader)
     time.sleep(TTL + 5)
     assert primaries() == [primary] and sql(primary, "select pg_postmaster_start_time()") == started
-    print("kill -9 of the leading manager: the primary stays", flush=True)
+    print("the move, then kill -9 of the leading manager: the primary stays", flush=True)
     servers.start(leader)
     servers.wait_until_healthy()
 
@@ -161,5 +185,6 @@ with Servers() as servers:
     wanted = set(committed)
     for n in MACHINES:
         wait_for(f"all rows on pg{n}", lambda: wanted <= set(sql(n, "select id from rows") or []), 60)
+    assert not any(f"http://{endpoint}" in servers.log(f"pg{n}") for n in MACHINES for endpoint in endpoints), "plain text"
     assert not double_primaries, double_primaries
     print(f"all {len(wanted)} committed rows are on all servers; never two primaries")
