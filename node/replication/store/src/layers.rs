@@ -10,7 +10,6 @@ use base::view::{Scan, is_current_key, overlay};
 use bytes::Bytes;
 use fjall::{AbstractTree, Database, Keyspace, SeqNo};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -36,7 +35,7 @@ pub(super) struct MemoryTables {
     full: Option<Arc<MemoryTable>>,
     /// Whether the owner has yet to start the flush of `full`.
     is_flush_due: bool,
-    /// Was written to fjall before. Stays as a cache until the next one has been written.
+    /// Was written to fjall before. Stays as a cache until the active one is half full.
     flushed: Option<Arc<MemoryTable>>,
     /// Last entry in fjall.
     pub(super) durable: Option<Index>,
@@ -66,10 +65,7 @@ impl MemoryTables {
         batch: u64,
     ) -> Scan<'a> {
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let scan = |table: &Arc<MemoryTable>| {
-            let (start, end) = (start.clone(), end.clone());
-            table.scan(Bound::Included(start), Bound::Excluded(end), batch)
-        };
+        let scan = |table: &Arc<MemoryTable>| table.scan(start.clone(), end.clone(), batch);
         let base = match &self.full {
             Some(full) => overlay(base, scan(full)),
             None => base,
@@ -175,9 +171,12 @@ impl Layers {
         memory.deleted_keys += deleted_keys;
         self.deletions.fetch_add(deletions, Ordering::Relaxed);
         // No view can be added while the tables are locked.
-        let views: Vec<u64> = lock(&self.views).keys().copied().collect();
+        let newest_view = lock(&self.views).keys().next_back().copied();
         memory.batch += 1;
-        memory.active.write(writes, memory.batch, &views);
+        memory.active.write(writes, memory.batch, newest_view);
+        if memory.is_full(bytes_max / 2) {
+            memory.flushed = None;
+        }
         memory.is_full(bytes_max)
     }
 

@@ -1,96 +1,166 @@
 //! An ordered table of recent records in memory. One thread writes it; others read it as it was
 //! after a given batch.
 //!
-//! A record keeps a former version only while a view can see it. So a write copies nothing, and
-//! memory is bounded by the written bytes.
+//! A write appends versions, and finds their keys by hash. Keys are put in order only when somebody
+//! scans their family (their first byte): most are first read in order by the flush. Nothing is
+//! freed before the whole table, so it leaves no holes in the heap.
 
 use super::Error;
 use super::layers::RecordSink;
+use base::sync::lock;
 use base::view::{Write, Writes};
 use bytes::Bytes;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::hash::BuildHasher;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
-/// Memory of a record besides its own bytes: its share of the tree, and two reference-counted
-/// buffers.
-const RECORD_OVERHEAD_BYTES: usize = 200;
+/// Memory of a key besides its bytes: in the hash table, and half of a place in the order.
+const KEY_OVERHEAD_BYTES: usize = 64;
+
+/// A buffer ends after this many bytes. A value that was read keeps its whole buffer.
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// Maximum number of records that a scan copies under one lock. A scan begins with fewer, because
 /// many read only the first record.
 const CHUNK_LEN_MAX: usize = 256;
 
-/// A key, with its first bytes as numbers: most comparisons then read only the tree's own memory.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    /// Big-endian, and padded with zeros, so it never contradicts the order of `bytes`.
-    head: (u64, u64, u64),
+/// Keys and values of one batch.
+struct Buffer {
+    batch: u64,
     bytes: Bytes,
 }
 
-impl From<Bytes> for Key {
-    fn from(bytes: Bytes) -> Self {
-        let mut head = [[0; 8]; 3];
-        let len = bytes.len().min(size_of_val(&head));
-        head.as_flattened_mut()[..len].copy_from_slice(&bytes[..len]);
-        let head = head.map(u64::from_be_bytes).into();
-        Key { head, bytes }
+/// A key, followed by its value, in a buffer.
+#[derive(Clone, Copy)]
+struct Version {
+    buffer: u32,
+    key_start: u32,
+    key_end: u32,
+    /// None for a deletion.
+    value_end: Option<u32>,
+    /// The version before it that a view may see, in [`Records::former`].
+    former: Option<u32>,
+}
+
+impl Version {
+    fn key<'b>(&self, buffers: &'b [Buffer]) -> &'b [u8] {
+        &buffers[self.buffer as usize].bytes[self.key_start as usize..self.key_end as usize]
+    }
+
+    fn value<'b>(&self, buffers: &'b [Buffer]) -> Option<&'b [u8]> {
+        Some(&buffers[self.buffer as usize].bytes[self.key_end as usize..self.value_end? as usize])
     }
 }
 
-/// The versions of one record. A version without a value is a deletion.
-#[derive(Debug)]
-struct Versions {
-    /// Batch that wrote the newest version.
-    batch: u64,
-    /// The newest version.
-    value: Option<Bytes>,
-    /// Former versions that a view may still see, with their batches; oldest first.
-    former: Vec<(u64, Option<Bytes>)>,
+#[derive(Default)]
+struct Records {
+    buffers: Vec<Buffer>,
+    /// The newest version of each key, by the number of that key.
+    newest: Vec<Version>,
+    former: Vec<Version>,
+    /// Hash and number of each key. Never iterated, so the seed of the hasher cannot be observed.
+    numbers: HashTable<(u32, u32)>,
+    hasher: foldhash::quality::RandomState,
+    order: Mutex<Order>,
 }
 
-impl Versions {
-    /// The version after `batch`; none if the record was written later.
-    fn at(&self, batch: u64) -> Option<&Option<Bytes>> {
-        if self.batch <= batch {
-            return Some(&self.value);
-        }
-        let former = self.former.iter().rev().find(|(at, _)| *at <= batch);
-        former.map(|(_, value)| value)
+/// The numbers of the keys, each in one of the fields.
+#[derive(Default)]
+struct Order {
+    sorted: BTreeMap<Bytes, u32>,
+    /// By family.
+    unsorted: BTreeMap<u8, Vec<u32>>,
+}
+
+fn family(key: &[u8]) -> u8 {
+    key.first().copied().unwrap_or(0)
+}
+
+/// The hash table uses both ends of a hash.
+fn widen(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
+
+fn narrow(number: usize) -> u32 {
+    u32::try_from(number).expect("a table is flushed long before it has 4 GiB")
+}
+
+impl Records {
+    fn hash(&self, key: &[u8]) -> u32 {
+        self.hasher.hash_one(key) as u32
     }
 
-    /// Adds a version. `views` are the batches of all views, in ascending order. Returns the size
-    /// of the versions that were dropped, bytes.
-    fn add(&mut self, batch: u64, value: Option<Bytes>, views: &[u64]) -> usize {
-        debug_assert!(self.batch < batch, "versions are ordered by batch");
-        let before = (self.batch, std::mem::replace(&mut self.value, value));
-        self.batch = batch;
-        if views.is_empty() && self.former.is_empty() {
-            return length(before.1.as_ref());
-        }
-        self.former.push(before);
-        let (mut end, mut dropped) = (batch, 0);
-        for place in (0..self.former.len()).rev() {
-            let start = self.former[place].0;
-            let next_view = views.get(views.partition_point(|view| *view < start));
-            if next_view.is_none_or(|view| *view >= end) {
-                dropped += length(self.former.remove(place).1.as_ref());
+    fn key(&self, number: u32) -> &[u8] {
+        self.newest[number as usize].key(&self.buffers)
+    }
+
+    /// Adds a version whose buffer exists. Returns the memory that this takes, bytes.
+    fn add(&mut self, mut version: Version, newest_view: Option<u64>) -> usize {
+        let key = version.key(&self.buffers);
+        let hash = self.hash(key);
+        let is_same = |known: &(u32, u32)| {
+            known.0 == hash && self.newest[known.1 as usize].key(&self.buffers) == key
+        };
+        match (self.numbers).entry(widen(hash), is_same, |known| widen(known.0)) {
+            Entry::Vacant(free) => {
+                let number = narrow(self.newest.len());
+                free.insert((hash, number));
+                self.newest.push(version);
+                let unsorted = &mut lock(&self.order).unsorted;
+                unsorted.entry(family(key)).or_default().push(number);
+                size_of::<Version>() + KEY_OVERHEAD_BYTES
             }
-            end = start;
+            Entry::Occupied(known) => {
+                let newest = &mut self.newest[known.get().1 as usize];
+                let is_seen = newest_view >= Some(self.buffers[newest.buffer as usize].batch);
+                version.former = newest.former;
+                if is_seen {
+                    version.former = Some(narrow(self.former.len()));
+                    self.former.push(*newest);
+                }
+                *newest = version;
+                usize::from(is_seen) * size_of::<Version>()
+            }
         }
-        dropped
+    }
+
+    /// See [`MemoryTable::get`].
+    fn value(&self, number: u32, batch: u64) -> Option<Option<Bytes>> {
+        let mut version = &self.newest[number as usize];
+        loop {
+            let buffer = &self.buffers[version.buffer as usize];
+            if buffer.batch <= batch {
+                let value = version.value(&self.buffers);
+                return Some(value.map(|value| buffer.bytes.slice_ref(value)));
+            }
+            version = &self.former[version.former? as usize];
+        }
+    }
+
+    /// These keys in order. Their first bytes are compared as numbers, without following a pointer.
+    fn sort(&self, numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {
+        let with_head = |number| {
+            let (key, mut head) = (self.key(number), [[0; 16]; 2]);
+            let len = key.len().min(size_of_val(&head));
+            head.as_flattened_mut()[..len].copy_from_slice(&key[..len]);
+            (head.map(u128::from_be_bytes), number)
+        };
+        let mut keys = Vec::from_iter(numbers.map(with_head));
+        keys.sort_unstable_by(|(one, first), (other, second)| {
+            one.cmp(other)
+                .then_with(|| self.key(*first).cmp(self.key(*second)))
+        });
+        keys.into_iter().map(|(_, number)| number)
     }
 }
 
-fn length(value: Option<&Bytes>) -> usize {
-    value.map_or(0, Bytes::len)
-}
-
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct MemoryTable {
-    records: RwLock<BTreeMap<Key, Versions>>,
+    records: RwLock<Records>,
     /// Approximate memory, bytes.
     bytes: AtomicUsize,
 }
@@ -101,67 +171,69 @@ impl MemoryTable {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Key, Versions>> {
-        self.records
-            .read()
-            .expect("no code panics while it holds this lock")
+    fn read(&self) -> RwLockReadGuard<'_, Records> {
+        let records = self.records.read();
+        records.expect("no code panics while it holds this lock")
     }
 
-    /// Adds the writes of `batch`. `views` are the batches of all views, in ascending order.
-    pub(super) fn write(&self, writes: Writes, batch: u64, views: &[u64]) {
+    /// Adds the writes of `batch`. `newest_view` is the last batch that a view sees.
+    pub(super) fn write(&self, writes: Writes, batch: u64, newest_view: Option<u64>) {
         // A view must not see a batch that is written after it was taken.
-        debug_assert!(views.last().is_none_or(|newest| *newest < batch));
-        debug_assert!(views.is_sorted());
-        let (mut added, mut dropped) = (0, 0);
-        let mut records = self
-            .records
-            .write()
-            .expect("no code panics while it holds this lock");
-        for (key, value) in writes {
-            added += length(value.as_ref());
-            match records.entry(key.into()) {
-                Entry::Occupied(mut known) => dropped += known.get_mut().add(batch, value, views),
-                Entry::Vacant(free) => {
-                    added += free.key().bytes.len() + RECORD_OVERHEAD_BYTES;
-                    free.insert(Versions {
-                        batch,
-                        value,
-                        former: Vec::new(),
-                    });
+        debug_assert!(newest_view < Some(batch));
+        let records = self.records.write();
+        let mut records = records.expect("no code panics while it holds this lock");
+        let (mut parts, mut versions, mut len) = (Vec::<&[u8]>::new(), Vec::new(), 0);
+        let mut writes = writes.iter().peekable();
+        while let Some((key, value)) = writes.next() {
+            let (key_start, key_end) = (narrow(len), narrow(len + key.len()));
+            parts.extend([&key[..], value.map_or(&[][..], |value| value)]);
+            len += key.len() + value.map_or(0, Bytes::len);
+            versions.push(Version {
+                buffer: narrow(records.buffers.len()),
+                key_start,
+                key_end,
+                value_end: value.map(|_| narrow(len)),
+                former: None,
+            });
+            if len >= BUFFER_BYTES || writes.peek().is_none() {
+                let bytes = parts.concat().into();
+                records.buffers.push(Buffer { batch, bytes });
+                parts.clear();
+                let mut added = std::mem::take(&mut len) + size_of::<Buffer>();
+                for version in versions.drain(..) {
+                    added += records.add(version, newest_view);
                 }
+                self.bytes.fetch_add(added, Ordering::Relaxed);
             }
         }
-        drop(records);
-        self.bytes.fetch_add(added, Ordering::Relaxed);
-        debug_assert!(dropped <= self.bytes());
-        self.bytes.fetch_sub(dropped, Ordering::Relaxed);
     }
 
     /// The record after `batch`: `Some(None)` if it was deleted, none if this table does not have
     /// it.
     pub(super) fn get(&self, key: &[u8], batch: u64) -> Option<Option<Bytes>> {
-        let key = Bytes::copy_from_slice(key).into();
-        self.read().get(&key)?.at(batch).cloned()
+        let records = self.read();
+        let hash = records.hash(key);
+        let is_same = |known: &(u32, u32)| known.0 == hash && records.key(known.1) == key;
+        records.value(records.numbers.find(widen(hash), is_same)?.1, batch)
     }
 
     /// Passes the newest records to `sink`, in key order. Writes wait until it ends.
     pub(super) fn write_to(&self, sink: &mut RecordSink<'_>) -> Result<(), Error> {
         let records = self.read();
-        let mut records = records.iter();
-        records.try_for_each(|(key, versions)| sink(&key.bytes, versions.value.as_deref()))
+        for number in records.sort(0..narrow(records.newest.len())) {
+            let (version, buffers) = (&records.newest[number as usize], &records.buffers);
+            sink(version.key(buffers), version.value(buffers))?;
+        }
+        Ok(())
     }
 
-    /// The records of a range after `batch`, with deletions, in key order.
-    pub(super) fn scan(
-        self: &Arc<Self>,
-        start: Bound<Bytes>,
-        end: Bound<Bytes>,
-        batch: u64,
-    ) -> MemoryScan {
+    /// The records with `start <= key < end` after `batch`, with deletions, in key order. `start`
+    /// must be before `end`.
+    pub(super) fn scan(self: &Arc<Self>, start: Bytes, end: Bytes, batch: u64) -> MemoryScan {
         MemoryScan {
             table: Arc::clone(self),
             batch,
-            start,
+            start: Bound::Included(start),
             end,
             chunk: Vec::new().into_iter(),
             chunk_len: 4,
@@ -173,9 +245,9 @@ impl MemoryTable {
 pub(super) struct MemoryScan {
     table: Arc<MemoryTable>,
     batch: u64,
-    /// Where the next chunk starts.
+    /// Where the next chunk starts. Only the first one includes its start.
     start: Bound<Bytes>,
-    end: Bound<Bytes>,
+    end: Bytes,
     chunk: std::vec::IntoIter<Write>,
     /// Length of the next chunk; 0 at the end of the range.
     chunk_len: usize,
@@ -183,17 +255,23 @@ pub(super) struct MemoryScan {
 
 impl MemoryScan {
     fn read_chunk(&mut self) {
-        let range = (
-            self.start.clone().map(Key::from),
-            self.end.clone().map(Key::from),
-        );
         let records = self.table.read();
-        let seen = records
-            .range(range)
-            .filter_map(|(key, versions)| Some((key, versions.at(self.batch)?)));
-        let copied = seen.map(|(key, value)| (key.bytes.clone(), value.clone()));
-        let chunk: Vec<Write> = copied.take(self.chunk_len).collect();
-        drop(records);
+        let Order { sorted, unsorted } = &mut *lock(&records.order);
+        if let Bound::Included(start) = &self.start {
+            let families = unsorted.range_mut(family(start)..);
+            let families =
+                families.take_while(|(family, _)| **family == 0 || [**family][..] < self.end[..]);
+            for number in records.sort(families.flat_map(|(_, numbers)| numbers.drain(..))) {
+                let buffer = &records.buffers[records.newest[number as usize].buffer as usize];
+                sorted.insert(buffer.bytes.slice_ref(records.key(number)), number);
+            }
+        }
+        let keys = sorted.range::<Bytes, _>((self.start.as_ref(), Bound::Excluded(&self.end)));
+        let seen = keys.filter_map(|(key, number)| {
+            let value = records.value(*number, self.batch)?;
+            Some((key.clone(), value))
+        });
+        let chunk: Vec<Write> = seen.take(self.chunk_len).collect();
         match chunk.last() {
             Some((last, _)) if chunk.len() == self.chunk_len => {
                 self.start = Bound::Excluded(last.clone());
@@ -219,86 +297,59 @@ impl Iterator for MemoryScan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
-    fn writes(records: &[(&str, Option<&str>)]) -> Writes {
-        let mut writes = Writes::default();
-        for (key, value) in records {
-            let value = value.map(|value| Bytes::copy_from_slice(value.as_bytes()));
-            writes.set(Bytes::copy_from_slice(key.as_bytes()), value);
-        }
-        writes
+    type Model = BTreeMap<Bytes, Option<Bytes>>;
+
+    /// Of three families. Some differ only in their length, or after their head.
+    fn key() -> impl Strategy<Value = Bytes> {
+        let middle = prop::sample::select(vec![0, 30, 31]);
+        (0..3_u8, middle, prop::collection::vec(0..2_u8, 0..3))
+            .prop_map(|(family, len, tail)| [vec![family], vec![0; len], tail].concat().into())
     }
 
-    fn value(text: &str) -> Option<Option<Bytes>> {
-        Some(Some(Bytes::copy_from_slice(text.as_bytes())))
+    fn batch() -> impl Strategy<Value = Model> {
+        let len = prop::sample::select(vec![0, 1, 2, BUFFER_BYTES]);
+        let value = (any::<u8>(), len).prop_map(|(byte, len)| vec![byte; len].into());
+        prop::collection::btree_map(key(), prop::option::of(value), 0..8)
     }
 
-    #[test]
-    fn keys_have_the_order_of_their_bytes() {
-        let key = |len, last: &[u8]| Bytes::from([&vec![0; len], last].concat());
-        let keys = (0..27).flat_map(|len| [key(len, b""), key(len, b"\x01"), key(len, b"\xff\0")]);
-        let mut keys = Vec::from_iter(keys.map(Key::from));
-        keys.sort();
-        assert!(keys.is_sorted_by(|one, next| one.bytes < next.bytes));
-    }
-
-    #[test]
-    fn a_view_sees_the_version_of_its_batch() {
-        let table = MemoryTable::default();
-        table.write(writes(&[("a", Some("1"))]), 1, &[]);
-        table.write(writes(&[("a", Some("2"))]), 2, &[1]);
-        table.write(writes(&[("a", None), ("b", Some("3"))]), 3, &[1, 2]);
-        assert_eq!(table.get(b"a", 0), None);
-        assert_eq!(table.get(b"a", 1), value("1"));
-        assert_eq!(table.get(b"a", 2), value("2"));
-        assert_eq!(table.get(b"a", 3), Some(None));
-        assert_eq!(table.get(b"b", 2), None);
-    }
-
-    #[test]
-    fn versions_that_no_view_sees_are_dropped() {
-        let table = MemoryTable::default();
-        let versions = |table: &MemoryTable| table.read()[&Bytes::from("a").into()].former.len();
-        for batch in 1..100 {
-            table.write(writes(&[("a", Some("x"))]), batch, &[]);
+    proptest! {
+        #[test]
+        fn views_and_their_scans_see_the_versions_of_their_batch(
+            steps in prop::collection::vec((batch(), key(), key()), 1..12),
+        ) {
+            let (table, mut model) = (Arc::new(MemoryTable::default()), Model::new());
+            let (mut views, mut newest_view) = (Vec::new(), None);
+            for (batch, (changes, start, end)) in (1..).zip(steps) {
+                let mut writes = Writes::default();
+                for (key, value) in changes {
+                    writes.set(key.clone(), value.clone());
+                    model.insert(key, value);
+                }
+                table.write(writes, batch, newest_view);
+                if start < end {
+                    let mut scan = table.scan(start.clone(), end.clone(), batch).peekable();
+                    scan.peek();
+                    views.push((batch, model.clone(), start..end, scan));
+                    newest_view = Some(batch);
+                }
+            }
+            for (batch, mut then, range, scan) in views {
+                for key in model.keys() {
+                    prop_assert_eq!(table.get(key, batch), then.get(key).cloned());
+                }
+                then.retain(|key, _| range.contains(key));
+                prop_assert!(scan.eq(then.clone()));
+                prop_assert!(table.scan(range.start, range.end, batch).eq(then));
+            }
+            let mut flushed = Vec::new();
+            let mut sink = |key: &[u8], value: Option<&[u8]>| {
+                flushed.push((Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice)));
+                Ok(())
+            };
+            table.write_to(&mut sink).unwrap();
+            prop_assert_eq!(flushed, Vec::from_iter(model));
         }
-        assert_eq!(versions(&table), 0);
-        let bytes = table.bytes();
-        for batch in 100..1_000 {
-            // An old view, and a new one for each batch.
-            table.write(writes(&[("a", Some("x"))]), batch, &[99, batch - 1]);
-        }
-        assert_eq!(versions(&table), 2);
-        table.write(writes(&[("a", Some("x"))]), 1_000, &[]);
-        assert_eq!(versions(&table), 0);
-        assert_eq!(table.bytes(), bytes);
-    }
-
-    #[test]
-    fn a_scan_is_unaffected_by_later_writes() {
-        let table = Arc::new(MemoryTable::default());
-        let keys: Vec<String> = (0..2_000).map(|number| format!("{number:04}")).collect();
-        for key in &keys {
-            table.write(writes(&[(key, Some("old"))]), 1, &[]);
-        }
-        let all = (Bound::Unbounded, Bound::Unbounded);
-        let mut scan = table.scan(all.0, all.1, 1);
-        assert_eq!(scan.next().unwrap().0, "0000");
-        for key in &keys {
-            let changed = writes(&[(key, None), (&format!("{key}+"), Some("new"))]);
-            table.write(changed, 2, &[1]);
-        }
-        let rest: Vec<Write> = scan.collect();
-        assert_eq!(rest.len(), 1_999);
-        assert!(
-            rest.iter()
-                .all(|(_, value)| value.as_deref() == Some(b"old"))
-        );
-        let (start, end) = (Bytes::from("0010"), Bytes::from("0012"));
-        let part = table.scan(Bound::Included(start), Bound::Excluded(end), 2);
-        let part: Vec<Write> = part.collect();
-        assert_eq!(part.len(), 4);
-        assert_eq!(part[0], ("0010".into(), None));
-        assert_eq!(part[1], ("0010+".into(), Some("new".into())));
     }
 }

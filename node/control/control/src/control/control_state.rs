@@ -389,8 +389,7 @@ impl ControlState {
     }
 
     /// Returns a view for a snapshot, and has the store written to the disk up to the same entry.
-    /// Otherwise a store that is overwritten again and again would never fill its table in memory,
-    /// and the log could not remove anything.
+    /// Otherwise the log could remove nothing until the table in memory is full.
     fn freeze_store(&self) -> Result<Applied<Self>, store::Error> {
         let store = self.store_or_error()?;
         let view = Some(store.view());
