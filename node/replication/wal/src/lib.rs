@@ -161,6 +161,10 @@ pub struct Options {
     /// [`Wal::trim`] recycles files until so many are prepared, and deletes the others. If a trim
     /// frees more, appends wait for their deletion, and later for the zeros of new files.
     pub prepared_max: usize,
+    /// Pages of 4 KiB in each write that fills a segment with zeros. The page cache keeps them
+    /// together. That makes long appends cheaper, but `/proc/self/io` counts all of them for each
+    /// short one, instead of the page that went to the disk.
+    pub fill_pages: u8,
 }
 
 impl Options {
@@ -171,6 +175,7 @@ impl Options {
             segments_held_max: 8,
             rewritten_bytes_max: segment_bytes / 4,
             prepared_max: 1,
+            fill_pages: 1,
         }
     }
 
@@ -466,7 +471,7 @@ impl Wal {
         let bytes = self.options.segment_bytes;
         let dir = self.dir.reopen();
         let dir = self.poison_on_error(dir.map_err(|error| Error::preparing(error, bytes)))?;
-        Ok(SpareJob::new(dir, name, bytes))
+        Ok(SpareJob::new(dir, name, self.options))
     }
 
     /// Adds a finished spare as the next segment to use.

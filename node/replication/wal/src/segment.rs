@@ -4,14 +4,10 @@
 //! zeros are durable. A recycled file keeps its old sectors; they carry a smaller segment number
 //! and are ignored.
 
-use super::Error;
-use super::disk::{Dir, FileHandle};
+use super::disk::{Dir, FileHandle, PAGE_BYTES};
+use super::{Error, Options};
 use std::io;
 
-/// Bytes per write when a segment is filled with zeros: one page. The page cache keeps the data of
-/// one write together, and `/proc/self/io` then counts all of it for each later append, instead of
-/// the page that went to the disk.
-const FILL_BYTES: usize = 4 << 10;
 /// A spare is synced after each so many bytes. A disk completes no sync of an append before the
 /// writes that it has got earlier, so it must never get a whole segment at once.
 const STEP_BYTES: u64 = 1 << 20;
@@ -69,7 +65,7 @@ pub struct SpareJob {
     dir: Dir,
     /// Name of the unfinished file.
     name: String,
-    bytes: u64,
+    options: Options,
 }
 
 /// A file filled with durable zeros, ready to become a segment. Pass it to `Wal::adopt_spare`.
@@ -82,11 +78,11 @@ pub struct Spare {
 
 impl SpareJob {
     /// A job in `dir`. No other file may use `name`.
-    pub(super) fn new(dir: Dir, name: &str, bytes: u64) -> Self {
+    pub(super) fn new(dir: Dir, name: &str, options: Options) -> Self {
         SpareJob {
             dir,
             name: format!("{name}{TEMPORARY_SUFFIX}"),
-            bytes,
+            options,
         }
     }
 
@@ -98,7 +94,7 @@ impl SpareJob {
 
     pub(super) fn run_in_steps(self, step_bytes: u64) -> Result<Spare, Error> {
         let made = self.dir.create(&self.name).and_then(|file| {
-            fill(&file, self.bytes, step_bytes)?;
+            fill(&file, self.options, step_bytes)?;
             file.sync_all()?;
             Ok(file)
         });
@@ -111,24 +107,22 @@ impl SpareJob {
                 // Best effort, to free space on a full disk. Opening the log removes leftovers
                 // anyway.
                 drop(self.dir.remove(&self.name));
-                Err(Error::preparing(error, self.bytes))
+                Err(Error::preparing(error, self.options.segment_bytes))
             }
         }
     }
 }
 
-fn fill(file: &FileHandle, bytes: u64, step_bytes: u64) -> io::Result<()> {
-    let zeros = vec![0; FILL_BYTES];
-    let mut at = 0;
-    while at < bytes {
-        let part = usize::try_from(bytes - at)
-            .unwrap_or(FILL_BYTES)
-            .min(FILL_BYTES);
-        file.write_at(&zeros[..part], at)?;
-        at += part as u64;
-        if at < bytes && at.is_multiple_of(step_bytes) {
+fn fill(file: &FileHandle, options: Options, step_bytes: u64) -> io::Result<()> {
+    let zeros = vec![0; usize::from(options.fill_pages.max(1)) * PAGE_BYTES];
+    let mut synced = 0;
+    for at in (0..options.segment_bytes).step_by(zeros.len()) {
+        if at - synced >= step_bytes {
             file.sync()?;
+            synced = at;
         }
+        let left = usize::try_from(options.segment_bytes - at).unwrap_or(usize::MAX);
+        file.write_at(&zeros[..left.min(zeros.len())], at)?;
     }
     Ok(())
 }

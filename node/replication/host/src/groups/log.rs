@@ -84,6 +84,7 @@ impl GroupsLog {
                 dirs: Dirs::new(&shared.config.data_dir),
                 options: wal::Options {
                     prepared_max: PREPARED_MAX,
+                    fill_pages: 16,
                     ..wal_options(&shared.knobs)
                 },
                 me: me.clone(),

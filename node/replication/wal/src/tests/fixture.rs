@@ -10,6 +10,7 @@ const OPTIONS: Options = Options {
     segment_bytes: 16 << 10,
     segments_held_max: 8,
     rewritten_bytes_max: 4096,
+    fill_pages: 1,
     prepared_max: 1,
 };
 

@@ -27,6 +27,7 @@ pub(super) fn options() -> Options {
         segment_bytes: SEGMENT,
         segments_held_max: 4,
         rewritten_bytes_max: 2048,
+        fill_pages: 1,
         prepared_max: 3,
     }
 }

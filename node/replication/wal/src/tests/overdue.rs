@@ -188,6 +188,7 @@ fn a_trim_reads_the_log_once_for_all_slow_groups() {
         segment_bytes: 16 << 10,
         segments_held_max: 4,
         rewritten_bytes_max: 16 << 10,
+        fill_pages: 1,
         prepared_max: 1,
     };
     // One segment: an entry of each slow group, and a long one of the busy group.
