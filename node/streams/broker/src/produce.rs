@@ -2,7 +2,7 @@
 //! them.
 //!
 //! An entry of the log costs far more than a short batch. So the batches that arrive for a
-//! partition during one turn of the executor become one entry, a `bundle`. No timer delays them.
+//! partition together, or while earlier ones are replicated, become one entry: a `bundle`.
 
 use crate::local::lock;
 use crate::shared::{Led, Shared, find_group, settings_of};
@@ -10,6 +10,7 @@ use crate::{bundle, space};
 use base::types::GroupId;
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::{self, join_all};
 use kafka::broker::Produced;
 use rt::TaskGroup;
 use rt::net::BoxFuture;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::partition::{Append, Op};
@@ -27,6 +29,10 @@ use tokio::sync::{Notify, oneshot};
 
 /// Most bytes of a bundle with several batches.
 const BUNDLE_BYTES_MAX: u64 = 64 << 10;
+/// A batch of this length is worth an entry, and waits for no others.
+const LONG_BATCH_BYTES: usize = 8 << 10;
+/// Longest wait for earlier bundles. Their partitions may have no majority.
+const WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// The encoded outcomes of a bundle.
 type Proposed = BoxFuture<'static, Result<Bytes, ErrorCode>>;
@@ -45,7 +51,7 @@ struct OpenBundle {
     batches: Vec<Bytes>,
     bytes: u64,
     proposed: oneshot::Sender<Proposed>,
-    outcomes: futures::future::Shared<Proposed>,
+    outcomes: future::Shared<Proposed>,
 }
 
 impl Appender {
@@ -88,6 +94,11 @@ impl Appender {
         };
         let append_time_ms = check(&valid, &bundle.settings, shared.wall_ms())?;
         let appended = bundle.add(valid.bytes, append_time_ms);
+        if bytes >= LONG_BATCH_BYTES
+            && let Some(bundle) = open.remove(&led.group)
+        {
+            bundle.propose(shared, led.group);
+        }
         let (metrics, topic) = (shared.metrics.clone(), place.topic.clone());
         Ok(async move {
             let base_offset = appended.await?;
@@ -103,11 +114,26 @@ impl Appender {
     async fn run(self: Arc<Self>) {
         loop {
             self.opened.notified().await;
-            let mut open = lock(&self.open);
-            while let Some((group, bundle)) = open.pop_first() {
-                bundle.propose(&self.shared, group);
+            let outcomes = self.propose_all();
+            if !outcomes.is_empty() {
+                // Their requesters handle the results.
+                drop(
+                    self.shared
+                        .clock
+                        .timeout(WAIT_MAX, join_all(outcomes))
+                        .await,
+                );
             }
         }
+    }
+
+    fn propose_all(&self) -> Vec<future::Shared<Proposed>> {
+        let (mut open, mut outcomes) = (lock(&self.open), Vec::new());
+        while let Some((group, bundle)) = open.pop_first() {
+            outcomes.push(bundle.outcomes.clone());
+            bundle.propose(&self.shared, group);
+        }
+        outcomes
     }
 }
 
@@ -115,7 +141,7 @@ impl OpenBundle {
     fn new(settings: Settings) -> OpenBundle {
         let (proposed, proposal) = oneshot::channel::<Proposed>();
         let outcomes: Proposed = Box::pin(async {
-            // It fails only if the node stops.
+            // It fails if the node stops, or if all batches were invalid.
             proposal
                 .await
                 .map_err(|_| ErrorCode::NotLeaderOrFollower)?

@@ -22,6 +22,9 @@ use stream::transactions::ProducerEpoch;
 /// Longest throttle time in an answer. A client that comes back notices a raised quota.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
+/// First allocation for an answer, bytes. Usually enough for one produced batch.
+const SHORT_ANSWER_BYTES: usize = 96;
+
 /// The memory of a value of an array in a request, with its part of the answer, bytes.
 const ITEM_BYTES: usize = 256;
 /// Most values of arrays in a request. One may name every group.
@@ -162,6 +165,7 @@ impl Envelope {
 
     fn answer_as(&self, message: &impl Wire, version: i16) -> Reply {
         let mut out = Writer::new(version, self.api.is_flexible(version));
+        out.bytes.reserve(SHORT_ANSWER_BYTES);
         0_i32.write(&mut out);
         self.correlation_id.write(&mut out);
         // Clients read the answer to ApiVersions before they know which header the broker writes.
@@ -178,7 +182,9 @@ impl Envelope {
         let length = i32::try_from(out.bytes.len() - 4).expect("the length was checked");
         out.bytes[..4].copy_from_slice(&length.to_be_bytes());
         let mut bytes = Vec::from(out.bytes);
-        bytes.shrink_to_fit();
+        if bytes.capacity() > SHORT_ANSWER_BYTES {
+            bytes.shrink_to_fit();
+        }
         Reply::Answer(bytes.into())
     }
 }

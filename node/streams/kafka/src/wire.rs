@@ -283,7 +283,8 @@ impl<T: Wire> Wire for Option<Vec<T>> {
             return Err(ENDS);
         }
         from.items_left = from.items_left.checked_sub(length).ok_or(TOO_MANY_ITEMS)?;
-        let mut values = Vec::new();
+        // Most arrays have one value. A long one gets memory only for values that are there.
+        let mut values = Vec::with_capacity(length.min(4));
         for _ in 0..length {
             values.push(T::read(from)?);
         }

@@ -51,7 +51,7 @@ pub(crate) async fn begin(
         context,
         request.topic_data.iter().map(|topic| topic.topic_id),
     );
-    let mut topics = Vec::new();
+    let mut topics = Vec::with_capacity(request.topic_data.len());
     for mut topic in request.topic_data {
         let name = match topic.topic_id {
             TopicId::NONE => Ok(&topic.name),
@@ -60,7 +60,7 @@ pub(crate) async fn begin(
         let name = refusal
             .map_or(name, Err)
             .and_then(|name| header.caller.may_write(name).map(|()| name));
-        let mut partitions = Vec::new();
+        let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for ProducePartition { index, records } in std::mem::take(&mut topic.partition_data) {
             let appending: Appending = match name {
                 Ok(name) => {
