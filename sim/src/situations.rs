@@ -30,6 +30,8 @@ pub struct SituationTracker {
     paused_leader: Option<(String, bool)>,
     /// The highest commit index of each node: so far, and when it last finished a snapshot.
     commits: BTreeMap<String, (Index, Index)>,
+    /// The newest entry that a node has applied, and the revision after it.
+    applied: (Index, u64),
 }
 
 impl SituationTracker {
@@ -95,6 +97,12 @@ impl SituationTracker {
                 let (commit, _) = self.commits.entry(name.to_owned()).or_default();
                 *commit = (*commit).max(*index);
                 None
+            }
+            Event::Applied {
+                index, revision, ..
+            } if *index > self.applied.0 => {
+                let (_, before) = std::mem::replace(&mut self.applied, (*index, revision.0));
+                (revision.0 > before + 1).then_some("an entry had several revisions")
             }
             Event::SnapshotTaken { .. } => {
                 let (commit, at_snapshot) = self.commits.get_mut(name)?;
