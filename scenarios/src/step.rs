@@ -278,6 +278,9 @@ pub enum Action {
         /// keep it in their list of managers, as the first one.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         stays_on: bool,
+        /// Only those of `who` that the leader does not reach, with `--lose-records`. They stay on.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        if_cut_off: bool,
         /// Expected exit code of the first attempt, if the machine stays on and it is checked.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         exit: Option<u8>,

@@ -270,6 +270,25 @@ pub async fn remove_running(cluster: &Cluster, name: &str, exit: Option<u8>) {
     }
 }
 
+/// If the leader does not reach `name`, an operator takes it for dead and removes it.
+pub async fn remove_cut_off(cluster: &Cluster, name: &str) {
+    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    let both = leader.zip(cluster.handle(name));
+    if both.is_none_or(|(leader, other)| leader.status().is_connected(other.status().id)) {
+        return;
+    }
+    let line = format!("cluster members remove {name} --lose-records");
+    if run_until_success(cluster, &line, &["no member named"])
+        .await
+        .is_some()
+    {
+        cluster.joined.lock().removed.insert(name.to_owned());
+        cluster
+            .recorder
+            .sometimes("a manager was removed while it was cut off");
+    }
+}
+
 /// The machine of `name` is lost permanently, and an operator removes the member.
 pub async fn remove_lost(cluster: &Cluster, name: &str) {
     if cluster.is_stopped(name) || !is_listed(cluster, name) {

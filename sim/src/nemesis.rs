@@ -336,10 +336,13 @@ impl Faults {
             Action::RemoveManager {
                 who,
                 stays_on,
+                if_cut_off,
                 exit,
             } => {
                 for name in self.resolve_target(who) {
-                    if *stays_on {
+                    if *if_cut_off {
+                        join::remove_cut_off(&self.cluster, &name).await;
+                    } else if *stays_on {
                         join::remove_running(&self.cluster, &name, *exit).await;
                     } else {
                         join::remove_lost(&self.cluster, &name).await;

@@ -178,6 +178,7 @@ fn members(families: &[Family], nodes: u32, rng: &mut ChaCha8Rng) -> Vec<Step> {
             steps.push(step(
                 gone,
                 Action::RemoveManager {
+                    if_cut_off: false,
                     who,
                     stays_on,
                     exit,

@@ -74,6 +74,7 @@ impl ClusterBroker {
             roles: groups.subscribe_roles(),
             groups,
             clock: env.clock.clone(),
+            lease: Default::default(),
             metrics,
             knobs: knobs.clone(),
             locals: Mutex::default(),
@@ -129,6 +130,7 @@ impl ClusterBroker {
             settled: Default::default(),
         };
         tasks.spawn(reconciler.run());
+        tasks.spawn(crate::lease::run(Arc::clone(&shared)));
         let markers = Arc::new(Markers::default());
         tasks.spawn(markers::run(
             Arc::clone(&shared),
@@ -298,12 +300,17 @@ impl Broker for ClusterBroker {
             }
             let fetched = loop {
                 let compacted = lock(&led.local.state).progress.done.end;
+                let generation = lock(&led.local.state).generation;
                 let batches = self.reads.read(place, offset, bytes_max).await?;
                 // The topic may have been created again, or the replica opened again.
                 if !Arc::ptr_eq(&led.local, &self.shared.find(place)?.local) {
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
                 let checked = crate::epochs::check(&lock(&led.local.state).partition, &batches);
+                // A copy may have gone back to a cut.
+                if lock(&led.local.state).generation != generation {
+                    return Err(ErrorCode::NotLeaderOrFollower);
+                }
                 if let Err(damage) = checked {
                     self.shared.report_damage(led.group, &damage).await;
                     return Err(ErrorCode::KafkaStorageError);

@@ -192,6 +192,9 @@ fn find_writable(shared: &Shared, place: &TopicPartition, id: TopicId) -> Result
     if shared.is_full.load(Ordering::Relaxed) {
         return Err(ErrorCode::KafkaStorageError);
     }
+    if !shared.lease.is_valid(shared.clock.now()) {
+        return Err(ErrorCode::NotLeaderOrFollower);
+    }
     let view = shared.control.view();
     let streams = view.streams();
     shared.check_writable()?;

@@ -7,6 +7,7 @@
 
 use crate::control::Status;
 use crate::files;
+use crate::lease;
 use crate::local::{LocalPartition, lock};
 use crate::machine::{Machine, Sizes};
 use crate::moves::STEP_PAUSE;
@@ -148,7 +149,7 @@ impl Reconciler {
     /// must not be decided by an old one. Also removes the files of groups that are not in the log
     /// any more.
     async fn begin(&mut self) -> Result<Duration, Error> {
-        let view = self.shared.control.current_view().await?;
+        let view = lease::renew(&self.shared).await?;
         let dir = self.shared.groups.dir(GroupId(0));
         let ids = self.files.run(move || files::numbers_beside(&dir)).await;
         let known = self.shared.groups.list().await?;
@@ -205,6 +206,8 @@ impl Reconciler {
         }
         if status.is_leader {
             self.remove_former_brokers(streams, status).await?;
+        } else {
+            self.missing.clear();
         }
         let are_connected = streams.brokers.keys().all(|id| status.is_connected(*id));
         if self.settled.skips(streams, are_connected) {
@@ -285,11 +288,16 @@ impl Reconciler {
         let now = self.shared.clock.now();
         let is_member = |id: &NodeId| status.members.contains(id);
         let missing = streams.brokers.keys().filter(|id| !is_member(id));
+        let missing = missing.chain(streams.departed.keys());
         let since = |id: &NodeId| self.missing.get(id).copied().unwrap_or(now);
         self.missing = missing.map(|id| (*id, since(id))).collect();
         for (node, since) in &self.missing {
-            if now.since(*since) >= MISSING_MAX {
-                let command = Command::BrokerRemove { node: *node };
+            let (wait, command) = if streams.brokers.contains_key(node) {
+                (MISSING_MAX, Command::BrokerRemove { node: *node })
+            } else {
+                (lease::ENDED_AFTER, Command::BrokerForget { node: *node })
+            };
+            if now.since(*since) >= wait {
                 self.shared.control.propose("", &command).await?;
             }
         }

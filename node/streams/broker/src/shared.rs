@@ -3,6 +3,7 @@
 use crate::command::{Op, Outcome};
 use crate::control::ControlGroup;
 use crate::fences;
+use crate::lease::Lease;
 use crate::local::{LocalPartition, lock};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
@@ -33,6 +34,7 @@ pub(crate) struct Shared {
     pub(crate) control: Arc<dyn ControlGroup>,
     pub(crate) groups: Groups,
     pub(crate) clock: Clock,
+    pub(crate) lease: Lease,
     pub(crate) metrics: Metrics,
     pub(crate) knobs: Knobs,
     /// The partitions of which this node has a replica.

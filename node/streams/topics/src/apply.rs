@@ -45,6 +45,7 @@ impl Streams {
                 self.set_broker_leaving(*node, *is_leaving, at)
             }
             Command::BrokerUpdate { node, details } => self.update_broker(*node, details, at),
+            Command::BrokerForget { node } => self.forget_broker(*node),
             Command::BrokerRemove { node } => self.remove_broker(*node, at),
             Command::TopicCreate {
                 name,

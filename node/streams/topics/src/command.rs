@@ -51,6 +51,8 @@ pub enum Command {
     },
     /// Removes a broker that is no member any more.
     BrokerRemove { node: NodeId },
+    /// The lease of a removed broker has ended.
+    BrokerForget { node: NodeId },
     /// Creates a topic. Its name must be free.
     TopicCreate {
         name: String,

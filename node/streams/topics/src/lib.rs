@@ -9,7 +9,8 @@
 //! Brokers that are cut off do not learn that a topic was removed, and may go on to acknowledge
 //! records for it. Producers would take these for records of a new topic of the same name. So the
 //! name is free only when too few replicas are left for that: see [`Broker::removing`]. Topic ids
-//! do not replace this: most clients produce by name.
+//! do not replace this: most clients produce by name. A removed broker confirms nothing, so it
+//! counts until its lease has ended: see [`Streams::departed`].
 //!
 //! Reading order: [`Streams`], here; `command`; `apply`, their effect: topics are created in
 //! `apply/topics.rs`; [`placement`], which brokers get the replicas; `records`, the stored form;
@@ -46,6 +47,8 @@ pub const REPLICAS_MAX: u32 = 5;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Streams {
     pub brokers: PersistentMap<NodeId, Broker>,
+    /// The replicas of removed brokers, until their leases have ended. They may still run.
+    pub departed: PersistentMap<NodeId, Vec<RemovedReplica>>,
     pub topics: PersistentMap<String, Topic>,
     /// The partitions of all topics, and the one of the committed offsets.
     pub partitions: PersistentMap<GroupId, Partition>,
@@ -102,7 +105,7 @@ impl BrokerDetails {
     }
 }
 
-/// A replica of a partition whose topic was removed.
+/// A replica of a partition whose topic or broker was removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedReplica {
     pub topic: String,
@@ -290,6 +293,14 @@ impl Partition {
         }
     }
 
+    pub(crate) fn removed_replica(&self, group: GroupId) -> RemovedReplica {
+        RemovedReplica {
+            topic: self.topic.clone(),
+            group,
+            quorum: self.quorum(),
+        }
+    }
+
     /// The replicas as clients and operators see them. While one moves, its source stands for its
     /// target until that votes, if the source `is_live`: no copy is missing meanwhile.
     pub fn current_replicas(&self, is_live: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
@@ -432,14 +443,31 @@ impl Streams {
         let late = self.brokers.iter().filter(|(_, broker)| is_late(broker));
         let late: Vec<String> = late.map(|(node, _)| node.to_string()).collect();
         if late.is_empty() {
-            return Ok(());
+            return self.check_departed(name);
         }
         let message = format!(
-            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Bring them back with their Kafka listeners, or stop and remove them, or use another name",
+            "topic {name} is still being removed: these managers have not confirmed that, and could acknowledge records for it: {}. Bring them back with their Kafka listeners, or remove them, or use another name",
             late.join(", ")
         );
         // Clients retry this error. They would take `TopicAlreadyExists` for success.
         refuse(ErrorCode::LeaderNotAvailable, message)
+    }
+
+    fn check_departed(&self, name: &str) -> Result<(), Refusal> {
+        let mut counts: BTreeMap<GroupId, usize> = BTreeMap::new();
+        for (node, replicas) in self.departed.iter() {
+            for replica in replicas.iter().filter(|replica| replica.topic == name) {
+                let count = counts.entry(replica.group).or_default();
+                *count += 1;
+                if *count >= replica.quorum && !self.partitions.contains_key(&replica.group) {
+                    let message = format!(
+                        "topic {name} is still being removed: the removed manager {node} could acknowledge records for it until its lease ends. Try again in a minute"
+                    );
+                    return refuse(ErrorCode::LeaderNotAvailable, message);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether the topic could get `total` partitions.

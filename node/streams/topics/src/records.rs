@@ -9,12 +9,14 @@ const COUNTERS: u8 = 0x70;
 const BROKER: u8 = 0x71;
 const TOPIC: u8 = 0x72;
 const PARTITION: u8 = 0x73;
+const DEPARTED: u8 = 0x74;
 
 /// Identifies a record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     Counters,
     Broker(NodeId),
+    Departed(NodeId),
     Topic(String),
     Partition(GroupId),
 }
@@ -25,6 +27,7 @@ impl Streams {
         match record.shape() {
             (COUNTERS, 0) => self.counters = record.read()?,
             (BROKER, 8) => _ = self.brokers.insert(NodeId(record.id()), record.read()?),
+            (DEPARTED, 8) => _ = self.departed.insert(NodeId(record.id()), record.read()?),
             (TOPIC, _) => _ = self.topics.insert(record.name()?, record.read()?),
             (PARTITION, 8) => _ = self.partitions.insert(GroupId(record.id()), record.read()?),
             _ => return Ok(false),
@@ -38,6 +41,10 @@ impl Streams {
             let (key, value) = match &of {
                 Key::Counters => (key(COUNTERS, &[], &[]), Some(write(&self.counters))),
                 Key::Broker(id) => (key(BROKER, &[id.0], &[]), self.brokers.get(id).map(write)),
+                Key::Departed(id) => (
+                    key(DEPARTED, &[id.0], &[]),
+                    self.departed.get(id).map(write),
+                ),
                 Key::Topic(name) => (
                     key(TOPIC, &[], name.as_bytes()),
                     self.topics.get(name).map(write),

@@ -122,9 +122,30 @@ fn a_name_is_free_when_no_majority_of_an_old_partition_is_left() {
     run(&mut streams, &create("a", 1, 3)).unwrap();
     assert!(run(&mut streams, &create("b", 1, 1)).is_err());
     run(&mut streams, &Command::BrokerRemove { node: only }).unwrap();
+    let refused = run(&mut streams, &create("b", 1, 1)).unwrap_err();
+    assert!(refused.contains("until its lease ends"), "{refused}");
+    run(&mut streams, &Command::BrokerForget { node: only }).unwrap();
     run(&mut streams, &create("b", 1, 1)).unwrap();
     let mut brokers = streams.brokers.values();
     assert!(brokers.all(|broker| broker.removing.is_empty()));
+}
+
+#[test]
+fn brokers_that_were_removed_before_their_topic_hold_its_name() {
+    let mut streams = with_brokers(3);
+    run(&mut streams, &create("a", 1, 3)).unwrap();
+    let groups = streams.topic("a").unwrap().partitions.clone();
+    for node in [1, 2].map(NodeId) {
+        run(&mut streams, &Command::BrokerRemove { node }).unwrap();
+    }
+    let name = "a".to_owned();
+    run(&mut streams, &Command::TopicRemove { name, id: None }).unwrap();
+    run(&mut streams, &confirm(3, &groups)).unwrap();
+    assert!(run(&mut streams, &create("a", 1, 1)).is_err());
+    for node in [1, 2].map(NodeId) {
+        run(&mut streams, &Command::BrokerForget { node }).unwrap();
+    }
+    run(&mut streams, &create("a", 1, 1)).unwrap();
 }
 
 #[test]

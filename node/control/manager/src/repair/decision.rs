@@ -38,11 +38,6 @@ pub(super) enum Replicas {
     Needed,
     /// A partition has no majority without it while other brokers do not respond.
     Stalled,
-    /// Only those of deleted topics. If it is cut off, it may acknowledge records for them, and its
-    /// removal would free their names.
-    Deleted,
-    /// The same, but for so long that the confirmations of other brokers will not end it.
-    LongDeleted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,9 +245,6 @@ impl Situation {
             Replicas::Moving | Replicas::Stalled if is_next_due => {
                 complete(Some("its replicas have not moved yet"))
             }
-            Replicas::Deleted if is_next_due => complete(Some(&has_deleted(failed))),
-            Replicas::LongDeleted => complete(Some(&has_deleted(failed))),
-            Replicas::Deleted => blocked(failed, &has_deleted(failed)),
             Replicas::Stalled => blocked(failed, "another broker of its topics does not respond"),
             Replicas::Moving => blocked(failed, "its replicas of topics are still moving"),
         }
@@ -297,14 +289,6 @@ impl Situation {
 }
 
 const UNCONFIRMED: &str = "the leader does not reach it, but other managers may";
-
-fn has_deleted(failed: &Member) -> String {
-    format!(
-        "it may still serve a deleted topic; make sure that it is stopped, and run `seaworthy \
-         cluster members remove {} --lose-records`",
-        failed.name
-    )
-}
 
 /// Whether a majority of `voters` can commit now.
 fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {

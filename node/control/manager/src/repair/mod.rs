@@ -31,8 +31,6 @@ const OBSERVED_MAX: Duration = Duration::from_secs(5);
 const PROBE_AGE_MAX: Duration = Duration::from_secs(2);
 /// Shortest time between two entries about why a repair waits.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
-/// How long a repair waits for other brokers to confirm the removal of a deleted topic.
-const DELETED_MAX: Duration = Duration::from_secs(60);
 /// Entries that a member may lack and still count as caught up, as for a promotion.
 const LAG_MAX: u64 = 100;
 
@@ -55,7 +53,6 @@ pub async fn run(handle: Handle) {
             silence: BTreeMap::new(),
             observed_at: handle.clock().now(),
             next_blocked: Instant::default(),
-            deleted_since: None,
         };
         tokio::select! {
             biased; // A former leader takes no further step.
@@ -81,8 +78,6 @@ struct Repairer<'a> {
     silence: BTreeMap<NodeId, Silence>,
     observed_at: Instant,
     next_blocked: Instant,
-    /// Since when the failed member has only replicas of deleted topics.
-    deleted_since: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -280,12 +275,7 @@ impl Repairer<'_> {
         } else {
             None
         };
-        let (mut replicas, now) = (self.replicas(&cluster), handle.clock().now());
-        let since = self.deleted_since.unwrap_or(now);
-        self.deleted_since = (replicas == Replicas::Deleted).then_some(since);
-        if self.deleted_since.is_some() && now.since(since) >= DELETED_MAX {
-            replicas = Replicas::LongDeleted;
-        }
+        let replicas = self.replicas(&cluster);
         let status = self.observe();
         let members = status
             .members
@@ -327,12 +317,6 @@ impl Repairer<'_> {
         let held = cluster.streams.with_replica(failed);
         let broker = cluster.streams.brokers.get(&failed);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
-        if let Some(replicas) = Replicas::of(held, failed, stays, is_silent) {
-            replicas
-        } else if broker.is_some_and(|broker| !broker.removing.is_empty()) {
-            Replicas::Deleted
-        } else {
-            Replicas::None
-        }
+        Replicas::of(held, failed, stays, is_silent).unwrap_or(Replicas::None)
     }
 }

@@ -150,14 +150,6 @@ fn a_manager_with_the_last_records_stays_a_learner() {
 }
 
 #[test]
-fn a_repair_does_not_wait_for_a_deleted_topic_without_end() {
-    let mut cluster = with_failed_voter();
-    cluster.replicas = Replicas::LongDeleted;
-    cluster.expect(&["start 3 4", "promote 4", "demote 3", "--lose-records`", ""]);
-    assert!(!cluster.get(3).is_voter);
-}
-
-#[test]
 fn the_silence_of_another_broker_only_delays_the_move() {
     let found = |partitions: &[&[u64]], silent, stays| {
         let partition = |voters: &&[u64]| Partition {
@@ -175,8 +167,6 @@ fn the_silence_of_another_broker_only_delays_the_move() {
     let mut cluster = with_failed_voter();
     cluster.replicas = found(both, 2, true).unwrap();
     cluster.expect(&["start 3 4", "promote 4", "demote 3", "does not respond"]);
-    cluster.replicas = Replicas::Deleted;
-    cluster.expect(&["--lose-records`"]);
     cluster.replicas = Replicas::Assigned;
     cluster.expect(&["move 3"]);
 }

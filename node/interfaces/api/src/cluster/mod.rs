@@ -80,8 +80,7 @@ async fn remove_member(
 }
 
 /// Moves the replicas of topics away from a manager. A removed one no longer answers, so the last
-/// replicas of a partition would be lost with it. Also waits until it has stopped its replicas of
-/// deleted topics: its removal frees their names, also if it still acknowledges records for them.
+/// replicas of a partition would be lost with it.
 async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> {
     let handle = handle_for(call);
     let deadline = handle.deadline(call.timeout());
@@ -105,8 +104,6 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         names.into_iter().collect::<Vec<_>>().join(", ")
     };
     let mut unreachable_since = handle.clock().now();
-    // When it last had no replica of a deleted topic.
-    let mut confirmed_at = None;
     let mut is_leaving = false;
     loop {
         let now = handle.clock().now();
@@ -115,12 +112,8 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             unreachable_since = now;
         }
         let lost = topics(&cluster.streams, true);
-        let deleted = deleted_topics(&cluster.streams, id);
-        if deleted.is_empty() {
-            confirmed_at = Some(now);
-        }
         // No replica moves while the removal would be refused.
-        if !is_leaving && (responds || lost.is_empty() && deleted.is_empty()) {
+        if !is_leaving && (responds || lost.is_empty()) {
             let leave = Command::BrokerLeave {
                 node: id,
                 is_leaving: true,
@@ -133,7 +126,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         let broker = cluster.streams.brokers.get(&id);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
         let is_empty = cluster.streams.with_replica(id).next().is_none();
-        if !stays && is_empty && deleted_topics(&cluster.streams, id).is_empty() {
+        if !stays && is_empty {
             return Ok(());
         }
         is_leaving &= !stays;
@@ -146,20 +139,7 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
             let hint = "start it again; `--lose-records` discards the records";
             return Err(Error::new(Code::Conflict, message).hint(hint));
         }
-        let is_over = now.plus(MOVE_CHECK_PAUSE) >= deadline;
-        // After each deletion, the other replicas need a moment to confirm it.
-        let is_final = is_lost && confirmed_at.is_none_or(|at| now.since(at) >= UNREACHABLE_MAX);
-        if !deleted.is_empty() && (is_final || is_over && is_empty) {
-            let message = format!(
-                "manager {id} has not confirmed the removal of {deleted}: if it still runs, it can acknowledge records that a new topic of that name never gets"
-            );
-            let hint = "bring it back; or make sure that it is stopped, and add `--lose-records`";
-            return Err(Error {
-                retryable: !is_final,
-                ..Error::new(Code::Conflict, message).hint(hint)
-            });
-        }
-        if is_over {
+        if now.plus(MOVE_CHECK_PAUSE) >= deadline {
             break;
         }
         handle.clock().sleep(MOVE_CHECK_PAUSE).await;
@@ -174,14 +154,6 @@ async fn move_replicas_away(call: &ApiRequest, id: NodeId) -> Result<(), Error> 
         retryable: true,
         ..error
     })
-}
-
-/// The deleted topics for which a manager could still acknowledge records.
-fn deleted_topics(streams: &Streams, id: NodeId) -> String {
-    let broker = streams.brokers.get(&id);
-    let replicas = broker.into_iter().flat_map(|broker| &broker.removing);
-    let names: BTreeSet<&str> = replicas.map(|replica| replica.topic.as_str()).collect();
-    names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 pub(crate) async fn promote(call: ApiRequest) -> Result<MemberAnswer, Error> {

@@ -489,36 +489,3 @@ async fn rights_are_limited_to_topics_and_groups() {
     }
     world.stop().await;
 }
-
-#[tokio::test]
-async fn a_manager_that_may_serve_a_deleted_topic_is_only_removed_on_request() {
-    use topics::{Broker, RemovedReplica};
-    let world = TestServer::with_streams().await;
-    world.cluster(|cluster| {
-        let removed = RemovedReplica {
-            topic: "orders".to_owned(),
-            ..RemovedReplica::default()
-        };
-        let broker = Broker {
-            is_leaving: true,
-            removing: vec![removed],
-            ..Broker::default()
-        };
-        cluster
-            .streams
-            .brokers
-            .insert(base::types::NodeId(9), broker);
-    });
-    let path = "/v1/cluster/members/9?timeout_ms=500";
-    let (status, answer) = loop {
-        match world.json("DELETE", path, "").await {
-            (500.., answer) if answer.to_string().contains("timeout") => {}
-            other => break other,
-        }
-    };
-    let is_named = answer.to_string().contains("the removal of orders");
-    assert!(status == 409 && is_named, "{answer}");
-    let path = "/v1/cluster/members/9?lose_records=true";
-    assert_eq!(world.json("DELETE", path, "").await.0, 200);
-    world.stop().await;
-}

@@ -80,8 +80,25 @@ impl Streams {
         }
     }
 
+    pub(super) fn forget_broker(&mut self, node: NodeId) {
+        if self.departed.remove(&node).is_some() {
+            self.mark_dirty(Key::Departed(node));
+            self.forget_stopped_partitions();
+        }
+    }
+
     pub(super) fn remove_broker(&mut self, node: NodeId, at: EntryContext) {
-        if self.brokers.remove(&node).is_some() {
+        if let Some(broker) = self.brokers.remove(&node) {
+            let held = self
+                .partitions
+                .iter()
+                .filter(|(_, partition)| partition.has_replica(node));
+            let mut replicas = broker.removing.clone();
+            replicas.extend(held.map(|(group, partition)| partition.removed_replica(*group)));
+            if !replicas.is_empty() {
+                self.departed.insert(node, replicas);
+                self.mark_dirty(Key::Departed(node));
+            }
             self.mark_dirty(Key::Broker(node));
             let message = format!("manager {node} does not serve Kafka clients any more");
             self.emit("broker.removed", message, at);

@@ -27,6 +27,9 @@ impl Streams {
             self.brokers.remove(&node);
             self.mark_dirty(Key::Broker(node));
         }
+        for node in self.departed.keys().copied().collect::<Vec<_>>() {
+            self.forget_broker(node);
+        }
         // Clients may also know the numbers of another cluster that was restored from the same
         // state. Only the clock says something about those.
         let seconds = (at.time_ms / 1_000).saturating_sub(EPOCHS_SINCE_S);

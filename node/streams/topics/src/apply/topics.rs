@@ -141,11 +141,7 @@ impl Streams {
         let Some(partition) = self.partitions.get(&group) else {
             return;
         };
-        let removed = RemovedReplica {
-            topic: partition.topic.clone(),
-            group,
-            quorum: partition.quorum(),
-        };
+        let removed = partition.removed_replica(group);
         let nodes = self.brokers.keys().copied();
         let nodes: Vec<NodeId> = nodes.filter(|node| partition.has_replica(*node)).collect();
         for node in nodes {
@@ -167,7 +163,8 @@ impl Streams {
     pub(super) fn forget_stopped_partitions(&mut self) {
         let mut left: BTreeMap<GroupId, usize> = BTreeMap::new();
         let brokers = &self.brokers;
-        for replica in brokers.values().flat_map(|broker| &broker.removing) {
+        let removing = brokers.values().flat_map(|broker| &broker.removing);
+        for replica in removing.chain(self.departed.values().flatten()) {
             *left.entry(replica.group).or_default() += 1;
         }
         for node in brokers.keys().copied().collect::<Vec<_>>() {

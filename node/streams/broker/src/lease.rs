@@ -1,0 +1,54 @@
+//! A broker accepts records only for a while after it has last read the current list of topics.
+//!
+//! A manager that is cut off learns neither that it was removed, nor that a topic was. Without the
+//! lease, it could acknowledge records for ever that a new topic of the same name never gets.
+
+use crate::local::lock;
+use crate::shared::Shared;
+use base::error::Error;
+use rt::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use topics::StreamsView;
+
+/// Far longer than an election in the control group.
+const LENGTH: Duration = Duration::from_secs(30);
+/// After this time the lease of a removed manager has ended, also if its clock is slower.
+pub(crate) const ENDED_AFTER: Duration = Duration::from_secs(40);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(crate) struct Lease {
+    until: Mutex<Instant>,
+}
+
+impl Lease {
+    pub(crate) fn is_valid(&self, now: Instant) -> bool {
+        now < *lock(&self.until)
+    }
+}
+
+/// Reads the current state of the control group. The lease counts from before the request.
+pub(crate) async fn renew(shared: &Shared) -> Result<Arc<dyn StreamsView>, Error> {
+    let end = shared.clock.now().plus(LENGTH);
+    let view = shared.control.current_view().await?;
+    let mut until = lock(&shared.lease.until);
+    *until = end.max(*until);
+    Ok(view)
+}
+
+/// Runs as long as the broker. `reconcile` gets the first lease, before it opens a partition.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    loop {
+        shared.clock.sleep(RENEWAL_INTERVAL).await;
+        let mut has_warned = false;
+        while let Err(error) = renew(&shared).await {
+            if !has_warned && !shared.lease.is_valid(shared.clock.now()) {
+                has_warned = true;
+                tracing::warn!(%error, "this broker refuses records until it reaches a majority of the managers");
+            }
+            shared.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+}
