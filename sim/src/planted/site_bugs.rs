@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static SITE_BUGS: [Bug; 22] = [
+pub(super) static SITE_BUGS: [Bug; 23] = [
     Bug {
         name: "site-endless-lease",
         description: "the primary's lease does not end",
@@ -68,6 +68,15 @@ pub(super) static SITE_BUGS: [Bug; 22] = [
         scenarios: &["short-site-topics", "site-topics"],
         // The old primary keeps records that the new one never got.
         checkers: &[Checker::SiteLoss, Checker::SitesEqual],
+        crash_mode: None,
+    },
+    Bug {
+        name: "site-no-return-to-cut",
+        description: "a forced failover keeps the commits after the last cut",
+        injected_how: "sites: a forced promotion is ended at once",
+        injection: Injection::Site(SiteBug::NoReturnToCut),
+        scenarios: &["short-site-topics", "site-topics"],
+        checkers: &[Checker::SiteTransactions],
         crash_mode: None,
     },
     Bug {

@@ -22,6 +22,7 @@ pub(crate) enum SiteBug {
     ExportWithoutDeletions,
     ExportWithoutOffsets,
     NoWaitForTopics,
+    NoReturnToCut,
     EarlyTopicProgress,
     KeptService,
     WrongSecret,
@@ -76,6 +77,11 @@ async fn wrong_step(
             return None;
         }
         (SiteBug::NoWaitForLease, SiteRole::Promoting) => {
+            SiteChange::EndPromotion { is_complete: false }
+        }
+        (SiteBug::NoReturnToCut, SiteRole::Promoting)
+            if site.promotion?.accept_loss && !pair.has_lease =>
+        {
             SiteChange::EndPromotion { is_complete: false }
         }
         (SiteBug::FailoverWithoutWitness, SiteRole::Standby) if lag > Some(LEASE) => forced,

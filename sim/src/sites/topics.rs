@@ -38,6 +38,10 @@ pub(super) struct History {
     transactions: Option<StreamRecorder>,
     /// The transactions that earlier incidents have lost.
     lost: BTreeSet<(RecordId, i32)>,
+    /// Whether a site has taken over before its first copy of the transactions was complete.
+    has_partial_takeover: bool,
+    /// The id of [`ORDERS`] on each site, when both were last equal.
+    orders_ids: Option<[u64; 2]>,
 }
 
 /// A record in [`ORDERS`], or the commit of its offset by a new group.
@@ -158,8 +162,13 @@ async fn write_order(pair: &Pair, site: usize, client: &Client, number: u64) -> 
     Ok(())
 }
 
+/// The transactional id of a site's producer, and the name of its group.
+fn transactor(site: usize) -> String {
+    format!("transactor-{}", NAMES[site])
+}
+
 async fn transact(pair: Pair, site: usize) {
-    let (name, clock) = (format!("transactor-{}", NAMES[site]), pair.recorder.clone());
+    let (name, clock) = (transactor(site), pair.recorder.clone());
     let recorder = {
         let shared = &mut pair.pair_state().topics.transactions;
         let new = || StreamRecorder::new(move || clock.now());
@@ -245,7 +254,7 @@ async fn change_once(pair: &Pair, client: &Client) -> Result<(), Error> {
 }
 
 /// An error also while a transaction is open.
-async fn read(client: &Client, groups: &[Acknowledged]) -> Result<Contents, Error> {
+async fn read(client: &Client, groups: &[String]) -> Result<Contents, Error> {
     let mut contents = Contents::default();
     for listed in client.call(Call::<ListTopics>::new()).await?.topics {
         let name = listed.name;
@@ -275,12 +284,18 @@ async fn read(client: &Client, groups: &[Acknowledged]) -> Result<Contents, Erro
         contents.settings.insert(name, settings.collect());
     }
     for group in groups {
-        let call = Call::<ShowGroup>::new().with(&GROUP, group.text.clone());
+        let call = Call::<ShowGroup>::new().with(&GROUP, group.clone());
         let offset = match client.call(call).await {
             Err(error) if error.code == Code::NotFound => None,
             found => found?.offsets.iter().find_map(|offset| offset.offset),
         };
-        contents.commits.insert(group.text.clone(), offset);
+        // The number of a transaction can be beyond the records. A standby has the end instead.
+        let first = contents
+            .partitions
+            .get(&(transactional::TOPIC.to_owned(), 0));
+        let limit = first.filter(|_| [0, 1].map(transactor).contains(group));
+        let offset = offset.min(Some(limit.map_or(i64::MAX, |(end, _)| *end)));
+        contents.commits.insert(group.clone(), offset);
     }
     Ok(contents)
 }
@@ -309,6 +324,8 @@ async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, Failu
     let [first, second] = [primary, 1 - primary].map(|site| client(pair, "checker", site, &tasks));
     let mut groups = pair.pair_state().topics.acknowledged.clone();
     groups.retain(|write| write.is_commit);
+    let groups = groups.into_iter().map(|write| write.text);
+    let groups: Vec<String> = groups.chain([0, 1].map(transactor)).collect();
     let result = loop {
         let difference = match tokio::join!(read(&first, &groups), read(&second, &groups)) {
             (Ok(a), Ok(b)) if a == b => break Ok(a),
@@ -350,7 +367,29 @@ pub(super) async fn check(pair: &Pair, former: usize, primary: usize) -> Result<
         export: export.collect(),
     };
     judge.check_orders()?;
-    judge.check_transactions()
+    judge.check_transactions()?;
+    judge.check_whole()?;
+    check_kept_copies(pair).await
+}
+
+/// No failover or rejoin makes a site remove [`ORDERS`] to copy it again.
+async fn check_kept_copies(pair: &Pair) -> Result<(), Failure> {
+    let leaders = || Some([pair.leader(0)?, pair.leader(1)?]);
+    let ids = pair.wait_for("no leader", leaders).await?.map(|leader| {
+        let cluster = leader.cluster();
+        cluster.streams.topics.get(ORDERS).map(|topic| topic.id)
+    });
+    let [Some(first), Some(second)] = ids else {
+        return Ok(());
+    };
+    let before = pair.pair_state().topics.orders_ids.replace([first, second]);
+    if before.is_some_and(|before| before != [first, second]) {
+        return Err(failure!(
+            SitesEqual,
+            "site_copied_again: a site has replaced topic {ORDERS}"
+        ));
+    }
+    Ok(())
 }
 
 /// What `site failover` must print about the loss of a topic.
@@ -467,6 +506,56 @@ impl Judge<'_> {
                         ));
                     }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Each transaction is in all its partitions and in its group's offset, or in none of them.
+    fn check_whole(&self) -> Result<(), Failure> {
+        let is_partial = self.printed.is_some_and(|printed| {
+            let copy = printed.topics.get(transactional::TOPIC);
+            copy.map_or(printed.listed_ms, |copy| copy.synced_ms)
+                .is_none()
+        });
+        self.pair.pair_state().topics.has_partial_takeover |= is_partial;
+        if self.pair.pair_state().topics.has_partial_takeover {
+            return Ok(());
+        }
+        let torn = |what: String| Err(failure!(SiteTransactions, "site_transaction_torn: {what}"));
+        let recorder = self.pair.pair_state().topics.transactions.clone();
+        let all = recorder.map(|recorder| recorder.edit().transactions.clone());
+        // Of each producer: its last transaction, and the end of its records in partition 0.
+        let mut last = [(None, 0); 2];
+        for (id, transaction) in all.unwrap_or_default() {
+            let text = id.text(0);
+            let find = |partition: &i32| {
+                let mut records = self
+                    .records(transactional::TOPIC, partition.cast_unsigned())?
+                    .iter();
+                records.find_map(|(offset, value)| (*value == text).then_some(*offset))
+            };
+            let count = transaction.partitions.iter().filter_map(find).count();
+            if count == transaction.partitions.len() {
+                let last = &mut last[id.producer as usize];
+                *last = (
+                    Some(i64::from(id.number)),
+                    find(&0).map_or(last.1, |at| at + 1),
+                );
+            } else if count > 0 {
+                return torn(format!(
+                    "{text} is committed in only some of its partitions"
+                ));
+            }
+        }
+        for (site, (number, end)) in last.into_iter().enumerate() {
+            let group = transactor(site);
+            let offset = self.contents.commits[&group];
+            // A standby limits the offset to the end of partition 0.
+            if offset > number || offset < number.min(Some(end)) {
+                return torn(format!(
+                    "{group} has offset {offset:?} after transaction {number:?}"
+                ));
             }
         }
         Ok(())

@@ -40,6 +40,9 @@ pub struct TopicCopies {
     /// Topics that the primary has created or removed since this time may be unknown. Null before
     /// the first contact.
     pub listed_ms: Option<u64>,
+    /// Counts the cuts: places in all partitions that split no transaction. A forced failover goes
+    /// back to the last one.
+    pub cut: u64,
     /// By name.
     pub topics: BTreeMap<String, TopicCopy>,
 }

@@ -32,6 +32,8 @@ pub struct SiteTopicsAnswer {
     /// By name.
     pub topics: BTreeMap<String, SiteTopic>,
     pub counters: TopicCounters,
+    /// Partitions with a greater number are newer than this list.
+    pub last_group: GroupId,
 }
 
 /// A followed topic.
@@ -68,6 +70,8 @@ pub struct SiteRecordsRequest {
     pub bytes_max: u64,
     /// For a failover: the version of the role `yielding`. The partitions then get no more records.
     pub fence: Option<u64>,
+    /// From a response with offsets. Each partition then says where this cut lies in it.
+    pub cut_base64: Option<String>,
 }
 
 /// The next record of a partition.
@@ -117,6 +121,8 @@ pub struct SiteOffsetsRequest {
 pub struct SiteOffsetsAnswer {
     pub source: SiteSource,
     pub digest: u64,
+    /// The transactions whose offsets the page has; a protobuf message.
+    pub cut_base64: String,
     /// A protobuf message.
     pub data_base64: Option<String>,
 }

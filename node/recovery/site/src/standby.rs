@@ -40,6 +40,9 @@ pub(crate) async fn run(context: &Context, catalog: &mut Catalog) {
         _ = complete => SiteChange::EndPromotion { is_complete: true },
         end = failover::wait(context, promotion) => end,
     };
+    if promotion.accept_loss && end == (SiteChange::EndPromotion { is_complete: false }) {
+        Box::pin(topics::settle(context)).await;
+    }
     while context.commit(end.clone()).await.is_err() {
         // Perhaps a full copy must be installed first.
         work_locally(context).await.ok();

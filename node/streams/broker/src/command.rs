@@ -15,7 +15,7 @@ use stream::{ErrorCode, partition};
 pub(crate) struct Command {
     #[prost(
         oneof = "Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 19, 41, 42, 43, 50, 51"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 19, 41, 42, 43, 44, 50, 51"
     )]
     pub(crate) op: Option<Op>,
     /// Only in partitions that two sites share.
@@ -65,6 +65,9 @@ pub(crate) enum Op {
     EndRestore(Nothing),
     #[prost(message, tag = "51")]
     RestoreOffsets(RestoredOffsets),
+    /// Changes the cuts of a copy, or takes it back to one.
+    #[prost(message, tag = "44")]
+    Copy(stream::cut::Command),
 }
 
 #[derive(Clone, PartialEq, Message)]

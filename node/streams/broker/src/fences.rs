@@ -63,8 +63,8 @@ fn is_write(op: &Op) -> bool {
         }
         Op::CommitOffsets(_) | Op::DeleteGroup(_) | Op::DeleteOffsets(_) => true,
         Op::ForgetTopics(_) | Op::ExpireOffsets(_) | Op::SaveGroups(_) | Op::Claim(_) => false,
-        Op::Fence(_) | Op::Follow(_) | Op::FollowOffsets(_) => false,
         Op::EndRestore(_) | Op::RestoreOffsets(_) => false,
+        Op::Fence(_) | Op::Follow(_) | Op::FollowOffsets(_) | Op::Copy(_) => false,
     }
 }
 

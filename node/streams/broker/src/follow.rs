@@ -50,6 +50,21 @@ impl ClusterBroker {
         }
     }
 
+    /// Executes `command` on whichever node leads the partition. [`Partition::apply_to_copy`] has
+    /// its errors.
+    pub async fn change_copy(
+        &self,
+        group: GroupId,
+        fence: Fence,
+        command: stream::cut::Command,
+    ) -> Result<Position, ErrorCode> {
+        let op = Op::Copy(command);
+        match self.shared.propose_fenced(group, op, Some(fence)).await? {
+            Outcome::Followed(position) => Ok(position),
+            _ => Err(ErrorCode::UnknownServerError),
+        }
+    }
+
     /// Replaces committed offsets in `group`, the partition that has them.
     pub async fn follow_offsets(
         &self,
@@ -232,6 +247,44 @@ mod tests {
             assert_eq!(continuing(4, &read(0, 9, &[records])), None);
         }
         assert_eq!(continuing(0, &read(i64::MAX, i64::MAX, &[])), None);
+    }
+
+    #[test]
+    fn a_partition_that_has_gone_back_is_so_after_a_restart() {
+        use stream::cut::{BeginCopy, Command, Point, Step};
+        let dir = tempfile::tempdir().unwrap();
+        let (mut machine, _) = open(dir.path());
+        let append = |count| {
+            let batch = records_at(0, count).into();
+            partition::Op::Append(partition::Append { batch })
+        };
+        for index in 2..50 {
+            apply(&mut machine, index, append(1));
+        }
+        machine.answer(()).unwrap();
+        let fork = Some(Point {
+            end: 2,
+            ..Point::default()
+        });
+        let step = Some(Step::Begin(BeginCopy {
+            fork,
+            is_in_cut: false,
+        }));
+        run(
+            &mut machine,
+            50,
+            Op::Copy(Command {
+                step,
+                ..Command::default()
+            }),
+            1,
+        );
+        apply(&mut machine, 51, append(3));
+        drop(machine);
+        let (mut machine, local) = open(dir.path());
+        apply(&mut machine, 51, append(3));
+        let batches = lock(&local.log).as_mut().unwrap().read(0, 1 << 20);
+        assert_eq!(shapes(batches.ok()), Some(vec![(0, 1), (1, 1), (2, 3)]));
     }
 
     /// N-F18.

@@ -124,6 +124,8 @@ pub(crate) struct Machine {
     has_failed_save: bool,
     /// The disk was full when this command was applied.
     unwritten: Option<Unwritten>,
+    /// The state after the current command, if that removes the last records.
+    rewound: Option<Partition>,
     /// Counts the batches that were applied to any partition of this node.
     changes: Arc<watch::Sender<u64>>,
 }
@@ -153,6 +155,7 @@ impl Machine {
             unsaved_bytes: 0,
             has_failed_save: false,
             unwritten: None,
+            rewound: None,
             changes,
         }
     }
@@ -206,7 +209,7 @@ impl Machine {
         }
     }
 
-    fn prepare(&self, index: u64, data: &Bytes) -> Result<Unwritten, Failure> {
+    fn prepare(&mut self, index: u64, data: &Bytes) -> Result<Unwritten, Failure> {
         let command = Command::decode(data.clone()).map_err(|error| error.to_string())?;
         let unknown = || stream::UnknownOperation.to_string();
         let mut state = lock(&self.local.state);
@@ -299,6 +302,13 @@ impl Machine {
                 }
                 Err(code) => code.into(),
             },
+            Op::Copy(command) => match partition.apply_to_copy(command, offsets) {
+                Ok(rewound) => {
+                    self.rewound = rewound;
+                    Outcome::Followed(self.rewound.as_ref().unwrap_or(partition).followed())
+                }
+                Err(code) => code.into(),
+            },
             Op::FollowOffsets(page) => {
                 offsets.replace(&page);
                 Outcome::Done
@@ -323,7 +333,20 @@ impl Machine {
         let entry_hash = xxh3::xxh3_64(&entry.data);
         let result_hash = xxh3::xxh3_64(outcome.as_deref().unwrap_or_default());
         let hashed = [self.hash, entry_hash, result_hash].map(u64::to_le_bytes);
-        self.hash = xxh3::xxh3_64(hashed.as_flattened());
+        let hash = xxh3::xxh3_64(hashed.as_flattened());
+        if let Some(partition) = self.rewound.take() {
+            let (index, term) = (entry.index, entry.term);
+            let result = self.rewind(Saved {
+                index,
+                term,
+                hash,
+                partition,
+                ..self.state()
+            });
+            self.has_failed_save |= matches!(result, Err(Failure::Broken(_)));
+            result?;
+        }
+        self.hash = hash;
         self.applied = (Index(entry.index), Term(entry.term));
         (lock(&self.local.state).hashes).record(self.applied.0, self.hash);
         if cfg!(debug_assertions) && entry.index.is_multiple_of(CHECK_INTERVAL) {
@@ -343,6 +366,29 @@ impl Machine {
             revision: Revision(0),
             conf,
         })
+    }
+
+    /// Takes over a state that ends earlier. It is saved first: a start cuts the files in the same
+    /// way. After [`Failure::Full`] the same command must be applied again.
+    fn rewind(&mut self, mut saved: Saved) -> Result<(), Failure> {
+        saved
+            .partition
+            .transactions
+            .forget_aborted(saved.progress.done.end);
+        let mut records = lock(&self.local.log);
+        let log = records.as_mut().filter(|_| !self.has_failed_save);
+        log.ok_or("the partition is not open")?.sync()?;
+        files::save(&self.dir, &saved).map_err(Failure::io("saving the state of a partition"))?;
+        *records = None;
+        lock(&self.local.state).generation += 1;
+        drop(records);
+        let kept = saved.partition.local_start()..saved.partition.end;
+        let log = StreamLog::open(&self.dir, self.options(), kept).and_then(|mut log| {
+            log.close_before(saved.partition.compaction.end)?;
+            Ok(log)
+        });
+        self.set(saved, log.map_err(|error| error.to_string())?);
+        Ok(())
     }
 
     /// The state without the records.
@@ -471,7 +517,7 @@ impl Machine {
         let compaction = saved.compaction();
         (self.conf, self.hash) = (saved.conf, saved.hash);
         (self.unsaved_bytes, self.unwritten) = (0, None);
-        self.has_failed_save = false;
+        (self.has_failed_save, self.rewound) = (false, None);
         let mut records = lock(&self.local.log);
         *records = Some(log);
         let mut state = lock(&self.local.state);
@@ -592,6 +638,7 @@ impl StateMachine for Machine {
         let view = Frozen {
             cluster: self.cluster,
             state,
+            generation: lock(&self.local.state).generation,
             local: Arc::clone(&self.local),
             _reader: Arc::clone(&self.local.readers),
         };

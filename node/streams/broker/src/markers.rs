@@ -7,6 +7,7 @@ use crate::command::Op as Command;
 use crate::fences;
 use crate::local::lock;
 use crate::shared::{Led, Shared};
+use crate::site_feed::LastCut;
 use crate::transactions::propose;
 use base::types::GroupId;
 use futures::StreamExt;
@@ -14,6 +15,7 @@ use rt::{Clock, Instant, TaskGroup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use stream::cut::Decision;
 use stream::follow::Append;
 use stream::isolation::{End, Serial};
 use stream::transactions::{Op, Transaction, Transactions};
@@ -35,6 +37,8 @@ const PARALLEL_MAX: usize = 16;
 pub(crate) struct Markers {
     /// Tells [`run`] of a decision.
     pub(crate) decided: Notify,
+    /// What a standby site has read last. Locked after the state of the coordinator.
+    pub(crate) last_cut: Mutex<Option<LastCut>>,
     /// Changes when a transaction is complete.
     completed: watch::Sender<()>,
     /// The transactions that a task is ending.
@@ -186,10 +190,12 @@ async fn end(
     if markers.is_paused(serial.number, shared.clock.now()) {
         return None;
     }
+    let cut = lock(&markers.last_cut).as_ref().map(LastCut::last_commit);
     let end = partition::Op::End(End {
         serial,
         producer: decided.producer,
         commit: decided.is_committed?,
+        decision: decided.commit_number.map(|number| Decision { number, cut }),
     });
     let (mut left, began) = (decided.partitions, shared.clock.now());
     while shared.leads(led.group) == Some(led.term) {
@@ -265,7 +271,7 @@ pub(crate) async fn send_all(
 
 /// Aborts transactions whose coordinator's state was lost with its managers. Nobody knows their
 /// decision any more, and they would stop consumers for ever. The same holds for those that were
-/// open in a copy when its site took over.
+/// open in a copy when its site took over, except that it commits those of its cut.
 pub(crate) async fn abort_orphans(shared: &Shared) {
     let view = shared.control.view();
     let Some((GroupId(coordinator), _)) = view.streams().offsets() else {
@@ -281,11 +287,15 @@ pub(crate) async fn abort_orphans(shared: &Shared) {
             .collect();
         open.retain(|begin| begin.serial.coordinator < coordinator);
         for begin in open {
-            tracing::warn!(%group, "aborting a transaction whose coordinator was lost");
+            let commit = lock(&led.local.state)
+                .partition
+                .has_copied_commit(begin.producer.id);
+            tracing::warn!(%group, commit, "ending a transaction whose coordinator was lost");
             let end = End {
                 serial: begin.serial,
                 producer: begin.producer,
-                commit: false,
+                commit,
+                decision: None,
             };
             if shared
                 .propose_to(group, partition::Op::End(end))

@@ -1,12 +1,12 @@
-//! Hands out the followed topics to the other site. The broker keeps nothing for it, so it can
-//! continue with another leader.
+//! Hands out the followed topics to the other site. The broker keeps only the last cut for it.
+//! With another leader, that site asks for a new one.
 
 use crate::broker::ClusterBroker;
 use crate::command::{Nothing, Op};
 use crate::fences;
 use crate::local::lock;
 use crate::shared::Led;
-use base::types::GroupId;
+use base::types::{GroupId, Term};
 use bytes::Bytes;
 use futures::StreamExt;
 use kafka::Broker;
@@ -14,14 +14,28 @@ use kafka::broker::{Pending, SiteFeed};
 use rt::net::BoxFuture;
 use std::sync::Arc;
 use stream::ErrorCode;
+use stream::cut::{Cut, Point};
 use stream::follow::{OffsetsPage, Records};
 use stream::isolation::Isolation;
-use stream::offsets::TopicPartition;
+use stream::offsets::{Offsets, TopicPartition};
 use stream_log::batch;
 
 /// Partitions whose leadership is confirmed at once.
 const PARALLEL_MAX: usize = 32;
 const PAGE_BYTES: usize = 256 << 10;
+
+pub(crate) struct LastCut {
+    leader: (GroupId, Term),
+    cut: Cut,
+    /// The committed offsets at the cut, if they need more than one page.
+    offsets: Option<Offsets>,
+}
+
+impl LastCut {
+    pub(crate) fn last_commit(&self) -> u64 {
+        self.cut.last_commit.number
+    }
+}
 
 impl SiteFeed for ClusterBroker {
     fn records<'a>(
@@ -29,6 +43,7 @@ impl SiteFeed for ClusterBroker {
         partitions: &'a [(u64, i64)],
         bytes_max: usize,
         fence: Option<u64>,
+        cut: Option<&'a Cut>,
     ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>> {
         Box::pin(async move {
             let groups: Vec<_> = partitions.iter().map(|(id, _)| GroupId(*id)).collect();
@@ -37,7 +52,7 @@ impl SiteFeed for ClusterBroker {
             let (mut results, mut left) = (Vec::new(), bytes_max);
             for (at, led) in current.into_iter().enumerate() {
                 let read = match led {
-                    Ok(led) => self.read_for_site(&led, partitions[at].1, left).await,
+                    Ok(led) => self.read_for_site(&led, partitions[at].1, left, cut).await,
                     Err(code) => Err(code),
                 };
                 left =
@@ -57,9 +72,28 @@ impl SiteFeed for ClusterBroker {
             let view = self.shared.control.view();
             let followed = view.streams().followed_by(view.site());
             let topics = followed.map(|(_, topic)| topic.id).collect();
-            Ok(lock(&led.local.state)
-                .offsets
-                .page(after, topics, PAGE_BYTES))
+            let state = lock(&led.local.state);
+            let mut last = lock(&self.markers.last_cut);
+            if let Some(last) = last
+                .as_ref()
+                .filter(|last| last.leader == (led.group, led.term))
+                && let Some(offsets) = last.offsets.as_ref().filter(|_| after.is_some())
+            {
+                let cut = Some(last.cut.clone());
+                return Ok(OffsetsPage {
+                    cut,
+                    ..offsets.page(after, topics, PAGE_BYTES)
+                });
+            }
+            let cut = state.transactions.cut(led.group.0);
+            let mut page = state.offsets.page(after, topics, PAGE_BYTES);
+            page.cut = Some(cut.clone());
+            *last = Some(LastCut {
+                leader: (led.group, led.term),
+                cut,
+                offsets: page.last.is_some().then(|| state.offsets.clone()),
+            });
+            Ok(page)
         })
     }
 }
@@ -100,6 +134,7 @@ impl ClusterBroker {
         led: &Led,
         offset: i64,
         bytes_max: usize,
+        cut: Option<&Cut>,
     ) -> Result<Records, ErrorCode> {
         let view = self.shared.control.view();
         let partition = view.streams().partitions.get(&led.group);
@@ -108,9 +143,15 @@ impl ClusterBroker {
             topic: partition.topic.clone(),
             partition: partition.number.cast_signed(),
         };
-        let (generation, compacted_end, position) = {
+        let (generation, compacted_end, position, point) = {
             let state = lock(&led.local.state);
-            (state.generation, state.progress.done.end, state.position())
+            let point = cut.and_then(|cut| state.partition.point_at(cut));
+            (
+                state.generation,
+                state.progress.done.end,
+                state.position(),
+                point,
+            )
         };
         let position = position.ok_or(ErrorCode::NotLeaderOrFollower)?;
         let offset = offset.max(position.start);
@@ -132,7 +173,18 @@ impl ClusterBroker {
         if !is_same || state.generation != generation {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
+        let copy = state.partition.copy.as_ref().filter(|copy| {
+            let next = (copy.epoch.pair, copy.epoch.epoch + 1);
+            view.site()
+                .is_some_and(|site| (site.state.pair, site.state.epoch) == next)
+        });
+        let fork = copy.filter(|_| offset > position.end).map(|copy| Point {
+            start: position.start,
+            ..copy.fork.clone()
+        });
         Ok(Records {
+            point,
+            fork,
             batches,
             start: position.start,
             end: position.end,

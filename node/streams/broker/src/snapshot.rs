@@ -30,6 +30,8 @@ pub(crate) struct Frozen {
     pub(crate) cluster: ClusterId,
     /// None if there was no space to write all records.
     pub(crate) state: Option<Saved>,
+    /// Of the records that belong to `state`.
+    pub(crate) generation: u64,
     pub(crate) local: Arc<LocalPartition>,
     /// Makes compaction wait.
     pub(crate) _reader: Arc<()>,
@@ -54,11 +56,12 @@ impl Frozen {
     fn read(&self, offset: i64, end: i64) -> Result<(Bytes, i64), Error> {
         let unreadable = |why: String| Error::Unreadable { why };
         let mut records = lock(&self.local.log);
-        // A snapshot of the leader is replacing the records.
+        // A snapshot of the leader is replacing the records, or a copy has gone back.
         let replaced = || Error::Shortage {
             why: "the partition is not open".to_owned(),
         };
-        let log = records.as_mut().ok_or_else(replaced)?;
+        let is_same = lock(&self.local.state).generation == self.generation;
+        let log = records.as_mut().filter(|_| is_same).ok_or_else(replaced)?;
         let mut bytes = log.read(offset, PART_BYTES).map_err(|error| match error {
             // Retention or a client has removed them: the next snapshot begins later.
             stream_log::Error::OutOfRange { .. } | stream_log::Error::Full(_) => Error::Shortage {

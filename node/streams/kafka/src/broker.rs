@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use stream::ErrorCode;
 use stream::backup::{Checkpoint, CompactionBounds};
+use stream::cut::Cut;
 use stream::follow::{OffsetsPage, Records};
 use stream::group::consumer::{Assigned, ConsumerGroup, Heartbeat};
 use stream::group::{Answer, GroupInfo, GroupSummary, Join, Sender};
@@ -414,9 +415,10 @@ pub trait SiteFeed: Send + Sync {
         partitions: &'a [(u64, i64)],
         bytes_max: usize,
         fence: Option<u64>,
+        cut: Option<&'a Cut>,
     ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>>;
     /// The committed offsets of the groups after `after`. With `fence`, all committed transactions
-    /// have their markers.
+    /// have their markers. The first page begins a cut, and later ones continue it if they can.
     fn offsets(&self, after: Option<String>, fence: Option<u64>) -> Pending<'_, OffsetsPage>;
 }
 

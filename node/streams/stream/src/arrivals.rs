@@ -69,6 +69,15 @@ impl Arrivals {
         (merged.end, merged.last_ms) = (later.end, merged.last_ms.max(later.last_ms));
     }
 
+    /// The partition has gone back to `end`.
+    pub(crate) fn truncate(&mut self, end: i64) {
+        let at = self.periods.partition_point(|period| period.end < end);
+        self.periods.truncate(at + 1);
+        if let Some(last) = self.periods.get_mut(at) {
+            last.end = end;
+        }
+    }
+
     /// The partition begins at `start` now.
     pub(crate) fn forget(&mut self, start: i64) {
         self.periods.retain(|period| period.end > start);

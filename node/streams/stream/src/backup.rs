@@ -178,6 +178,7 @@ impl Checkpoint {
                 serial: begin.serial,
                 producer: begin.producer,
                 commit: committed.contains(&begin.serial),
+                decision: None,
             };
             if partition.transactions.end(end, partition.end) {
                 markers.push((partition.end, end));

@@ -5,10 +5,11 @@
 //! it knows repeated batches, and hides the records of open and aborted transactions.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::ErrorCode;
 use crate::compaction::Compaction;
+use crate::cut::{Cut, Point};
 use crate::offsets::Commit;
 use crate::partition::{BatchInfo, Partition};
 use bytes::Bytes;
@@ -48,6 +49,12 @@ pub struct Records {
     /// Size of the later batches on the primary's disk; an estimate.
     #[prost(uint64, tag = "6")]
     pub bytes_left: u64,
+    /// Of the cut in the request; none if the partition has passed it.
+    #[prost(message, optional, tag = "7")]
+    pub point: Option<Point>,
+    /// For a request beyond the end: up to where it has copied the previous primary, if it has.
+    #[prost(message, optional, tag = "8")]
+    pub fork: Option<Point>,
 }
 
 /// Appends the batches of the primary. Does nothing unless the partition ends at `from`.
@@ -94,6 +101,9 @@ pub struct OffsetsPage {
     pub topics: Vec<u64>,
     #[prost(message, repeated, tag = "4")]
     pub groups: Vec<GroupCommits>,
+    /// The transactions whose offsets it has. Only on its way from the primary.
+    #[prost(message, optional, tag = "5")]
+    pub cut: Option<Cut>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -185,9 +195,15 @@ impl Partition {
             self.begin_epoch(self.leader_epoch);
         }
         self.restored_end = self.end;
-        self.advance_start(records.start);
+        let pinned = self.pinned().filter(|_| records.start <= append.from);
+        let (start_max, stable) = match pinned {
+            Some(point) => (point.start, point.stable()),
+            None => (i64::MAX, i64::MAX),
+        };
+        self.advance_start(records.start.min(start_max));
+        self.note_fork();
         // Earlier passes would only remove what the primary has removed already.
-        if self.stable() >= records.compaction.end {
+        if self.stable().min(stable) >= records.compaction.end {
             self.compact(records.compaction);
         }
         // The owner writes the batches at these offsets.
@@ -204,6 +220,10 @@ impl Partition {
     /// Returns the leader epoch of the batch. An empty one for a gap continues the last epoch.
     fn add_copied(&mut self, batch: &CopiedBatch, append: &Append) -> i32 {
         let (offset, info) = (self.end, batch.info);
+        let is_compacted = info.is_transactional && offset < append.records.compacted_end;
+        if batch.is_commit.unwrap_or(is_compacted) {
+            self.note_copied_commit();
+        }
         self.epochs.pop_if(|start| start.offset == offset);
         let last = self.epochs.last().map(|start| start.epoch);
         let epoch = batch.leader_epoch.max(last.unwrap_or(0));

@@ -5,6 +5,7 @@
 //! repeated one does nothing. Hence a transaction is open here only while its coordinator knows it.
 
 use crate::ErrorCode;
+use crate::cut::{Decision, Point, Unfinished};
 use crate::partition::BatchInfo;
 use crate::transactions::ProducerEpoch;
 use prost::Message;
@@ -54,6 +55,9 @@ pub struct End {
     pub producer: ProducerEpoch,
     #[prost(bool, tag = "3")]
     pub commit: bool,
+    /// Only for a commit that the coordinator of this cluster has decided.
+    #[prost(message, optional, tag = "4")]
+    pub decision: Option<Decision>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -278,18 +282,23 @@ impl PartitionTransactions {
 
     /// On a standby site: a batch of the primary opens its transaction, unless that is open.
     pub(crate) fn follow_batch(&mut self, batch: BatchInfo, offset: i64) {
+        let producer = ProducerEpoch {
+            id: batch.producer_id,
+            epoch: batch.producer_epoch.into(),
+        };
+        self.open_copied(producer, offset);
+    }
+
+    fn open_copied(&mut self, producer: ProducerEpoch, offset: i64) {
         let begin = Begin {
             serial: Serial {
                 coordinator: 0,
                 number: offset.cast_unsigned(),
             },
-            producer: ProducerEpoch {
-                id: batch.producer_id,
-                epoch: batch.producer_epoch.into(),
-            },
+            producer,
         };
         let first_offset = Some(offset);
-        self.open.entry(batch.producer_id).or_insert(Open {
+        self.open.entry(producer.id).or_insert(Open {
             begin,
             first_offset,
         });
@@ -306,6 +315,7 @@ impl PartitionTransactions {
                 serial,
                 producer,
                 commit,
+                decision: None,
             };
             self.end(end, offset);
         }
@@ -324,6 +334,34 @@ impl PartitionTransactions {
     pub(crate) fn identify_open(&mut self, original: &PartitionTransactions) {
         for (id, open) in &mut self.open {
             open.begin = original.open.get(id).unwrap_or(open).begin;
+        }
+    }
+
+    /// The open transactions with records. `committed` has first offsets.
+    pub(crate) fn unfinished(&self, committed: &[i64]) -> Vec<Unfinished> {
+        let unfinished = self.open.values().filter_map(|open| {
+            let first_offset = open.first_offset?;
+            Some(Unfinished {
+                serial: open.begin.serial,
+                producer: open.begin.producer,
+                first_offset,
+                is_committed: committed.contains(&first_offset),
+            })
+        });
+        unfinished.collect()
+    }
+
+    /// Forgets the markers after `point`. Its transactions are open again, without a coordinator.
+    pub(crate) fn rewind(&mut self, point: &Point) {
+        self.aborted.truncate(self.aborted_before(point.end));
+        self.open.clear();
+        for open in &point.open {
+            self.open_copied(open.producer, open.first_offset);
+            // After a gap, a copy has seen only the later records of this transaction.
+            let later = self.aborted.iter_mut().rev();
+            for aborted in later.take_while(|aborted| aborted.stable_offset > open.first_offset) {
+                aborted.stable_offset = open.first_offset;
+            }
         }
     }
 

@@ -10,7 +10,7 @@
 //! - [`group`]: the members of consumer groups, and who reads which partitions.
 //!
 //! [`backup`]: a partition in a backup, and its first state after a restore.
-//! [`follow`]: the copy of a partition on a standby site.
+//! [`follow`]: the copy of a partition on a standby site; [`cut`]: where it takes over.
 //!
 //! [`topics`] has the rules for names and settings of topics, [`error`] the error codes. Which
 //! topics there are is part of the fleet (`TOPICS`).
@@ -28,6 +28,7 @@
 pub mod arrivals;
 pub mod backup;
 pub mod compaction;
+pub mod cut;
 pub mod error;
 pub mod follow;
 pub mod group;

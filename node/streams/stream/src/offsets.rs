@@ -294,6 +294,7 @@ impl Offsets {
             last,
             topics,
             groups,
+            cut: None,
         }
     }
 

@@ -5,6 +5,7 @@
 
 use crate::arrivals::Arrivals;
 use crate::compaction::Compaction;
+use crate::cut::{Commits, CopyState};
 use crate::follow::Fence;
 use crate::isolation::{Begin, End, PartitionTransactions};
 use crate::remote::{ObjectId, Remote, RemoteSegment};
@@ -153,6 +154,10 @@ pub struct Partition {
     /// On a standby site: all records were read from replicas that were compacted this far.
     #[prost(int64, tag = "41")]
     pub compacted_min: i64,
+    #[prost(message, required, tag = "42")]
+    pub commits: Commits,
+    #[prost(message, optional, tag = "43")]
+    pub copy: Option<CopyState>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -216,6 +221,9 @@ impl Partition {
                 Err(code) => Outcome::Refused(code),
             },
             Op::End(end) => {
+                if let Some(decision) = end.decision {
+                    self.note_commit(end.serial.coordinator, decision);
+                }
                 if self.transactions.end(*end, self.end) {
                     self.take_offsets(1)
                 } else {

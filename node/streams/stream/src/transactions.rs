@@ -13,6 +13,8 @@ mod describe;
 #[cfg(test)]
 mod tests;
 
+use crate::cut::Cut;
+use crate::isolation::Serial;
 use crate::offsets::{Commit, Offsets, TopicPartition};
 use crate::{ErrorCode, UnknownOperation};
 pub use command::*;
@@ -55,6 +57,12 @@ pub struct Transactions {
     /// The last [`Stage::number`].
     #[prost(uint64, tag = "4")]
     last_stage: u64,
+    /// Counts commits.
+    #[prost(uint64, tag = "40")]
+    last_commit: u64,
+    /// See [`Cut::last_group`].
+    #[prost(uint64, tag = "41")]
+    last_group: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -103,6 +111,9 @@ pub struct Transaction {
     user: String,
     #[prost(int64, tag = "9")]
     began_ms: i64,
+    /// Its position among all commits; none unless it is committed.
+    #[prost(uint64, optional, tag = "40")]
+    pub commit_number: Option<u64>,
 }
 
 /// Result of a command that was not refused.
@@ -134,6 +145,24 @@ impl Transactions {
             self.check_transition(id, before);
         }
         Ok(result)
+    }
+
+    /// The commits so far. `coordinator` is the Raft group of this state.
+    pub fn cut(&self, coordinator: u64) -> Cut {
+        let committed = self
+            .open
+            .values()
+            .filter(|open| open.is_committed == Some(true));
+        let mut unfinished: Vec<u64> = committed.map(|open| open.number).collect();
+        unfinished.sort_unstable();
+        Cut {
+            last_commit: Serial {
+                coordinator,
+                number: self.last_commit,
+            },
+            unfinished,
+            last_group: self.last_group,
+        }
     }
 
     /// Number and decision of the open transaction of `id`.
@@ -380,6 +409,11 @@ impl Transactions {
             return Err(ErrorCode::NetworkException);
         }
         let staged = open.decide(commit);
+        if let Some(open) = self.open.get_mut(id).filter(|_| commit) {
+            self.last_commit += 1;
+            open.commit_number = Some(self.last_commit);
+            self.last_group = self.last_group.max(*open.partitions.last().unwrap_or(&0));
+        }
         for stage in staged.iter().filter(|_| commit) {
             offsets.insert(&stage.group, &stage.commits);
             // The offset that was sent last wins, whichever transaction commits last.

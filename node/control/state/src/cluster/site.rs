@@ -145,7 +145,7 @@ impl ClusterState {
         }
         if site.state.role != role {
             site.state.version += 1;
-            self.change_role_of_topics(&mut site, role, at);
+            Self::change_role_of_topics(&mut site, role);
             self.enter_role(&site, at);
         }
         self.set_site(Some(site));

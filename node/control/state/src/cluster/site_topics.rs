@@ -1,7 +1,8 @@
 //! Changes of the topics that two sites share.
 //!
 //! Invariant: on a standby, a followed topic has no record that the primary's topic of the same
-//! origin lacks. So topics that may have one are removed when the site begins to follow them.
+//! origin lacks. So topics that may have one are removed when the site begins to follow them. A
+//! former primary keeps its topics: each partition drops its lost records before it copies any.
 
 use super::records::Key;
 use super::{ClusterState, Pairing};
@@ -191,12 +192,7 @@ impl ClusterState {
     }
 
     /// The site had the role `before`, and now has another one.
-    pub(super) fn change_role_of_topics(
-        &mut self,
-        site: &mut Site,
-        before: SiteRole,
-        at: EntryContext,
-    ) {
+    pub(super) fn change_role_of_topics(site: &mut Site, before: SiteRole) {
         let topics = &mut site.topics;
         if topics.patterns.is_empty() {
             return;
@@ -211,8 +207,6 @@ impl ClusterState {
                 (topics.copies.listed_ms, topics.takeover) = (site.synced_ms, None);
             }
             (SiteRole::Fenced, SiteRole::Standby) => {
-                let names = self.followed_topics().map(|(name, _)| name.clone());
-                self.remove_topics(names.collect(), topics, at);
                 (topics.copies, topics.takeover) = (TopicCopies::default(), None);
             }
             _ => {}

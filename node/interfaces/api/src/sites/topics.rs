@@ -22,6 +22,7 @@ use kafka::Broker;
 use kafka::broker::SiteFeed;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use stream::cut::Cut;
 use telemetry::CopyLag;
 use topics::PARTITIONS_MAX;
 
@@ -88,6 +89,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<SiteTopicsAnswer, Error> {
         topics: topics.collect(),
         patterns: shared.patterns,
         counters: cluster.streams.topic_counters(),
+        last_group: GroupId(cluster.streams.counters.groups),
     })
 }
 
@@ -113,7 +115,15 @@ pub(crate) async fn records(
         .map(|partition| (partition.group.0, partition.offset));
     let partitions: Vec<(u64, i64)> = partitions.collect();
     let bytes_max = body.bytes_max.min(RECORDS_BYTES_MAX) as usize;
-    let reading = feed(&*broker)?.records(&partitions, bytes_max, body.fence);
+    let cut = body.cut_base64.map(|text| {
+        let cut = STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|data| Cut::from_bytes(&data).ok());
+        cut.ok_or_else(|| invalid("`cut_base64` is not from a response with offsets".to_owned()))
+    });
+    let cut = cut.transpose()?;
+    let reading = feed(&*broker)?.records(&partitions, bytes_max, body.fence, cut.as_ref());
     let partitions = reading.await.into_iter().map(|read| match read {
         Ok(records) => SiteRecords::DataBase64(STANDARD.encode(records.to_bytes())),
         Err(code) => SiteRecords::Error(reason(code)),
@@ -139,15 +149,17 @@ pub(crate) async fn offsets(
     }
     check_fence(&source, body.fence)?;
     let page = feed(&*broker)?.offsets(body.after, body.fence).await;
-    let page = page.map_err(|code| {
+    let mut page = page.map_err(|code| {
         let message = format!("the committed offsets cannot be read: {}", reason(code));
         Error::new(Code::NoLeader, message)
     })?;
+    let cut = page.cut.take().unwrap_or_default();
     let data = page.to_bytes();
     let digest = base::view::record_hash(&[], &data);
     Ok(SiteOffsetsAnswer {
         source,
         digest,
+        cut_base64: STANDARD.encode(cut.to_bytes()),
         data_base64: (body.digest != Some(digest)).then(|| STANDARD.encode(data)),
     })
 }

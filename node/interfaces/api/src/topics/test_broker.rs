@@ -113,6 +113,7 @@ impl SiteFeed for FakeBroker {
         partitions: &'a [(u64, i64)],
         _: usize,
         _: Option<u64>,
+        _: Option<&'a stream::cut::Cut>,
     ) -> BoxFuture<'a, Vec<Result<Records, ErrorCode>>> {
         let unknown = Err(ErrorCode::UnknownTopicOrPartition);
         Box::pin(ready(vec![unknown; partitions.len()]))

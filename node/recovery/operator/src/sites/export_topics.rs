@@ -167,6 +167,7 @@ async fn read(
             partitions: vec![SiteOffset { group, offset }],
             bytes_max: READ_BYTES,
             fence: None,
+            cut_base64: None,
         };
         let answer = remote.call(Call::<ReadSiteRecords>::new().body(&request));
         reason = match answer.await.map(|(mut answer, _)| answer.partitions.pop()) {

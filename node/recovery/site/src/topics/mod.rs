@@ -1,12 +1,16 @@
 //! The leader of a standby follows topics. `docs/internals/decisions/topics-on-a-standby.md` has
 //! the reasons.
 //!
-//! A round reads the primary's list of topics and its committed offsets (`offsets`), copies records
-//! for a while (`records`), stores the offsets, and commits the progress. It runs beside the copy
-//! of the keys, so a partition without a leader does not hold those back.
+//! A round reads the primary's list of topics, and a cut with its committed offsets (`offsets`). It
+//! copies records for a while (`records`). When the copies have reached the cut, they note it, and
+//! one entry of the control group commits it (`cuts`). This runs beside the copy of the keys, so a
+//! partition without a leader does not hold those back.
 
+mod cuts;
 mod offsets;
 mod records;
+
+pub(crate) use cuts::settle;
 
 use crate::peer::{Peer, conflict};
 use crate::{Context, PROBLEM_DELAY, RETRY_PAUSE, describe};
@@ -18,13 +22,14 @@ use base::types::GroupId;
 use broker::ClusterBroker;
 use cluster_types::site::SiteRole;
 use cluster_types::site_topics::{FollowedTopic, TopicChange, TopicCopies, TopicCopy};
-use offsets::Offsets;
+use offsets::{Offsets, Reading};
 use records::{Link, Partitions};
 use state::ClusterState;
 use state::cluster::SiteChange;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use stream::follow::Fence;
+use stream::isolation::Serial;
 use topics::Topic;
 
 /// A round copies records for this time.
@@ -47,6 +52,9 @@ pub(crate) async fn follow(context: &Context) {
         peer: Peer::new(context, TIMEOUT_MAX),
         partitions: Partitions::default(),
         offsets: Offsets::default(),
+        pending: None,
+        last_commit: None,
+        is_uncertain: true,
     };
     let (clock, mut failing_since) = (&context.env.clock, None);
     loop {
@@ -93,6 +101,12 @@ struct Follower<'a> {
     peer: Peer<'a>,
     partitions: Partitions<'a>,
     offsets: Offsets,
+    /// The cut that the copies have not reached yet.
+    pending: Option<Reading>,
+    /// Of the last cut that all copies have reached.
+    last_commit: Option<Serial>,
+    /// Whether a cut may be committed that this manager has not applied.
+    is_uncertain: bool,
 }
 
 /// A topic of the primary, and its copy.
@@ -101,12 +115,18 @@ struct Followed<'a> {
     primary: &'a SiteTopic,
     /// None until it exists, with all partitions.
     own: Option<&'a Topic>,
+    /// Its last progress.
+    copy: TopicCopy,
 }
 
 impl Follower<'_> {
     /// True if the primary has yielded to this failover, and this site has everything.
     async fn round(&mut self) -> Result<bool, Error> {
         let (context, clock) = (self.context, &self.context.env.clock);
+        if self.is_uncertain {
+            cuts::barrier(context).await?;
+            self.is_uncertain = false;
+        }
         let listed_ms = clock.wall_ms();
         let list = self.peer.call(Call::<ReadSiteTopics>::new()).await?;
         let primary = self.peer.check_primary(&list.source)?;
@@ -124,34 +144,98 @@ impl Follower<'_> {
         let matched = match_topics(context, &list).await;
         let cluster = context.handle.cluster();
         let topics = followed(context, &cluster, &list);
+        if topics.is_empty() {
+            self.commit_progress(&[], &[], listed_ms).await?;
+            return matched.map(|()| fence.is_some());
+        }
         // First the offsets: their fence ends the transactions, whose markers the records need.
-        let read = if topics.is_empty() {
-            Ok(())
-        } else {
-            self.offsets.read(context, &mut self.peer, fence).await
-        };
-        let fence = fence.filter(|_| read.is_ok());
-        let copied = self.copy_records(&topics, fence).await;
-        let stored = match &read {
-            Ok(()) => self.offsets.store(context, &topics, &self.partitions).await,
-            Err(_) => Ok(()),
-        };
-        self.commit_progress(&topics, listed_ms).await?;
-        matched.and(read).and(copied).and(stored)?;
-        let has_all = topics.iter().all(|topic| topic.own.is_some());
-        Ok(fence.is_some() && has_all && !self.partitions.is_behind())
+        let read = self.read_cut(&topics, fence).await;
+        let copied = self.copy_records(&topics).await;
+        let reached = self.reached(&topics, list.last_group);
+        let prepared = self.prepare(&reached).await;
+        let reached = if prepared.is_ok() { &reached[..] } else { &[] };
+        self.commit_progress(&topics, reached, listed_ms).await?;
+        let is_complete = reached.len() == topics.len();
+        if is_complete {
+            self.last_commit = self.pending.take().map(|read| read.cut.last_commit);
+        }
+        if !reached.is_empty() {
+            self.offsets.confirm(context).await?;
+        }
+        matched.and(read).and(copied).and(prepared)?;
+        Ok(fence.is_some() && is_complete && !self.partitions.is_behind())
     }
 
-    async fn copy_records(
-        &mut self,
-        topics: &[Followed<'_>],
-        fence: Option<u64>,
-    ) -> Result<(), Error> {
+    /// Reads a new cut, unless the copies are still on their way to the last one.
+    async fn read_cut(&mut self, topics: &[Followed<'_>], fence: Option<u64>) -> Result<(), Error> {
+        let last = self.pending.take();
+        let read = match last.filter(|read| read.fence == fence) {
+            Some(read) if self.has_new_commits(&read) && !self.partitions.has_missed_cut() => read,
+            _ => {
+                let read = self
+                    .offsets
+                    .read(self.context, &mut self.peer, fence)
+                    .await?;
+                self.partitions.aim_at(&read);
+                read
+            }
+        };
+        self.offsets
+            .store_uncut(self.context, topics, &self.partitions)
+            .await?;
+        self.pending = Some(read);
+        Ok(())
+    }
+
+    fn has_new_commits(&self, read: &Reading) -> bool {
+        let last = read.cut.last_commit;
+        last.number > 0 && Some(last) != self.last_commit
+    }
+
+    /// The topics that can advance to the pending cut. With new transactions, all or none.
+    fn reached<'t>(
+        &self,
+        topics: &'t [Followed<'t>],
+        last_group: GroupId,
+    ) -> Vec<&'t Followed<'t>> {
+        let Some(read) = &self.pending else {
+            return Vec::new();
+        };
+        let has_reached = |own: &Topic| self.partitions.cut_ends(&own.partitions).is_some();
+        let reached = topics
+            .iter()
+            .filter(|topic| topic.own.is_some_and(has_reached));
+        let mut reached: Vec<_> = reached.collect();
+        let has_all = reached.len() == topics.len() && read.cut.last_group <= last_group.0;
+        if !has_all && self.has_new_commits(read) {
+            reached.clear();
+        }
+        reached
+    }
+
+    /// Gives the partitions their parts of the next cut.
+    async fn prepare(&mut self, reached: &[&Followed<'_>]) -> Result<(), Error> {
+        let mut links = Vec::new();
+        for topic in reached {
+            links.extend(Link::all_of(topic));
+        }
+        if links.is_empty() {
+            return Ok(());
+        }
+        self.partitions.prepare(self.context, &links).await?;
+        self.offsets
+            .stage(self.context, reached, &self.partitions)
+            .await
+    }
+
+    async fn copy_records(&mut self, topics: &[Followed<'_>]) -> Result<(), Error> {
         let (context, clock) = (self.context, &self.context.env.clock);
         let links: Vec<Link> = topics.iter().flat_map(Link::all_of).collect();
         let end = clock.now().plus(ROUND_TIME);
         loop {
-            self.partitions.copy(context, &links, fence).await?;
+            self.partitions
+                .copy(context, &links, self.pending.as_ref())
+                .await?;
             let is_behind = self.partitions.is_behind();
             if clock.now() >= end || !is_behind && context.site.promotion.is_some() {
                 return Ok(());
@@ -162,43 +246,56 @@ impl Follower<'_> {
         }
     }
 
-    async fn commit_progress(&self, topics: &[Followed<'_>], listed_ms: u64) -> Result<(), Error> {
+    /// Also commits the prepared cut, if a topic has `reached` it.
+    async fn commit_progress(
+        &mut self,
+        topics: &[Followed<'_>],
+        reached: &[&Followed<'_>],
+        listed_ms: u64,
+    ) -> Result<(), Error> {
         let context = self.context;
-        let site = context.handle.site();
-        let known = site.map(|site| site.topics.copies.clone());
-        let known = known.unwrap_or_default();
+        let names = BTreeSet::from_iter(reached.iter().map(|topic| topic.name));
         let (mut ids, mut copies) = (Vec::new(), BTreeMap::new());
         for topic in topics {
-            let mut copy = known_copy(&known, topic);
+            let mut copy = topic.copy.clone();
             if let Some(own) = topic.own {
                 ids.push((topic.name.to_owned(), own.id));
-                let offsets_ms = self.offsets.synced_ms(own.id);
-                let others_ms = offsets_ms.min(Some(listed_ms));
-                self.partitions
-                    .update(&mut copy, &own.partitions, others_ms);
+                self.partitions.update_lag(&mut copy, &own.partitions);
+                if names.contains(topic.name) {
+                    self.partitions
+                        .advance(&mut copy, &own.partitions, listed_ms);
+                }
             }
             copies.insert(topic.name.to_owned(), copy);
         }
+        let last = context
+            .handle
+            .site()
+            .map_or(0, |site| site.topics.copies.cut);
         let progress = TopicChange::Progress {
             patterns: context.site.topics.patterns.clone(),
             ids,
             copies: TopicCopies {
                 listed_ms: Some(listed_ms),
+                cut: last + u64::from(!reached.is_empty()),
                 topics: copies,
             },
         };
-        commit(context, progress).await
+        let result = commit(context, progress).await;
+        self.is_uncertain = result.is_err();
+        result
     }
 }
 
 /// The last progress of a topic. One that the last list did not have is newer than that list.
-fn known_copy(known: &TopicCopies, topic: &Followed) -> TopicCopy {
-    let origin = topic.primary.origin;
-    let copy = known.topics.get(topic.name);
+fn known_copy(cluster: &ClusterState, name: &str, primary: &SiteTopic) -> TopicCopy {
+    let known = cluster.site.as_ref().map(|site| &site.topics.copies);
+    let origin = primary.origin;
+    let copy = known.and_then(|known| known.topics.get(name));
     let copy = copy.filter(|copy| copy.origin == origin).cloned();
     copy.unwrap_or(TopicCopy {
         origin,
-        synced_ms: known.listed_ms,
+        synced_ms: known.and_then(|known| known.listed_ms),
         offsets: Vec::new(),
         lag_records: 0,
         lag_bytes: 0,
@@ -234,7 +331,7 @@ async fn match_topics(context: &Context, list: &SiteTopicsAnswer) -> Result<(), 
             changes.push((name, TopicChange::Put(wanted)));
         }
     }
-    if !changes.is_empty() {
+    if !list.topics.is_empty() || !changes.is_empty() {
         broker(context)?;
     }
     let (mut result, mut failed) = (Ok(()), Vec::new());
@@ -265,7 +362,13 @@ fn followed<'a>(
             is_copy(context, cluster, name, own, primary)
                 && own.partitions.len() == primary.partitions.len()
         });
-        Followed { name, primary, own }
+        let copy = known_copy(cluster, name, primary);
+        Followed {
+            name,
+            primary,
+            own,
+            copy,
+        }
     });
     topics.collect()
 }

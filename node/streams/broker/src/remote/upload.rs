@@ -7,6 +7,7 @@ use crate::local::lock;
 use crate::shared::Led;
 use base::types::{GroupId, NodeId};
 use bytes::Bytes;
+use cluster_types::site::SiteState;
 use rt::objects::Error;
 use rt::{Instant, IoThread};
 use std::collections::{BTreeMap, BTreeSet};
@@ -157,6 +158,7 @@ impl Uploader {
     }
 
     async fn upload(&self, led: &Led) -> Result<bool, String> {
+        let generation = lock(&led.local.state).generation;
         let (offset, epoch) = {
             let partition = &lock(&led.local.state).partition;
             if partition.has_compacted_records() {
@@ -177,6 +179,9 @@ impl Uploader {
         };
         let attempts = &led.local.remote_attempts;
         let segment = describe(&object, epoch, attempts.load(Ordering::Relaxed));
+        if !self.is_final(led, generation, segment.id.next) {
+            return Ok(false);
+        }
         let name = self.store.name(led.group, segment.id);
         let written = self.write(&name, object.content).await;
         written.map_err(|error| format!("cannot upload {name}: {error}"))?;
@@ -185,16 +190,38 @@ impl Uploader {
         let metrics = &self.store.shared.metrics;
         metrics.stream_remote_uploaded.increment(object.bytes);
         attempts.fetch_add(1, Ordering::Relaxed);
+        if !self.is_final(led, generation, segment.id.next) {
+            return Ok(false);
+        }
         let shared = &self.store.shared;
         let added = shared.propose_to(led.group, Op::AddRemote(segment)).await;
         added.map_err(|code| format!("{name} was uploaded, but not added: {code:?}"))?;
         Ok(true)
     }
 
+    /// Whether the records before `end`, as they were in `generation`, stay in the partition. A
+    /// failover or a rejoin can remove the last ones of a copy.
+    fn is_final(&self, led: &Led, generation: u64, end: i64) -> bool {
+        let view = self.store.shared.control.view();
+        let site = view.site_of(led.group).map(|site| site.state);
+        let state = lock(&led.local.state);
+        let has_begun = |site: SiteState| {
+            let copy = state.partition.copy.as_ref();
+            copy.is_some_and(|copy| (copy.epoch.pair, copy.epoch.epoch) == (site.pair, site.epoch))
+        };
+        let is_pinned = state
+            .partition
+            .pinned()
+            .is_some_and(|point| point.end < end);
+        state.generation == generation
+            && site.is_none_or(|site| site.role.is_active() || has_begun(site) && !is_pinned)
+    }
+
     /// The closed segment with `offset`, if there is one.
     async fn read_segment(&self, led: &Led, offset: i64) -> Result<Option<Object>, String> {
         let (local, shared) = (Arc::clone(&led.local), &self.store.shared);
         let block_bytes = BLOCK_BYTES_MAX.min(shared.knobs.stream_segment_bytes / 4);
+        let generation = lock(&local.state).generation;
         let job = move || {
             // Appends do not wait while the segment is read.
             let closed = lock(&local.log).as_ref().map(|log| log.open_closed(offset));
@@ -205,6 +232,7 @@ impl Uploader {
         match self.thread.run(job).await.unwrap_or(Ok(None)) {
             Ok(object) => Ok(object),
             // The replica may have been opened again, which cuts its files.
+            Err(_) if lock(&led.local.state).generation != generation => Ok(None),
             Err(_) if shared.leads(led.group) != Some(led.term) => Ok(None),
             Err(error) => {
                 if let stream_log::Error::Damaged { .. } = error {

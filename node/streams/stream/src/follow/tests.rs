@@ -6,7 +6,7 @@ use crate::partition::{self, Command, Lead, Op, Outcome};
 
 const OWN_EPOCH: i32 = 100;
 
-fn standby() -> Partition {
+pub(crate) fn standby() -> Partition {
     let mut partition = Partition::default();
     partition.lead(&Lead {
         epoch: OWN_EPOCH,
@@ -16,7 +16,7 @@ fn standby() -> Partition {
 }
 
 /// One record. Producers from 100 on are transactional.
-fn batch(leader_epoch: i32, producer_id: i64, first_sequence: i32) -> CopiedBatch {
+pub(crate) fn batch(leader_epoch: i32, producer_id: i64, first_sequence: i32) -> CopiedBatch {
     CopiedBatch {
         leader_epoch,
         info: BatchInfo {
@@ -30,14 +30,14 @@ fn batch(leader_epoch: i32, producer_id: i64, first_sequence: i32) -> CopiedBatc
     }
 }
 
-fn marker(producer_id: i64, is_commit: bool) -> CopiedBatch {
+pub(crate) fn marker(producer_id: i64, is_commit: bool) -> CopiedBatch {
     CopiedBatch {
         is_commit: Some(is_commit),
         ..batch(1, producer_id, -1)
     }
 }
 
-fn follow(
+pub(crate) fn follow(
     partition: &mut Partition,
     records: Records,
     batches: &[CopiedBatch],
@@ -50,7 +50,7 @@ fn follow(
     partition.follow(&append, batches)
 }
 
-fn copy(partition: &mut Partition, batches: &[CopiedBatch]) -> Vec<i32> {
+pub(crate) fn copy(partition: &mut Partition, batches: &[CopiedBatch]) -> Vec<i32> {
     follow(partition, Records::default(), batches).unwrap()
 }
 
@@ -65,7 +65,7 @@ fn compacted(end: i64, tombstones_end: i64) -> Records {
     }
 }
 
-fn produce(partition: &mut Partition, batch: CopiedBatch) -> Outcome {
+pub(crate) fn produce(partition: &mut Partition, batch: CopiedBatch) -> Outcome {
     let (time_ms, op) = (5, Some(Op::Append(partition::Append::default())));
     let outcome = partition.apply(&Command { time_ms, op }, |_| Some(batch.info));
     outcome.unwrap()

@@ -280,6 +280,7 @@ fn end(partition: &mut Partition, id: i64, number: u64, commit: bool) {
             serial,
             producer,
             commit,
+            decision: None,
         }),
         None,
     )

@@ -99,6 +99,7 @@ fn progress(cluster: &ClusterState, synced_ms: u64) -> TopicChange {
         patterns: vec!["a".to_owned()],
         ids: vec![("a".to_owned(), cluster.streams.topic("a").unwrap().id)],
         copies: TopicCopies {
+            cut: 1,
             listed_ms: Some(100_000),
             topics: [("a".to_owned(), copy)].into(),
         },
@@ -165,7 +166,7 @@ fn a_standby_stays_above_the_epochs_and_producers_of_the_primary() {
 }
 
 #[test]
-fn a_takeover_keeps_its_offsets_and_a_rejoin_removes_the_followed_topics() {
+fn a_takeover_keeps_its_offsets_and_a_rejoin_keeps_the_followed_topics() {
     let mut new = standby(99_000);
     let promotion = Promotion {
         accept_loss: true,
@@ -185,7 +186,8 @@ fn a_takeover_keeps_its_offsets_and_a_rejoin_removes_the_followed_topics() {
     let remove = Command::TopicRemove { name, id: None };
     assert!(old.apply(&remove.into(), next(&old)).is_err());
     change(&mut old, SiteChange::Rejoin { epoch: 1 }).unwrap();
-    assert_eq!(names(&old), ["b"]);
+    assert_eq!(names(&old), ["a", "b"]);
+    assert_eq!(site(&old).topics.copies.synced_ms(), None);
     assert!(
         !old.fleet.view.is_standby,
         "its warm services may be lost ones"
