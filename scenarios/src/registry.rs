@@ -119,6 +119,7 @@ const FILES: &[(&str, &str)] = files![
     "chaos",
     "streams-leader-crash",
     "streams-partition",
+    "streams-removed-while-cut-off",
     "streams-replaced-topic",
     "streams-stale-coordinator",
     "site-flapping-service",
