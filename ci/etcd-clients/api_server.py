@@ -1,5 +1,6 @@
 """A Kubernetes API server with mutual TLS to its store, and a client that costs little processor time."""
 
+import base64
 import concurrent.futures
 import http.client
 import json
@@ -9,12 +10,14 @@ import ssl
 import threading
 import time
 import urllib.parse
+import uuid
 import zlib
 
-from servers import PORT, wait_for
+from servers import PORT, b64, post, wait_for
 
 CLIENT = "kube-apiserver-etcd-client"
 OBJECT_BYTES = 20_000
+TXN_OBJECTS = 50
 CREATORS = 16
 PAGE_OBJECTS = 500  # as kubectl
 PROTOBUF, MAGIC = "application/vnd.kubernetes.protobuf", b"k8s\0"
@@ -73,12 +76,10 @@ class ApiServer:
         return json.loads(self.call(method, path, body and json.dumps(body).encode()))
 
     def fill(self, namespace, count):
-        """Creates a namespace with config maps of random bytes. Returns the creates a second."""
+        """Creates a namespace with config maps. Returns the creates a second."""
 
         def create(number):
-            item = field(1, field(1, b"m%d" % number)) + field(3, field(1, b"data") + field(2, random.randbytes(OBJECT_BYTES)))
-            body = MAGIC + field(1, field(1, b"v1") + field(2, b"ConfigMap")) + field(2, item)
-            self.call("POST", f"/api/v1/namespaces/{namespace}/configmaps", body, PROTOBUF)
+            self.call("POST", f"/api/v1/namespaces/{namespace}/configmaps", config_map(namespace, number), PROTOBUF)
 
         self.json("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
         began = time.monotonic()
@@ -95,6 +96,28 @@ class ApiServer:
             found += map(zlib.crc32, page.get(2, []))
             query = {"continue": bytes(fields(page[1][0])[3][0])}
         return found
+
+
+def config_map(namespace, number):
+    """A config map of random bytes, as the API server receives and stores it."""
+    metadata = field(1, b"m%d" % number) + field(3, namespace.encode()) + field(5, str(uuid.uuid4()).encode())
+    item = field(1, metadata) + field(3, field(1, b"data") + field(2, random.randbytes(OBJECT_BYTES)))
+    return MAGIC + field(1, field(1, b"v1") + field(2, b"ConfigMap")) + field(2, item)
+
+
+def fill_store(endpoint, namespace, count):
+    """Writes config maps without an API server, which would take several times as long."""
+
+    def put(number):
+        value = base64.b64encode(config_map(namespace, number)).decode()
+        return {"request_put": {"key": b64(f"/registry/configmaps/{namespace}/m{number}"), "value": value}}
+
+    def write(first):
+        answer = post(endpoint, "kv/txn", success=list(map(put, range(first, min(first + TXN_OBJECTS, count)))))
+        assert answer.get("succeeded"), answer
+
+    with concurrent.futures.ThreadPoolExecutor(3) as pool:
+        list(pool.map(write, range(0, count, TXN_OBJECTS)))
 
 
 def field(number, content):

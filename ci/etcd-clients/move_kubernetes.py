@@ -13,7 +13,7 @@ import shutil
 import threading
 import time
 
-from api_server import CLIENT, ApiServer
+from api_server import CLIENT, ApiServer, fill_store
 from servers import Servers, b64, post, url, wait_for
 
 KINDS = ("configmaps", "secrets")
@@ -141,7 +141,7 @@ class Load:
             lists.append(self.api.checksums("bulk", **query))
             self.record(f"list of {objects:,} objects from {source}, s", time.monotonic() - began)
         assert len(lists[0]) == objects and lists[0] == lists[1], "the cache and the store differ"
-        self.record("creates a second", self.api.fill(f"more-{self.system}", objects // 10))
+        self.record("creates a second", self.api.fill(f"more-{self.system}", objects // 20))
         return lists[0]
 
     def end(self):
@@ -155,8 +155,8 @@ def run(objects, watches, record):
     with Servers() as servers:
         api = ApiServer(servers)
         members = servers.etcd_members(3, "certificate", [f"--quota-backend-bytes={8 << 30}"])
+        fill_store(members["etcd"], "bulk", objects)
         api.start(members.values())
-        api.fill("bulk", objects)
         load = Load(api, "etcd", watches, record)
         checksums = load.measure(members.values(), objects)
         load.end()
