@@ -562,7 +562,7 @@ impl Handle {
             count_only: true,
             ..Get::default()
         };
-        let (_, stamp) = self.read_state(query, consistency, timeout, None).await?;
+        let (_, stamp) = self.read_state(query, consistency, timeout).await?;
         Ok((self.cluster(), stamp))
     }
 
@@ -635,14 +635,13 @@ impl Handle {
         query: Get,
         consistency: Consistency,
         timeout: Option<Duration>,
-        memory: Option<Reservation>,
     ) -> Result<(GetDone, ReadFreshness), Error> {
         let deadline = self.deadline(timeout);
         self.send_request(deadline, false, |reply| Request::Read {
             query,
             consistency,
             deadline,
-            memory,
+            memory: None,
             reply,
         })
         .await

@@ -17,6 +17,8 @@ use std::time::Duration;
 /// A client's compaction waits this long, so that all managers have passed the events before it to
 /// their watches. Otherwise a follower may apply both at once, and cancel watches that kept up.
 const COMPACTION_DELAY: Duration = Duration::from_millis(200);
+/// Further time for the slices of a read whose client has set no timeout.
+const LONG_READ_TIME: Duration = Duration::from_secs(120);
 
 /// Keeps the result of a read if `memory` has room for it and for its encoded form. `bytes` is its
 /// size.
@@ -35,13 +37,15 @@ impl Handle {
         timeout: Option<Duration>,
     ) -> Result<(GetDone, ReadFreshness), Error> {
         let deadline = self.deadline(timeout);
-        let mut timeout = timeout;
-        let read = || {
-            let reading =
-                self.read_state(query.clone(), consistency, timeout, Some(memory.clone()));
-            timeout = Some(deadline.since(self.clock.now()));
-            self.read_keys(consistency, reading)
+        let end = end_of_read(deadline, timeout.is_none() && !query.range_end.is_empty());
+        let request = |reply| Request::Read {
+            query: query.clone(),
+            consistency,
+            deadline,
+            memory: Some(memory.clone()),
+            reply,
         };
+        let read = || self.read_keys(consistency, self.send_request(end, false, request));
         repeat_with_room(memory, deadline, read).await
     }
 
@@ -54,6 +58,7 @@ impl Handle {
         timeout: Option<Duration>,
     ) -> Result<(TxnDone, ReadFreshness), Error> {
         let deadline = self.deadline(timeout);
+        let end = end_of_read(deadline, timeout.is_none());
         let request = |reply| Request::ReadTxn {
             query: query.clone(),
             consistency,
@@ -61,7 +66,7 @@ impl Handle {
             memory: Some(memory.clone()),
             reply,
         };
-        let read = || self.read_keys(consistency, self.send_request(deadline, false, request));
+        let read = || self.read_keys(consistency, self.send_request(end, false, request));
         repeat_with_room(memory, deadline, read).await
     }
 
@@ -94,6 +99,17 @@ impl Handle {
     }
 }
 
+/// How long to wait for the result. The replica fails a read that cannot begin by `deadline`. But
+/// that default must not limit its size: a Kubernetes API server sets no timeout for the pages of
+/// its cache, and would repeat one of some hundred MB from a slow disk for ever.
+fn end_of_read(deadline: Instant, may_be_long: bool) -> Instant {
+    if may_be_long {
+        deadline.plus(LONG_READ_TIME)
+    } else {
+        deadline
+    }
+}
+
 async fn repeat_with_room<T, F: Future<Output = Result<T, Error>>>(
     memory: &Reservation,
     deadline: Instant,
@@ -109,5 +125,44 @@ async fn repeat_with_room<T, F: Future<Output = Result<T, Error>>>(
             Err(error) if error.code == Code::Overloaded && memory.refused().is_some() => {}
             done => return done,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rt::budget::{Budget, Purpose};
+    use std::sync::Arc;
+    use tokio::sync::{mpsc, watch};
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn only_the_timeout_of_its_client_ends_a_range_that_has_begun() {
+        let (requests, mut queue) = mpsc::channel(8);
+        let (_sender, status) = watch::channel(crate::testing::status());
+        let (_publisher, cluster) = crate::publisher::Publisher::new();
+        let (clock, text) = (rt::real::env("test").unwrap().clock, Arc::new(String::new));
+        let memory = Budget::new(&clock, 1 << 20)
+            .account("a")
+            .reservation(Purpose::Answers);
+        let handle = Handle::new(requests, status, cluster, clock, Duration::ZERO, text);
+        let range = Get {
+            range_end: "z".into(),
+            ..Get::default()
+        };
+        let read =
+            |timeout| handle.read_within(&memory, range.clone(), Consistency::Local, timeout);
+        let replica = async {
+            let Some(Request::Read { reply, .. }) = queue.recv().await else {
+                panic!("unexpected request");
+            };
+            let short = read(Some(Duration::from_millis(20))).await;
+            assert_eq!(short.unwrap_err().code, Code::Timeout);
+            drop(reply.send(Err(Error::new(Code::Compacted, "the late answer"))));
+        };
+        assert_eq!(
+            tokio::join!(read(None), replica).0.unwrap_err().code,
+            Code::Compacted
+        );
     }
 }

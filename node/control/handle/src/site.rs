@@ -61,11 +61,8 @@ impl Handle {
         consistency: Consistency,
         timeout: Option<Duration>,
     ) -> Result<(GetDone, ReadFreshness), Error> {
-        self.read_keys(
-            consistency,
-            self.read_state(query, consistency, timeout, None),
-        )
-        .await
+        self.read_keys(consistency, self.read_state(query, consistency, timeout))
+            .await
     }
 
     /// Runs `reading`, if the role of the site allows its consistency.
