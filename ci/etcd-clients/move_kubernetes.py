@@ -98,7 +98,7 @@ class Watch:
     def take(self, type, object):
         if type == "ERROR":
             if object["code"] == 410:
-                # The cache of a new API server has no history, so its clients list again, as with etcd.
+                # A new cache has no history, so its clients list again, as with etcd.
                 if not self.counters.is_cached or self.start == self.api.starts:
                     self.counters.errors.append(f"the watch has expired: {object}")
                 self.list()
