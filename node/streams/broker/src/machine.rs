@@ -224,11 +224,11 @@ impl Machine {
         let op = command.op.ok_or_else(unknown)?;
         let is_late = command.fence.is_some_and(|fence| !partition.pass(fence));
         if let Some(Err(code)) = command.stamp.map(|stamp| groups.shares.pass(stamp)) {
-            let outcome = code.into();
+            let outcome = Outcome::from(code).encode();
             return Ok(Unwritten {
                 index,
                 outcome,
-                batch,
+                batch: None,
                 copied,
             });
         }
