@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 /// Memory of a key besides its bytes: in the hash table, and half of a place in the order.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
-/// A buffer ends after this many bytes. A value that was read keeps its whole buffer.
+/// A buffer ends after this many bytes.
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Maximum number of records that a scan copies under one lock. A scan begins with fewer, because
@@ -32,6 +32,17 @@ const CHUNK_LEN_MAX: usize = 256;
 struct Buffer {
     batch: u64,
     bytes: Bytes,
+}
+
+impl Buffer {
+    /// A part for a reader, who must not keep much more memory than it has reserved.
+    fn share(&self, part: &[u8]) -> Bytes {
+        if 2 * part.len() < self.bytes.len() {
+            Bytes::copy_from_slice(part)
+        } else {
+            self.bytes.slice_ref(part)
+        }
+    }
 }
 
 /// A key, followed by its value, in a buffer.
@@ -135,7 +146,7 @@ impl Records {
             let buffer = &self.buffers[version.buffer as usize];
             if buffer.batch <= batch {
                 let value = version.value(&self.buffers);
-                return Some(value.map(|value| buffer.bytes.slice_ref(value)));
+                return Some(value.map(|value| buffer.share(value)));
             }
             version = &self.former[version.former? as usize];
         }
@@ -269,7 +280,7 @@ impl MemoryScan {
         let keys = sorted.range::<Bytes, _>((self.start.as_ref(), Bound::Excluded(&self.end)));
         let seen = keys.filter_map(|(key, number)| {
             let value = records.value(*number, self.batch)?;
-            Some((key.clone(), value))
+            Some((Bytes::copy_from_slice(key), value))
         });
         let chunk: Vec<Write> = seen.take(self.chunk_len).collect();
         match chunk.last() {
@@ -312,6 +323,16 @@ mod tests {
         let len = prop::sample::select(vec![0, 1, 2, BUFFER_BYTES]);
         let value = (any::<u8>(), len).prop_map(|(byte, len)| vec![byte; len].into());
         prop::collection::btree_map(key(), prop::option::of(value), 0..8)
+    }
+
+    #[test]
+    fn a_small_record_does_not_keep_its_large_neighbour() {
+        let (table, mut writes) = (Arc::new(MemoryTable::default()), Writes::default());
+        writes.set("a".into(), Some("small".into()));
+        writes.set("b".into(), Some(vec![0; BUFFER_BYTES].into()));
+        table.write(writes, 1, None);
+        let (key, value) = table.scan("a".into(), "b".into(), 1).next().unwrap();
+        assert!(key.is_unique() && value.unwrap().is_unique());
     }
 
     proptest! {
