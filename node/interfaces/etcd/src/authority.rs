@@ -7,16 +7,23 @@
 //! The decoded value may get shorter. HPACK tolerates that: entries of its table are numbered from
 //! the newest, and this side only keeps old ones longer than the client expects. Nothing is checked
 //! here: `h2` refuses what is malformed.
+//!
+//! It also limits the frames of strangers. `h2` has one limit for a connection's whole life, which
+//! must suit known clients.
 
+use rt::serve::Connection;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// A connection is closed after this many frames of data without a valid key.
+const STRANGER_FRAMES_MAX: u64 = 128;
 const PREFACE_BYTES: usize = 24;
 const HEAD_BYTES: usize = 9;
 const PRIORITY_BYTES: usize = 5;
 /// Types and flags of frames (RFC 9113).
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x08;
@@ -30,15 +37,34 @@ const HUFFMAN: u8 = 0x80;
 pub(crate) struct AnyAuthority<S> {
     stream: S,
     frames: Frames,
+    /// None once it is known.
+    stranger: Option<Connection>,
+    has_paused: bool,
 }
 
 impl<S> AnyAuthority<S> {
-    pub(crate) fn new(stream: S) -> Self {
-        let frames = Frames {
-            left: PREFACE_BYTES,
-            ..Frames::default()
-        };
-        AnyAuthority { stream, frames }
+    pub(crate) fn new(stream: S, client: Connection) -> Self {
+        AnyAuthority {
+            stream,
+            frames: Frames::new(),
+            stranger: Some(client),
+            has_paused: false,
+        }
+    }
+
+    fn poll_allowed(&mut self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+        self.stranger.take_if(|client| !client.is_stranger());
+        if self.stranger.is_none() || self.frames.data_frames <= STRANGER_FRAMES_MAX {
+            return Poll::Ready(Ok(()));
+        }
+        if std::mem::replace(&mut self.has_paused, true) {
+            return Poll::Ready(Err(io::Error::other(
+                "too many messages without a valid key",
+            )));
+        }
+        // `h2` hands over the first call, which may have a key, only when it cannot read on.
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 }
 
@@ -52,9 +78,17 @@ struct Frames {
     left: usize,
     padding: usize,
     field: Field,
+    data_frames: u64,
 }
 
 impl Frames {
+    fn new() -> Self {
+        Frames {
+            left: PREFACE_BYTES,
+            ..Frames::default()
+        }
+    }
+
     fn rewrite(&mut self, bytes: &mut [u8]) {
         let mut at = 0;
         while let Some(byte) = bytes.get_mut(at) {
@@ -76,7 +110,8 @@ impl Frames {
         self.head[self.head_len] = byte;
         self.head_len += 1;
         if self.head_len == HEAD_BYTES {
-            let [high, middle, low, ..] = self.head;
+            let [high, middle, low, kind, ..] = self.head;
+            self.data_frames += u64::from(kind == DATA);
             self.left = u32::from_be_bytes([0, high, middle, low]) as usize;
             (self.head_len, self.passed, self.padding) = (0, 0, 0);
         }
@@ -194,6 +229,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.poll_allowed(cx))?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         self.frames.rewrite(&mut buffer.filled_mut()[before..]);
@@ -258,7 +294,7 @@ mod tests {
     fn only_the_authority_changes_wherever_frames_and_reads_end() {
         for (split, read_len) in (0..170).zip((1..20).cycle()) {
             let mut bytes = connection(b"\x83#[/", split);
-            let mut frames = AnyAuthority::new(()).frames;
+            let mut frames = Frames::new();
             bytes
                 .chunks_mut(read_len)
                 .for_each(|read| frames.rewrite(read));

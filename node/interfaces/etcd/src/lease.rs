@@ -12,11 +12,15 @@ use crate::messages::{
 };
 use crate::status::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, Status, TIMEOUT};
 use base::types::LeaseId;
+use futures::FutureExt;
+use futures::future::join_all;
 use identity::rights::Role;
 use kv::Access;
 use kv::command::{LeaseGrant, LeaseKeepAlive, LeaseRevoke};
 use state::command::{Done, Op};
 
+/// Renewals of one stream that are in progress at once.
+const RENEWALS_MAX: usize = 16;
 /// Shortest time to live, seconds, as in etcd: a lease must outlive an election.
 const TTL_MIN: i64 = 2;
 /// Longest time to live, seconds, as in etcd.
@@ -69,28 +73,49 @@ pub(crate) async fn keep_alive(
     answer: &mut Answer,
 ) -> Result<(), Status> {
     answer.open()?;
-    while let Some(request) = requests.next().await? {
-        let LeaseRequest { id } = request.decode()?;
+    let mut next = requests.next().await?;
+    while let Some(first) = next {
+        // Those that have arrived share the leader's round of confirmation.
+        let mut waiting: Vec<LeaseRequest> = vec![first.decode()?];
+        let mut has_ended = false;
+        while !has_ended
+            && waiting.len() < RENEWALS_MAX
+            && let Some(arrived) = requests.next().now_or_never()
+        {
+            match arrived? {
+                Some(request) => waiting.push(request.decode()?),
+                None => has_ended = true,
+            }
+        }
         call.node.handle.confirm_rights(call.timeout).await?;
         call.check_again()?;
         call.check_some_key(Role::Operate)?;
-        let alive = LeaseKeepAlive {
-            id: id.cast_unsigned(),
+        let renewals: Vec<_> = waiting.iter().map(|lease| renew(call, lease.id)).collect();
+        for renewed in join_all(renewals).await {
+            answer.send(&renewed?).await?;
+        }
+        next = if has_ended {
+            None
+        } else {
+            requests.next().await?
         };
-        let renewed = match call.commit(Op::LeaseKeepAlive(alive)).await {
-            Err(error) if error == LEASE_NOT_FOUND => LeaseResponse {
-                header: call.current_header(),
-                id,
-                ttl: 0,
-            },
-            done => {
-                let (revision, done) = done?;
-                response(call, revision, &done)?
-            }
-        };
-        answer.send(&renewed).await?;
     }
     Ok(())
+}
+
+async fn renew(call: &Call, id: i64) -> Result<LeaseResponse, Status> {
+    let alive = LeaseKeepAlive {
+        id: id.cast_unsigned(),
+    };
+    match call.commit(Op::LeaseKeepAlive(alive)).await {
+        Ok((revision, done)) => response(call, revision, &done),
+        Err(error) if error == LEASE_NOT_FOUND => Ok(LeaseResponse {
+            header: call.current_header(),
+            id,
+            ttl: 0,
+        }),
+        Err(error) => Err(error),
+    }
 }
 
 fn response(call: &Call, revision: u64, done: &Done) -> Result<LeaseResponse, Status> {

@@ -43,6 +43,9 @@ const HEAD_BYTES_MAX: u32 = 32 << 10;
 /// What a known client may send on one connection before the server has read it, bytes. Others get
 /// the 64 KiB with which HTTP/2 begins.
 const WINDOW_BYTES: u32 = 256 << 10;
+/// `h2` counts up to 256 bytes for each unread frame, and closes the connection above this. Clients
+/// send thousands of renewals at once, so it allows a window full of the shortest ones, of 7 bytes.
+const UNREAD_FRAMES_BYTES: usize = WINDOW_BYTES as usize / 7 * 256;
 /// Bytes of answers that wait for a client on one call.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// Calls of all connections that wait, and have shown no valid key yet.
@@ -134,7 +137,7 @@ async fn connection(
     let opened = opened.map_err(|_| "no request in time")?;
     let (stream, handshake) = opened.map_err(|error| error.to_string())?;
     if stream.is_http2() {
-        let stream = Box::new(AnyAuthority::new(stream));
+        let stream = Box::new(AnyAuthority::new(stream, client.clone()));
         let serving = grpc_connection(node, client, handshake, tasks, stream, timeout);
         after_other_tasks(pin!(serving)).await
     } else {
@@ -165,6 +168,7 @@ async fn grpc_connection(
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(CALLS_MAX)
+        .data_frame_budget(UNREAD_FRAMES_BYTES)
         .max_header_list_size(HEAD_BYTES_MAX)
         .max_send_buffer_size(SEND_BUFFER_BYTES);
     let opening = async {

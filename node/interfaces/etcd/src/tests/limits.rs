@@ -90,6 +90,21 @@ async fn other_calls_are_answered_between_the_requests_of_a_watch() {
 }
 
 #[tokio::test]
+async fn a_burst_of_renewals_is_answered_in_order() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let mut stream = client.open("etcdserverpb.Lease/LeaseKeepAlive").await;
+    for id in 1..=1_000 {
+        stream.send(&LeaseRequest { id });
+    }
+    for id in 1..=1_000 {
+        let renewed: LeaseResponse = stream.next().await.unwrap();
+        assert_eq!(renewed.id, id);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_login_that_does_not_arrive_is_evicted_or_times_out() {
     let limits = Limits {
         slow_client_ms: 2_000,
