@@ -116,6 +116,39 @@ impl KeyRange {
         next.is_some_and(|key| self.contains(key))
     }
 
+    /// Revision and sub number of its events from `from` on, which must be after the compacted
+    /// revision. Each has begun or ended a version. None for a range without an end, or with more
+    /// than `records_max` records.
+    pub(super) fn events(
+        &self,
+        view: &dyn View,
+        from: u64,
+        records_max: u64,
+    ) -> Result<Option<BTreeSet<(u64, u32)>>, Error> {
+        let former = match &self.end {
+            RangeEnd::Single => (
+                keys::former(&self.start, from, 0),
+                keys::former_end(&self.start),
+            ),
+            RangeEnd::Before(end) => keys::former_range(&self.start, Some(end)),
+            RangeEnd::Open => return Ok(None),
+        };
+        let (mut events, mut records) = (BTreeSet::new(), 0);
+        for ((start, end), is_former) in [(self.bounds(), false), (former, true)] {
+            for record in view.scan(&start, &end) {
+                records += 1;
+                if records > records_max {
+                    return Ok(None);
+                }
+                let (key, raw) = record?;
+                let version: Version = decode("version", raw)?;
+                events.insert((version.mod_revision, version.sub));
+                events.extend(is_former.then(|| keys::former_position(&key)));
+            }
+        }
+        Ok(Some(events.split_off(&(from, 0))))
+    }
+
     /// Visits the keys that existed at `revision` (zero for the latest) in order, while `visit`
     /// returns true. Returns false if the budget ended first: then this range is the rest.
     pub(super) fn walk(

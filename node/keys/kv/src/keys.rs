@@ -88,6 +88,11 @@ pub(super) fn former_user_key(record_key: &Bytes) -> Bytes {
         .collect()
 }
 
+/// Revision and sub number of the event that has ended a former version.
+pub(super) fn former_position(record_key: &[u8]) -> (u64, u32) {
+    history_position(&record_key[record_key.len().saturating_sub(1 + POSITION_LEN)..])
+}
+
 /// The event with this revision and sub number.
 pub(super) fn history(revision: u64, sub: u32) -> Bytes {
     key(HISTORY, &[revision], &sub.to_be_bytes())

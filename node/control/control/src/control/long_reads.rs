@@ -1,5 +1,5 @@
-//! Reads that may take long: ranges, transactions, and watches that are far behind. They run on an
-//! I/O thread of their own, so that they do not delay reads of single keys. Each job reads one
+//! Reads that may take long: ranges, transactions, and watches that are far behind. They run on
+//! I/O threads of their own, so that they do not delay reads of single keys. Each job reads one
 //! slice, and the next slice queues behind the other reads: a small range waits for no large one.
 
 use super::reads::{HistoryRead, ReadOptions, current_view, execute_history_query, view_of};
@@ -79,6 +79,9 @@ pub(super) struct ReadThreads {
     ranges: IoThread,
     /// Limits the number of waiting long reads.
     permits: Arc<Semaphore>,
+    /// The same two for watches that are far behind. They come in hundreds, with long jobs.
+    far_history: IoThread,
+    far_permits: Arc<Semaphore>,
 }
 
 impl ReadThreads {
@@ -88,6 +91,8 @@ impl ReadThreads {
             history: io_threads.open("history"),
             ranges: io_threads.open("ranges"),
             permits: Arc::new(Semaphore::new(WAITING_MAX)),
+            far_history: io_threads.open("far-history"),
+            far_permits: Arc::new(Semaphore::new(WAITING_MAX)),
         }
     }
 
@@ -328,11 +333,11 @@ impl Control {
 
     /// Queues a history request that starts far back.
     fn start_history_query(&mut self, host: &Host, query: HistoryRead) {
-        let Some(place) = self.reads.threads.reserve() else {
+        let Ok(place) = Arc::clone(&self.reads.threads.far_permits).try_acquire_owned() else {
             return respond_error(query.reply, too_many());
         };
         let (machine, alarm) = (self.group.applier.machine(), self.damage_reporter(host));
-        let job = self.reads.threads.ranges.run(move || {
+        let job = self.reads.threads.far_history.run(move || {
             if !query.reply.is_closed() {
                 execute_history_query(&current_view(&machine), query, &alarm);
             }

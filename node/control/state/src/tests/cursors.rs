@@ -230,3 +230,24 @@ fn a_reader_of_a_replaced_history_leaves_no_counts() {
     counts.apply(&difference(&old.0, &new.0), 5);
     assert_eq!((count(&old, late), count(&new, counts.reader(1))), (6, 5));
 }
+
+#[test]
+fn a_watch_of_few_keys_reads_only_its_own_events() {
+    let mut m = state();
+    m.op(Op::Put(put("c", "again")));
+    m.op(Op::Put(put("d", "new")));
+    for from in [1, 6, 7, 100] {
+        let events = |view: &dyn View, key: &'static str, end: &'static str| {
+            let batch = history(view, &HistoryQuery::new(Revision(from), key, end), 999).unwrap();
+            assert_eq!(batch.through.0, 210);
+            batch.events
+        };
+        for (end, last) in [("", "c"), ("e", "d")] {
+            let mut expected = events(&m.0, "c", "\0");
+            expected.retain(|event| event.kv.key <= last);
+            let view = Counted(&m.0, Cell::default());
+            assert_eq!(events(&view, "c", end), expected);
+            assert_eq!(view.1.get().1, expected.len());
+        }
+    }
+}

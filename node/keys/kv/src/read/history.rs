@@ -1,12 +1,12 @@
 //! Pages of events, for watchers.
 
-use super::{ReadError, bytes_of};
+use super::{ReadError, bytes_of, check_span};
 use crate::command::{KeyEvent, KeyValue};
 use crate::index::KeyRange;
 use crate::keys;
-use crate::record::{self, StoredEvent, decode};
+use crate::record::{self, Meta, StoredEvent, decode};
 use base::types::Revision;
-use base::view::View;
+use base::view::{Error, Scan, View};
 use bytes::Bytes;
 use prost::Message;
 
@@ -19,6 +19,10 @@ pub const PREVIOUS_BYTES_MAX: usize = 32 << 20;
 const HISTORY_SCAN_MAX: usize = 10_000;
 /// As [`HISTORY_SCAN_MAX`], in bytes.
 const HISTORY_SCAN_BYTES_MAX: usize = 16 << 20;
+/// A read that is at least this many revisions behind looks for its events in the index.
+const INDEXED_LAG_MIN: u64 = 8;
+/// It gives up after one record of the index for each of these revisions, or after this many.
+const INDEXED_RECORDS_MAX: u64 = 2_000;
 
 /// Events of a watch, in order, whole revisions only.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,8 +92,7 @@ pub fn history(
     let span = KeyRange::new(&query.key, &query.range_end);
     let (mut events, mut previous) = (Vec::new(), Vec::new());
     let (mut looked_at, mut scanned_bytes, mut bytes, mut last) = (0, 0, 0, from - 1);
-    let (start, end) = keys::history_range(from, 0, u64::MAX);
-    for record in view.scan(&start, &end) {
+    for record in candidates(view, query, from, &meta)? {
         let (key, raw) = record.map_err(ReadError::State)?;
         let (revision, _) = keys::history_position(&key);
         let full = events.len() >= events_max.max(1)
@@ -125,4 +128,34 @@ pub fn history(
         previous,
         through,
     })
+}
+
+/// Stored events from `from` on, with all those of the query. After the loss of a manager, its
+/// watches resume on others, and most have few keys: they must not all read the whole history.
+fn candidates<'v>(
+    view: &'v dyn View,
+    query: &HistoryQuery,
+    from: u64,
+    meta: &Meta,
+) -> Result<Scan<'v>, Error> {
+    let (key, range_end, lag) = (
+        &query.key,
+        &query.range_end,
+        meta.revision.saturating_sub(from),
+    );
+    if lag >= INDEXED_LAG_MIN
+        && from > meta.compacted
+        && check_span(key, range_end).is_ok()
+        && let Some(events) =
+            KeyRange::new(key, range_end).events(view, from, lag.min(INDEXED_RECORDS_MAX))?
+    {
+        return Ok(Box::new(events.into_iter().map(|(revision, sub)| {
+            let key = keys::history(revision, sub);
+            let missing = || Error::corrupt(format!("event {revision}.{sub} is missing"));
+            let raw = view.get(&key)?.ok_or_else(missing)?;
+            Ok((key, raw))
+        })));
+    }
+    let (start, end) = keys::history_range(from, 0, u64::MAX);
+    Ok(view.scan(&start, &end))
 }
