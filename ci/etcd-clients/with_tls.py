@@ -55,6 +55,10 @@ with Servers() as servers:
     servers.create_key("shop", "--grant=operate:key/bank/")
     assert etcdctl("shop", "lock", "shop/lock", "echo", "held") == "held\n"
     assert "permission denied" in etcdctl("shop", "put", "bank/a", "1")
+    servers.certificate("two", common_name="root/CN=shop")
+    assert "permission denied" in etcdctl("two", "put", "bank/a", "1")
+    servers.certificate("colon", common_name="system:shop")
+    assert "another common name" in etcdctl("colon", "get", "shop/a")
     servers.seaworthy("key", "revoke", first["id"])
     assert etcdctl("shop", "put", "bank/a", "1") == "OK\n"
     assert "permission denied" in etcdctl("shop", "put", "shop/a", "1")

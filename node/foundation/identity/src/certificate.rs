@@ -13,8 +13,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::{Decode, Encode};
-use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::name::{DirectoryString, GeneralName};
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 
 /// Maximum length of a certificate in DER, bytes. Ours have about 500.
@@ -113,10 +114,17 @@ impl Certificate {
         &self.0.subject
     }
 
-    /// The common name (CN), by which the certificates of other systems name their holder.
+    /// The common name (CN), by which the certificates of other systems name their holder. Of
+    /// several it is the last, as for etcd.
     pub fn common_name(&self) -> Option<String> {
         let subject = x509_cert::name::Name::from_der(self.subject_der()).ok()?;
-        subject.common_name().ok()?.map(String::from)
+        let last = subject
+            .iter()
+            .filter(|part| part.oid == COMMON_NAME)
+            .last()?;
+        DirectoryString::try_from(&last.value)
+            .ok()
+            .map(String::from)
     }
 
     /// Whether `signature` (DER) of `message` was made with the holder's private key.

@@ -11,7 +11,7 @@ use base::config::TlsRequirement;
 use base::map::PersistentMap;
 use base::sync::lock;
 use identity::api_key::SecretId;
-use identity::{ApiKey, Certificate, Peer, Rejection};
+use identity::{ApiKey, Certificate, Peer, Rejection, UserName};
 use rt::Stream;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -86,9 +86,12 @@ impl ClientCertificate {
             ClientCertificate::Cluster(_) => {
                 "the client certificate or its API key has ended".to_owned()
             }
-            ClientCertificate::External { name, .. } => format!(
-                "no valid API key has the user {name:?}, the common name of the client certificate: create one with `seaworthy key create`"
-            ),
+            ClientCertificate::External { name, .. } => match name.parse::<UserName>() {
+                Ok(_) => format!(
+                    "no valid API key has the user {name:?}, the common name of the client certificate: create one with `seaworthy key create`"
+                ),
+                Err(why) => format!("issue a client certificate with another common name: {why}"),
+            },
         }
     }
 }

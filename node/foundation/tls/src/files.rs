@@ -19,6 +19,7 @@ use tokio_rustls::TlsConnector;
 
 /// How often the files are read, to notice their renewal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+const USABLE: &str = "it must be a certificate of X.509 version 3 with its own key, which is RSA, P-256, P-384 or Ed25519";
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct PemFile {
@@ -139,7 +140,12 @@ impl PemFiles {
         let private = PrivateKeyDer::from_pem_slice(&key.content)
             .map_err(|_| key.unusable("it has no unencrypted private key in PEM"))?;
         let certified = CertifiedKey::from_der(chain.certificates()?, private, &default_provider())
-            .map_err(|error| format!("cannot use {} with {}: {error}", key.path, chain.path))?;
+            .map_err(|error| {
+                format!(
+                    "cannot use {} with {}: {error}; {USABLE}",
+                    key.path, chain.path
+                )
+            })?;
         Ok(Some(Arc::new(certified)))
     }
 
