@@ -57,6 +57,7 @@ with Servers() as servers:
     servers.start("n1")
     servers.wait_until_healthy()
     assert not values(own) and "error" in put(own, "early")
+    assert "kv import --cancel" in servers.seaworthy("cluster", "health")
     servers.seaworthy("kv", "import", "--cancel")
 
     # The end of a lease is no write.

@@ -340,6 +340,7 @@ fn initial_status(config: &Config) -> Status {
         compacted_revision: Revision(0),
         history_from: Revision(1),
         key_count: 0,
+        is_passive: false,
         feature_level: 1,
         store_bytes: 0,
         members: Vec::new(),

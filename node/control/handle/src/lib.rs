@@ -166,6 +166,9 @@ pub struct Status {
     pub history_from: Revision,
     /// Number of keys in the applied state.
     pub key_count: u64,
+    /// True if keys cannot be written: during an import, or while another site is the primary.
+    #[serde(skip)]
+    pub is_passive: bool,
     /// Feature level in the applied state.
     pub feature_level: u32,
     /// Size of the applied state on disk, bytes.

@@ -55,6 +55,7 @@ pub fn status() -> Status {
         compacted_revision: Revision(0),
         history_from: Revision(1),
         key_count: 0,
+        is_passive: false,
         feature_level: 1,
         store_bytes: 0,
         members: vec![member(1, Role::Leader), member(2, Role::Learner)],

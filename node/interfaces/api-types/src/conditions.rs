@@ -204,6 +204,9 @@ kinds! {
     DiskLow "disk_low": Warning Storage "DiskSpaceLow", MANAGER, FREE_SPACE;
     /// The manager's disk will be full within four days.
     DiskFullSoon "disk_full_soon": Warning Storage "DiskFullSoon", MANAGER, FREE_SPACE;
+    /// `kv import` is running, or was interrupted.
+    Importing "importing": Warning Storage "Degraded", MANAGER,
+        "unless it is running, repeat it, or: seaworthy kv import --cancel";
     /// The cluster has two voters.
     TwoVoters "two_voters": Warning Managers "QuorumLost",
         ["cluster has only two voters"; 2], "seaworthy cluster members add --help";

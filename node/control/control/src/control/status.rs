@@ -90,6 +90,7 @@ impl Control {
                 || (status.commit_index, status.last_index, status.first_index)
                     != (commit, last, first)
                 || status.revision != self.revision
+                || status.is_passive != self.leases.is_paused
                 || status.read_only != host.disk.read_only
                 || (status.cannot_call_leader, status.is_disk_stalled)
                     != (cannot_call_leader, is_disk_stalled)
@@ -111,6 +112,7 @@ impl Control {
                 (self.revision, self.retention.history.compacted);
             status.history_from = self.retention.history.from;
             status.key_count = self.status.key_count;
+            status.is_passive = self.leases.is_paused;
             status.store_bytes = self.status.store_bytes;
             status.feature_level = self.level.current;
             status.read_only = host.disk.read_only;

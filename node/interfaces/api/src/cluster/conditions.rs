@@ -161,6 +161,10 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     {
         add(Kind::SiteNotWritable, reason);
     }
+    if role.is_none() && api.handle.status().is_passive {
+        let message = "an import from etcd is not complete: keys cannot be written";
+        add(Kind::Importing, message.to_owned());
+    }
     let level = cluster.fleet.switches.level;
     if level != DegradationLevel::Normal {
         let message =

@@ -38,7 +38,7 @@ pub(crate) async fn step(call: ApiRequest, body: KeyImportRequest) -> Result<Wri
     for kv in &import.page.keys {
         if kv.key.len() > limits.key_bytes_max || kv.value.len() > limits.value_bytes_max {
             let message = format!("the key {} or its value is too long", kv.key.escape_ascii());
-            let hint = "raise `limits.key_bytes_max` or `limits.value_bytes_max` on all managers";
+            let hint = "raise `limits.key_bytes_max` or `limits.value_bytes_max` on all managers; or give up with `seaworthy kv import --cancel`";
             return Err(invalid(message).hint(hint));
         }
     }

@@ -129,6 +129,15 @@ async fn copy_keys(source: &Source, revision: u64, remote: &Remote, id: u64) -> 
         };
         let (mut page, mut bytes) = (ImportPage::default(), 0);
         for kv in keys {
+            if kv.key.len() > kv::KEY_BYTES_MAX || kv.value.len() > kv::VALUE_BYTES_MAX {
+                let key = kv.key.escape_ascii().to_string();
+                let message =
+                    format!("the key {key:.200} or its value is too long for any setting");
+                return Err(Error::local(
+                    message,
+                    format!("delete it in etcd, and {AGAIN}"),
+                ));
+            }
             if bytes > 0 && bytes + size(&kv) > PAGE_BYTES_MAX {
                 stage(remote, id, std::mem::take(&mut page)).await?;
                 bytes = 0;
