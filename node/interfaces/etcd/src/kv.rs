@@ -114,7 +114,11 @@ pub(crate) async fn compact(
 
 /// The query for a range; also inside transactions.
 pub(crate) fn get(request: &RangeRequest, limits: &Limits) -> Result<Get, Status> {
-    check_span(&request.key, &request.range_end, limits)?;
+    // The page after a key begins at that key with a zero byte.
+    let is_next_page =
+        request.key.len() > 1 && request.key.ends_with(&[0]) && !request.range_end.is_empty();
+    let key = &request.key[..request.key.len() - usize::from(is_next_page)];
+    check_span(key, &request.range_end, limits)?;
     let limit = u64::try_from(request.limit).unwrap_or(0);
     let revision = |number: i64| u64::try_from(number).unwrap_or(0);
     let selection = selection(request)?;
@@ -189,7 +193,7 @@ pub(crate) fn delete_command(
 }
 
 /// Refuses an empty or too long key.
-pub(crate) fn check_span(key: &Bytes, range_end: &Bytes, limits: &Limits) -> Result<(), Status> {
+pub(crate) fn check_span(key: &[u8], range_end: &Bytes, limits: &Limits) -> Result<(), Status> {
     if key.is_empty() {
         return Err(EMPTY_KEY);
     }
