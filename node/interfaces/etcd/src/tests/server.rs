@@ -97,7 +97,9 @@ impl TestServer {
 
     pub(super) async fn client(&self) -> Client {
         let stream = self.env.net.connect(&self.address).await.unwrap();
-        let (calls, connection) = h2::client::handshake(stream).await.unwrap();
+        let mut builder = h2::client::Builder::new();
+        builder.data_frame_budget(4 << 20);
+        let (calls, connection) = builder.handshake(stream).await.unwrap();
         self.tasks.spawn(async move { drop(connection.await) });
         Client { calls, token: None }
     }
