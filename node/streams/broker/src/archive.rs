@@ -64,7 +64,7 @@ impl TopicArchive for ClusterBroker {
         })
     }
 
-    fn restore(&self, group: u64, step: RestoreStep) -> Pending<'_, i64, Refusal> {
+    fn restore(&self, group: u64, mut step: RestoreStep) -> Pending<'_, i64, Refusal> {
         Box::pin(async move {
             let (view, group) = (self.current_view().await?, GroupId(group));
             let partition = view.streams().partitions.get(&group);
@@ -75,6 +75,14 @@ impl TopicArchive for ClusterBroker {
             };
             // The restore could not end, so the operator learns that before the copy.
             view.streams().check_removed(&partition.topic)?;
+            if let Some(restored) = &mut step.offsets {
+                restored.existing = view
+                    .streams()
+                    .partitions
+                    .keys()
+                    .map(|group| group.0)
+                    .collect();
+            }
             let offsets = view.streams().offsets().map(|(group, _)| group);
             self.fill(group, offsets, step).await.or_else(|code| {
                 let (number, topic) = (partition.number, &partition.topic);

@@ -292,7 +292,7 @@ impl Machine {
                 Outcome::Done
             }
             Op::RestoreOffsets(restored) => restored
-                .apply(offsets)
+                .apply(offsets, transactions)
                 .map_or_else(Outcome::from, |()| Outcome::Done),
             Op::Fence(_) => Outcome::Done,
             Op::Follow(append) => match follow::apply(partition, &append) {

@@ -2,6 +2,7 @@
 
 use crate::follow::{Append, GroupCommits};
 use crate::offsets::{Commit, Offsets};
+use crate::transactions::Transactions;
 use bytes::Bytes;
 use prost::Message;
 
@@ -27,6 +28,9 @@ pub struct RestoredOffsets {
     pub end: i64,
     #[prost(message, repeated, tag = "4")]
     pub groups: Vec<GroupCommits>,
+    /// The Raft groups of all partitions, ascending. The broker sets them.
+    #[prost(uint64, repeated, tag = "5")]
+    pub existing: Vec<u64>,
 }
 
 impl RestoreStep {
@@ -40,8 +44,19 @@ impl RestoreStep {
 }
 
 impl RestoredOffsets {
-    /// Stores the offsets. Refused if there are too many groups.
-    pub fn apply(&self, offsets: &mut Offsets) -> Result<(), crate::ErrorCode> {
+    /// Stores the offsets, and aborts the transactions that have lost a partition: they would
+    /// commit only a part of their records. Refused if there are too many groups.
+    pub fn apply(
+        &self,
+        offsets: &mut Offsets,
+        transactions: &mut Transactions,
+    ) -> Result<(), crate::ErrorCode> {
+        // A group after the last one is newer than this command.
+        transactions.abort_in(|group| {
+            self.existing
+                .binary_search(group)
+                .is_err_and(|at| at < self.existing.len())
+        });
         let mut groups = self.groups.iter();
         let stored = groups.try_for_each(|group| offsets.commit(&group.name, &group.commits));
         offsets.limit(|topic_id, partition| {
@@ -53,5 +68,30 @@ impl RestoredOffsets {
 
     pub fn commits_mut(&mut self) -> impl Iterator<Item = &mut Commit> {
         self.groups.iter_mut().flat_map(|group| &mut group.commits)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transactions::Transaction;
+
+    #[test]
+    fn only_transactions_that_have_lost_a_partition_are_aborted() {
+        let mut transactions = Transactions::default();
+        for group in [3, 4, 5] {
+            let mut open = Transaction::default();
+            open.partitions = vec![2, group];
+            transactions.open.insert(group.to_string(), open);
+        }
+        let restored = RestoredOffsets {
+            existing: vec![1, 2, 4],
+            ..Default::default()
+        };
+        restored
+            .apply(&mut Offsets::default(), &mut transactions)
+            .unwrap();
+        let decisions = transactions.open.values().map(|open| open.is_committed);
+        assert!(decisions.eq([Some(false), None, None]));
     }
 }

@@ -425,6 +425,17 @@ impl Transactions {
         Ok(Outcome::Done)
     }
 
+    /// Aborts the undecided transactions with a partition that `is_removed`, as a timeout does.
+    pub(crate) fn abort_in(&mut self, is_removed: impl Fn(&u64) -> bool) {
+        let hit = self
+            .open
+            .iter()
+            .filter(|(_, open)| open.partitions.iter().any(&is_removed));
+        for (id, number) in Vec::from_iter(hit.map(|(id, open)| (id.clone(), open.number))) {
+            self.time_out(&id, number);
+        }
+    }
+
     fn time_out(&mut self, id: &str, number: u64) -> Outcome {
         if let Some(open) = self.undecided(id).filter(|open| open.number == number) {
             open.fence();

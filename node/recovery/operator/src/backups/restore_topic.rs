@@ -31,8 +31,8 @@ use topics::OFFSETS;
 const STEP_BYTES: usize = 1 << 20;
 /// Consumer groups in one request.
 const STEP_GROUPS: usize = 100;
-/// Timeout of a request, at least: long enough for an election.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a request, at least: long enough for the lease of a removed manager to end.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What the operator wants back.
 pub struct RestoreTopic<'a> {
@@ -105,6 +105,14 @@ impl RestoreTopic<'_> {
         {
             return Err(superseded());
         }
+        let count = source.definition.partitions;
+        let is_later =
+            |known: &BackupPartition| known.topic == self.into && known.partition >= count;
+        if self.partition.is_none() && now.iter().any(is_later) {
+            (self.progress)(&format!(
+                "WARNING: the partitions from {count} on did not exist then, and keep their records; to lose them, remove the topic and restore it again"
+            ));
+        }
         Ok(RestoredTopic {
             backup: source.manifest.object_name(),
             time_ms: source.topics.time_ms,
@@ -121,14 +129,16 @@ impl RestoreTopic<'_> {
         }
         // The topic was deleted, or was being restored, when that backup was taken.
         let mut older = manifests_of(storage, newest.cluster).await.map_err(local)?;
+        older.retain(|older| self.backup.is_none() && older.position() < newest.position());
+        // Its archive also has the topics that existed only between two backups.
+        let oldest = older.iter().min_by_key(|older| older.position()).cloned();
         older.retain(|older| {
-            let has_it = older.topics.as_ref().is_some_and(|topics| {
+            older.topics.as_ref().is_some_and(|topics| {
                 self.definition(&topics.definitions, &topics.partitions)
                     .is_some()
-            });
-            has_it && self.backup.is_none() && older.position() < newest.position()
+            })
         });
-        if let Some(older) = older.into_iter().max_by_key(Manifest::position)
+        if let Some(older) = older.into_iter().max_by_key(Manifest::position).or(oldest)
             && let Some(source) = self.open(older).await?
         {
             return Ok(source);
@@ -236,6 +246,11 @@ impl RestoreTopic<'_> {
             .with(&TOPIC, self.into.clone())
             .with(&RESTORE_ID, id);
         self.remote.send(call.body(&request)).await?;
+        if is_in_use {
+            (self.progress)(
+                "waiting for the old replicas to stop; if most of their managers are lost, remove those with `seaworthy cluster members remove`",
+            );
+        }
         Ok(())
     }
 }
@@ -349,6 +364,7 @@ impl<'a> Upload<'a> {
         loop {
             let mut offsets = RestoredOffsets {
                 topic_id,
+                existing: Vec::new(),
                 partition,
                 end: self.next,
                 groups: groups.split_off(groups.len().saturating_sub(STEP_GROUPS)),
@@ -385,6 +401,7 @@ impl<'a> Upload<'a> {
                 "a partition ends at offset {}, not at {}",
                 done.end_offset, self.next
             ),
+            Err(Error::Remote(error)) => error.message.clone(),
             Err(error) => error.to_string(),
         };
         Err(Error::local(

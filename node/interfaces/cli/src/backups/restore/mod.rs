@@ -49,6 +49,14 @@ pub fn restored(
     }
     let missing = "they were left out, or created after the backup";
     log += &topics::losses(&partitions, missing);
+    if backup
+        .manifest
+        .topics
+        .as_ref()
+        .is_some_and(|topics| !topics.left_out.is_empty())
+    {
+        log += "If an older backup has a topic that this one left out, bring it back in the new cluster: seaworthy backup restore-topic NAME --replace\n";
+    }
     let mut json = to_json(&created, &partitions);
     loss.add_to(&mut json);
     json["archived_entries"] = json!(replayed.entries);
