@@ -1,7 +1,9 @@
 //! Decompresses the records of a batch, within a limit.
+//!
+//! Stricter than the decoders are: a batch that one client's library refuses stops its consumers.
 
 use crate::records::RecordsError;
-use flate2::read::MultiGzDecoder;
+use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use lz4_flex::frame::FrameDecoder;
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder as ZstdDecoder};
@@ -14,6 +16,8 @@ const ZSTD: i16 = 4;
 /// Each frame costs a new decoder. Clients write one.
 const ZSTD_FRAMES_MAX: usize = 1_024;
 
+const LZ4_SIGNATURE: &[u8] = b"\x04\x22\x4d\x18";
+
 /// How the Java client begins snappy data: a signature and two version numbers. Then come blocks,
 /// each after its length. Other clients write a single block without all this.
 const SNAPPY_SIGNATURE: &[u8] = b"\x82SNAPPY\0";
@@ -22,9 +26,9 @@ const SNAPPY_HEADER_BYTES: usize = 16;
 /// The original of `bytes`, at most `bytes_max` long.
 pub(crate) fn open(codec: i16, bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
     match codec {
-        GZIP => read(MultiGzDecoder::new(bytes), bytes_max),
+        GZIP => open_gzip(bytes, bytes_max),
         SNAPPY => open_snappy(bytes, bytes_max),
-        LZ4 => read(FrameDecoder::new(bytes), bytes_max),
+        LZ4 => open_lz4(bytes, bytes_max),
         ZSTD => open_zstd(bytes, bytes_max),
         _ => Err(failed(format!("codec {codec} is unknown"))),
     }
@@ -52,17 +56,65 @@ fn read(reader: impl Read, bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
     }
 }
 
+fn check_end(rest: &[u8]) -> Result<(), RecordsError> {
+    if !rest.is_empty() {
+        return Err(failed("bytes follow the compressed data"));
+    }
+    Ok(())
+}
+
+/// One member: librdkafka ignores further ones.
+fn open_gzip(mut bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
+    let out = read(GzDecoder::new(&mut bytes), bytes_max)?;
+    check_end(bytes).map(|()| out)
+}
+
+fn open_lz4(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
+    check_end(after_lz4_frame(bytes).ok_or_else(|| failed("this is no whole LZ4 frame"))?)?;
+    let (mut decoder, mut out) = (FrameDecoder::new(bytes), Vec::new());
+    // The decoder also stops at an empty block.
+    while !decoder.get_ref().is_empty() {
+        out.extend(read(&mut decoder, bytes_max - out.len())?);
+    }
+    Ok(out)
+}
+
+/// What follows the first frame. The decoder would accept the legacy format, and a missing end.
+fn after_lz4_frame(bytes: &[u8]) -> Option<&[u8]> {
+    let (flags, rest) = bytes.strip_prefix(LZ4_SIGNATURE)?.split_first()?;
+    let optional = |bit: u8, length: usize| usize::from((flags >> bit) & 1) * length;
+    let (size, dictionary) = (optional(3, 8), optional(0, 4));
+    let (block_checksum, checksum) = (optional(4, 4), optional(2, 4));
+    let mut rest = rest.get(2 + size + dictionary..)?;
+    loop {
+        let (length, block) = rest.split_first_chunk()?;
+        match u32::from_le_bytes(*length) {
+            0 => return block.get(checksum..),
+            length => rest = block.get((length & 0x7fff_ffff) as usize + block_checksum..)?,
+        }
+    }
+}
+
 /// Not as a stream: that would fill the window of the frame, up to 128 MiB, before its first byte.
 fn open_zstd(mut bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {
     let mut out = Vec::new();
     for _ in 0..ZSTD_FRAMES_MAX {
         let (mut decoder, left) = (ZstdDecoder::new(), bytes_max - out.len());
+        // The flags after the signature: a field for the size, or a single segment.
+        let has_size = bytes.get(4).is_some_and(|flags| flags & 0xe0 != 0);
         decoder.init(&mut bytes).map_err(failed)?;
         let decoded = decoder.decode_blocks(&mut bytes, BlockDecodingStrategy::UptoBytes(left + 1));
         if !decoded.map_err(failed)? || decoder.can_collect() > left {
             return Err(RecordsError::TooLong);
         }
+        if has_size && decoder.content_size() != decoder.can_collect() as u64 {
+            return Err(failed("the size of a frame is wrong"));
+        }
         decoder.collect_to_writer(&mut out).map_err(failed)?;
+        let checksum = decoder.get_checksum_from_data();
+        if checksum.is_some() && checksum != decoder.get_calculated_checksum() {
+            return Err(failed("the checksum of a frame is wrong"));
+        }
         if bytes.is_empty() {
             return Ok(out);
         }
@@ -84,7 +136,7 @@ fn open_snappy(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> 
         open_snappy_block(block, bytes_max, &mut out)?;
         rest = after;
     }
-    Ok(out)
+    check_end(rest).map(|()| out)
 }
 
 fn open_snappy_block(
@@ -136,6 +188,34 @@ pub(crate) mod tests {
             let torn = open(codec, &packed[..packed.len() / 2], bytes.len());
             assert!(matches!(torn, Err(RecordsError::Compression(_))), "{codec}");
         }
+    }
+
+    #[test]
+    fn data_that_some_clients_cannot_read_is_refused() {
+        let [gzip, lz4, mut zstd] = [GZIP, LZ4, ZSTD].map(|codec| compress(codec, b"x"));
+        *zstd.last_mut().unwrap() ^= 1;
+        let sized = |size| vec![0x28, 0xb5, 0x2f, 0xfd, 0x20, size, 9, 0, 0, b'x'];
+        assert_eq!(open(ZSTD, &sized(1), 9).unwrap(), b"x");
+        for (name, codec, bytes) in [
+            ("two members", GZIP, gzip.repeat(2)),
+            ("two frames", LZ4, lz4.repeat(2)),
+            ("no end", LZ4, lz4[..lz4.len() - 4].to_vec()),
+            ("legacy", LZ4, b"\x02\x21\x4c\x18\x02\0\0\0\x10x".to_vec()),
+            ("rest", SNAPPY, [SNAPPY_SIGNATURE, &[0; 10]].concat()),
+            ("checksum", ZSTD, zstd),
+            ("size", ZSTD, sized(2)),
+        ] {
+            assert!(open(codec, &bytes, 9).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn lz4_may_have_a_size_and_checksums() {
+        let info = lz4_flex::frame::FrameInfo::new().content_size(Some(1));
+        let info = info.block_checksums(true).content_checksum(true);
+        let mut out = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
+        out.write_all(b"x").unwrap();
+        assert_eq!(open(LZ4, &out.finish().unwrap(), 1).unwrap(), b"x");
     }
 
     #[test]
