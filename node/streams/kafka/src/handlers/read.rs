@@ -25,8 +25,11 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// After this time, the remaining partitions of a fetch do not wait for remote storage.
 const REMOTE_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A fetch that has found too few records reads them again after this time at the earliest.
+const REREAD_PAUSE: Duration = Duration::from_millis(50);
 
-/// Answers when there are `min_bytes` of records, or after the client's time limit.
+/// Answers when there are `min_bytes` of records or more than fit, or after the client's time
+/// limit.
 pub(crate) async fn fetch(
     context: &Context,
     header: &Header,
@@ -69,7 +72,8 @@ pub(crate) async fn fetch(
         }
         let mut round = read_all(context, header, &request.topics, wanted, isolation).await;
         round.refuse_unknown_ids(context);
-        if round.has_error || round.bytes >= positive(request.min_bytes) || is_last {
+        let is_enough = round.is_cut || round.bytes >= positive(request.min_bytes);
+        if round.has_error || is_enough || is_last {
             return FetchResponse {
                 responses: round.topics,
                 ..FetchResponse::default()
@@ -78,7 +82,15 @@ pub(crate) async fn fetch(
         drop(round.topics);
         header.memory.force(0);
         let left = until.since(context.clock.now());
-        let more = context.broker.wait_for_records(&round.ends, isolation);
+        let more = async {
+            if round.bytes > 0 {
+                context.clock.sleep(REREAD_PAUSE).await;
+            }
+            context
+                .broker
+                .wait_for_records(&round.ends, isolation)
+                .await;
+        };
         // Busy partitions end each wait at once, even if no time is left.
         is_last = context.clock.timeout(left, more).await.is_err() || left.is_zero();
     }
@@ -135,6 +147,8 @@ struct Round {
     topics: Vec<FetchedTopic>,
     bytes: usize,
     has_error: bool,
+    /// Whether a partition has more records than it could return. Waiting would add none of them.
+    is_cut: bool,
     /// Where each partition would continue.
     ends: Vec<(TopicPartition, i64)>,
 }
@@ -197,6 +211,11 @@ async fn read_all(
                         first_offset: transaction.first_offset,
                     });
                     let end = position.end_for(isolation);
+                    round.is_cut |= if batches.is_empty() {
+                        !is_first && wanted.fetch_offset < end
+                    } else {
+                        stream_log::batch::before(&batches, end).is_some_and(|(_, next)| next < end)
+                    };
                     round.ends.push((place, end.max(wanted.fetch_offset)));
                     FetchedPartition {
                         high_watermark: position.end,

@@ -212,20 +212,32 @@ async fn announced_requests_delay_no_small_one_and_end() {
 
 #[tokio::test]
 async fn a_fetch_from_busy_partitions_ends_after_its_wait_time() {
+    fetch_too_little(i64::MAX - 1, 200).await;
+}
+
+#[tokio::test]
+async fn a_fetch_does_not_wait_for_records_that_would_not_fit() {
+    fetch_too_little(0, i32::MAX).await;
+}
+
+async fn fetch_too_little(fetch_offset: i64, max_wait_ms: i32) {
     let (env, broker) = (real::env("n1").unwrap(), Arc::new(OneTopic::default()));
     let request = FetchRequest {
-        max_wait_ms: 20,
+        max_wait_ms,
         min_bytes: i32::MAX,
         topics: vec![FetchTopic {
             topic_id: Default::default(),
             topic: TOPIC.to_owned(),
-            partitions: vec![FetchPartition::default()],
+            partitions: vec![FetchPartition {
+                fetch_offset,
+                ..FetchPartition::default()
+            }],
         }],
         ..FetchRequest::default()
     };
     let fetch = ask(&broker, FETCH, 12, &request);
     let answer = env.clock.timeout(Duration::from_secs(10), fetch).await;
-    let answer: FetchResponse = answer.expect("the fetch ignores its wait time");
+    let answer: FetchResponse = answer.expect("the fetch waits too long");
     let records = answer.responses[0].partitions[0].records.as_ref();
     assert_eq!(records.map(Bytes::len), Some(BATCH_BYTES));
 }

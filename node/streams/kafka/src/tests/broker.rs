@@ -153,7 +153,7 @@ impl Broker for OneTopic {
     fn read<'a>(
         &'a self,
         _: &'a TopicPartition,
-        _: i64,
+        offset: i64,
         bytes_max: usize,
         _: Isolation,
     ) -> Pending<'a, Fetched> {
@@ -162,8 +162,10 @@ impl Broker for OneTopic {
         Box::pin(async move {
             // Lets a test's time limit end a fetch that reads in a loop.
             tokio::task::yield_now().await;
+            let mut batches = stream_log::batch::empty(offset, 0, 0);
+            batches.resize(length, 0);
             Ok(Fetched {
-                batches: vec![0; length].into(),
+                batches: batches.into(),
                 aborted: Vec::new(),
             })
         })
