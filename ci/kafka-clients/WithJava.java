@@ -9,6 +9,7 @@ import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.*;
 import org.apache.kafka.common.acl.*;
+import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.SecurityDisabledException;
 import org.apache.kafka.common.resource.*;
 import org.apache.kafka.common.serialization.*;
@@ -37,6 +38,7 @@ public class WithJava {
         run("consumer: a regular expression finds a new topic", WithJava::pattern);
         run("each manager coordinates groups, whose offsets one transaction commits",
             WithJava::coordinators);
+        run("concurrent changes of different settings all hold", WithJava::concurrentSettings);
         run("ACLs: security is disabled", WithJava::acls);
         admin.close();
     }
@@ -64,6 +66,26 @@ public class WithJava {
             .map(GroupListing::groupId).toList().containsAll(groups));
         admin.deleteConsumerGroupOffsets(groups.get(0), offsets.keySet()).all().get();
         admin.deleteConsumerGroups(groups).all().get();
+    }
+
+    static void concurrentSettings() throws Exception {
+        var topic = new ConfigResource(ConfigResource.Type.TOPIC, topic(name(), 1));
+        try (var other = Admin.create(settings())) {
+            var clients = Map.of("retention.ms", admin, "max.message.bytes", other);
+            for (var value : List.of("100001", "100002", "100003")) {
+                var results = new ArrayList<KafkaFuture<Void>>();
+                clients.forEach((name, client) -> {
+                    var entry = new ConfigEntry(name, value);
+                    var change = List.of(new AlterConfigOp(entry, AlterConfigOp.OpType.SET));
+                    results.add(client.incrementalAlterConfigs(Map.of(topic, change)).all());
+                });
+                for (var result : results) result.get();
+                for (var name : clients.keySet()) {
+                    waitFor(() -> admin.describeConfigs(List.of(topic)).all().get().get(topic)
+                        .get(name).value().equals(value));
+                }
+            }
+        }
     }
 
     /** MirrorMaker and web interfaces go on without ACLs after this exception. */
@@ -139,6 +161,10 @@ public class WithJava {
         expect(List.of("committed"), member.values);
         var offsets = Map.of(place, new OffsetAndMetadata(3));
         member.consumer.commitSync(offsets);
+        // Only the offset of a topic without a subscription can be deleted.
+        var unread = new TopicPartition(topic(name(), 1), 0);
+        member.consumer.commitSync(Map.of(unread, new OffsetAndMetadata(0)));
+        admin.deleteConsumerGroupOffsets(id, Set.of(place, unread)).partitionResult(unread).get();
         expect(offsets, admin.listConsumerGroupOffsets(id).partitionsToOffsetAndMetadata().get());
         member.consumer.close();
     }

@@ -597,27 +597,32 @@ impl Broker for ClusterBroker {
         &'a self,
         group: &'a str,
         places: Vec<TopicPartition>,
-    ) -> Pending<'a, ()> {
+    ) -> Pending<'a, BTreeSet<String>> {
         Box::pin(async move {
             self.shared.check_writable()?;
             let tenure = self.coordinators.of(group)?;
             if self.describe_group(group)?.is_none() {
                 return Err(ErrorCode::GroupIdNotFound);
             }
-            let commits = places.into_iter().map(|place| Commit {
-                topic: place.topic,
-                partition: place.partition,
-                committed: Committed::default(),
-            });
+            // Members could commit these again at any time.
+            let subscribed = tenure.tell(|groups, _| groups.subscriptions(group))??;
+            let commits = places
+                .into_iter()
+                .filter(|place| !subscribed.contains(&place.topic))
+                .map(|place| Commit {
+                    topic: place.topic,
+                    partition: place.partition,
+                    committed: Committed::default(),
+                });
             let op = Op::DeleteOffsets(to_commits(group, commits.collect()));
             let deleting = tenure.execute(op, |groups, _| {
-                // The members of the group could commit again at any time.
-                if groups.names().any(|name| name == group) {
-                    return Err(ErrorCode::GroupSubscribedToTopic);
+                if !groups.subscriptions(group)?.is_subset(&subscribed) {
+                    return Err(ErrorCode::CoordinatorLoadInProgress);
                 }
                 Ok(())
             });
-            deleting.await
+            deleting.await?;
+            Ok(subscribed)
         })
     }
 
@@ -663,9 +668,9 @@ impl Broker for ClusterBroker {
         &'a self,
         user: &'a str,
         topic: &'a str,
-        settings: BTreeMap<String, String>,
+        edit: SettingsEdit<'a>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal> {
-        Box::pin(self.set(user, topic, settings, check_only))
+        Box::pin(self.set(user, topic, edit, check_only))
     }
 }

@@ -6,7 +6,7 @@ use crate::remote::NOT_CONFIGURED;
 use crate::shared::{Shared, broker_id, leader_of};
 use base::error::{Code, Error};
 use base::types::{GroupId, NodeId};
-use kafka::broker::{PartitionInfo, Shape, TopicInfo};
+use kafka::broker::{PartitionInfo, SettingsEdit, Shape, TopicInfo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,9 @@ const LEADERS_WAIT: Duration = Duration::from_secs(5);
 const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 /// The first topic of a new cluster waits this long for the other managers to register as brokers.
 const BROKERS_WAIT: Duration = Duration::from_secs(3);
+/// Attempts to edit settings that other clients change at the same time, and the pause between.
+const EDIT_ATTEMPTS: u32 = 20;
+const EDIT_PAUSE: Duration = Duration::from_millis(10);
 
 impl ClusterBroker {
     /// Creates a topic with default settings because a client has asked for it.
@@ -116,15 +119,37 @@ impl ClusterBroker {
             .await
     }
 
-    /// Replaces the settings of a topic, or only checks the request.
+    /// Edits the settings of a topic, or only checks the request.
     pub(crate) async fn set(
         &self,
         user: &str,
         topic: &str,
-        settings: BTreeMap<String, String>,
+        edit: SettingsEdit<'_>,
+        check_only: bool,
+    ) -> Result<(), Refusal> {
+        for _ in 1..EDIT_ATTEMPTS {
+            match self.try_set(user, topic, edit, check_only).await {
+                // The code of a failed precondition.
+                Err(refusal) if refusal.code == ErrorCode::LeaderNotAvailable => {
+                    self.shared.clock.sleep(EDIT_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+        self.try_set(user, topic, edit, check_only).await
+    }
+
+    async fn try_set(
+        &self,
+        user: &str,
+        topic: &str,
+        edit: SettingsEdit<'_>,
         check_only: bool,
     ) -> Result<(), Refusal> {
         let view = self.current_view().await?;
+        let mut settings = view.streams().topic(topic)?.settings.clone();
+        let before = Some(settings.clone());
+        edit(&mut settings)?;
         view.streams().check_set(topic, &settings)?;
         let replicas = view.streams().topic(topic)?.replicas;
         Settings::read(&settings)?.check_replicas(replicas as usize)?;
@@ -135,8 +160,12 @@ impl ClusterBroker {
             return Ok(());
         }
         let name = topic.to_owned();
-        self.administrate(user, Command::TopicSet { name, settings })
-            .await
+        let command = Command::TopicSet {
+            name,
+            settings,
+            before,
+        };
+        self.administrate(user, command).await
     }
 
     /// Refuses to turn remote storage on if this manager has none.

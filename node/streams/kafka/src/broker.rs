@@ -23,6 +23,10 @@ use stream::topics::{IN_SYNC, Refusal, SETTINGS, TopicId, ValueType};
 use stream::transactions::{ProducerEpoch, TransactionInfo};
 use stream_log::validation::ValidBatch;
 
+/// Changes the settings of a topic that differ from the defaults.
+pub type SettingsEdit<'a> =
+    &'a (dyn Fn(&mut BTreeMap<String, String>) -> Result<(), Refusal> + Sync);
+
 /// A result that takes time.
 pub type Pending<'a, T, E = ErrorCode> = BoxFuture<'a, Result<T, E>>;
 
@@ -319,8 +323,12 @@ pub trait Broker: Send + Sync {
     /// `None` if there is no such group.
     fn describe_group(&self, group: &str) -> Result<Option<GroupInfo>, ErrorCode>;
     fn delete_group<'a>(&'a self, group: &'a str) -> Pending<'a, ()>;
-    fn delete_offsets<'a>(&'a self, group: &'a str, places: Vec<TopicPartition>)
-    -> Pending<'a, ()>;
+    /// Returns the topics to which members subscribe. Their offsets stay.
+    fn delete_offsets<'a>(
+        &'a self,
+        group: &'a str,
+        places: Vec<TopicPartition>,
+    ) -> Pending<'a, BTreeSet<String>>;
 
     /// Creates a topic, or only checks the request. In all changes of topics, `user` is who asks,
     /// for events; empty without a login.
@@ -348,12 +356,12 @@ pub trait Broker: Send + Sync {
         check_only: bool,
     ) -> Pending<'a, (), Refusal>;
     fn settings(&self, topic: &str) -> Result<Vec<Setting>, Refusal>;
-    /// Replaces all settings that differ from the defaults.
+    /// Edits the newest settings. Calls `edit` again if another client changes them meanwhile.
     fn set_settings<'a>(
         &'a self,
         user: &'a str,
         topic: &'a str,
-        settings: BTreeMap<String, String>,
+        edit: SettingsEdit<'a>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal>;
 }

@@ -54,7 +54,14 @@ impl Streams {
                 settings,
             } => self.create_topic(name, *partitions, *replicas, settings, at)?,
             Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at)?,
-            Command::TopicSet { name, settings } => self.set_topic(name, settings, at)?,
+            Command::TopicSet {
+                name,
+                settings,
+                before,
+            } => {
+                self.check_unchanged(name, before.as_ref())?;
+                self.set_topic(name, settings, at)?
+            }
             Command::TopicAssign { name, assignments } => self.assign(name, assignments, at)?,
             Command::TopicRemove { name, id } => {
                 self.check_id(name, *id)?;

@@ -69,6 +69,9 @@ pub enum Command {
         name: String,
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         settings: BTreeMap<String, String>,
+        /// If given, the command is refused unless the topic has these.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        before: Option<BTreeMap<String, String>>,
     },
     /// Gives partitions of a topic other replicas. They keep that number from now on.
     TopicAssign {

@@ -301,6 +301,7 @@ fn a_refused_command_about_topics_changes_nothing() {
         partitions,
     };
     let set = |name: &str, value: &str| Command::TopicSet {
+        before: None,
         name: "a".into(),
         settings: BTreeMap::from([(name.into(), value.into())]),
     };

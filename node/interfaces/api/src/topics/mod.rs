@@ -100,26 +100,24 @@ pub(crate) async fn show(call: ApiRequest) -> Result<TopicAnswer, Error> {
 pub(crate) async fn set(call: ApiRequest, body: SettingsRequest) -> Result<SettingsAnswer, Error> {
     let broker = broker(&call)?;
     let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
-    let settings_now = broker.settings(&name).map_err(refused)?.into_iter();
-    let own = settings_now.filter(|setting| !setting.is_default);
-    let mut own: BTreeMap<String, String> = own
-        .map(|setting| (setting.name.to_owned(), setting.value))
-        .collect();
     if body.replicas.is_some() && !body.settings.is_empty() {
         return Err(invalid("change `replicas` and `settings` in two requests"));
     }
-    for (setting, value) in body.settings {
-        match value {
-            Some(value) => own.insert(setting, value),
-            None => own.remove(&setting),
-        };
-    }
+    let edit = |own: &mut BTreeMap<String, String>| {
+        for (setting, value) in &body.settings {
+            match value {
+                Some(value) => own.insert(setting.clone(), value.clone()),
+                None => own.remove(setting),
+            };
+        }
+        Ok(())
+    };
     let user = caller::user(&call);
     let changing = match body.replicas {
         Some(count) => broker
             .replica_admin()
             .assign(&user, &name, Replicas::Count(count as usize)),
-        None => broker.set_settings(&user, &name, own, false),
+        None => broker.set_settings(&user, &name, &edit, false),
     };
     within(&call, changing).await?.map_err(refused)?;
     let settings = settings(&*broker, &name).map_err(Error::with_unknown_outcome)?;

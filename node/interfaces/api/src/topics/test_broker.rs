@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kafka::Broker;
 use kafka::broker::*;
 use rt::net::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::{Mutex, MutexGuard};
 use stream::ErrorCode;
@@ -373,7 +373,11 @@ impl Broker for FakeBroker {
         Box::pin(ready(deleted))
     }
 
-    fn delete_offsets<'a>(&'a self, _: &'a str, _: Vec<TopicPartition>) -> Pending<'a, ()> {
+    fn delete_offsets<'a>(
+        &'a self,
+        _: &'a str,
+        _: Vec<TopicPartition>,
+    ) -> Pending<'a, BTreeSet<String>> {
         unreachable!("only Kafka clients ask for this")
     }
 
@@ -439,10 +443,12 @@ impl Broker for FakeBroker {
         &'a self,
         _: &'a str,
         topic: &'a str,
-        settings: BTreeMap<String, String>,
+        edit: SettingsEdit<'a>,
         _: bool,
     ) -> Pending<'a, (), Refusal> {
         let set = self.change_topic(topic, |topic| {
+            let mut settings = topic.settings.clone();
+            edit(&mut settings)?;
             Settings::read(&settings)?;
             topic.settings = settings;
             Ok(())

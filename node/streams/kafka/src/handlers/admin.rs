@@ -1,14 +1,18 @@
 //! Administration of topics.
 
 use super::{broker_settings, distinct, names_of, place};
-use crate::broker::{Setting, Shape, TopicInfo};
+use crate::broker::{Setting, SettingsEdit, Shape, TopicInfo};
 use crate::messages::admin::*;
 use crate::request::Header;
 use crate::server::Context;
+use futures::StreamExt;
 use identity::rights::{Kind, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::topics::{Refusal, SETTINGS, SettingInfo, TopicId, ValueType, items, refuse};
+
+/// Topics of one request that are created at a time. Each waits for an election.
+pub(super) const CREATIONS_MAX: usize = 64;
 
 /// Type of a resource whose settings are meant.
 const TOPIC: i8 = 2;
@@ -49,9 +53,13 @@ pub(crate) async fn create_topics(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let mut response = CreateTopicsResponse::default();
-    for topic in request.topics {
+    let check_only = request.validate_only;
+    let creating = futures::stream::iter(request.topics).map(|topic| async move {
         let name = topic.name.clone();
-        let created = create_topic(context, header, topic, request.validate_only).await;
+        (name, create_topic(context, header, topic, check_only).await)
+    });
+    let mut results = creating.buffered(CREATIONS_MAX);
+    while let Some((name, created)) = results.next().await {
         let (error_code, error_message) = outcome(&created);
         let mut answer = CreatedTopic {
             name,
@@ -328,8 +336,12 @@ pub(crate) async fn alter_configs(
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        let settings = check_resource(header, kind, &name).map(|()| settings_of(resource.configs));
-        let altered = alter(context, header, &name, settings, request.validate_only).await;
+        let wanted = settings_of(resource.configs);
+        let edit = |settings: &mut BTreeMap<String, String>| {
+            settings.clone_from(&wanted);
+            Ok(())
+        };
+        let altered = alter(context, header, kind, &name, &edit, request.validate_only).await;
         response.responses.push(answer(kind, name, &altered));
     }
     response
@@ -344,18 +356,18 @@ fn check_resource(header: &Header, resource_type: i8, name: &str) -> Result<(), 
     may_change(header, name)
 }
 
-/// Gives a topic the `wanted` settings, unless they were refused already.
 async fn alter(
     context: &Context,
     header: &Header,
+    resource_type: i8,
     name: &str,
-    wanted: Result<BTreeMap<String, String>, Refusal>,
+    edit: SettingsEdit<'_>,
     check_only: bool,
 ) -> Result<(), Refusal> {
-    let settings = wanted?;
+    check_resource(header, resource_type, name)?;
     context
         .broker
-        .set_settings(header.caller.user(), name, settings, check_only)
+        .set_settings(header.caller.user(), name, edit, check_only)
         .await
 }
 
@@ -388,20 +400,17 @@ pub(crate) async fn change_configs(
             response.responses.push(answer(kind, name, &Ok(())));
             continue;
         }
-        let allowed = check_resource(header, kind, &name);
-        let settings = allowed.and_then(|()| changed(context, &name, resource.configs));
-        let altered = alter(context, header, &name, settings, request.validate_only).await;
+        let edit = |settings: &mut BTreeMap<String, String>| change(settings, &resource.configs);
+        let altered = alter(context, header, kind, &name, &edit, request.validate_only).await;
         response.responses.push(answer(kind, name, &altered));
     }
     response
 }
 
-/// The settings of a topic after the changes.
-fn changed(
-    context: &Context,
-    name: &str,
-    changes: Vec<ConfigChange>,
-) -> Result<BTreeMap<String, String>, Refusal> {
+fn change(
+    settings: &mut BTreeMap<String, String>,
+    changes: &[ConfigChange],
+) -> Result<(), Refusal> {
     // Each change of a list reads all of it.
     if changes.len() > 2 * SETTINGS.len() {
         return refuse(
@@ -409,19 +418,14 @@ fn changed(
             "too many changes: name each setting once",
         );
     }
-    let now = context.broker.settings(name)?;
-    let own = now.into_iter().filter(|setting| !setting.is_default);
-    let mut settings: BTreeMap<String, String> = own
-        .map(|setting| (setting.name.to_owned(), setting.value))
-        .collect();
-    for change in changes {
+    for change in changes.iter().cloned() {
         let list =
             SettingInfo::find(&change.name).filter(|info| info.value_type == ValueType::List);
         match (change.config_operation, change.value, list) {
             (0, Some(value), _) => drop(settings.insert(change.name, value)),
             (0, None, _) | (DELETE, ..) => drop(settings.remove(&change.name)),
             (operation @ (APPEND | SUBTRACT), Some(value), Some(info)) => {
-                let edited = edit_list(info.value(&settings), &value, operation == APPEND);
+                let edited = edit_list(info.value(settings), &value, operation == APPEND);
                 settings.insert(change.name, edited);
             }
             _ => {
@@ -430,7 +434,7 @@ fn changed(
             }
         }
     }
-    Ok(settings)
+    Ok(())
 }
 
 /// Adds the `changed` items to a list, or removes them. Both have commas.

@@ -1,11 +1,13 @@
 //! Versions, brokers, topics, and coordinators.
 
+use super::admin::CREATIONS_MAX;
 use super::{distinct, names_of};
 use crate::broker::{PartitionInfo, TopicInfo};
 use crate::messages::NO_OPERATIONS;
 use crate::messages::cluster::*;
 use crate::request::{Header, versions};
 use crate::server::Context;
+use futures::StreamExt;
 use identity::rights::Kind;
 use std::collections::BTreeSet;
 use stream::ErrorCode;
@@ -48,15 +50,19 @@ pub(crate) async fn metadata(
     let mut topics = context.broker.topics(names.as_deref());
     topics.retain(|topic| sees(header, &topic.name));
     let found: BTreeSet<String> = topics.iter().map(|topic| topic.name.clone()).collect();
-    for name in names.iter().flatten().filter(|name| !found.contains(*name)) {
-        let created = create(context, header, name, creates);
-        let Err(code) = created.await else {
-            topics.extend(context.broker.topics(Some(std::slice::from_ref(name))));
+    let mut missing = names.unwrap_or_default();
+    missing.retain(|name| !found.contains(name));
+    let creating = futures::stream::iter(missing)
+        .map(|name| async move { (create(context, header, &name, creates).await, name) });
+    let mut results = creating.buffered(CREATIONS_MAX);
+    while let Some((created, name)) = results.next().await {
+        let Err(code) = created else {
+            topics.extend(context.broker.topics(Some(std::slice::from_ref(&name))));
             continue;
         };
         failed.push(MetadataTopic {
             error_code: code.number(),
-            name: Some(name.clone()),
+            name: Some(name),
             ..MetadataTopic::default()
         });
     }

@@ -318,7 +318,14 @@ pub(crate) async fn delete(
         Err(code) => Err(code),
     };
     let topics = request.topics.into_iter().map(|topic| {
-        let error_code = code(&may_read(header, &topic.name).and(deleted));
+        let result = match &deleted {
+            Ok(subscribed) if subscribed.contains(&topic.name) => {
+                Err(ErrorCode::GroupSubscribedToTopic)
+            }
+            Ok(_) => Ok(()),
+            Err(code) => Err(*code),
+        };
+        let error_code = code(&may_read(header, &topic.name).and(result));
         let partitions = topic
             .partitions
             .into_iter()
@@ -337,6 +344,7 @@ pub(crate) async fn delete(
         error_code: match deleted {
             Err(
                 ErrorCode::GroupIdNotFound
+                | ErrorCode::NonEmptyGroup
                 | ErrorCode::NotCoordinator
                 | ErrorCode::CoordinatorNotAvailable
                 | ErrorCode::CoordinatorLoadInProgress,

@@ -226,7 +226,11 @@ impl Broker for OneTopic {
         unreachable!()
     }
 
-    fn delete_offsets<'a>(&'a self, _: &'a str, _: Vec<TopicPartition>) -> Pending<'a, ()> {
+    fn delete_offsets<'a>(
+        &'a self,
+        _: &'a str,
+        _: Vec<TopicPartition>,
+    ) -> Pending<'a, BTreeSet<String>> {
         unreachable!()
     }
 
@@ -263,7 +267,7 @@ impl Broker for OneTopic {
         &'a self,
         _: &'a str,
         _: &'a str,
-        _: BTreeMap<String, String>,
+        _: SettingsEdit<'a>,
         _: bool,
     ) -> Pending<'a, (), Refusal> {
         unreachable!()

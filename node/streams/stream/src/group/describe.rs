@@ -1,7 +1,9 @@
 //! What administrators see of a group.
 
 use super::consumer::{ConsumerGroup, TopicPartitions};
+use super::membership::subscribed_topics;
 use super::{Groups, Phase};
+use crate::ErrorCode;
 use bytes::{BufMut, Bytes};
 use std::collections::BTreeSet;
 
@@ -59,6 +61,25 @@ impl Groups {
             .map(|(name, _)| name)
             .chain(self.consumers.keys())
             .map(String::as_str)
+    }
+
+    /// The topics of all members of a group. `NonEmptyGroup` if a member is no consumer.
+    pub fn subscriptions(&self, name: &str) -> Result<BTreeSet<String>, ErrorCode> {
+        if let Some(group) = self.consumer_group(name) {
+            return Ok(group.topics.keys().cloned().collect());
+        }
+        let mut all = BTreeSet::new();
+        let Some(group) = self.groups.get(name) else {
+            return Ok(all);
+        };
+        for (_, metadata) in group.members.values().flat_map(|member| &member.protocols) {
+            let topics =
+                subscribed_topics(metadata.clone()).filter(|_| group.protocol_type == "consumer");
+            for topic in topics.ok_or(ErrorCode::NonEmptyGroup)? {
+                all.insert(String::from_utf8_lossy(&topic).into_owned());
+            }
+        }
+        Ok(all)
     }
 
     pub fn describe(&self, name: &str) -> Option<GroupInfo> {

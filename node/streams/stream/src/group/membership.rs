@@ -27,7 +27,7 @@ fn protocol_bytes(protocols: &[(String, Bytes)]) -> usize {
 }
 
 /// The topics in the metadata of a consumer. All its versions begin with them.
-fn subscribed_topics(mut metadata: Bytes) -> Option<BTreeSet<Bytes>> {
+pub(super) fn subscribed_topics(mut metadata: Bytes) -> Option<BTreeSet<Bytes>> {
     let _version = metadata.try_get_i16().ok()?;
     let mut topics = BTreeSet::new();
     for _ in 0..metadata.try_get_i32().ok()? {

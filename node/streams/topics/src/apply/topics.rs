@@ -108,6 +108,20 @@ impl Streams {
         Ok(())
     }
 
+    /// Refuses a command that would undo a change of settings that its sender has not seen.
+    pub(super) fn check_unchanged(
+        &self,
+        name: &str,
+        before: Option<&BTreeMap<String, String>>,
+    ) -> Result<(), Refused> {
+        let topic = self.topic(name).map_err(refused)?;
+        if before.is_some_and(|before| *before != topic.settings) {
+            let message = format!("another client is changing topic {name}: try again");
+            return base::records::refuse(base::error::Refusal::Precondition, message);
+        }
+        Ok(())
+    }
+
     /// Refuses a command that was meant for an earlier topic of the name.
     pub fn check_id(&self, name: &str, id: Option<u64>) -> Result<(), Refused> {
         let topic = self.topic(name).map_err(refused)?;
