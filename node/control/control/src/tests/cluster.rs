@@ -416,3 +416,15 @@ async fn a_write_without_a_leader_was_not_executed() {
     assert_eq!((error.code, error.outcome_unknown), (Code::NoLeader, false));
     stop(alone).await;
 }
+
+/// A command that never shares its entry with others.
+pub(crate) fn lone_command() -> state::command::Command {
+    let delete = kv::command::Delete {
+        key: "a".into(),
+        ..Default::default()
+    };
+    state::command::Command {
+        op: Some(state::command::Op::Delete(delete)),
+        ..Default::default()
+    }
+}

@@ -80,17 +80,14 @@ async fn peers_are_answered_while_a_backlog_is_applied() {
     let (peer, inbox) = mpsc::channel(1);
     node.replica.inbox = inbox;
     let (handle, answered) = (node.handle, Arc::new(Mutex::new(Vec::new())));
-    let put = || {
-        let command = crate::testing::put_command();
-        handle.propose(command, Some(WAIT_TIMEOUT))
-    };
+    let write = || handle.propose(super::cluster::lone_command(), Some(WAIT_TIMEOUT));
     let test = async {
         let mut status = handle.subscribe_status();
         let leads = status.wait_for(|status| status.role == Role::Leader);
         leads.await.unwrap();
-        put().await.unwrap();
+        write().await.unwrap();
         let (stall, before) = (applying.stall.write().await, handle.status().last_index.0);
-        let writes = futures::future::try_join_all((0..ENTRIES).map(|_| put()));
+        let writes = futures::future::try_join_all((0..ENTRIES).map(|_| write()));
         let release = async {
             let committed = status.wait_for(|status| status.commit_index.0 >= before + ENTRIES);
             committed.await.unwrap();

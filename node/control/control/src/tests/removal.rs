@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 
 use crate::testing::{self, Running};
-use crate::tests::cluster::{WAIT_TIMEOUT, founder, free, stop, wait_for_status};
+use crate::tests::cluster::{WAIT_TIMEOUT, founder, free, lone_command, stop, wait_for_status};
 use base::config::{Config, MemberConfig};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
@@ -128,13 +128,10 @@ fn is_refusal(error: &Error) -> bool {
 
 /// Writes so many entries that a member without them has not caught up.
 async fn leave_behind(node: &Running) {
-    let put = || {
-        let command = crate::testing::put_command();
-        node.handle.propose(command, Some(WAIT_TIMEOUT))
-    };
+    let write = || node.handle.propose(lone_command(), Some(WAIT_TIMEOUT));
     let clock = real::env("write").unwrap().clock;
     let written = || async {
-        while put().await.is_err() {
+        while write().await.is_err() {
             clock.sleep(Duration::from_millis(20)).await;
         }
     };
