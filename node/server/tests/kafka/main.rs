@@ -361,11 +361,9 @@ async fn everything_survives_a_trimmed_log() {
     removed.expect("the files of deleted topics are removed");
 }
 
-/// Whether the log has less than 400 KB. A running trim can remove a file that is listed.
+/// Whether the log has given up its first four segments. It keeps their files under later numbers.
 fn is_trimmed(log: &std::path::Path) -> bool {
-    let files = std::fs::read_dir(log).unwrap();
-    let lengths = files.filter_map(|file| Some(file.unwrap().metadata().ok()?.len()));
-    lengths.sum::<u64>() < 400_000
+    (1..=4).all(|number| !log.join(format!("{number:020}.wal")).exists()) && log.exists()
 }
 
 #[tokio::test]
