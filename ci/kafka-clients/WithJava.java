@@ -135,6 +135,8 @@ public class WithJava {
         var member = new Member(id, protocol,
             "isolation.level", "read_committed", "enable.auto.commit", "false");
         waitFor(() -> member.poll() == 1);
+        // Ends its first request for offsets: `committed` would return the answer to that one.
+        member.consumer.position(place);
         try (var producer = producer("transactional.id", id, "compression.type", "zstd")) {
             producer.initTransactions();
             producer.beginTransaction();
