@@ -108,6 +108,7 @@
 mod anchor;
 mod disk;
 mod inspect;
+mod options;
 mod read;
 mod record;
 mod recover;
@@ -123,6 +124,7 @@ mod trim;
 mod tests;
 
 pub use inspect::{InspectedRecord, Inspection, inspect};
+pub use options::Options;
 pub use read::ReadJob;
 pub use record::{DecodeError, Entry, Genesis, HardState, Record, SnapshotMark, decode, encode};
 pub use recover::{GroupLog, Recovered};
@@ -147,54 +149,6 @@ const SEGMENT_SECTORS_MIN: u64 = 8;
 
 /// With debug assertions, one batch in so many is decoded again before it is written.
 const ROUND_TRIP_INTERVAL: u64 = 32;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Options {
-    /// Length of a new segment file, bytes; a multiple of 512, at least 4,096.
-    pub segment_bytes: u64,
-    /// At least 1. With more live segments than this, [`Wal::trim`] writes the entries of slow
-    /// groups again instead of waiting for the groups, or names them in [`Trimmed::held_by`].
-    pub segments_held_max: usize,
-    /// Most bytes of entries that one [`Wal::trim`] writes again for slow groups that are not
-    /// overdue.
-    pub rewritten_bytes_max: u64,
-    /// [`Wal::trim`] recycles files until so many are prepared, and deletes the others. If a trim
-    /// frees more, appends wait for their deletion, and later for the zeros of new files.
-    pub prepared_max: usize,
-    /// Pages of 4 KiB in each write that fills a segment with zeros. The page cache keeps them
-    /// together. That makes long appends cheaper, but `/proc/self/io` counts all of them for each
-    /// short one, instead of the page that went to the disk.
-    pub fill_pages: u8,
-}
-
-impl Options {
-    /// The default proportions for segments of `segment_bytes`.
-    pub fn new(segment_bytes: u64) -> Self {
-        Options {
-            segment_bytes,
-            segments_held_max: 8,
-            rewritten_bytes_max: segment_bytes / 4,
-            prepared_max: 1,
-            fill_pages: 1,
-        }
-    }
-
-    fn validate(&self) -> Result<(), Error> {
-        let sector = SECTOR as u64;
-        if !self.segment_bytes.is_multiple_of(sector)
-            || self.segment_bytes < SEGMENT_SECTORS_MIN * sector
-        {
-            let bytes = self.segment_bytes;
-            return Err(Error::Invalid(format!(
-                "segment_bytes is {bytes}; it must be a multiple of 512 and at least 4096"
-            )));
-        }
-        if self.segments_held_max == 0 {
-            return Err(Error::Invalid("segments_held_max is 0".to_owned()));
-        }
-        Ok(())
-    }
-}
 
 /// The number of a batch. Numbers increase by one. Only the number of a torn batch is used again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
