@@ -185,6 +185,14 @@ async fn dispatch(
     };
     requests.limit(usize::MAX, &place.account);
     answer.account = place.account.clone();
+    // Apart from ranges and watches: a client that stops reading those must not hold up the writes
+    // of all others with its key.
+    let results = if matches!(method, "KV/Put" | "KV/Txn" | "KV/DeleteRange") {
+        let owner = ["the writes of ", place.account.name()].concat();
+        node.budget.account(&owner)
+    } else {
+        place.account.clone()
+    };
     let mut call = Call {
         checked: Checked::now(&node.handle),
         grants,
@@ -194,7 +202,7 @@ async fn dispatch(
         requires_leader: metadata.requires_leader,
         timeout: metadata.timeout,
         account: place.account.clone(),
-        memory: place.account.reservation(Purpose::Answers),
+        memory: results.reservation(Purpose::Answers),
         node,
     };
     match method {
