@@ -53,12 +53,16 @@ pub async fn fetch(
     recovery_key: impl FnOnce() -> Result<Option<RecoveryKey>, Error>,
 ) -> Result<FetchedBackup, Error> {
     let storage = &repository.storage;
+    let is_named = name.is_some();
     let found = find(storage, name, until).await?;
     // The key first: a wrong one must not cost a download.
     let manifest = found.manifest.map_err(|error| {
         let hint = "to use an older one, name it; list them with `seaworthy backup ls`";
         Error::local(error.to_string(), hint)
     })?;
+    if !is_named {
+        check_left_out(storage, &manifest, &choice).await?;
+    }
     let data_key = data_key(&manifest, recovery_key)?;
     // A later cut could have transactions in topics that the restored state does not know.
     let parts = list_log(storage).await.map_err(local)?;
@@ -150,6 +154,38 @@ pub(super) async fn find(
             .hint("list the backups with `seaworthy backup ls`; a file from `etcdctl snapshot save` must be named NAME.backup")
             .into()
     })
+}
+
+/// Refuses the `newest` backup if it lacks a chosen topic that an older one has.
+async fn check_left_out(
+    storage: &Storage,
+    newest: &Manifest,
+    choice: &TopicChoice,
+) -> Result<(), Error> {
+    let mut lacking = newest.topics.clone().unwrap_or_default().left_out;
+    lacking.retain(|name| choice.includes(name));
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let mut all = manifests_of(storage, newest.cluster).await.map_err(local)?;
+    all.retain(|older| older.position() < newest.position());
+    all.sort_by_key(Manifest::position);
+    for older in all.iter().rev() {
+        let mut names = older
+            .topics
+            .iter()
+            .flat_map(|stored| topics::names(&stored.partitions));
+        if let Some(topic) = names.find(|name| lacking.contains(*name)) {
+            let (newest, older) = (newest.object_name(), older.object_name());
+            let message =
+                format!("the newest backup, {newest}, lacks topic {topic}, which {older} has");
+            let hint = format!(
+                "name one of them, or use --exclude-topic {topic}; an archive continues both"
+            );
+            return Err(Error::usage(message, hint));
+        }
+    }
+    Ok(())
 }
 
 /// Describes the first gap in the archived log after a backup, if a restore can reach it.

@@ -5,8 +5,10 @@ use super::{Repository, cut, fetch};
 use crate::{Progress, local};
 use api_types::Call;
 use api_types::backup::{BackupPartition, BackupTopics, RestoreData, RestoreRequest};
-use api_types::operations::{BeginTopicRestore, ContinueTopicRestore, EndTopicRestore};
-use api_types::params::{RESTORE_ID, TOPIC};
+use api_types::operations::{
+    BeginTopicRestore, ContinueTopicRestore, EndTopicRestore, ListGroups, ShowGroup,
+};
+use api_types::params::{GROUP, RESTORE_ID, TOPIC};
 use backup::Manifest;
 use backup::archive::manifests_of;
 use backup::fetched::Until;
@@ -212,6 +214,40 @@ impl RestoreTopic<'_> {
         all.find(|target| target.topic == self.into && target.partition == stored.partition)
     }
 
+    /// Refuses while a member of a group may have read beyond the restored end of a partition. It
+    /// could keep its position, and skip the new records before that.
+    async fn check_consumers(&self, source: &Source) -> Result<(), Error> {
+        let (listed, _) = self.remote.list(Call::<ListGroups>::new()).await?;
+        for group in listed.groups {
+            if group.members == 0 {
+                continue;
+            }
+            let call = Call::<ShowGroup>::new().with(&GROUP, group.name.clone());
+            let offsets = match self.remote.call(call).await {
+                Err(Error::Remote(error)) if error.code == Code::NotFound => continue,
+                shown => shown?.0.offsets,
+            };
+            let is_ahead = source.topics.partitions.iter().any(|stored| {
+                let end = source.topics.extent(stored).0.end;
+                offsets.iter().any(|read| {
+                    read.member.is_some()
+                        && read.topic == self.into
+                        && read.partition == stored.partition
+                        && read.end_offset.is_none_or(|now| now > end)
+                })
+            });
+            if is_ahead {
+                let message = format!(
+                    "group {} reads topic {}, and could skip new records",
+                    group.name, self.into
+                );
+                let hint = "nothing was changed; stop its members first: `seaworthy group inspect` lists them";
+                return Err(ApiError::new(Code::Conflict, message).hint(hint).into());
+            }
+        }
+        Ok(())
+    }
+
     async fn begin(&self, source: &Source, id: u64) -> Result<(), Error> {
         let listed = cut::list(self.remote).await?;
         let is_in_use = source.topics.partitions.iter().any(|stored| {
@@ -228,6 +264,9 @@ impl RestoreTopic<'_> {
                 damage,
                 "nothing was changed; choose another backup with --backup",
             ));
+        }
+        if is_in_use {
+            self.check_consumers(source).await?;
         }
         let request = RestoreRequest {
             cluster_id: Some(source.manifest.cluster),
