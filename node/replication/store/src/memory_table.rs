@@ -1,9 +1,9 @@
 //! An ordered table of recent records in memory. One thread writes it; others read it as it was
 //! after a given batch.
 //!
-//! A write appends versions, and finds their keys by hash. Keys are put in order only when somebody
-//! scans their family (their first byte): most are first read in order by the flush. Nothing is
-//! freed before the whole table, so it leaves no holes in the heap.
+//! A write appends versions, and finds their keys by hash. Their order is a B-tree whose leaves are
+//! sorted only when they are split or read, so a scan does not pay for writes outside its range.
+//! No record is freed before the whole table, so it leaves no holes in the heap.
 
 use super::Error;
 use super::layers::RecordSink;
@@ -14,11 +14,11 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
-use std::ops::Bound;
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
-/// Memory of a key besides its bytes: in the hash table, and half of a place in the order.
+/// Memory of a key besides its bytes: in the hash table, in the order, and as spare capacity.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// A buffer ends after this many bytes.
@@ -27,6 +27,12 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// Maximum number of records that a scan copies under one lock. A scan begins with fewer, because
 /// many read only the first record.
 const CHUNK_LEN_MAX: usize = 256;
+
+/// A leaf with this many keys is split.
+const LEAF_LEN_MAX: usize = 256;
+
+/// Up to this many new keys of a leaf are inserted one by one, instead of sorting all.
+const INSERTIONS_MAX: usize = 16;
 
 /// Keys and values of one batch.
 struct Buffer {
@@ -76,19 +82,16 @@ struct Records {
     /// Hash and number of each key. Never iterated, so the seed of the hasher cannot be observed.
     numbers: HashTable<(u32, u32)>,
     hasher: foldhash::quality::RandomState,
-    order: Mutex<Order>,
+    /// By the lowest key that each may have. The first one begins at the empty key.
+    leaves: Mutex<BTreeMap<Box<[u8]>, Leaf>>,
 }
 
-/// The numbers of the keys, each in one of the fields.
+/// The numbers of the keys of a range.
 #[derive(Default)]
-struct Order {
-    sorted: BTreeMap<Bytes, u32>,
-    /// By family.
-    unsorted: BTreeMap<u8, Vec<u32>>,
-}
-
-fn family(key: &[u8]) -> u8 {
-    key.first().copied().unwrap_or(0)
+struct Leaf {
+    numbers: Vec<u32>,
+    /// So many of them, from the first on, are in key order.
+    sorted: usize,
 }
 
 /// The hash table uses both ends of a hash.
@@ -121,8 +124,7 @@ impl Records {
                 let number = narrow(self.newest.len());
                 free.insert((hash, number));
                 self.newest.push(version);
-                let unsorted = &mut lock(&self.order).unsorted;
-                unsorted.entry(family(key)).or_default().push(number);
+                self.add_to_leaf(number);
                 size_of::<Version>() + KEY_OVERHEAD_BYTES
             }
             Entry::Occupied(known) => {
@@ -152,20 +154,63 @@ impl Records {
         }
     }
 
-    /// These keys in order. Their first bytes are compared as numbers, without following a pointer.
-    fn sort(&self, numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {
+    fn add_to_leaf(&self, number: u32) {
+        let mut leaves = lock(&self.leaves);
+        if leaves.is_empty() {
+            leaves.insert(Box::default(), Leaf::default());
+        }
+        let mut before = leaves.range_mut::<[u8], _>((Unbounded, Included(self.key(number))));
+        let (_, leaf) = before.next_back().expect("no key is before the first leaf");
+        leaf.numbers.push(number);
+        if leaf.numbers.len() == LEAF_LEN_MAX {
+            self.sort(leaf);
+            let sorted = LEAF_LEN_MAX / 2;
+            let numbers = leaf.numbers.split_off(sorted);
+            leaf.sorted = sorted;
+            leaves.insert(self.key(numbers[0]).into(), Leaf { numbers, sorted });
+        }
+    }
+
+    /// The numbers of the keys from `start` on, in key order. Sorts each leaf when it gets there.
+    fn in_order<'a>(
+        &'a self,
+        leaves: &'a mut BTreeMap<Box<[u8]>, Leaf>,
+        start: &'a [u8],
+    ) -> impl Iterator<Item = u32> + 'a {
+        let mut before = leaves.range::<[u8], _>((Unbounded, Included(start)));
+        let first = before.next_back().map(|(key, _)| key.clone());
+        let leaves = leaves.range_mut(first.unwrap_or_default()..);
+        leaves.flat_map(move |(_, leaf)| {
+            self.sort(leaf);
+            let skipped = (leaf.numbers).partition_point(|number| self.key(*number) < start);
+            leaf.numbers[skipped..].iter().copied()
+        })
+    }
+
+    fn sort(&self, leaf: &mut Leaf) {
+        let numbers = &mut leaf.numbers;
+        let new = std::mem::replace(&mut leaf.sorted, numbers.len())..numbers.len();
+        if new.len() <= INSERTIONS_MAX {
+            for last in new {
+                let key = self.key(numbers[last]);
+                let place = numbers[..last].partition_point(|number| self.key(*number) < key);
+                numbers[place..=last].rotate_right(1);
+            }
+            return;
+        }
+        // The first bytes of keys are compared as numbers, without following a pointer.
         let with_head = |number| {
             let (key, mut head) = (self.key(number), [[0; 16]; 2]);
             let len = key.len().min(size_of_val(&head));
             head.as_flattened_mut()[..len].copy_from_slice(&key[..len]);
             (head.map(u128::from_be_bytes), number)
         };
-        let mut keys = Vec::from_iter(numbers.map(with_head));
-        keys.sort_unstable_by(|(one, first), (other, second)| {
+        let mut keys = Vec::from_iter(numbers.drain(..).map(with_head));
+        keys.sort_by(|(one, first), (other, second)| {
             one.cmp(other)
                 .then_with(|| self.key(*first).cmp(self.key(*second)))
         });
-        keys.into_iter().map(|(_, number)| number)
+        numbers.extend(keys.into_iter().map(|(_, number)| number));
     }
 }
 
@@ -231,9 +276,17 @@ impl MemoryTable {
     /// Passes the newest records to `sink`, in key order. Writes wait until it ends.
     pub(super) fn write_to(&self, sink: &mut RecordSink<'_>) -> Result<(), Error> {
         let records = self.read();
-        for number in records.sort(0..narrow(records.newest.len())) {
-            let (version, buffers) = (&records.newest[number as usize], &records.buffers);
-            sink(version.key(buffers), version.value(buffers))?;
+        // Scans wait neither for all leaves, nor for the disk.
+        let starts = Vec::from_iter(lock(&records.leaves).keys().cloned());
+        for start in starts {
+            let numbers = lock(&records.leaves).get_mut(&start).map(|leaf| {
+                records.sort(leaf);
+                leaf.numbers.clone()
+            });
+            for number in numbers.expect("no leaf is removed") {
+                let (version, buffers) = (&records.newest[number as usize], &records.buffers);
+                sink(version.key(buffers), version.value(buffers))?;
+            }
         }
         Ok(())
     }
@@ -244,7 +297,7 @@ impl MemoryTable {
         MemoryScan {
             table: Arc::clone(self),
             batch,
-            start: Bound::Included(start),
+            start,
             end,
             chunk: Vec::new().into_iter(),
             chunk_len: 4,
@@ -256,8 +309,8 @@ impl MemoryTable {
 pub(super) struct MemoryScan {
     table: Arc<MemoryTable>,
     batch: u64,
-    /// Where the next chunk starts. Only the first one includes its start.
-    start: Bound<Bytes>,
+    /// Where the next chunk starts.
+    start: Bytes,
     end: Bytes,
     chunk: std::vec::IntoIter<Write>,
     /// Length of the next chunk; 0 at the end of the range.
@@ -267,25 +320,18 @@ pub(super) struct MemoryScan {
 impl MemoryScan {
     fn read_chunk(&mut self) {
         let records = self.table.read();
-        let Order { sorted, unsorted } = &mut *lock(&records.order);
-        if let Bound::Included(start) = &self.start {
-            let families = unsorted.range_mut(family(start)..);
-            let families =
-                families.take_while(|(family, _)| **family == 0 || [**family][..] < self.end[..]);
-            for number in records.sort(families.flat_map(|(_, numbers)| numbers.drain(..))) {
-                let buffer = &records.buffers[records.newest[number as usize].buffer as usize];
-                sorted.insert(buffer.bytes.slice_ref(records.key(number)), number);
-            }
-        }
-        let keys = sorted.range::<Bytes, _>((self.start.as_ref(), Bound::Excluded(&self.end)));
+        let mut leaves = lock(&records.leaves);
+        let numbers = records.in_order(&mut leaves, &self.start);
+        let keys = numbers.map(|number| (records.key(number), number));
+        let keys = keys.take_while(|(key, _)| *key < &self.end[..]);
         let seen = keys.filter_map(|(key, number)| {
-            let value = records.value(*number, self.batch)?;
+            let value = records.value(number, self.batch)?;
             Some((Bytes::copy_from_slice(key), value))
         });
         let chunk: Vec<Write> = seen.take(self.chunk_len).collect();
         match chunk.last() {
             Some((last, _)) if chunk.len() == self.chunk_len => {
-                self.start = Bound::Excluded(last.clone());
+                self.start = [&last[..], &[0]].concat().into();
                 self.chunk_len = (self.chunk_len * 4).min(CHUNK_LEN_MAX);
             }
             _ => self.chunk_len = 0,
@@ -333,6 +379,39 @@ mod tests {
         table.write(writes, 1, None);
         let (key, value) = table.scan("a".into(), "b".into(), 1).next().unwrap();
         assert!(key.is_unique() && value.unwrap().is_unique());
+    }
+
+    #[test]
+    fn a_scan_sorts_only_the_leaves_of_its_range() {
+        const KEYS: u32 = 5003;
+        let key = |number: u32| Bytes::from(format!("{number:040}"));
+        let table = Arc::new(MemoryTable::default());
+        for batch in 1..=KEYS {
+            let mut writes = Writes::default();
+            writes.set(key(batch * 1237 % KEYS), None);
+            table.write(writes, batch.into(), None);
+        }
+        let unsorted = || {
+            let is_unsorted = |leaf: &&Leaf| leaf.sorted < leaf.numbers.len();
+            (lock(&table.read().leaves).values().filter(is_unsorted)).count()
+        };
+        let assert_scan = |start, end| {
+            let expected = (start..end).map(|number| (key(number), None));
+            assert!(table.scan(key(start), key(end), u64::MAX).eq(expected));
+        };
+        let before = unsorted();
+        assert_scan(2000, 2100);
+        assert!(before > 10 && unsorted() >= before - 2);
+
+        let mut expected = (0..KEYS).map(key);
+        let mut sink = |flushed: &[u8], _: Option<&[u8]>| {
+            assert_eq!(flushed, expected.next().unwrap());
+            Ok(())
+        };
+        table.write_to(&mut sink).unwrap();
+        assert_eq!(expected.next(), None);
+        assert_scan(0, KEYS);
+        (0..KEYS).for_each(|start| assert_scan(start, start + 1));
     }
 
     proptest! {
