@@ -35,3 +35,15 @@ fn an_open_input_does_not_end() {
 fn a_shim_does_not_wait_for_orphans_that_hold_its_pipes() {
     assert_eq!(run("exec 3<&0; cat <&3 & kill -9 $$", true).0, Some(137));
 }
+
+#[test]
+fn a_detached_container_is_awaited_although_its_parent_outlives_the_runtime() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = "
+        mkfifo started parent
+        sh -c '(cat parent; exit 7) & echo $! >pid; exec sleep 0.2 >parent 3>started' &
+        exec <started";
+    let mut shim = Command::new(env!("CARGO_BIN_EXE_seaworthy"));
+    shim.args(["run-shim", r#"{"pid_file":"pid"}"#, "sh", "-c", script]);
+    assert_eq!(shim.current_dir(&dir).status().unwrap().code(), Some(7));
+}

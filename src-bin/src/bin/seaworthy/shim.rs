@@ -8,7 +8,7 @@
 use rustix::fs::{Mode, fchmod};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
+use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper, wait, waitpid};
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut, PipeWriter, Read, Write};
 use std::mem::MaybeUninit;
@@ -66,7 +66,11 @@ async fn supervise(mut command: Command, options: &Options) -> io::Result<u8> {
         set_child_subreaper(Some(getpid()))?;
     }
     let runtime = command.spawn()?;
-    let code = copy_until_exit(Pid::from_child(&runtime), &mut out, &mut err).await?;
+    let of_runtime = || {
+        let ended = waitpid(Some(Pid::from_child(&runtime)), WaitOptions::NOHANG)?;
+        Ok(ended.map(|(_, status)| status))
+    };
+    let code = copy_until_exit(of_runtime, &mut out, &mut err).await?;
     let Some(pid_file) = pid_file.filter(|_| code == 0) else {
         return Ok(code);
     };
@@ -80,15 +84,31 @@ async fn supervise(mut command: Command, options: &Options) -> io::Result<u8> {
         .trim()
         .parse()
         .ok()
-        .and_then(Pid::from_raw);
-    copy_until_exit(pid.ok_or(io::ErrorKind::InvalidData)?, &mut out, &mut err).await
+        .and_then(Pid::from_raw)
+        .ok_or(io::ErrorKind::InvalidData)?;
+    copy_until_exit(|| reap_until(pid), &mut out, &mut err).await
 }
 
-/// Returns the exit code of `child`; 128 + N for signal N.
-async fn copy_until_exit(child: Pid, out: &mut Stream, err: &mut Stream) -> io::Result<u8> {
+/// The status of `container`, if it has ended. It need not be a child yet: its parent is a second
+/// process of crun, which may end a moment after the first.
+fn reap_until(container: Pid) -> io::Result<Option<WaitStatus>> {
+    while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
+        if pid == container {
+            return Ok(Some(status));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the exit code, once `status` has one; 128 + N for signal N.
+async fn copy_until_exit(
+    status: impl Fn() -> io::Result<Option<WaitStatus>>,
+    out: &mut Stream,
+    err: &mut Stream,
+) -> io::Result<u8> {
     let (mut ended, mut buffer) = (signal(SignalKind::child())?, vec![0; READ_BYTES]);
     let status = loop {
-        if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG)? {
+        if let Some(status) = status()? {
             break status;
         }
         tokio::select! {
