@@ -16,6 +16,9 @@ passed=0
 failed=()
 left_out=()
 table=()
+# The output of each step.
+logs=$(mktemp -d)
+trap 'rm -rf "$logs"' EXIT
 
 # Cargo chooses the features of a dependency for all packages of a command together. Other packages
 # can mean other features, and then the node is built again. So this selection is always the same.
@@ -29,6 +32,12 @@ sim() {
     shift
     RUSTFLAGS="${RUSTFLAGS:+$RUSTFLAGS }--cfg madsim" \
         cargo "$command" --locked --profile sim --target-dir target/sim "$@"
+}
+
+# logged NAME COMMAND...: keeps a copy of the output, unless a terminal shows it with progress bars.
+logged() {
+    [[ -t 1 ]] || exec > >(tee "$logs/$1") 2>&1
+    "${@:2}"
 }
 
 # step NAME BUDGET COMMAND...: runs one check. BUDGET is its processor time in seconds, or `-`.
@@ -45,7 +54,7 @@ step() {
     # A subshell, so that a function stops at its first failing command: `f || ...` would disable
     # errexit.
     set +e
-    { TIMEFORMAT='%0R %0U %0S' && time { (set -e; "$@") 2>&3 3>&-; }; } 3>&2 2> "$times"
+    { TIMEFORMAT='%0R %0U %0S' && time { (set -e; logged "$name" "$@") 2>&3 3>&-; }; } 3>&2 2> "$times"
     code=$?
     set -e
     read -r real_s user_s system_s < <(tail -n 1 "$times")
@@ -59,6 +68,10 @@ step() {
 
 # Prints the times. The last line is `N passed, N failed`; the exit code matches it.
 finish() {
+    # Viewers of long logs show only their end.
+    for name in "${failed[@]}"; do
+        [[ ! -s $logs/$name ]] || { echo "== the last lines of $name"; tail -n 40 "$logs/$name" | cut -c -300; }
+    done
     printf '\n%-12s %7s %7s %7s\n' step 'real s' 'core s' budget
     printf '%s\n' "${table[@]}"
     [[ ${#left_out[@]} -eq 0 ]] ||
