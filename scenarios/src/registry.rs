@@ -145,6 +145,7 @@ const FILES: &[(&str, &str)] = files![
     "remedy-full-topics",
     "store-stall",
     "streams-broken-link",
+    "streams-long-broken-link",
     "streams-slow-disk",
     "streams-rolling-restart",
     "streams-many-partitions",

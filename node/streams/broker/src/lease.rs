@@ -9,13 +9,15 @@ use base::error::Error;
 use rt::Instant;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use topics::StreamsView;
+use topics::{OFFSETS, StreamsView};
 
 /// Far longer than an election in the control group.
 const LENGTH: Duration = Duration::from_secs(30);
 /// After this time the lease of a removed manager has ended, also if its clock is slower.
 pub(crate) const ENDED_AFTER: Duration = Duration::from_secs(40);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+/// This long before its lease ends, a broker gives its partitions to others.
+const TRANSFER_BEFORE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
@@ -42,13 +44,36 @@ pub(crate) async fn renew(shared: &Shared) -> Result<Arc<dyn StreamsView>, Error
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         shared.clock.sleep(RENEWAL_INTERVAL).await;
-        let mut has_warned = false;
+        let (mut has_warned, mut transfers, mut transfer_at) = (false, 0, Instant::default());
         while let Err(error) = renew(&shared).await {
-            if !has_warned && !shared.lease.is_valid(shared.clock.now()) {
+            let now = shared.clock.now();
+            if now >= transfer_at && !shared.lease.is_valid(now.plus(TRANSFER_BEFORE)) {
+                transfer_leaderships(&shared, transfers).await;
+                (transfers, transfer_at) = (transfers + 1, now.plus(RENEWAL_INTERVAL));
+            }
+            if !has_warned && !shared.lease.is_valid(now) {
                 has_warned = true;
                 tracing::warn!(%error, "this broker refuses records until it reaches a majority of the managers");
             }
             shared.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// A broker that has lost only its link to the leader of the managers keeps the majorities of its
+/// partitions, so no election would replace it. A replica without that link ignores the transfer,
+/// and each `attempt` asks another one.
+async fn transfer_leaderships(shared: &Shared, attempt: usize) {
+    let (view, status) = (shared.control.view(), shared.control.status());
+    for (group, partition) in view.streams().partitions.iter() {
+        // Commits of offsets need no lease.
+        if partition.topic == OFFSETS || shared.leads(*group).is_none() {
+            continue;
+        }
+        let mut others = partition.replicas.clone();
+        others.retain(|node| *node != status.id && status.is_connected(*node));
+        if let Some(turn) = attempt.checked_rem(others.len()) {
+            drop(shared.groups.transfer(*group, others[turn]).await);
         }
     }
 }
