@@ -1,0 +1,7 @@
+//! Rehearsals of outages: which ones a cluster gets, and what their runs show.
+//!
+//! This crate runs nothing. `sim::rehearse` makes the runs.
+
+mod result;
+
+pub use result::*;
