@@ -18,7 +18,7 @@ use crate::save::{self, SaveArgs};
 use crate::sweep::command::{self as sweep, MergeArgs, RunArgs, SweepArgs};
 use crate::sweep::determinism::determinism;
 use crate::sweep::mix::Mix;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use scenarios::{Costs, Scenario};
 use std::process::ExitCode;
@@ -93,11 +93,7 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::from(2);
     }
-    match storm
-        .command
-        .must_count()
-        .and_then(edge_build::switch_if_needed)
-    {
+    match storm.command.choose_build() {
         Ok(None) => {}
         Ok(Some(code)) => return code,
         Err(error) => {
@@ -137,6 +133,27 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
 }
 
 impl Command {
+    /// Fails if the command needs sources that are missing. If it needs another build, runs that
+    /// and returns its exit code.
+    fn choose_build(&self) -> Result<Option<ExitCode>> {
+        let must_count = self.must_count()?;
+        let with_sources = match self {
+            Command::Coverage(_) => "`storm coverage`",
+            Command::Handbook(_) => "`storm handbook`",
+            Command::Live(_) => "`storm live`",
+            Command::Mutants(_) => "`storm mutants`",
+            Command::Run(args) if args.write_costs => "--write-costs",
+            _ if must_count && !crate::edges::is_counting() => "a run with --cpu",
+            _ => return Ok(None),
+        };
+        ensure!(
+            sim_launch::has_sources(),
+            "{with_sources} needs the sources of Seaworthy and a Rust compiler: in a checkout, \
+             type `cargo run -p storm --` instead of `storm`"
+        );
+        edge_build::switch_if_needed(must_count)
+    }
+
     /// Whether the command needs the build that counts edges.
     fn must_count(&self) -> Result<bool> {
         Ok(match self {

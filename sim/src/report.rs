@@ -126,7 +126,7 @@ impl Report {
     pub fn describe_failure(&self) -> Option<String> {
         let failure = self.failures.first()?.first_line();
         let replay = self.replay_command();
-        let replay = replay.replacen("storm", "cargo run -p storm --", 1);
+        let replay = replay.replacen("storm", sim_launch::invocation(), 1);
         let (scenario, seed) = (&self.scenario, self.seed);
         Some(format!(
             "FAILED {scenario} seed {seed}: {failure}\n       {replay}"

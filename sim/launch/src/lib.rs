@@ -94,6 +94,19 @@ pub fn commit() -> Option<String> {
     ))
 }
 
+/// Whether the sources of this program are on this machine. A package has none.
+pub fn has_sources() -> bool {
+    root().join("Cargo.toml").is_file()
+}
+
+/// What the user types to start this program: cargo's command in a checkout, otherwise `storm`.
+pub fn invocation() -> &'static str {
+    match std::env::current_exe() {
+        Ok(own) if own.starts_with(root().join("target")) => "cargo run -p storm --",
+        _ => "storm",
+    }
+}
+
 /// The folder of the workspace.
 fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -128,7 +141,7 @@ impl Build {
 
     /// Runs cargo and shows its messages, unless it had nothing to do.
     fn build(&mut self) -> Result<(), String> {
-        if !root().join("Cargo.toml").is_file() {
+        if !has_sources() {
             let root = root().display().to_string();
             return Err(format!(
                 "storm is built from its sources, which are missing in {root}"

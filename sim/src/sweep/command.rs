@@ -75,7 +75,7 @@ pub(crate) struct RunArgs {
     failures_max: usize,
     /// Store what these runs have cost in scenarios/costs.toml, by which sweeps are divided
     #[arg(long, conflicts_with = "file")]
-    write_costs: bool,
+    pub(crate) write_costs: bool,
 }
 
 #[derive(Args)]
