@@ -141,6 +141,7 @@ impl Cluster {
             levels: Levels::new(plan),
             access: Access::default(),
         };
+        cluster.recorder.follow_services(&cluster);
         let names = Vec::from_iter((1..=plan.nodes).map(|number| format!("{prefix}{number}")));
         for name in &names {
             cluster.create_machine(name);

@@ -72,7 +72,7 @@ pub(crate) fn run_and_show(job: Job, args: &ReplayArgs) -> Result<bool> {
     let report = report.context("the run has no report")?;
     match &args.html {
         Some(path) => {
-            std::fs::write(path, replay_page::render(&report))
+            std::fs::write(path, replay_page::render(&report, &[]))
                 .with_context(|| format!("writing {}", path.display()))?;
             println!("wrote {}: open it in a browser", path.display());
         }

@@ -7,6 +7,7 @@
 use crate::net::Capture;
 use crate::oracle::raft::RaftChecker;
 use crate::oracle::refusals::RefusalChecker;
+use crate::replay_page::ServiceLogs;
 use crate::situations::SituationTracker;
 use crate::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
 use base::types::{NodeId, Role};
@@ -66,6 +67,7 @@ struct RecorderState {
     /// Data for the timeline; empty if no text is kept.
     timeline: Timeline,
     capture: Option<Capture>,
+    service_logs: Option<ServiceLogs>,
     clients: HistoryRecorder,
     /// The Raft checker.
     oracle: RaftChecker,
@@ -94,6 +96,7 @@ impl Recorder {
             events: Vec::new(),
             timeline: Timeline::default(),
             capture: (text_level == Some(Level::Traffic)).then(Capture::default),
+            service_logs: None,
             clients: HistoryRecorder::default(),
             oracle: RaftChecker::default(),
             refusals: RefusalChecker::default(),
@@ -168,6 +171,14 @@ impl Recorder {
         }
     }
 
+    /// Keeps the logs of the services of `cluster`, if this run is for a replay page.
+    pub(crate) fn follow_services(&self, cluster: &crate::cluster::Cluster) {
+        let mut inner = self.lock();
+        if inner.capture.is_some() {
+            inner.service_logs = Some(ServiceLogs::of(cluster));
+        }
+    }
+
     /// Counts a hit of a probe: a situation that should occur in some runs.
     pub fn sometimes(&self, probe: &'static str) {
         *self.lock().probes.entry(probe).or_default() += 1;
@@ -191,6 +202,7 @@ impl Recorder {
             events: &inner.events,
             timeline: inner.text_level.is_some().then_some(&inner.timeline),
             capture: inner.capture.as_ref(),
+            service_logs: inner.service_logs.as_ref(),
             clients: &inner.clients,
             oracle: &inner.oracle,
             situations: &inner.situations,
@@ -280,6 +292,7 @@ pub struct Recording<'a> {
     pub timeline: Option<&'a Timeline>,
     /// The traffic, at [`Level::Traffic`].
     pub capture: Option<&'a Capture>,
+    pub service_logs: Option<&'a ServiceLogs>,
     /// The history of the clients of keys.
     pub clients: &'a HistoryRecorder,
     /// The Raft checker.

@@ -69,6 +69,12 @@ fn add_frames(flow: &Flow, all: &mut Vec<Message>) -> usize {
     start
 }
 
+/// How the heartbeat of a worker and its answer begin.
+const WORKER_HEARTBEAT: [&str; 2] = [
+    "POST /v1/workers/heartbeat",
+    r#"200 OK {"reply":"heartbeat""#,
+];
+
 /// Adds the bytes from `start` on. What was written without a pause is one message.
 fn add_writes(flow: &Flow, mut start: usize, all: &mut Vec<Message>) {
     let pause = Duration::from_micros(10);
@@ -76,7 +82,13 @@ fn add_writes(flow: &Flow, mut start: usize, all: &mut Vec<Message>) {
         let end = writes.last().map_or(0, |(_, end)| *end);
         if end > start {
             let text = describe_bytes(&flow.bytes[start..end], flow.port);
-            all.push(message(flow, start, end, (Class::Request, None, text)));
+            let is_heartbeat = WORKER_HEARTBEAT.iter().any(|start| text.starts_with(start));
+            let class = if is_heartbeat {
+                Class::Heartbeat
+            } else {
+                Class::Request
+            };
+            all.push(message(flow, start, end, (class, None, text)));
             start = end;
         }
     }

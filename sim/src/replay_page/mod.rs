@@ -1,20 +1,23 @@
 //! `storm replay --html`: one self-contained page that shows a run.
 //!
 //! A run at `Level::Traffic` captures its connections. After the run, [`Details::of`] turns that
-//! into messages (`messages`) and adds terms and client operations. [`render`] puts the data and
-//! the files of `assets` into one page. `ci/replay-page` tests it in a browser.
+//! into messages (`messages`) and adds terms, client operations and `services`. [`render`] puts the
+//! data and the files of `assets` into one page. `ci/replay-page` tests it in a browser.
 
 mod messages;
+mod services;
 
 pub use messages::{Class, Message};
+pub use services::{Service, ServiceLogs};
 
-use crate::report::{EventLine, Report};
+use crate::report::Report;
 use crate::timeline::Timeline;
 use crate::trace::{Level, Recording, micros};
 use rt::Event;
 use scenarios::{Checker, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use workloads::check::{Counterexample, counterexample};
 use workloads::history::{Consistency, History, Input, Operation};
 
@@ -43,6 +46,17 @@ pub struct Details {
     pub messages_end_us: Option<u64>,
     pub operations: Vec<ClientOperation>,
     pub counterexample: Option<Counterexample>,
+    pub services: BTreeMap<String, Service>,
+}
+
+/// A point of the curve that shows when a failure became inevitable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Branches {
+    /// When they left the run, in virtual time since the start of the simulation.
+    pub at_us: u64,
+    pub runs: u32,
+    /// Those that failed like the run.
+    pub failed: u32,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,7 +88,13 @@ impl Details {
         let is_violation = |failure: &Failure| failure.checker == Some(Checker::Linearizable);
         let is_violated = recording.failures.iter().any(is_violation);
         let ids = recording.ids.iter();
+        let end = recording
+            .lines
+            .last()
+            .map_or(Duration::ZERO, |line| line.at);
+        let services = recording.service_logs.map(|logs| logs.services(end));
         Some(Details {
+            services: services.unwrap_or_default(),
             timeline: recording.timeline?.clone(),
             terms: terms.collect(),
             ids: ids.map(|(name, id)| (name.clone(), id.0)).collect(),
@@ -114,27 +134,67 @@ struct PageData<'a> {
     hash: &'a str,
     /// The name of the checker, if the failure has one, and the text.
     failures: Vec<(Option<&'static str>, &'a str)>,
-    lines: Vec<&'a EventLine>,
+    branches: &'a [Branches],
+    /// Places and texts repeat, so lines and messages have their indexes in this list.
+    texts: Vec<&'a str>,
+    /// Time, place, level and text.
+    lines: Vec<(u64, usize, u8, usize)>,
+    messages: Vec<MessageRow>,
     /// After this time there are only the lines of the story.
     lines_end_us: Option<u64>,
-    /// None if the process of the run was killed.
-    details: Option<&'a Details>,
+    /// None if the process of the run was killed. Without its messages.
+    details: Option<Details>,
 }
 
-pub fn render(report: &Report) -> String {
+/// Times of sending and reading, sender, receiver, class, term and text.
+type MessageRow = (u64, Option<u64>, usize, usize, Class, Option<u64>, usize);
+
+#[derive(Default)]
+struct Texts<'a> {
+    list: Vec<&'a str>,
+    indexes: BTreeMap<&'a str, usize>,
+}
+
+impl<'a> Texts<'a> {
+    fn index(&mut self, text: &'a str) -> usize {
+        *self.indexes.entry(text).or_insert_with(|| {
+            self.list.push(text);
+            self.list.len() - 1
+        })
+    }
+}
+
+/// The page of a run. `branches` may be in any order; without any, the page has no curve.
+pub fn render(report: &Report, branches: &[Branches]) -> String {
     let (first, rest) = report.lines.split_at(report.lines.len().min(LINES_MAX));
     let story = rest.iter().filter(|line| line.level == Level::Story as u8);
     let failures = report.failures.iter();
     let failures = failures.map(|failure| (failure.checker.map(Checker::name), &*failure.text));
+    let mut details = report.details.clone();
+    let messages = details.as_mut().map(|details| &mut details.messages);
+    let messages = messages.map(std::mem::take).unwrap_or_default();
+    let mut texts = Texts::default();
+    let lines = Vec::from_iter(first.iter().chain(story).map(|line| {
+        let (place, text) = (texts.index(&line.place), texts.index(&line.text));
+        (line.at_us, place, line.level, text)
+    }));
+    let messages = Vec::from_iter(messages.iter().map(|message| {
+        let (from, to) = (texts.index(&message.from), texts.index(&message.to));
+        let (sent, read, text) = (message.sent_us, message.read_us, texts.index(&message.text));
+        (sent, read, from, to, message.class, message.term, text)
+    }));
     let data = PageData {
         scenario: &report.scenario,
         seed: report.seed,
         profile: &report.profile,
         hash: &report.hash,
         failures: failures.collect(),
-        lines: first.iter().chain(story).collect(),
+        branches,
+        texts: texts.list,
+        lines,
+        messages,
         lines_end_us: rest.first().map(|line| line.at_us),
-        details: report.details.as_ref(),
+        details,
     };
     let data = serde_json::to_string(&data).expect("all keys are strings");
     include_str!("assets/page.html")
