@@ -25,10 +25,13 @@ use workloads::history::{Consistency, History, Input, Operation};
 const LINES_MAX: usize = 500_000;
 
 /// The parts of the page's script, in the order in which they run.
-const SCRIPT: [&str; 4] = [
+const SCRIPT: [&str; 7] = [
     include_str!("assets/model.js"),
-    include_str!("assets/chart.js"),
     include_str!("assets/failures.js"),
+    include_str!("assets/services.js"),
+    include_str!("assets/story.js"),
+    include_str!("assets/lanes.js"),
+    include_str!("assets/chart.js"),
     include_str!("assets/app.js"),
 ];
 
@@ -46,6 +49,8 @@ pub struct Details {
     pub messages_end_us: Option<u64>,
     pub operations: Vec<ClientOperation>,
     pub counterexample: Option<Counterexample>,
+    /// The time of the last line.
+    pub end_us: u64,
     pub services: BTreeMap<String, Service>,
 }
 
@@ -94,6 +99,7 @@ impl Details {
             .map_or(Duration::ZERO, |line| line.at);
         let services = recording.service_logs.map(|logs| logs.services(end));
         Some(Details {
+            end_us: micros(end),
             services: services.unwrap_or_default(),
             timeline: recording.timeline?.clone(),
             terms: terms.collect(),

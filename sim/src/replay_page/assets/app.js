@@ -4,6 +4,20 @@ const ROW_PX = 22;
 const SPAN_MIN_US = 50;
 const [chart, list] = [byId("chart"), byId("list")];
 
+/** Messages would hide what happens to services. */
+const showsMessages = services.length === 0 || marked.some((event) => event.key);
+/** The kinds of events, with their names and whether they are shown at first. */
+const CLASSES = {
+  story: ["story", true],
+  operation: ["operations", showsMessages],
+  request: ["requests", showsMessages],
+  election: ["votes", showsMessages],
+  replication: ["replication", showsMessages],
+  heartbeat: ["heartbeats", false],
+  other: ["other messages", false],
+  detail: ["log details", false],
+};
+
 let isDrawPending = false;
 
 /** Draws everything once before the next frame. */
@@ -14,6 +28,7 @@ function redraw() {
     isDrawPending = false;
     drawChart();
     drawOverview();
+    drawCurve();
     drawList();
     drawState();
     const scrub = byId("scrub");
@@ -41,11 +56,13 @@ function drawList() {
 
 function drawState() {
   const time = view.cursor;
-  const nodes = lanes.map((name) => periodAt(name, time)).filter(Boolean);
+  const states = lanes.map((lane) => periodAt(lane.place, time)).filter(Boolean);
+  const copies = services.map((service) => service.copies.findLast((step) => step.at <= time)).filter(Boolean);
   const active = faults.filter((one) => one.at <= time && time <= one.end);
   byId("state").replaceChildren(
     element("h2", {}, `State at ${seconds(time)}`),
-    ...nodes.map((one) => element("div", {}, element("b", {}, `${one.place} `), describePeriod(one), describeLog(one.place, time))),
+    ...copies.map((step) => element("div", {}, element("b", {}, `${step.place} `), step.text)),
+    ...states.map((one) => element("div", {}, element("b", {}, `${one.place} `), describePeriod(one), describeLog(one.place, time))),
     ...active.map((one) => element("p", {}, `Fault: ${describeFault(one)}`)),
   );
 }
@@ -112,18 +129,20 @@ function zoomTo(some, selected, marginMin = 2_000) {
 }
 
 function goToFailure(failure) {
-  zoomTo(failure.events, failure.first, failure.events.length > 1 ? 10_000 : 300_000);
+  zoomTo(failure.events, failure.first, failure.events.length > 1 ? 10_000 : showsMessages ? 300_000 : 20e6);
 }
 
 /** An event must match all words. The name of a lane matches its events, other words the text. */
 function applyFilter() {
   const kinds = new Set([...byId("classes").querySelectorAll(":checked")].map((one) => one.value));
   const words = byId("filter").value.toLowerCase().split(/\s+/).filter(Boolean);
+  const names = new Map(places.map((place) => [place.toLowerCase(), place]));
   const matches = (one, word) =>
-    lanePlaces.has(word) ? laneOf(one.place) === word || one.to === word : one.text.toLowerCase().includes(word);
+    names.has(word) ? [laneOf(one.place), one.to].includes(names.get(word)) : one.text.toLowerCase().includes(word);
   view.shown = events.filter((one) => kinds.has(one.kind) && words.every((word) => matches(one, word)));
   byId("count").textContent = [view.shown, events].map((all) => all.length.toLocaleString("en")).join(" of ");
   byId("rows").style.height = `${view.shown.length * ROW_PX}px`;
+  arrangeLanes();
   moveCursor(view.cursor);
 }
 
@@ -159,7 +178,11 @@ chart.onpointermove = ({ offsetX, offsetY }) => {
 chart.onpointerup = ({ offsetX, offsetY }) => {
   if (!drag || drag.hasMoved) return;
   const event = eventAt(offsetX, offsetY);
-  if (event) select(event);
+  const { service } = lanes.findLast((lane) => lane.top <= offsetY) ?? {};
+  if (service?.tasks.length && offsetX < namesWidth) {
+    byId("tasks").value = byId("tasks").value === service.name ? "" : service.name;
+    applyFilter();
+  } else if (event) select(event);
   else moveCursor(timeOf(offsetX));
 };
 chart.onlostpointercapture = () => (drag = null);
@@ -183,7 +206,12 @@ byId("scrub").oninput = ({ target }) => scrubTo((runEnd * target.value) / target
 byId("zoom-in").onclick = () => zoom(1 / 3);
 byId("zoom-out").onclick = () => zoom(3);
 byId("zoom-all").onclick = () => setWindow(0, runEnd);
-byId("filter").oninput = applyFilter;
+byId("filter").oninput = byId("tasks").onchange = byId("quiet").onchange = applyFilter;
+const withTasks = services.filter((service) => service.tasks.length);
+byId("tasks").append(...withTasks.map(({ name }) => new Option(name)), new Option("no service", ""));
+byId("tasks").parentNode.hidden = byId("service-legend").hidden = withTasks.length === 0;
+byId("quiet").parentNode.hidden = quiet.size === 0;
+byId("quiet").after(` ${quiet.size} unaffected workers and services`);
 for (const [value, [name, checked]] of Object.entries(CLASSES)) {
   const input = element("input", { type: "checkbox", value, checked, onchange: applyFilter });
   byId("classes").append(element("label", {}, input, ` ${name}`));
@@ -192,5 +220,7 @@ addEventListener("resize", redraw);
 matchMedia("(prefers-color-scheme: dark)").onchange = redraw;
 
 showVerdict();
+showCurve();
+showStory();
 applyFilter();
 if (failures[0]?.first) goToFailure(failures[0]);

@@ -1,20 +1,16 @@
 // Draws the lanes and the overview.
 
-const [NAMES_PX, AXIS_PX] = [96, 24];
-const LANE_PX = clamp(Math.floor(460 / lanes.length), 30, 56);
 /** With more messages in view, a sample is drawn: more arrows could not be told apart. */
 const ARROWS_MAX = 600;
 const LABELLED_MAX = 40;
 const HIT_PX = 7;
 
-const lanePlaces = new Map(lanes.map((name, at) => [name, AXIS_PX + (at + 0.6) * LANE_PX]));
-const yOf = (place) => lanePlaces.get(laneOf(place));
-let chartWidth = 0;
-const xOf = (time) => NAMES_PX + ((time - view.from) / (view.to - view.from)) * (chartWidth - NAMES_PX);
-const timeOf = (x) => view.from + ((x - NAMES_PX) / (chartWidth - NAMES_PX)) * (view.to - view.from);
+let [chartWidth, namesWidth] = [0, 0];
+const xOf = (time) => namesWidth + ((time - view.from) / (view.to - view.from)) * (chartWidth - namesWidth);
+const timeOf = (x) => view.from + ((x - namesWidth) / (chartWidth - namesWidth)) * (view.to - view.from);
 /** The left end and the width of something that lasts, within the chart. */
 function extentOf({ at, end }) {
-  const left = Math.max(NAMES_PX, xOf(at));
+  const left = Math.max(namesWidth, xOf(at));
   return [left, Math.max(2, Math.min(chartWidth, xOf(end ?? at)) - left)];
 }
 const isInView = ({ at, end }) => at <= view.to && (end ?? at) >= view.from;
@@ -30,7 +26,7 @@ let targets = [];
 
 function prepare(canvas, height) {
   const style = getComputedStyle(canvas);
-  for (const name of ["surface", "text", "dim", "line", "accent", "bad", "fault", "term-light"]) {
+  for (const name of ["surface", "text", "dim", "line", "accent", "soft", "bad", "fault", "term-light"]) {
     colours[name] = style.getPropertyValue(`--${name}`);
   }
   canvas.style.height = `${height}px`;
@@ -62,55 +58,113 @@ function stroke(pen, colour, lines, alpha = 1, lineWidth = 1) {
   pen.globalAlpha = 1;
 }
 
+/** Texts that wait until the lines are drawn, so that none crosses them. */
+let captions = [];
+
+/** Like `label`, but left out where another caption is. With `rows`, it tries the rows below. */
+function caption(colour, texts, x, y, options = {}) {
+  captions.push({ colour, texts, x, y, width: Infinity, rows: 1, rank: 1, ...options });
+}
+
+function drawCaptions(pen) {
+  const taken = [];
+  for (const { colour, texts, x, y, width, rows, isSolid } of captions.sort((a, b) => a.rank - b.rank)) {
+    if (width < 8) continue;
+    const options = texts.flatMap((text) => {
+      const length = pen.measureText(text).width;
+      if (length > Math.min(width, chartWidth - namesWidth - 4)) return [];
+      const left = clamp(x, namesWidth + 2, chartWidth - length - 2);
+      return Array.from({ length: rows }, (_, row) => ({ text, left, right: left + length + 6, y: y + 14 * row }));
+    });
+    const overlap = (a, b) => Math.abs(a.y - b.y) < 12 && a.left < b.right && b.left < a.right;
+    const free = options.find((option) => !taken.some((other) => overlap(option, other)));
+    if (!free) continue;
+    taken.push(free);
+    box(pen, colours.surface, free.left - 2, free.y - 7, free.right - free.left - 2, 13, isSolid ? 1 : 0.85);
+    label(pen, colour, [free.text], free.left, free.y);
+  }
+}
+
 function drawChart() {
-  const height = AXIS_PX + lanes.length * LANE_PX + 18;
+  const height = lanes.at(-1).top + lanes.at(-1).height + 18;
   const pen = prepare(byId("chart"), height);
   chartWidth = pen.canvas.clientWidth;
-  targets = [];
-  const inView = view.shown.filter(isInView);
+  const widths = lanes.map(({ title, role = "" }) => pen.measureText(`${title} ${role}`).width + 24);
+  namesWidth = clamp(Math.max(...widths), 80, chartWidth / 4);
+  [targets, captions] = [[], []];
+  const isDrawn = (event) => isInView(event) && laneAt(event.place);
+  const inView = view.shown.filter(isDrawn);
   drawAxis(pen, height);
-  for (const fault of faults.filter(isInView)) drawFault(pen, fault, height);
+  for (const fault of faults.filter(isDrawn)) drawFault(pen, fault, height);
+  for (const lane of lanes) lane.draw?.(pen, lane);
   drawMessages(pen, inView.filter((one) => one.to), height);
-  for (const list of periods.values()) list.filter(isInView).forEach((one) => drawPeriod(pen, one));
+  for (const list of periods.values()) list.filter(isDrawn).forEach((one) => drawPeriod(pen, one));
   drawMarks(pen, inView.filter((one) => !one.to));
-  for (const one of marked.filter(isInView)) drawEmphasised(pen, one, one.isWrong ? colours.bad : colours.accent);
+  for (const happening of happenings.filter(isDrawn)) drawHappening(pen, happening, height);
+  for (const one of marked.filter(isDrawn)) drawEmphasised(pen, one, one.isWrong ? colours.bad : colours.accent);
   const { selected } = view;
-  if (selected?.kind && isInView(selected)) drawEmphasised(pen, selected, selected.isWrong ? colours.bad : colours.text);
+  if (selected?.kind && isDrawn(selected)) drawEmphasised(pen, selected, selected.isWrong ? colours.bad : colours.text);
   box(pen, colours.text, xOf(view.cursor), AXIS_PX, 1, height, 0.6);
-  box(pen, colours.surface, 0, 0, NAMES_PX, height);
-  for (const name of lanes) label(pen, colours.text, [name], 8, yOf(name));
+  drawCaptions(pen);
+  drawNames(pen, height);
+}
+
+function drawNames(pen, height) {
+  box(pen, colours.surface, 0, 0, namesWidth, height);
+  for (const { title, role, isPart, isFirst, top, y } of lanes) {
+    if (isFirst) box(pen, colours.line, 0, top - 2, chartWidth, 1);
+    // Long names tend to differ at their ends.
+    const texts = [title, ...[30, 20, 14, 10, 7].map((length) => `…${title.slice(-length)}`)];
+    label(pen, isPart ? colours.dim : colours.text, texts, isPart ? 18 : 8, y, namesWidth - 10);
+    const x = pen.measureText(title).width + 14;
+    if (role) label(pen, colours.dim, [role, role[0]], x, y, namesWidth - x);
+  }
+}
+
+/** Round times with their texts, for an axis of `width` pixels. */
+function* ticks(from, to, width) {
+  const least = (100 * (to - from)) / width;
+  const power = Math.floor(Math.log10(least));
+  const step = [1, 2, 5, 10].map((factor) => factor * 10 ** power).find((one) => one >= least);
+  for (let time = Math.ceil(from / step) * step; time < to; time += step) yield [time, seconds(time, clamp(6 - power, 0, 6))];
 }
 
 function drawAxis(pen, height) {
-  const least = timeOf(NAMES_PX + 100) - view.from;
-  const power = Math.floor(Math.log10(least));
-  const step = [1, 2, 5, 10].map((factor) => factor * 10 ** power).find((one) => one >= least);
-  for (let time = Math.ceil(view.from / step) * step; time < view.to; time += step) {
+  for (const [time, text] of ticks(view.from, view.to, chartWidth - namesWidth)) {
     box(pen, colours.line, xOf(time), 0, 1, height);
-    label(pen, colours.dim, [seconds(time, clamp(6 - power, 0, 6))], xOf(time) + 4, 12);
+    label(pen, colours.dim, [text], xOf(time) + 4, 12);
   }
-  for (const name of lanes) box(pen, colours.line, 0, yOf(name), chartWidth, 1);
+  for (const { place, y } of lanes) if (place && rankOf(place) > 0) box(pen, colours.line, 0, y, chartWidth, 1);
 }
 
-function drawFault(pen, fault, height) {
-  const [x, width] = extentOf(fault);
-  const top = yOf(fault.place) - 0.6 * LANE_PX;
-  box(pen, colours.fault, x, top, width, fault.place === "net" ? height : LANE_PX, 0.08);
+function drawFault(pen, fault, chartHeight) {
+  const [[x, width], { top, height, y }] = [extentOf(fault), laneAt(fault.place)];
+  box(pen, colours.fault, x, top, width, fault.place === "net" ? chartHeight : height, 0.07);
   const hatching = [];
-  for (let left = x; left + 8 < x + width; left += 10) hatching.push([left, top + LANE_PX, left + 8, top]);
+  for (let left = x; left + 8 < x + width; left += 10) hatching.push([left, top + height, left + 8, top]);
   stroke(pen, colours.fault, hatching, 0.2);
-  label(pen, colours.fault, [fault.text, fault.text.split(":")[0]], x + 4, top + 8, width - 4);
-  targets.push([fault, [x, top + 8, x + width, top + 8]]);
+  const row = fault.place === "net" ? top + height - 8 : y - 12;
+  caption(colours.fault, [...abridged(fault.text), fault.text.split(":")[0]], x + 5, row, { width: width - 4, rank: 2 });
+  targets.push([fault, [x, row, x + width, row]]);
+}
+
+/** Words for the two lanes at the top. A step also has a line through all lanes. */
+function drawHappening(pen, { at, place, text, isStep }, height) {
+  if (rankOf(laneOf(place)) > 0) return;
+  const [x, { top }] = [xOf(at), laneAt(place)];
+  if (isStep) box(pen, colours.fault, x, top, 1, height, 0.5);
+  caption(isStep ? colours.fault : colours.text, abridged(text), x + 6, top + 9, { rows: 3 });
 }
 
 function drawPeriod(pen, period) {
   if (period.role === "down") return;
   const [[x, width], y] = [extentOf(period), yOf(period.place)];
   const [leads, colour] = [period.role === "leader", termColour(period.term)];
-  const half = leads ? 8 : 2;
+  const half = leads ? 7 : 1.5;
   box(pen, colour, x, y - half, width, 2 * half);
   const texts = [describePeriod(period), period.role];
-  label(pen, leads ? colours.surface : colour, texts, x + 8, leads ? y : y + 11, width - 10);
+  if (leads) label(pen, colours.surface, texts, x + 8, y, width - 10);
+  else if (managers.has(period.place)) caption(colour, texts, x + 8, y - 12, { width: width - 10, rank: 3 });
 }
 
 function drawMessages(pen, list, height) {
@@ -119,29 +173,25 @@ function drawMessages(pen, list, height) {
   // By time, so that the sample stays the same while the view moves.
   const sample = list.filter((one) => (Math.imul(one.at, 0x9e3779b1) >>> 8) % oneIn === 0);
   for (const one of sample.slice(0, 2 * ARROWS_MAX)) drawArrow(pen, one, termColour(one.term), alpha);
-  if (list.length <= LABELLED_MAX) labelArrows(pen);
+  if (list.length <= LABELLED_MAX) labelArrows();
   const note = `1 in ${oneIn} messages is drawn: zoom in or filter to see all`;
-  if (oneIn > 1) label(pen, colours.dim, [note], NAMES_PX + 4, height - 9);
+  if (oneIn > 1) label(pen, colours.dim, [note], namesWidth + 4, height - 9);
 }
 
 /** Writes its text beside each arrow, where there is room. */
-function labelArrows(pen) {
-  const taken = [];
+function labelArrows() {
   for (const [message, [x1, y1, x2, y2]] of targets.filter(([one]) => one.to)) {
-    const along = Math.min(1, LANE_PX / 2 / Math.abs(y2 - y1));
-    const [x, y, text] = [x1 + along * (x2 - x1) + 6, y1 + along * (y2 - y1), shorten(message.text, 38)];
-    const right = x + pen.measureText(text).width;
-    if (taken.some((one) => Math.abs(one.y - y) < 12 && one.x < right && x < one.right)) continue;
-    taken.push({ x, y, right });
-    label(pen, colours.dim, [text], x, y);
+    const along = Math.min(1, laneAt(message.place).height / 2 / Math.abs(y2 - y1));
+    caption(colours.dim, [shorten(message.text, 38)], x1 + along * (x2 - x1) + 6, y1 + along * (y2 - y1), { rank: 4 });
   }
 }
 
 function drawArrow(pen, message, colour, alpha, lineWidth) {
+  if (!laneAt(message.place) || !laneAt(message.to)) return;
   const [x1, y1] = [xOf(message.at), yOf(message.place)];
   const down = Math.sign(yOf(message.to) - y1);
   const isLost = message.end == null;
-  const [x, y] = [isLost ? x1 + 6 : xOf(message.end), yOf(message.to) - down * (isLost ? LANE_PX / 2 : 7)];
+  const [x, y] = [isLost ? x1 + 6 : xOf(message.end), yOf(message.to) - down * (isLost ? laneAt(message.to).height / 2 : 7)];
   const angle = Math.atan2(y - y1, x - x1);
   const tip = isLost
     ? [-3, 3].map((side) => [x - 3, y - side, x + 3, y + side])
@@ -154,14 +204,20 @@ function drawArrow(pen, message, colour, alpha, lineWidth) {
 function drawMarks(pen, list) {
   const taken = { story: {}, operation: {}, detail: {} };
   for (const one of list) {
-    if (xOf(one.end ?? one.at) < taken[one.kind][one.place]) continue;
+    if (!one.words && xOf(one.end ?? one.at) < taken[one.kind][one.place]) continue;
     const [[x, width], y] = [extentOf(one), yOf(one.place)];
     taken[one.kind][one.place] = x + width + 1;
-    if (one.kind === "story") box(pen, colours.text, x - 1, y - 10, 3, 20);
-    else if (one.kind === "detail") box(pen, colours.dim, x, y - 5, 1, 10);
+    if (one.words) {
+      const isOfNode = periods.has(one.place);
+      box(pen, one.words.isStep ? colours.fault : colours.text, x - 1, y - 18, 2, isOfNode ? 24 : 36);
+      if (isOfNode) caption(colours.text, abridged(one.words.what), x + 5, y - 13);
+    } else if (one.kind !== "operation") box(pen, colours.dim, x, y - 5, 1, 10);
     else {
       box(pen, colours.dim, x, y - 7, width, 14, 0.25);
-      label(pen, colours.text, [one.text, one.text.split(" →")[0]], x + 3, y, width - 4);
+      if (width > 40) caption(colours.text, [one.text, one.text.split(" →")[0]], x + 4, y, { width: width - 8, rank: 3 });
+    }
+    if (one.kind === "story" && !one.words && list.length <= LABELLED_MAX) {
+      caption(colours.dim, [shorten(one.text, 60)], x + 5, y - 12, { rank: 4 });
     }
     targets.push([one, [x, y, x + width, y]]);
   }
@@ -172,10 +228,7 @@ function drawEmphasised(pen, event, colour) {
   const [[x, width], y] = [extentOf(event), yOf(event.place)];
   box(pen, colour, x - 1, y - 9, width + 2, 18);
   const text = shorten(event.text.split(/ \(|\n/)[0], 80);
-  const length = pen.measureText(text).width + 6;
-  const left = clamp(x, NAMES_PX, chartWidth - length);
-  box(pen, colours.surface, left, y + 9, length, 15);
-  label(pen, colour, [text], left + 3, y + 17);
+  caption(colour, abridged(text), x + 3, y + 18, { rank: 0, isSolid: true });
   targets.push([event, [x, y, x + width, y]]);
   const answer = event.key && answerOf(event);
   if (answer) drawArrow(pen, answer, colour, 1, 2.5);

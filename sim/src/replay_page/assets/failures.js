@@ -48,13 +48,14 @@ function writeNamedIn(text) {
 function showVerdict() {
   const names = [...new Set(failures.map((one) => one.name ?? "other check"))];
   const verdict = names.length ? `Failed: ${names.join(", ")}` : "Passed";
-  Object.assign(byId("verdict"), { textContent: verdict, className: names.length ? "bad" : "" });
+  Object.assign(byId("verdict"), { textContent: names.length ? verdict : run.scenario, className: names.length ? "bad" : "" });
   document.title = `${run.scenario}, seed ${run.seed}: ${verdict}`;
   const cut = (what, end) => end && `The run is too long: ${what} after ${seconds(end, 1)} are left out.`;
   byId("about").textContent = [
-    `Simulated run of ${run.scenario}, seed ${run.seed}, profile ${run.profile || "unknown"}:`,
+    `Simulated run${names.length ? ` of ${run.scenario}` : ""}, seed ${run.seed}, profile ${run.profile || "unknown"}:`,
     `${seconds(runEnd, 1)}, ${events.length.toLocaleString("en")} events, trace ${run.hash.slice(0, 16)}.`,
-    "n1, n2, … are managers; c1, c2, … are clients.",
+    !names.length && "It passed all checks of Seaworthy's guarantees.",
+    operations.length && "c1, c2, … are clients.",
     !run.details && "The process of the run was killed, so its events are lost.",
     cut("messages", run.details?.messages_end_us),
     cut("log details", run.lines_end_us),

@@ -2,11 +2,14 @@
 
 const byId = (id) => document.getElementById(id);
 const run = JSON.parse(byId("data").textContent);
-const { timeline, terms = [], ids = {}, messages = [], operations = [] } = run.details ?? {};
+const { timeline, terms = [], ids = {}, operations = [] } = run.details ?? {};
 
 const seconds = (us, digits = 6) => `${(us / 1e6).toFixed(digits)} s`;
 const duration = (us) => (us < 1e6 ? `${(us / 1e3).toFixed(us < 1e4 ? 3 : 1)} ms` : seconds(us, 3));
 const shorten = (text, length) => (text.length > length ? `${text.slice(0, length)}…` : text);
+const abridged = (text) => [120, 90, 70, 55, 42, 32, 24, 16].map((length) => shorten(text, length));
+const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+const byName = new Intl.Collator("en", { numeric: true }).compare;
 const clamp = (value, low, high) => Math.max(low, Math.min(high, value));
 
 /** An element. Strings among its children are always text. */
@@ -16,17 +19,15 @@ function element(tag, properties, ...children) {
   return made;
 }
 
-/** The kinds of events, with their names and whether they are shown at first. */
-const CLASSES = {
-  story: ["story", true],
-  operation: ["operations", true],
-  request: ["requests", true],
-  election: ["votes", true],
-  replication: ["replication", true],
-  heartbeat: ["heartbeats", true],
-  other: ["other messages", false],
-  detail: ["log details", false],
-};
+/** Splits a list between the neighbours that do not belong together. */
+function runsOf(list, belongTogether) {
+  const runs = [];
+  for (const item of list) {
+    if (runs.length && belongTogether(runs.at(-1).at(-1), item)) runs.at(-1).push(item);
+    else runs.push([item]);
+  }
+  return runs;
+}
 
 const namesById = new Map(Object.entries(ids).map(([name, id]) => [String(id), name]));
 /** Logs call a manager by its id, and the page by its name. */
@@ -35,14 +36,18 @@ const withNames = (text) => text.replace(/\bnode (\d+)/g, (all, id) => namesById
 const plain = (text) =>
   text.replace(/\bv(\d+)/g, "value $1").replace(/(created|put|deleted|then|else) at (\d+)/g, "$1 at revision $2");
 
+const nodes = new Set(timeline?.state_changes.map((change) => change.place));
+/** The hosts of watchers have names like those of workers. */
+const placeAt = (index) => (nodes.has(run.texts[index]) ? run.texts[index] : run.texts[index].replace(/^[we](\d+)$/, "watcher$1"));
+
 /** Each has `kind`, `at`, `place` and `text`. Messages and operations may have an `end`. */
 const events = [
-  ...run.lines.map((line) => ({
-    kind: line.level === 0 ? "story" : "detail",
-    at: line.at_us,
-    place: line.place,
-    text: withNames(line.text),
-    isWrong: line.place === "checker",
+  ...run.lines.map(([at, place, level, text]) => ({
+    kind: level === 0 ? "story" : "detail",
+    at,
+    place: placeAt(place),
+    text: withNames(run.texts[text]),
+    isWrong: placeAt(place) === "checker",
   })),
   ...operations.map((one) => ({
     kind: "operation",
@@ -52,18 +57,14 @@ const events = [
     text: plain(`${one.request} → ${one.answer}`),
     key: `${one.client},${one.id}`,
   })),
-  ...messages.map((one) => ({
-    kind: one.class,
-    at: one.sent_us,
-    end: one.read_us,
-    place: one.from,
-    to: one.to,
-    term: one.term,
-    text: one.text,
-  })),
+  ...run.messages.map(([at, end, from, to, kind, term, text]) => {
+    return { kind, at, end, place: placeAt(from), to: placeAt(to), term: term ?? undefined, text: run.texts[text] };
+  }),
 ].sort((a, b) => a.at - b.at);
 
 const runEnd = (events.at(-1)?.at ?? 0) + 1000;
+/** Processes that ran until the end count as serving until this time. */
+const lastLineAt = run.details?.end_us ?? runEnd;
 const operationsByKey = new Map(events.filter((one) => one.key).map((one) => [one.key, one]));
 
 /** The index of the first event at or after a time. */
@@ -81,11 +82,17 @@ function indexAt(list, time) {
 const FAULT_LANE = "faults";
 const laneOf = (place) => (["storm", "net", "checker"].includes(place) ? FAULT_LANE : place);
 
-const lanes = (() => {
-  const names = new Set([FAULT_LANE]);
+const FLEET_LANE = "fleet";
+
+const managers = new Set([...Object.keys(ids), ...terms.map(([, place]) => place)]);
+const roleOf = (place) => (managers.has(place) ? "manager" : nodes.has(place) ? "worker" : undefined);
+const rankOf = (place) => ([FAULT_LANE, FLEET_LANE].includes(place) ? 0 : ({ manager: 1, worker: 2 }[roleOf(place)] ?? 3));
+
+/** All that can have a lane, from the top. */
+const places = (() => {
+  const names = new Set([FAULT_LANE, ...nodes]);
   for (const { place, to } of events) names.add(laneOf(place)).add(laneOf(to ?? place));
-  const rank = (name) => (name === FAULT_LANE ? 0 : /^n\d+$/.test(name) ? 1 : 2);
-  return [...names].sort((a, b) => rank(a) - rank(b) || a.localeCompare(b, "en", { numeric: true }));
+  return [...names].sort((a, b) => rankOf(a) - rankOf(b) || byName(a, b));
 })();
 
 /** For each node, the periods in which its role, its term and its pause do not change. */
@@ -97,7 +104,7 @@ const periods = (() => {
     const last = all.get(place).at(-1);
     const keepsRole = state === "Paused" || state === "Resumed";
     // The timeline calls a running worker a follower.
-    const word = state === "Follower" && place.startsWith("w") ? "worker" : state.toLowerCase();
+    const word = state === "Follower" && !managers.has(place) ? "running" : state.toLowerCase();
     const role = keepsRole ? (last?.role ?? "running") : word;
     const term = keepsRole ? last?.term : termsAt.get(`${at} ${place}`);
     const isPaused = state === "Paused";
