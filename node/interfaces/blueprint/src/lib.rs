@@ -1,11 +1,26 @@
 //! The description of a cluster that a rehearsal builds: machines, services, volumes and topics.
 //!
+//! Reading order: this file, the types; `strip`, what is kept of a service; `file`, the TOML that
+//! `cluster export` writes and people edit; `check`; `input`, the flags and Compose files.
+//!
 //! Pure. It never has a secret or a value.
+
+mod check;
+mod file;
+mod input;
+mod strip;
+#[cfg(test)]
+mod tests;
+
+pub use compose::project::{Access, Entry, Files};
+pub use input::Input;
 
 use base::knobs::Profile;
 use service::Spec;
-use service::spec::Amounts;
+use service::constraint::{Constraint, ROLE_LABEL};
+use service::spec::{Amounts, Mode};
 use service::status::Availability;
+use service::upstreams::{Upstream, slot_and_service};
 use std::collections::BTreeMap;
 
 /// The label of a worker that names its zone.
@@ -67,7 +82,7 @@ pub struct Service {
     pub spec: Spec,
     /// From the assignment of a task until it serves. `None`: [`START_MS_DEFAULT`] is assumed.
     pub start_ms: Option<u64>,
-    /// The machine of each task now, by slot. Empty: the scheduler decides.
+    /// The machine of each task now, by slot. The scheduler places the remaining ones.
     pub tasks: Vec<String>,
     /// The services that it needs, as far as known: `depends_on` and `upstreams`.
     pub needs: Vec<String>,
@@ -82,7 +97,115 @@ pub struct Topic {
     pub placement: Vec<Vec<String>>,
 }
 
+impl Blueprint {
+    /// Finds a service by its name, or by its name within a stack: `web` for `shop-web`.
+    /// The error lists the names to choose from.
+    pub fn service(&self, name: &str) -> Result<&Service, String> {
+        self.position(name).map(|at| &self.services[at])
+    }
+
+    fn position(&self, name: &str) -> Result<usize, String> {
+        let dashed = name.to_ascii_lowercase().replace(['_', '.'], "-");
+        let specs = || self.services.iter().map(|service| &service.spec);
+        if let Some(at) = specs().position(|spec| spec.name == dashed) {
+            return Ok(at);
+        }
+        let mut found = specs().enumerate().filter(|(_, spec)| {
+            (spec.stack.as_ref()).is_some_and(|stack| spec.name == format!("{stack}-{dashed}"))
+        });
+        match (found.next(), found.next()) {
+            (Some((at, _)), None) => Ok(at),
+            (Some((_, first)), Some((_, second))) => Err(format!(
+                "{name} can be {} or {}: use the full name",
+                first.name, second.name
+            )),
+            (None, _) => {
+                let names = Vec::from_iter(specs().map(|spec| spec.name.as_str())).join(", ");
+                Err(format!(
+                    "there is no service {name}: the services are [{names}]"
+                ))
+            }
+        }
+    }
+
+    /// Adds the note `what: a, b`, unless there are no names.
+    pub fn note_names(&mut self, what: &str, names: &[String]) {
+        if !names.is_empty() {
+            self.notes.push(format!("{what}: {}.", names.join(", ")));
+        }
+    }
+
+    /// Removes the jobs with these names, and those with a schedule: nobody calls them. Then
+    /// completes each [`Service::needs`] from `upstreams`, and drops what refers to nothing.
+    pub fn leave_out_jobs(&mut self, jobs: &[String]) {
+        let is_job = |Service { spec, .. }: &mut Service| {
+            spec.schedule.is_some() || jobs.contains(&spec.name)
+        };
+        let removed = self.services.extract_if(.., is_job);
+        let removed = Vec::from_iter(removed.map(|job| job.spec.name));
+        self.note_names("Jobs are left out", &removed);
+
+        let names = Vec::from_iter(
+            self.services
+                .iter()
+                .map(|service| service.spec.name.clone()),
+        );
+        for Service { spec, needs, .. } in &mut self.services {
+            for upstream in spec.upstreams.iter().flat_map(|text| Upstream::parse(text)) {
+                let name = slot_and_service(upstream.name).map_or("", |(_, name)| name);
+                let name = name.replace('_', "-");
+                let in_stack = spec.stack.as_ref().map(|stack| format!("{stack}-{name}"));
+                needs.push(in_stack.filter(|name| names.contains(name)).unwrap_or(name));
+            }
+            needs.retain(|name| names.contains(name) && *name != spec.name);
+            needs.sort();
+            needs.dedup();
+        }
+        // The volumes of a global service are named after ids of workers, which no copy has.
+        self.volumes.retain(|name, _| {
+            self.services.iter().any(|Service { spec, .. }| {
+                let mount = spec.mount_of(name, spec.replicas);
+                mount.is_some_and(|mount| !(mount.per_replica && spec.mode == Mode::Global))
+            })
+        });
+    }
+}
+
+impl Service {
+    /// Keeps of `spec` only what a rehearsal needs.
+    pub fn new(spec: &Spec) -> Self {
+        Service {
+            spec: strip::spec(spec),
+            start_ms: None,
+            tasks: Vec::new(),
+            needs: Vec::new(),
+        }
+    }
+}
+
 impl Machine {
+    /// A machine with 4 CPUs and 16 GiB, and the labels that `seaworthy join` gives it.
+    pub fn new(name: impl Into<String>, role: Role) -> Self {
+        let label = (role == Role::Both).then(|| (ROLE_LABEL.to_owned(), "manager".to_owned()));
+        Machine {
+            name: name.into(),
+            role,
+            capacity: Amounts {
+                cpu_milli: 4_000,
+                memory_bytes: 16 << 30,
+            },
+            labels: label.into_iter().collect(),
+            platform: "linux/amd64".to_owned(),
+            availability: Availability::Active,
+        }
+    }
+
+    /// Whether it is a worker that meets all these constraints.
+    fn meets(&self, constraints: &[String]) -> bool {
+        let mut rules = constraints.iter().flat_map(|text| Constraint::parse(text));
+        self.is_worker() && rules.all(|rule| rule.holds(&self.name, &self.platform, &self.labels))
+    }
+
     pub fn is_manager(&self) -> bool {
         self.role != Role::Worker
     }

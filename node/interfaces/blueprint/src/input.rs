@@ -1,0 +1,265 @@
+//! The arguments that name a cluster: an export, or Compose files and machines.
+
+use crate::check::MACHINES_MAX;
+use crate::file::{bytes_text, default_role, is_blueprint};
+use crate::{Blueprint, Files, Machine, Role, Service, ZONE_LABEL};
+use compose::ParsedFile;
+use compose::project::{Condition, Project};
+use service::units;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct Input {
+    /// The output of `seaworthy cluster export`, or a Compose file and those that override it
+    /// [default: compose.yaml and compose.override.yaml]
+    #[arg(value_name = "FILE")]
+    pub files: Vec<String>,
+    /// Machines for the Compose file: a number, a file that describes them, or an export
+    /// [default: 3]
+    #[arg(long, value_name = "COUNT|FILE")]
+    pub machines: Option<String>,
+    /// Spread the machines over so many zones: a, b, c, ...
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=26))]
+    pub zones: Option<u8>,
+    /// So many of the machines are also managers [default: 3; 1 of fewer machines]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..))]
+    pub managers: Option<u8>,
+    /// CPUs of each machine [default: 4]
+    #[arg(long, value_name = "COUNT", value_parser = units::cpu)]
+    pub cpus: Option<u64>,
+    /// Memory of each machine [default: 16GiB]
+    #[arg(long, value_name = "BYTES", value_parser = units::bytes)]
+    pub memory: Option<u64>,
+    /// How long a service takes to start, such as web=8s; without a name, all others
+    /// [default: as measured in the export, or 2s]
+    #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
+    pub start_time: Vec<(Option<String>, u64)>,
+    /// Also take the services of this profile of the Compose file
+    #[arg(long, value_name = "NAME")]
+    pub profile: Vec<String>,
+    /// File with the values of variables [default: .env beside the Compose file]
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<String>,
+}
+
+fn start_time(text: &str) -> Result<(Option<String>, u64), String> {
+    match text.split_once('=') {
+        Some((name, time)) => Ok((Some(name.to_owned()), units::time_ms(time)?)),
+        None => Ok((None, units::time_ms(text)?)),
+    }
+}
+
+impl Input {
+    /// Reads and checks the cluster. `variables` are those of the shell. The error is for people,
+    /// and may have several lines.
+    pub fn load(
+        &self,
+        files: &dyn Files,
+        variables: BTreeMap<String, String>,
+    ) -> Result<Blueprint, String> {
+        let mut project = Project {
+            ignore_unsupported: true,
+            is_stack: true,
+            variables,
+            env_files: &self.env_file,
+            profiles: &self.profile,
+            files: Some(files),
+            ..Project::default()
+        };
+        let mut names = self.files.clone();
+        if names.is_empty() {
+            names = compose::default_files(&project);
+        }
+        let (name, overrides) = names.split_first().ok_or(
+            "this directory has no compose.yaml: name a Compose file, or the output of `seaworthy cluster export`",
+        )?;
+        project.overrides = overrides;
+        let text = read(name, files)?;
+        let mut blueprint = if is_blueprint(&text) {
+            let lists = [overrides, &self.profile, &self.env_file];
+            if self.machines.is_some() || lists.iter().any(|list| !list.is_empty()) {
+                return Err(format!(
+                    "{name} describes a whole cluster: edit it, or name a Compose file and add --machines {name}"
+                ));
+            }
+            self.described(name, &text)?
+        } else {
+            let parsed = compose::read_in(name, &text, &project);
+            self.with_machines(parsed.map_err(|faults| faults.join("\n"))?, files)?
+        };
+        self.set_start_times(&mut blueprint)?;
+        blueprint.check()?;
+        Ok(blueprint)
+    }
+
+    fn with_machines(&self, parsed: ParsedFile, files: &dyn Files) -> Result<Blueprint, String> {
+        let machines = self.machines.as_deref().unwrap_or("3");
+        if let Ok(count) = machines.parse() {
+            let mut blueprint = self.equal_machines(count)?;
+            blueprint.apply(parsed);
+            blueprint.assume_constraints();
+            return Ok(blueprint);
+        }
+        let mut blueprint = self.described(machines, &read(machines, files)?)?;
+        for spec in &parsed.specs {
+            let rules = &spec.placement.constraints;
+            if !rules.is_empty()
+                && !blueprint
+                    .machines
+                    .iter()
+                    .any(|machine| machine.meets(rules))
+            {
+                return Err(format!(
+                    "service {} needs a worker with {}: describe one in {machines}",
+                    spec.name,
+                    rules.join(" and ")
+                ));
+            }
+        }
+        blueprint.apply(parsed);
+        Ok(blueprint)
+    }
+
+    fn described(&self, name: &str, text: &str) -> Result<Blueprint, String> {
+        if self.zones.or(self.managers).is_some() || self.cpus.or(self.memory).is_some() {
+            return Err(format!(
+                "{name} describes the machines: edit it instead of using --zones, --managers, --cpus or --memory"
+            ));
+        }
+        Blueprint::parse(text).map_err(|why| format!("{name}: {why}"))
+    }
+
+    /// `m1`, `m2`, ..., or with zones `a1`, `b1`, `a2`, ...
+    fn equal_machines(&self, count: usize) -> Result<Blueprint, String> {
+        if !(1..=MACHINES_MAX).contains(&count) {
+            return Err(format!("--machines must be 1 to {MACHINES_MAX}, or a file"));
+        }
+        for (flag, number) in [("--zones", self.zones), ("--managers", self.managers)] {
+            if let Some(number) = number.filter(|number| usize::from(*number) > count) {
+                return Err(format!("{flag} {number} needs --machines {number} or more"));
+            }
+        }
+        let machine = |at: usize| {
+            let role = match self.managers {
+                Some(managers) if at < usize::from(managers) => Role::Both,
+                Some(_) => Role::Worker,
+                None => default_role(at, count),
+            };
+            let mut machine = Machine::new(format!("m{}", at + 1), role);
+            if let Some(zones) = self.zones.map(usize::from) {
+                let zone = char::from(b'a' + (at % zones) as u8);
+                machine.name = format!("{zone}{}", at / zones + 1);
+                machine.labels.insert(ZONE_LABEL.to_owned(), zone.into());
+            }
+            let capacity = &mut machine.capacity;
+            capacity.cpu_milli = self.cpus.unwrap_or(capacity.cpu_milli);
+            capacity.memory_bytes = self.memory.unwrap_or(capacity.memory_bytes);
+            machine
+        };
+        let machines = Vec::from_iter((0..count).map(machine));
+        let note = format!(
+            "Each machine has {} CPUs and {}; --cpus and --memory change that.",
+            machines[0].capacity.cpu_milli as f64 / 1e3,
+            bytes_text(machines[0].capacity.memory_bytes)
+        );
+        Ok(Blueprint {
+            machines,
+            notes: vec![note],
+            ..Blueprint::default()
+        })
+    }
+
+    fn set_start_times(&self, blueprint: &mut Blueprint) -> Result<(), String> {
+        if let Some((_, ms)) = self.start_time.iter().rfind(|(name, _)| name.is_none()) {
+            for service in &mut blueprint.services {
+                service.start_ms = Some(*ms);
+            }
+        }
+        for (name, ms) in &self.start_time {
+            let Some(name) = name else { continue };
+            let at = blueprint
+                .position(name)
+                .map_err(|why| format!("--start-time: {why}"))?;
+            blueprint.services[at].start_ms = Some(*ms);
+        }
+        Ok(())
+    }
+}
+
+fn read(name: &str, files: &dyn Files) -> Result<String, String> {
+    let bytes = files
+        .read(name)
+        .map_err(|why| format!("cannot read {name}: {why}"))?;
+    let bytes = bytes.ok_or_else(|| format!("{name} does not exist"))?;
+    String::from_utf8(bytes).map_err(|_| format!("{name} is not text in UTF-8"))
+}
+
+impl Blueprint {
+    /// As `seaworthy apply`: the services of the file replace those of its stack. They keep their
+    /// start times and the places of their volumes.
+    fn apply(&mut self, file: ParsedFile) {
+        let stack = file.stack.unwrap_or_default();
+        let is_replaced = |Service { spec, .. }: &mut Service| {
+            spec.stack.as_ref() == Some(&stack.name) && !stack.inactive.contains(&spec.name)
+                || file.specs.iter().any(|new| new.name == spec.name)
+        };
+        let replaced = Vec::from_iter(self.services.extract_if(.., is_replaced));
+        for spec in &file.specs {
+            let old = replaced.iter().find(|old| old.spec.name == spec.name);
+            let needs = stack.dependencies.iter();
+            let needs = needs.filter(|link| link.service == spec.name && link.is_required);
+            self.services.push(Service {
+                start_ms: old.and_then(|old| old.start_ms),
+                needs: needs.map(|link| link.needs.clone()).collect(),
+                ..Service::new(spec)
+            });
+        }
+        if file.specs.iter().any(|spec| spec.image.is_some()) {
+            let note =
+                "Images were not read: a VOLUME or HEALTHCHECK counts only if the file has it too.";
+            self.notes.push(note.to_owned());
+        }
+        self.notes.extend(file.notes);
+        self.note_names("Left out, unless --profile chooses them", &stack.inactive);
+        let jobs = stack
+            .dependencies
+            .into_iter()
+            .filter(|link| link.condition == Condition::Completed);
+        self.leave_out_jobs(&Vec::from_iter(jobs.map(|link| link.needs)));
+    }
+
+    /// Machines that are only counted lack the names and labels that constraints ask for. Takes
+    /// the cautious reading: one machine has them. Roles and platforms are taken to fit everywhere.
+    fn assume_constraints(&mut self) {
+        let machines = &self.machines;
+        let mut turns = BTreeMap::new();
+        for Service { spec, .. } in &mut self.services {
+            let rules = &mut spec.placement.constraints;
+            let is_unmet = |rule: &mut String| {
+                !machines
+                    .iter()
+                    .any(|machine| machine.meets(std::slice::from_ref(rule)))
+            };
+            let mut unmet = Vec::from_iter(rules.extract_if(.., is_unmet));
+            if unmet.is_empty() {
+                continue;
+            }
+            unmet.sort();
+            let wanted = unmet.join(" and ");
+            let is_general =
+                |rule: &String| rule.contains("node.role") || rule.contains("node.platform");
+            let mut assumed = "every machine";
+            if !unmet.iter().all(is_general) {
+                let next = turns.len();
+                let turn = *turns.entry(wanted.replace(' ', "")).or_insert(next);
+                let fitting = machines.iter().filter(|machine| machine.meets(rules));
+                assumed = &fitting.cycle().nth(turn).unwrap_or(&machines[0]).name;
+                rules.push(format!("node.name == {assumed}"));
+            }
+            self.notes.push(format!(
+                "{} needs {wanted}. This is assumed of {assumed}; --machines FILE can say otherwise.",
+                spec.name
+            ));
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! What is kept of a specification. It is a list of what may pass, so a new field stays behind.
+
+use service::container::START_PERIOD_MS;
+use service::spec::{Health, HealthCheck, Mount, Order, Route, VolumeBackup};
+use service::{Spec, is_default};
+
+/// Stands for every command.
+pub(crate) const PROGRAM: &str = "application";
+
+/// A process that is placed, checked, replaced and called as the tasks of `full` are.
+pub(crate) fn spec(full: &Spec) -> Spec {
+    let volumes = mounts(full);
+    let mut kept = Spec {
+        stack: full.stack.clone(),
+        mode: full.mode,
+        replicas: full.replicas,
+        health: health(full),
+        restart: full.restart,
+        schedule: full.schedule.clone(),
+        update: full.update.clone(),
+        stop_grace_ms: full.stop_grace_ms,
+        placement: full.placement.clone(),
+        backup: backup(full, &volumes),
+        volumes,
+        lease: full.lease,
+        ports: full.ports.clone(),
+        expose: full.expose.clone(),
+        routes: full.routes.iter().map(route).collect(),
+        upstreams: full.upstreams.clone(),
+        class: full.class,
+        ..Spec::new(&full.name, &[PROGRAM])
+    };
+    kept.resources.reservations = full.resources.reservations;
+    // Only a container is reached without a declared port.
+    if kept.is_reachable() {
+        kept.traffic.clone_from(&full.traffic);
+    } else {
+        kept.update.ramp = None;
+    }
+    if full.container.host_network {
+        kept.update.order = Order::StopFirst;
+        kept.update.unavailable_max = kept.update.unavailable_max.max(1);
+        if !full.machine_ports().is_empty() {
+            kept.placement.replicas_per_node_max = 1;
+        }
+    }
+    kept
+}
+
+fn health(full: &Spec) -> Option<Health> {
+    let exec = HealthCheck::Exec {
+        command: vec![PROGRAM.to_owned()],
+    };
+    let Some(health) = &full.health else {
+        // Times for the check of the image show that it has one.
+        let times = &full.container.image_health;
+        let of_image = Health {
+            start_period_ms: START_PERIOD_MS,
+            ..Health::new(exec)
+        };
+        return (!times.disable && !is_default(times)).then(|| times.apply(of_image));
+    };
+    let check = match health.check {
+        HealthCheck::Http { port, .. } => HealthCheck::Http {
+            port,
+            path: "/".to_owned(),
+        },
+        HealthCheck::Tcp { port } => HealthCheck::Tcp { port },
+        HealthCheck::Exec { .. } => exec,
+    };
+    Some(Health { check, ..*health })
+}
+
+/// Each volume once. One that stands for a path of the worker binds its tasks like any other.
+fn mounts(full: &Spec) -> Vec<Mount> {
+    let mut kept: Vec<Mount> = Vec::new();
+    for mount in &full.volumes {
+        if kept.iter().all(|other| other.volume != mount.volume) {
+            kept.push(Mount {
+                volume: mount.volume.clone(),
+                target: format!("/{}", mount.volume),
+                shared: mount.shared,
+                per_replica: mount.per_replica,
+                ..Mount::default()
+            });
+        }
+    }
+    kept
+}
+
+fn backup(full: &Spec, kept: &[Mount]) -> Option<Box<VolumeBackup>> {
+    let saved = kept
+        .iter()
+        .filter(|mount| full.backs_up(&mount.of_slot(1).volume));
+    let paths = Vec::from_iter(saved.map(|mount| mount.target.clone()));
+    let command = Vec::new();
+    (!paths.is_empty()).then(|| Box::new(VolumeBackup { command, paths }))
+}
+
+fn route(full: &Route) -> Route {
+    Route {
+        host: full.host.clone(),
+        path: full.path.clone(),
+        class: full.class,
+        port: full.port(),
+        target: full.target,
+        certificate: None,
+        feature: None,
+    }
+}

@@ -1,0 +1,43 @@
+# The shop of compose.yaml without its single points of failure: checkout has a second copy, and
+# the copies of search are no longer bound to one machine.
+#
+#   storm rehearse mended.yaml --machines machines.toml
+name: shop
+
+# In place of an image: a tiny web server in Perl, which every Debian and Ubuntu has.
+x-server: &server
+  x-process: true
+  restart: always
+  command:
+    - perl
+    - -MIO::Socket::INET
+    - -e
+    - |
+      $$SIG{PIPE} = "IGNORE";
+      $$port = IO::Socket::INET->new(LocalPort => $$ENV{PORT}, Listen => 64, ReuseAddr => 1) or die;
+      while ($$call = $$port->accept) {
+        while (<$$call>) { last if /^\r?$$/ }
+        print $$call "HTTP/1.0 200 OK\r\n\r\nHello from copy $$ENV{SEAWORTHY_SLOT}\n";
+        close $$call;
+      }
+
+services:
+  web:
+    <<: *server
+    ports: ["8080:80"]
+    deploy:
+      replicas: 3
+
+  checkout:
+    <<: *server
+    ports: ["8081:80"]
+    deploy:
+      replicas: 2
+
+  search:
+    <<: *server
+    ports: ["8082:80"]
+    deploy:
+      replicas: 2
+      placement:
+        max_replicas_per_node: 1
