@@ -80,7 +80,7 @@ function drawCaptions(pen) {
     const free = options.find((option) => !taken.some((other) => overlap(option, other)));
     if (!free) continue;
     taken.push(free);
-    box(pen, colours.surface, free.left - 2, free.y - 7, free.right - free.left - 2, 13, isSolid ? 1 : 0.85);
+    box(pen, colours.surface, free.left - 2, free.y - 7, free.right - free.left - 2, 14, isSolid ? 1 : 0.85);
     label(pen, colour, [free.text], free.left, free.y);
   }
 }
@@ -152,8 +152,9 @@ function drawFault(pen, fault, chartHeight) {
 function drawHappening(pen, { at, place, text, isStep }, height) {
   if (rankOf(laneOf(place)) > 0) return;
   const [x, { top }] = [xOf(at), laneAt(place)];
+  box(pen, isStep ? colours.fault : colours.text, x - 1, top + 2, 2, 40);
   if (isStep) box(pen, colours.fault, x, top, 1, height, 0.5);
-  caption(isStep ? colours.fault : colours.text, abridged(text), x + 6, top + 9, { rows: 3 });
+  caption(isStep ? colours.fault : colours.text, abridged(text), x + 6, top + 9, { rows: 3, isSolid: true });
 }
 
 function drawPeriod(pen, period) {
@@ -207,10 +208,9 @@ function drawMarks(pen, list) {
     if (!one.words && xOf(one.end ?? one.at) < taken[one.kind][one.place]) continue;
     const [[x, width], y] = [extentOf(one), yOf(one.place)];
     taken[one.kind][one.place] = x + width + 1;
-    if (one.words) {
-      const isOfNode = periods.has(one.place);
-      box(pen, one.words.isStep ? colours.fault : colours.text, x - 1, y - 18, 2, isOfNode ? 24 : 36);
-      if (isOfNode) caption(colours.text, abridged(one.words.what), x + 5, y - 13);
+    if (one.words && periods.has(one.place)) {
+      box(pen, colours.text, x - 1, y - 18, 2, 24);
+      caption(colours.text, abridged(one.words.what), x + 5, y - 13);
     } else if (one.kind !== "operation") box(pen, colours.dim, x, y - 5, 1, 10);
     else {
       box(pen, colours.dim, x, y - 7, width, 14, 0.25);

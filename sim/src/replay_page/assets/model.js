@@ -67,6 +67,11 @@ const runEnd = (events.at(-1)?.at ?? 0) + 1000;
 const lastLineAt = run.details?.end_us ?? runEnd;
 const operationsByKey = new Map(events.filter((one) => one.key).map((one) => [one.key, one]));
 
+const storyEvents = events.filter((event) => event.kind === "story");
+const isStep = ({ text }) => text.startsWith("— ");
+/** Before this, the cluster is being set up. */
+const firstStepAt = storyEvents.find(isStep)?.at ?? 0;
+
 /** The index of the first event at or after a time. */
 function indexAt(list, time) {
   let [low, high] = [0, list.length];

@@ -10,6 +10,8 @@ const services = Object.entries(run.details?.services ?? {})
     const copies = countCopies(data).map((step) => ({ ...step, place }));
     const calls = { answered: data.answered_us, retried: data.retried_us, failed: data.failed_us };
     for (const times of Object.values(calls)) times.sort((a, b) => a - b);
+    // The first calls fail while the caller has not found the service yet.
+    calls.failed = calls.failed.filter((at) => at >= Math.min(calls.answered[0] ?? 0, firstStepAt));
     const shortages = runsOf(copies.filter((step) => step.isShort), (last, next) => last.end === next.at);
     return { name, place, copies, shortages, calls, bursts: burstsOf(name, calls), tasks: taskRows(name, data) };
   })
@@ -63,7 +65,7 @@ function taskRows(name, { processes }) {
     if (!row) rows.push((row = { slot, place: `${name}.${slot}`, bars: [] }));
     const brief = `on ${host}${hasVersions ? `, version ${version}` : ""}`;
     const text = `task ${task} ${brief}${serving_us ? "" : ", never ready"}${reason && `; ended: ${reason}`}`;
-    const serving = serving_us && { at: serving_us[0], end: serving_us[1] };
+    const serving = serving_us && { at: serving_us[0], end: serving_us[1] < lastLineAt ? serving_us[1] : runEnd };
     row.bars.push({ at, end: ended_us ?? runEnd, place: row.place, host, brief, text, reason, serving });
   }
   return rows.sort((a, b) => a.slot - b.slot);

@@ -10,11 +10,6 @@ const ROUTINE = /^(task\.(?!assigned|failed|rejected)|node\.(joined|labelled|upd
 const listed = (names) =>
   names.length > NAMES_MAX ? `${names.slice(0, NAMES_MAX - 1).join(", ")} and ${names.length - NAMES_MAX + 1} more` : names.join(", ");
 
-const storyEvents = events.filter((event) => event.kind === "story");
-const isStep = ({ text }) => text.startsWith("— ");
-/** Before this, the cluster is being set up. */
-const firstStepAt = storyEvents.find(isStep)?.at ?? 0;
-
 /** Who and what, if an event is worth words in the chart. The simulator logs such ones in capitals. */
 function wordsOf(event) {
   const { place, text } = event;
@@ -27,7 +22,7 @@ function wordsOf(event) {
     return { who, what: what ?? message };
   }
   if (!periods.has(place) || !/^(is started|[^:]*\b[A-Z]{4,}\b)/.test(text)) return undefined;
-  const what = text.split("\n")[0].replace(/\b[A-Z]{4,}\b/g, (word) => word.toLowerCase());
+  const what = text.split("\n")[0].replace(/\b(?!SIG)[A-Z]{4,}\b/g, (word) => word.toLowerCase());
   return { who: place, what: what.replace(/^is /, "").replace(/^loses/, "lost") };
 }
 
@@ -45,15 +40,14 @@ const happenings = [...Map.groupBy(storyEvents.filter((event) => event.words), (
   .sort((a, b) => a.at - b.at);
 
 /** What the users of a service have noticed, and what its copies did. */
-function describeHarm({ shortages, bursts, calls }) {
+function describeHarm({ shortages, calls }) {
   const steps = shortages.flat();
   const least = steps.toSorted((a, b) => a.count - b.count)[0];
   const total = (some) => seconds(some.reduce((sum, step) => sum + step.end - step.at, 0), 1);
   const parts = [];
   if (least?.count === 0) parts.push(`no copy up for ${total(steps.filter((step) => step.count === 0))}`);
   else if (least) parts.push(`short of copies for ${total(steps)} (at worst ${least.count} of ${least.of})`);
-  const failed = bursts.filter((burst) => burst.isBad);
-  if (failed.length) parts.push(`${counted(calls.failed.length, "call")} failed`);
+  if (calls.failed.length) parts.push(`${counted(calls.failed.length, "call")} failed`);
   else if (calls.answered.length) parts.push("no call failed");
   if (calls.retried.length) parts.push(`${calls.retried.length} needed another try`);
   return parts.join(", ");
@@ -80,7 +74,7 @@ function showStory() {
   const note = spared.length && element("p", { className: "dim" }, `Not affected: ${listed(spared)}.`);
   // The card of a failure is more important.
   const shown = failures.length ? 4 : STORY_LINES_MAX;
-  if (happenings.length) byId("story").append(part("What happened", foldedList(happenings.map(storyLine), shown, "moments")));
+  if (happenings.length && !marked.some((event) => event.key)) byId("story").append(part("What happened", foldedList(happenings.map(storyLine), shown, "moments")));
   if (services.length) byId("story").append(part("What it did to the services", foldedList(lines, shown / 2, ""), note));
 }
 
