@@ -2,6 +2,7 @@
 //!
 //! This crate runs nothing. `sim::rehearse` makes the runs.
 
+pub mod page;
 mod result;
 
 pub use result::*;

@@ -1,0 +1,109 @@
+//! The result in a terminal. The verdict comes last, where the reader's eyes are.
+
+use super::advice::{Advice, advice};
+use super::verdict::{Class, Grade, failing_percent, harm, verdict};
+use crate::{Downtime, Effect, Outage, Rehearsal};
+use blueprint::Blueprint;
+use std::cmp::Reverse;
+
+const LINE_LEN_MAX: usize = 96;
+/// The page has the rest.
+const ROWS_MAX: usize = 12;
+const ITEMS_MAX: usize = 5;
+
+/// Plain text that ends with a newline.
+pub fn summary(cluster: &Blueprint, result: &Rehearsal) -> String {
+    let mut parts = vec![format!("Rehearsed {}.", super::about(cluster, result))];
+    let mut classes = Class::ALL
+        .into_iter()
+        .map(|class| (class, class.worst(result)));
+    if let Some((class, mut worst)) = classes.find(|(_, worst)| !worst.is_empty()) {
+        worst.sort_by_key(|(_, effect)| Reverse(harm(effect)));
+        let title = format!("{}: the longest time without service", class.words());
+        parts.push(format!("{title}\n{}", table(&worst)));
+        parts.push(format!("Replay the worst run:\n  {}", worst[0].1.replay));
+    }
+    let advice = advice(cluster, result);
+    if !advice.is_empty() {
+        let items = advice
+            .iter()
+            .zip(1..)
+            .map(|(advice, number)| item(number, advice));
+        parts.push(format!("What to change\n{}", first(items, ITEMS_MAX)));
+    }
+    let broken = result.outages.iter().flat_map(|row| &row.broken_runs);
+    let broken = broken.map(|run| format!("FAILED: {}\n  {}", run.failure, run.replay));
+    parts.push(first(broken, ITEMS_MAX));
+    let findings = verdict(result)
+        .into_iter()
+        .map(|finding| wrapped(&finding.text, ""));
+    parts.push(Vec::from_iter(findings).join("\n"));
+    parts.push("Not simulated: how your applications behave under load.\n".to_owned());
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n\n")
+}
+
+fn table(worst: &[(&Outage, &Effect)]) -> String {
+    let head = ["NAME", "USUALLY", "AT WORST", "FAILED CALLS", "OUTAGE"].map(str::to_owned);
+    let mut rows = vec![head];
+    for (outage, effect) in worst {
+        let failed = match (effect.failed_calls, failing_percent(effect)) {
+            (None, _) => "-".to_owned(),
+            _ if effect.downtime.worst == Downtime::UntilRepaired => "all".to_owned(),
+            (_, Some(percent)) => format!("{percent} %"),
+            (Some(calls), None) => calls.worst.to_string(),
+        };
+        let cause = match harm(effect) {
+            (Grade::Fine, _, None | Some(0)) => "-".to_owned(),
+            (Grade::DataLost, ..) => format!("{} (data is lost)", outage.name),
+            _ => outage.name.clone(),
+        };
+        let (usual, worst) = (
+            effect.downtime.usual.to_string(),
+            effect.downtime.worst.to_string(),
+        );
+        rows.push([effect.subject.to_string(), usual, worst, failed, cause]);
+    }
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
+    let lines = rows.iter().map(|row| {
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| format!("  {cell:0$}", width(column)));
+        String::from_iter(cells).trim_end().to_owned()
+    });
+    first(lines, ROWS_MAX + 1)
+}
+
+fn item(number: usize, advice: &Advice) -> String {
+    let mut lines = vec![
+        format!("  {number}. {}", advice.title),
+        wrapped(&advice.why, "     "),
+    ];
+    let change = if advice.compose.is_empty() {
+        &advice.commands
+    } else {
+        &advice.compose
+    };
+    lines.extend(change.iter().map(|line| format!("       {line}")));
+    lines.join("\n")
+}
+
+/// The first `count` lines, and the number of the others.
+fn first(mut lines: impl Iterator<Item = String>, count: usize) -> String {
+    let mut shown = Vec::from_iter(lines.by_ref().take(count));
+    let more = lines.count();
+    shown.extend((more > 0).then(|| format!("  The page has {more} more.")));
+    shown.join("\n")
+}
+
+fn wrapped(text: &str, indent: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < LINE_LEN_MAX => line.extend([" ", word]),
+            _ => lines.push(format!("{indent}{word}")),
+        }
+    }
+    lines.join("\n")
+}
