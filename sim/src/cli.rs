@@ -44,7 +44,7 @@ enum Command {
     Replay(ReplayArgs),
     /// Print the plan of a seed as JSON: cluster, clients, and faults with their times
     Plan(PlanArgs),
-    /// Find the smallest plan that fails like this seed; exit code 1 if the seed fails
+    /// Find the smallest plan that fails like this seed or plan; exit code 1 if that fails
     Shrink(ShrinkArgs),
     /// Write a regression scenario from a failing plan; it fails in at least 1 of 20 seeds
     Save(SaveArgs),
@@ -159,7 +159,7 @@ impl Command {
         Ok(match self {
             Command::Run(args) => args.sweep.cpu.edge_ps() > 0,
             Command::Determinism(args) => args.cpu.edge_ps() > 0,
-            Command::Shrink(args) => args.edge_ps() > 0,
+            Command::Shrink(args) => args.edge_ps()? > 0,
             Command::Replay(args) => args.edge_ps()? > 0,
             Command::Coverage(_) => true,
             _ => false,

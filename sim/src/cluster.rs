@@ -114,7 +114,7 @@ const GRACEFUL_STOP_MAX: Duration = Duration::from_secs(8);
 impl Cluster {
     pub fn start(plan: &Plan, prefix: &str, world: SimWorld, recorder: Recorder) -> Self {
         let injector = plan.planted_bug.map(|planted| {
-            let rng = world.rngs().stream("planted");
+            let rng = world.stream("planted");
             BugInjector::new(planted, &plan.knobs, &recorder, rng)
         });
         let executor = Handle::current();
@@ -261,7 +261,7 @@ impl Cluster {
         let Some(home) = self.tasks_node.clone() else {
             return; // A plan without workers starts none.
         };
-        let rng = self.world.rngs().stream(&format!("tasks.{name}"));
+        let rng = self.world.stream(&format!("tasks.{name}"));
         let machine = Machine::new(name, home, self, rng);
         let boot = WorkerProcess {
             cluster: self.clone(),

@@ -32,7 +32,7 @@ pub(crate) fn start(
         let host = format!("editor{number}");
         let (env, client, node) = client_on(&cluster, &host, endpoints);
         node.spawn(async move {
-            let mut rng = cluster.world.rngs().stream(&host);
+            let mut rng = cluster.world.stream(&host);
             let editor = Editor {
                 client,
                 clock: env.clock,

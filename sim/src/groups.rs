@@ -175,7 +175,7 @@ impl GroupOwner {
 
     /// Creates, uses and removes groups until `done`.
     pub async fn change_and_write(self, cluster: Cluster, done: Arc<AtomicBool>) {
-        let mut rng = cluster.world.rngs().stream("groups");
+        let mut rng = cluster.world.stream("groups");
         while !done.load(Ordering::Relaxed) {
             let count = self.lock().groups.len();
             match rng.random_range(0..6) {

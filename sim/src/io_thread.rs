@@ -20,13 +20,13 @@ use crate::processor::Price;
 use crate::timer::Timer;
 use madsim::time::TimeHandle;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
 use rt::io_thread::{IoThreadDriver, IoThreadsDriver, Job};
 use rt::net::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use workloads::salt::Salted;
 
 /// Returns the nanoseconds that file work has cost since the last call, and resets them.
 pub type TakeDiskCost = fn() -> u64;
@@ -116,7 +116,7 @@ impl IoThreadsDriver for SimIoThreads {
         }
         let charger = CostCharger {
             time: TimeHandle::current(),
-            rng: self.rngs.stream(&format!("lane.{name}")),
+            rng: Salted::new(&self.rngs, &format!("lane.{name}")),
             take_debt: self.take_debt,
             price: self.price,
             last_cost_ns: 0,
@@ -215,7 +215,7 @@ async fn run_in_thread(
 struct CostCharger {
     time: TimeHandle,
     /// Chooses how much is slept before a job.
-    rng: ChaCha8Rng,
+    rng: Salted,
     /// Cost of disk work.
     take_debt: TakeDiskCost,
     /// Price of the jobs' processor time.

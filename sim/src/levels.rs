@@ -12,7 +12,6 @@ use base::error::Code;
 use base::feature_level::MAX;
 use handle::Status;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
 use scenarios::{Crash, failure};
 use simdisk::CrashMode;
@@ -21,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::salt::Salted;
 
 /// The level that the next version adds.
 pub(crate) const NEXT: u32 = MAX + 1;
@@ -40,7 +40,7 @@ pub struct Levels(Arc<Mutex<Versions>>);
 
 struct Versions {
     /// Draws versions; none if all managers run this version.
-    rng: Option<ChaCha8Rng>,
+    rng: Option<Salted>,
     /// Highest level that each manager reads.
     level_max: BTreeMap<String, u32>,
     /// Whether a manager has gone back to its old version. A leader may have missed that.
@@ -53,7 +53,7 @@ impl Levels {
     /// Draws versions if `plan` says so; otherwise all managers run this version.
     pub fn new(plan: &Plan) -> Self {
         let rngs = Rngs::from_seed(root_seed(plan.seed));
-        let rng = plan.two_versions.then(|| rngs.stream("levels"));
+        let rng = plan.two_versions.then(|| Salted::new(&rngs, "levels"));
         Levels(Arc::new(Mutex::new(Versions {
             rng,
             level_max: BTreeMap::new(),
@@ -117,7 +117,7 @@ impl Levels {
 
 /// Tries to raise the level again and again, until it is raised or `done`.
 pub(crate) async fn raise_repeatedly(cluster: Cluster, done: Arc<AtomicBool>) {
-    let mut rng = cluster.world.rngs().stream("levels.operator");
+    let mut rng = cluster.world.stream("levels.operator");
     while !done.load(Ordering::Relaxed) {
         madsim::time::sleep(Duration::from_millis(rng.random_range(200..3_000))).await;
         let names = cluster.member_names();

@@ -6,7 +6,7 @@
 //! Reading order:
 //! - `clock`, `net`, `io_thread`, `processor` with `edges`: the simulated environment; `world`
 //!   combines them per host.
-//! - `plan`: everything that a seed will do.
+//! - `plan`: everything that a seed will do; `branch`: other random numbers from some time on.
 //! - `cluster`, `groups`, `streams`, `workers`, `nemesis`, `operator`: managers, their groups, the
 //!   clients of topics, workers, faults and operators' commands.
 //! - `traffic`: callers, proxies, and tasks that answer requests.
@@ -29,6 +29,7 @@
 #![cfg(madsim)]
 
 pub mod access;
+pub mod branch;
 pub mod checks;
 pub mod cli;
 pub mod clock;

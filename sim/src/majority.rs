@@ -14,11 +14,11 @@ use fleet::Command;
 use madsim::time;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;
 use scenarios::Crash;
 use simdisk::{CrashMode, Stall};
 use std::time::Duration;
+use workloads::salt::Salted;
 
 /// Longest time until a kind of request works again.
 const WORKS_MAX: Duration = Duration::from_secs(30);
@@ -56,10 +56,7 @@ const FAULTS: [Fault; 7] = [
 
 /// Breaks a minority of a converged cluster, and checks that the rest works. The caller heals it.
 pub(crate) async fn check(cluster: &Cluster, streams: Option<&mut StreamClients>) {
-    let (mut names, mut rng) = (
-        cluster.member_names(),
-        cluster.world.rngs().stream("majority"),
-    );
+    let (mut names, mut rng) = (cluster.member_names(), cluster.world.stream("majority"));
     names.shuffle(&mut rng);
     let (broken, core) = names.split_at(names.len().saturating_sub(1) / 2);
     if broken.is_empty() {
@@ -113,7 +110,7 @@ async fn try_all(
     Ok(())
 }
 
-async fn inflict(cluster: &Cluster, name: &str, core: &[String], rng: &mut ChaCha8Rng) -> Fault {
+async fn inflict(cluster: &Cluster, name: &str, core: &[String], rng: &mut Salted) -> Fault {
     let (network, fault) = (
         &cluster.world.network,
         *FAULTS.choose(rng).expect("there are faults"),

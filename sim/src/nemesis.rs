@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use workloads::nemesis::Host;
+use workloads::salt::Salted;
 use workloads::targets::Nodes;
 
 /// Longest time that a power loss waits for a sync to interrupt.
@@ -50,7 +51,7 @@ pub struct Faults {
     commands: Arc<Mutex<Vec<CommandRun>>>,
     pub symptoms: Symptoms,
     /// Random choices inside steps.
-    rng: Arc<Mutex<ChaCha8Rng>>,
+    rng: Arc<Mutex<Salted>>,
     /// None unless the managers serve Kafka clients.
     streams: Option<StreamObserver>,
     /// Whether the step that this clone carries out is a fault that has had no effect yet.
@@ -134,7 +135,7 @@ impl Faults {
         streams: Option<StreamObserver>,
         symptoms: Symptoms,
     ) -> Self {
-        let rng = cluster.world.rngs().stream("storm");
+        let rng = cluster.world.stream("storm");
         Faults {
             cluster,
             start,

@@ -11,13 +11,13 @@ use base::types::GroupId;
 use bytes::Bytes;
 use madsim::time;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
 use rt::objects::{Error, ObjectStore, Objects, Pending};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::salt::Salted;
 
 /// Share of the calls that fail before their effect, and after it; also of the wrong reads.
 const FAILURES: f64 = 0.02;
@@ -31,7 +31,7 @@ pub struct SimObjects(Arc<Mutex<Content>>);
 
 struct Content {
     objects: BTreeMap<String, Object>,
-    rng: ChaCha8Rng,
+    rng: Salted,
     /// When all calls fail, on the clock of the run.
     outage: Range<Duration>,
     can_stall: bool,
@@ -50,7 +50,7 @@ struct Object {
 
 impl SimObjects {
     pub fn new(rngs: &Rngs) -> Self {
-        let mut rng = rngs.stream("world.objects");
+        let mut rng = Salted::new(rngs, "world.objects");
         let begin = Duration::from_secs(rng.random_range(5..25));
         let length = Duration::from_secs(rng.random_range(0..2) * rng.random_range(1..8));
         SimObjects(Arc::new(Mutex::new(Content {

@@ -1,5 +1,6 @@
 //! A plan is everything that a run will do, drawn in advance from scenario and seed, as data.
 
+use crate::branch::Branch;
 use crate::planted::PlantedBug;
 use base::knobs::{Knobs, Profile};
 use rand::Rng;
@@ -97,6 +98,9 @@ pub struct Plan {
     pub watchers: u32,
     /// Steps, in order of time.
     pub steps: Vec<PlannedStep>,
+    /// Changes of the random streams, in order of time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub branches: Vec<Branch>,
     /// Price of each edge that managers and workers execute, in picoseconds of processor time; 0 if
     /// work is free.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -139,6 +143,14 @@ impl Plan {
         }
     }
 
+    /// The plan whose run is that of this one until `at_us`, and differs by `salt` from then on.
+    pub fn branch(&self, at_us: u64, salt: u64) -> Plan {
+        let mut plan = self.clone();
+        plan.branches.retain(|earlier| earlier.at_us < at_us);
+        plan.branches.push(Branch { at_us, salt });
+        plan
+    }
+
     /// The plan as readable JSON.
     pub fn to_json(&self) -> Result<String, String> {
         serde_json::to_string_pretty(self).map_err(|error| error.to_string())
@@ -148,6 +160,7 @@ impl Plan {
     pub fn from_json(text: &str) -> Result<Plan, String> {
         let mut plan: Plan = serde_json::from_str(text).map_err(|error| error.to_string())?;
         plan.steps.sort_by_key(|step| step.at);
+        plan.branches.sort_by_key(|branch| branch.at_us);
         plan.check()?;
         Ok(plan)
     }
@@ -282,6 +295,7 @@ impl Plan {
             steps,
             scenario: scenario.clone(),
             seed,
+            branches: Vec::new(),
             edge_ps: 0,
             planted_bug: None,
         }

@@ -5,6 +5,7 @@
     reason = "commands use the terminal and real files"
 )]
 
+use crate::branch::Branch;
 use crate::cli::scenarios_named;
 use crate::edge_build::CpuArgs;
 use crate::file;
@@ -12,10 +13,12 @@ use crate::plan::Plan;
 use crate::planted::PlantedBug;
 use crate::runner::{Job, run_all};
 use crate::shrink::{kind_of, shrink};
+use crate::trace::micros;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use scenarios::{Checker, Failure, Scenario};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// A built-in scenario, or one from a file.
 #[derive(Args)]
@@ -56,8 +59,14 @@ pub(crate) struct PlanArgs {
     #[command(flatten)]
     which: ScenarioArg,
     /// Seed of the plan
-    #[arg(long)]
-    seed: u64,
+    #[arg(long, required_unless_present = "plan")]
+    seed: Option<u64>,
+    /// Start from the plan in this file instead of a scenario and seed
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "file", "seed", "bug", "cpu"])]
+    plan: Option<PathBuf>,
+    /// Add a branch: from this virtual time on, the run gets other random numbers (repeatable)
+    #[arg(long, value_name = "SECONDS:SALT", value_parser = parse_branch)]
+    branch: Vec<Branch>,
     /// Plant this bug in the nodes (see `storm planted --list`)
     #[arg(long)]
     bug: Option<String>,
@@ -79,30 +88,47 @@ pub(crate) struct ShrinkArgs {
 
 impl ShrinkArgs {
     /// Price of an edge, in picoseconds.
-    pub(crate) fn edge_ps(&self) -> u32 {
-        self.plan.cpu.edge_ps()
+    pub(crate) fn edge_ps(&self) -> Result<u32> {
+        Ok(chosen_plan(&self.plan)?.edge_ps)
     }
 }
 
-/// The plan of a scenario and a seed.
-fn draw_plan(args: &PlanArgs) -> Result<Plan> {
-    let planted = args.bug.as_deref().map(|name| {
-        let bug = crate::planted::find(name).with_context(|| format!("unknown bug '{name}'"));
-        bug.map(|bug| PlantedBug {
-            bug,
-            is_active: true,
-        })
+fn parse_branch(text: &str) -> Result<Branch, &'static str> {
+    let branch = text.split_once(':').and_then(|(seconds, salt)| {
+        let at_us = micros(Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?);
+        let salt = salt.parse().ok()?;
+        Some(Branch { at_us, salt })
     });
-    let planted = planted.transpose()?;
-    let scenario = args.which.scenario()?;
-    Ok(Plan {
-        edge_ps: args.cpu.edge_ps(),
-        ..Plan::of(&scenario, args.seed, planted)
+    branch.ok_or("expected a time in seconds and a whole number, for example 2.5:1")
+}
+
+fn chosen_plan(args: &PlanArgs) -> Result<Plan> {
+    let planted = args.bug.as_deref().map(active_bug).transpose()?;
+    let mut plan = match (&args.plan, args.seed) {
+        (Some(path), _) => read_plan(path)?,
+        (None, Some(seed)) => Plan {
+            edge_ps: args.cpu.edge_ps(),
+            ..Plan::of(&args.which.scenario()?, seed, planted)
+        },
+        (None, None) => bail!("give a scenario and --seed, or --plan"),
+    };
+    plan.branches.extend(&args.branch);
+    plan.branches.sort_by_key(|branch| branch.at_us);
+    Ok(plan)
+}
+
+/// The planted bug called `name`, switched on.
+pub(crate) fn active_bug(name: &str) -> Result<PlantedBug> {
+    let bug = crate::planted::find(name)
+        .with_context(|| format!("unknown bug '{name}': see `storm planted --list`"))?;
+    Ok(PlantedBug {
+        bug,
+        is_active: true,
     })
 }
 
 pub(crate) fn plan(args: &PlanArgs) -> Result<bool> {
-    let text = draw_plan(args)?.to_json().map_err(anyhow::Error::msg)?;
+    let text = chosen_plan(args)?.to_json().map_err(anyhow::Error::msg)?;
     println!("{text}");
     Ok(true)
 }
@@ -113,6 +139,11 @@ pub(crate) fn read_plan(path: &Path) -> Result<Plan> {
     Plan::from_json(&text)
         .map_err(anyhow::Error::msg)
         .with_context(|| format!("{} is not a valid plan", path.display()))
+}
+
+pub(crate) fn write_plan(path: &Path, plan: &Plan) -> Result<()> {
+    let text = plan.to_json().map_err(anyhow::Error::msg)?;
+    std::fs::write(path, text + "\n").with_context(|| format!("writing {}", path.display()))
 }
 
 /// The failures of a run of `plan`.
@@ -139,16 +170,22 @@ pub(crate) fn failures_of_bug(plan: &Plan) -> Vec<Failure> {
     found
 }
 
-/// Finds the smallest plan that fails in the same way, and writes it. Returns false, as every
-/// command that saw a failure.
-pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
-    let whole = draw_plan(&args.plan)?;
-    let first = failures(&whole);
-    let checkers = whole
+/// The failure that stands for a run of `plan`: the first one of a checker for its planted bug, or
+/// else the first one.
+pub(crate) fn main_failure<'a>(plan: &Plan, failures: &'a [Failure]) -> Option<&'a Failure> {
+    let checkers = plan
         .planted_bug
         .map_or(&[][..], |planted| planted.bug.checkers);
     let is_of_bug = |failure: &&Failure| failure.checker.is_some_and(|by| checkers.contains(&by));
-    let Some(failure) = first.iter().find(is_of_bug).or(first.first()) else {
+    failures.iter().find(is_of_bug).or(failures.first())
+}
+
+/// Finds the smallest plan that fails in the same way, and writes it. Returns false, as every
+/// command that saw a failure.
+pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
+    let whole = chosen_plan(&args.plan)?;
+    let first = failures(&whole);
+    let Some(failure) = main_failure(&whole, &first) else {
         bail!("this run passes: there is nothing to shrink");
     };
     let kind = kind_of(failure);
@@ -158,9 +195,7 @@ pub(crate) fn shrink_and_save(args: &ShrinkArgs) -> Result<bool> {
         runs += 1;
         failures_of_bug(plan)
     });
-    let text = small.to_json().map_err(anyhow::Error::msg)?;
-    std::fs::write(&args.out, text + "\n")
-        .with_context(|| format!("writing {}", args.out.display()))?;
+    write_plan(&args.out, &small)?;
     println!(
         "after {runs} runs, reduced from {}\n                        to {}\nto replay it: storm replay --plan {out} --html\nto keep it:   storm save {out} NAME",
         size(&whole),

@@ -74,6 +74,7 @@ impl SpawnerDriver for PollCounter {
     ) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.0);
         Box::pin(std::future::poll_fn(move |context| {
+            crate::branch::take_due();
             increment(&POLLS);
             if increment(&shared.polls).is_multiple_of(SAMPLE_EVERY) {
                 shared.sample(place);

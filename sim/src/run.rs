@@ -74,6 +74,7 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     let (edges, price) = (crate::edges::count(), plan.edge_ps);
     let charged_ns = crate::processor::charged_ns();
     let polls = crate::polls::count();
+    crate::branch::schedule(&plan.branches);
     let guard = simdisk::World::install(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_allow_system_thread(true);

@@ -3,7 +3,7 @@
 //!
 //! A plan belongs to its commit: the next change moves every event a little. So the file has ranges
 //! instead of exact times, as wide as possible while at least one of [`ONE_IN`] seeds fails in the
-//! same way.
+//! same way. The seed and the branches of the plan are left out.
 #![expect(
     clippy::disallowed_macros,
     clippy::disallowed_methods,
@@ -12,6 +12,7 @@
 
 use crate::plan::{Plan, fixed_knobs};
 use crate::plan_command;
+use crate::planted::PlantedBug;
 use crate::runner::{Job, run_all};
 use crate::shrink::{kind_of, remove_stale_expectations};
 use anyhow::{Context, Result, bail, ensure};
@@ -60,7 +61,7 @@ pub(crate) fn save(args: &SaveArgs, at_once: usize) -> Result<bool> {
     ensure!(args.seeds >= ONE_IN, "--seeds must be at least {ONE_IN}");
     let plan = plan_command::read_plan(&args.plan)?;
     let first = plan_command::failures(&plan);
-    let Some(failure) = first.first() else {
+    let Some(failure) = plan_command::main_failure(&plan, &first) else {
         bail!("the run of {} passes", args.plan.display());
     };
     let (kind, failure) = (kind_of(failure), failure.first_line());
@@ -69,7 +70,7 @@ pub(crate) fn save(args: &SaveArgs, at_once: usize) -> Result<bool> {
     for knobs in [BTreeMap::new(), fixed_knobs(&plan.knobs)] {
         for spread_s in TIME_SPREADS_S {
             let mut scenario = scenario_of(&plan, &args.name, spread_s, &knobs);
-            let tried = run_version(&scenario, args.seeds, at_once, &kind);
+            let tried = run_version(&scenario, plan.planted_bug, args.seeds, at_once, &kind);
             let (failed, seeds) = (tried.failed.len() as u64, args.seeds);
             println!(
                 "times +-{spread_s} s, {} fixed knobs: {failed} of {seeds} seeds fail",
@@ -96,9 +97,18 @@ pub(crate) fn save(args: &SaveArgs, at_once: usize) -> Result<bool> {
 }
 
 /// Runs one version of the file.
-fn run_version(scenario: &Scenario, seeds: u64, at_once: usize, kind: &str) -> VersionResult {
+fn run_version(
+    scenario: &Scenario,
+    planted_bug: Option<PlantedBug>,
+    seeds: u64,
+    at_once: usize,
+    kind: &str,
+) -> VersionResult {
     let mut tried = VersionResult::default();
-    let jobs = (1..=seeds).map(|seed| Job::new(scenario, seed, None));
+    let jobs = (1..=seeds).map(|seed| Job {
+        planted_bug,
+        ..Job::new(scenario, seed, None)
+    });
     run_all(jobs, at_once, |report| {
         if report
             .failures

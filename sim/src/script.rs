@@ -18,12 +18,12 @@ use crate::world::SimWorld;
 use base::error::Error;
 use futures::future::join_all;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use scenarios::Failure;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use workloads::nemesis::Nemesis;
+use workloads::salt::Salted;
 
 /// Longest wait for something that must happen.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(40);
@@ -40,7 +40,7 @@ pub(crate) struct Script {
 }
 
 pub(crate) struct Progress {
-    pub(crate) rng: ChaCha8Rng,
+    pub(crate) rng: Salted,
     /// Measures, commands, labels and the numbers of the clients, so far.
     pub(crate) report: Report,
     /// The start of the script, and the answers to clients.
@@ -51,12 +51,12 @@ impl Script {
     /// `name` selects the random streams.
     pub(crate) fn new(name: &str, plan: &Plan, world: SimWorld, recorder: Recorder) -> Self {
         let progress = Progress {
-            rng: world.rngs().stream(name),
+            rng: world.stream(name),
             report: Report::of(plan),
             timeline: Timeline::default(),
         };
         Script {
-            storage: MemoryStorage::new(world.rngs().stream(&format!("{name}.storage"))),
+            storage: MemoryStorage::new(world.stream(&format!("{name}.storage"))),
             progress: Arc::new(Mutex::new(progress)),
             world,
             recorder,

@@ -18,12 +18,16 @@ const SHORT: Duration = Duration::from_millis(400);
 /// Seeds with which each candidate is tried before the search ends.
 const SEEDS: u64 = 4;
 
-/// The kind of a failure: its checker, or its text without numbers, which differ from run to run.
+/// The kind of a failure: its checker, the place of a panic, or its text without numbers, which
+/// differ from run to run.
 pub fn kind_of(failure: &Failure) -> String {
     if let Some(checker) = failure.checker {
         return checker.name().to_owned();
     }
     let line = failure.first_line();
+    if line.starts_with("panic: ") {
+        return line.to_owned();
+    }
     let words = line.chars().filter(|character| !character.is_ascii_digit());
     words.take(60).collect()
 }
@@ -78,6 +82,9 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
     shorter_times(plan, &mut offer);
     smaller_cluster(plan, &mut offer);
     fewer_clients(plan, &mut offer);
+    for count in 0..plan.branches.len() {
+        offer(&|candidate| candidate.branches.truncate(count));
+    }
     all
 }
 

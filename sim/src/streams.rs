@@ -28,7 +28,6 @@ use madsim::runtime::Handle;
 use madsim::task::JoinHandle;
 use madsim::time;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use scenarios::{Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +36,7 @@ use std::time::Duration;
 use stream_log::batch::Header;
 use topics::Partition;
 use workloads::check;
+use workloads::salt::Salted;
 use workloads::streams::admin::Admin;
 use workloads::streams::client::Client;
 use workloads::streams::committed::CommittedReader;
@@ -86,7 +86,7 @@ pub struct StreamClients {
     cluster: Cluster,
     /// Managers that clients know from the start.
     seeds: Vec<String>,
-    rng: ChaCha8Rng,
+    rng: Salted,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -108,7 +108,7 @@ impl StreamClients {
             recorder: StreamRecorder::new(move || clock.now()),
             cluster: cluster.clone(),
             seeds: managers.iter().map(|name| address(name)).collect(),
-            rng: cluster.world.rngs().stream("streams"),
+            rng: cluster.world.stream("streams"),
             tasks: Vec::new(),
         }
     }
@@ -255,11 +255,11 @@ impl StreamClients {
     }
 
     /// A client on a new host, with random numbers for what it does.
-    fn client(&self, host: &str) -> (Client, ChaCha8Rng) {
+    fn client(&self, host: &str) -> (Client, Salted) {
         self.cluster.world.network.add_host(host);
         let env = self.cluster.world.env(host, NoJournal);
         let client = Client::new(&env, host.to_owned(), self.seeds.clone(), CLIENT_TIMEOUT);
-        (client, env.rngs.stream("actions"))
+        (client, Salted::new(&env.rngs, "actions"))
     }
 
     fn spawn(&mut self, host: &str, work: impl Future<Output = ()> + Send + 'static) {

@@ -122,6 +122,7 @@ impl Recorder {
     }
 
     pub fn log(&self, place: &str, level: Level, text: impl Into<String>) {
+        crate::branch::take_due();
         let (at, text) = (self.now(), text.into());
         let mut inner = self.lock();
         inner.digest(at, place, text.as_bytes());

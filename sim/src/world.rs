@@ -24,6 +24,7 @@ use rt::{Clock, Env, Instant, IoThreads, Journal, Net, ResourceUsage, Rngs, Spaw
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
+use workloads::salt::Salted;
 
 /// Everything that the hosts of one simulation share. A clone shares it, too.
 #[derive(Clone)]
@@ -61,7 +62,12 @@ impl SimWorld {
         }
     }
 
-    /// Random streams of the seed, for the simulator itself (choose names that no host has).
+    /// A random stream for the simulator itself (choose a name that no host has).
+    pub fn stream(&self, name: &str) -> Salted {
+        Salted::new(&self.rngs, name)
+    }
+
+    /// The same streams without branches, for what must stay the same during a run.
     pub fn rngs(&self) -> &Rngs {
         &self.rngs
     }
@@ -89,8 +95,7 @@ impl SimWorld {
         let boot = boots.entry(host.to_owned()).or_default();
         *boot += 1;
         let mut seed = [0; 32];
-        self.rngs
-            .stream(&format!("world.{host}.boot{boot}"))
+        self.stream(&format!("world.{host}.boot{boot}"))
             .fill_bytes(&mut seed);
         Rngs::from_seed(seed)
     }

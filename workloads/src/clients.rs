@@ -20,6 +20,7 @@ use crate::history::{
     Compare, Consistency, Entry, Expect, Input, Key, Operation, Output, ReadMark, TxnOp, TxnResult,
     ValueId,
 };
+use crate::salt::Salted;
 use api_types::header::ReadHeader;
 use api_types::kv::Record;
 use api_types::txn;
@@ -28,7 +29,6 @@ use base::error::Error;
 use client::{Client, Options, ReadOptions, WriteOptions};
 use connector::Connector;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::{Clock, Env, TaskGroup};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -224,7 +224,7 @@ pub struct Driver {
     /// Number of starts of each node.
     start_counts: StartCounts,
     config: ClientConfig,
-    rng: ChaCha8Rng,
+    rng: Salted,
     /// Where results are recorded.
     recorder: HistoryRecorder,
     next: u64,
@@ -267,7 +267,7 @@ impl Driver {
             clock: env.clock.clone(),
             shared,
             start_counts,
-            rng: env.rngs.stream(&format!("client {number}")),
+            rng: Salted::new(&env.rngs, &format!("client {number}")),
             config,
             recorder,
             next: 0,

@@ -9,6 +9,7 @@
 //! workers and tasks: [`behaviour`] says what a task does, [`ledger`] records which processes ran,
 //! [`samples`] what managers report, [`service_measures`] and [`concurrency`] compute the numbers.
 //! [`calls`] has what users of services saw, and [`requests`] what reached their tasks.
+//! [`salt`] has the random streams of clients.
 //! The checkers are pure: no clock, no random numbers, no I/O. The same history always gives the
 //! same verdict with the same text.
 
@@ -24,6 +25,7 @@ pub mod measure;
 pub mod nemesis;
 pub mod random;
 pub mod requests;
+pub mod salt;
 pub mod samples;
 pub mod sampling;
 pub mod service_edits;

@@ -97,7 +97,7 @@ pub(crate) struct LatencyModel {
     factor: u64,
     /// Until when `factor` applies, virtual nanoseconds.
     slow_until_ns: u64,
-    rng: Rng,
+    pub(crate) rng: Rng,
 }
 
 impl LatencyModel {

@@ -115,7 +115,7 @@ pub(crate) struct Faults {
     at: BTreeMap<u64, Fault>,
     /// In the order in which they were added; the first that fires is used.
     rules: Vec<Rule>,
-    rng: Rng,
+    pub(crate) rng: Rng,
 }
 
 impl Faults {

@@ -151,6 +151,18 @@ pub fn disk(node: &str) -> DiskHandle {
     }
 }
 
+/// Changes all later random choices: of the disks, also of future ones, and the order of threads.
+pub fn add_salt(salt: u64) {
+    world(|w| {
+        w.seed ^= salt;
+        let disks = w.disks.iter_mut();
+        let of_disks = disks.flat_map(|d| [&mut d.rng, &mut d.faults.rng, &mut d.latency.rng]);
+        for rng in of_disks.chain([&mut w.sched.rng]) {
+            *rng = Rng::new(rng.next_u64() ^ salt);
+        }
+    });
+}
+
 /// Returns and resets the time that calls on this thread have cost, in nanoseconds.
 pub fn take_debt() -> u64 {
     world(|w| {

@@ -91,7 +91,7 @@ pub(crate) struct Scheduler {
     /// Latest time seen on the executor's clock, nanoseconds.
     clock_ns: u64,
     /// Decides which thread runs first, and for how long.
-    rng: Rng,
+    pub(crate) rng: Rng,
     /// Set when a worker became runnable while the pump was asleep.
     pub(crate) pump_wanted: bool,
     pub(crate) pump: Option<Waker>,

@@ -13,10 +13,10 @@ use base::error::Code;
 use bytes::Bytes;
 use client::{Client, Options};
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::TaskGroup;
 use scenarios::failure;
 use std::time::Duration;
+use workloads::salt::Salted;
 
 pub(super) const HOST: &str = "stranger";
 /// The key that callers without rights try to write. No client uses it.
@@ -42,7 +42,7 @@ pub(super) async fn try_repeatedly(cluster: Cluster) {
         }
         madsim::time::sleep(RIGHTS_AGE_MAX).await;
     }
-    let mut rng = cluster.world.rngs().stream(HOST);
+    let mut rng = cluster.world.stream(HOST);
     loop {
         let names = cluster.manager_names();
         let name = &names[rng.random_range(0..names.len())];
@@ -51,7 +51,7 @@ pub(super) async fn try_repeatedly(cluster: Cluster) {
     }
 }
 
-fn draw_options(cluster: &Cluster, rng: &mut ChaCha8Rng) -> Options {
+fn draw_options(cluster: &Cluster, rng: &mut Salted) -> Options {
     let known = cluster.access.client_options();
     // The id of a key is no secret. This is the right key, except for its last character.
     let guess = |TokenText(mut key): TokenText| {

@@ -15,13 +15,13 @@ use super::trace::{Counters, HostName, NetTrace, Note, Pair};
 use crate::timer::set_timer;
 use madsim::time::TimeHandle;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::Rngs;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use workloads::salt::Salted;
 
 /// First port for callers and for listeners that ask for port 0.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
@@ -72,15 +72,15 @@ pub(super) struct ListeningSocket {
 /// Random streams, one per purpose.
 pub(super) struct RandomStreams {
     /// Jitter and additional delays.
-    latency: ChaCha8Rng,
+    latency: Salted,
     /// Lost transmissions.
-    loss: ChaCha8Rng,
+    loss: Salted,
     /// Partial reads and writes.
-    partial: ChaCha8Rng,
+    partial: Salted,
     /// Flipped bits.
-    pub(super) flip: ChaCha8Rng,
+    pub(super) flip: Salted,
     /// Hosts and times of a swizzle.
-    pub(super) swizzle: ChaCha8Rng,
+    pub(super) swizzle: Salted,
 }
 
 /// The state of the network.
@@ -165,11 +165,11 @@ impl Core {
             config,
             rngs: rngs.clone(),
             random: RandomStreams {
-                latency: rngs.stream("net.latency"),
-                loss: rngs.stream("net.loss"),
-                partial: rngs.stream("net.partial"),
-                flip: rngs.stream("net.flip"),
-                swizzle: rngs.stream("net.swizzle"),
+                latency: Salted::new(rngs, "net.latency"),
+                loss: Salted::new(rngs, "net.loss"),
+                partial: Salted::new(rngs, "net.partial"),
+                flip: Salted::new(rngs, "net.flip"),
+                swizzle: Salted::new(rngs, "net.swizzle"),
             },
             hosts: Vec::new(),
             names: BTreeMap::new(),
@@ -429,6 +429,6 @@ impl Core {
 }
 
 /// True with probability `share`; draws nothing if that is zero.
-pub(super) fn chance(rng: &mut ChaCha8Rng, share: f64) -> bool {
+pub(super) fn chance(rng: &mut Salted, share: f64) -> bool {
     share > 0.0 && rng.random_bool(share.min(1.0))
 }

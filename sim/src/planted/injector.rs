@@ -13,7 +13,6 @@ use crate::trace::{Level, Recorder};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, Role};
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::journal::{Event, JournalSink};
 use rt::{Env, Journal, Net};
 use scenarios::Crash;
@@ -21,6 +20,7 @@ use simdisk::{CrashMode, Damage, Fault, OpKind, Rule};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use workloads::salt::Salted;
 
 /// A worker's state file on its machine's disk; also the prefix of its temporary file.
 const WORKER_FILE: &str = "worker/worker.state";
@@ -41,7 +41,7 @@ pub struct BugInjector {
     recorder: Recorder,
     /// State per node, by name.
     nodes: Arc<Mutex<BTreeMap<String, NodeState>>>,
-    rng: Arc<Mutex<ChaCha8Rng>>,
+    rng: Arc<Mutex<Salted>>,
 }
 
 /// State per node, across restarts.
@@ -58,7 +58,7 @@ struct NodeState {
 }
 
 impl BugInjector {
-    pub fn new(planted: PlantedBug, knobs: &Knobs, recorder: &Recorder, rng: ChaCha8Rng) -> Self {
+    pub fn new(planted: PlantedBug, knobs: &Knobs, recorder: &Recorder, rng: Salted) -> Self {
         BugInjector {
             injection: if planted.is_active {
                 planted.bug.injection

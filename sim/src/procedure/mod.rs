@@ -83,7 +83,7 @@ struct RunState {
 
 pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -> Report {
     let choices = &plan.scenario.procedure;
-    let mut rng = world.rngs().stream("procedure.kind");
+    let mut rng = world.stream("procedure.kind");
     let procedure = choices[rng.random_range(0..choices.len())];
     let plan = Plan {
         groups: false,

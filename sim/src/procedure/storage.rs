@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use futures::TryStreamExt;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::storage::Storage;
 use rt::storage::{Content, Error, Object, StorageDriver};
@@ -11,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use workloads::salt::Salted;
 
 /// A clone is the same storage.
 #[derive(Clone)]
@@ -18,11 +18,11 @@ pub(crate) struct MemoryStorage(Arc<Mutex<Objects>>);
 
 struct Objects {
     by_name: BTreeMap<String, Bytes>,
-    rng: ChaCha8Rng,
+    rng: Salted,
 }
 
 impl MemoryStorage {
-    pub(crate) fn new(rng: ChaCha8Rng) -> Self {
+    pub(crate) fn new(rng: Salted) -> Self {
         let by_name = BTreeMap::new();
         MemoryStorage(Arc::new(Mutex::new(Objects { by_name, rng })))
     }

@@ -6,7 +6,6 @@ use super::{NAMES, Pair};
 use crate::plan::Plan;
 use crate::planted::PlantedBug;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};
 use rt::{Clock, Env, Instant, Processes};
@@ -16,6 +15,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
+use workloads::salt::Salted;
 
 pub(crate) const TIMEOUT_MS: u64 = 1_000;
 
@@ -25,7 +25,7 @@ pub(crate) struct Hooks(Arc<Mutex<BTreeMap<String, String>>>);
 
 struct Driver {
     hooks: Hooks,
-    rng: Mutex<ChaCha8Rng>,
+    rng: Mutex<Salted>,
     killed: Arc<Notify>,
     clock: Clock,
     /// Whether [`SiteBug::SkippedHook`] is planted.
@@ -38,7 +38,7 @@ impl Hooks {
     pub(crate) fn processes(&self, env: &Env, plan: &Plan) -> Processes {
         Arc::new(Driver {
             hooks: self.clone(),
-            rng: Mutex::new(env.rngs.stream("hooks")),
+            rng: Mutex::new(Salted::new(&env.rngs, "hooks")),
             killed: Arc::default(),
             clock: env.clock.clone(),
             skips: plan.planted_bug.and_then(PlantedBug::of_sites) == Some(SiteBug::SkippedHook),

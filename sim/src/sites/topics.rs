@@ -178,7 +178,7 @@ async fn transact(pair: Pair, site: usize) {
     let seeds = names.iter().map(|name| crate::streams::address(name));
     let (env, state) = (pair.world.env(&name, NoJournal), pair.clone());
     let mut producer = TransactionalProducer {
-        rng: pair.world.rngs().stream(&name),
+        rng: pair.world.stream(&name),
         client: workloads::streams::client::Client::new(&env, name, seeds.collect(), TIMEOUT),
         recorder,
         next: RecordId {

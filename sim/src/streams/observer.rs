@@ -11,7 +11,6 @@ use kafka::messages::cluster::{MetadataRequest, MetadataResponse};
 use madsim::runtime::Handle;
 use madsim::task::JoinHandle;
 use madsim::time;
-use rand_chacha::ChaCha8Rng;
 use scenarios::Topic;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use topics::Partition;
 use workloads::nemesis::{FaultLog, Period};
+use workloads::salt::Salted;
 use workloads::streams::client::Client;
 use workloads::streams::history::{StreamRecorder, TopicPartition};
 use workloads::streams::load;
@@ -139,11 +139,11 @@ impl StreamObserver {
     }
 
     /// A client on a new host, with random numbers for what it does.
-    pub(super) fn client(&self, host: &str, timeout: Duration) -> (Client, ChaCha8Rng) {
+    pub(super) fn client(&self, host: &str, timeout: Duration) -> (Client, Salted) {
         self.cluster.world.network.add_host(host);
         let env = self.cluster.world.env(host, NoJournal);
         let client = Client::new(&env, host.to_owned(), self.seeds.clone(), timeout);
-        (client, env.rngs.stream("actions"))
+        (client, Salted::new(&env.rngs, "actions"))
     }
 
     /// The first partition of `topic`.

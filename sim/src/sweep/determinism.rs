@@ -14,13 +14,14 @@ use crate::report::Report;
 use crate::runner::{Job, run_all};
 use crate::trace::Level;
 use anyhow::{Context, Result};
-use scenarios::Scenario;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-/// One of this many runs is repeated in a fresh process.
+/// One of this many runs is repeated in a fresh process, and another one has a branch.
 const FRESH_EVERY: usize = 8;
+/// The time of that branch: among the faults of most short runs.
+const BRANCH_AT_US: u64 = 2_000_000;
 
 /// Hash, events and polls of each run, by scenario and seed.
 type Traces = BTreeMap<(String, u64), (String, u64, u64)>;
@@ -32,6 +33,14 @@ pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool
     let (mix, first_seed) = (args.mix()?, args.first_seed(seed_of_sources));
     let runs: Vec<Run<'_>> = mix.runs(first_seed).take(args.seeds).collect();
     let (mut first, mut second) = (Traces::new(), Traces::new());
+    let job = |index: usize| {
+        let job = args.job(runs[index]);
+        if index % FRESH_EVERY == 1 {
+            Job::from_plan(job.plan().branch(BRANCH_AT_US, job.seed), None)
+        } else {
+            job
+        }
+    };
     let recorded = runs.iter().enumerate().map(|(index, run)| Job {
         // The capture for the replay page needs much memory in long runs.
         record_level: Some(if run.scenario.short && index % 4 == 1 {
@@ -39,7 +48,7 @@ pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool
         } else {
             Level::Story
         }),
-        ..args.job(*run)
+        ..job(index)
     });
     run_all(recorded, args.at_once(), |report| add(&mut first, report));
     let (mut fresh, mut from_json) = (Vec::new(), Vec::new());
@@ -47,7 +56,7 @@ pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool
         if index % FRESH_EVERY == 0 {
             fresh.push(run);
         } else {
-            let text = args.job(*run).plan().to_json();
+            let text = job(index).plan().to_json();
             let plan = text.and_then(|text| Plan::from_json(&text));
             from_json.push(Job::from_plan(plan.map_err(anyhow::Error::msg)?, None));
         }
@@ -65,14 +74,14 @@ pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool
         }
     }
     let mut failed = 0;
-    for run in &runs {
+    for (index, run) in runs.iter().enumerate() {
         let key = (run.scenario.name.clone(), run.seed);
         if !first.contains_key(&key) || !second.contains_key(&key) {
             failed += 1;
         } else if first[&key] != second[&key] {
             failed += 1;
             println!("DIFFERS {} seed {}", run.scenario.name, run.seed);
-            show_first_difference(run.scenario, run.seed, args.cpu.edge_ps());
+            show_first_difference(job(index));
         }
     }
     println!("{} passed, {failed} failed", runs.len() - failed);
@@ -138,14 +147,11 @@ impl NewProcess {
 }
 
 /// Prints the first line that differs between two runs of a seed.
-fn show_first_difference(scenario: &Scenario, seed: u64, edge_ps: u32) {
+fn show_first_difference(mut job: Job) {
+    job.record_level = Some(Level::All);
     let mut both = Vec::new();
     for _ in 0..2 {
-        run_all(
-            vec![Job::new(scenario, seed, Some(Level::All)).with_edge_price(edge_ps)],
-            1,
-            |report| both.push(report),
-        );
+        run_all([job.clone()], 1, |report| both.push(report));
     }
     let [a, b] = both.as_slice() else { return };
     let show = |line: Option<&crate::report::EventLine>| {

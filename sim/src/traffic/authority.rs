@@ -14,7 +14,6 @@ use identity::{Identity, PrivateKey, SigningRequest, Subject};
 use manager::acme::{Authority, Failure, Pending};
 use proxy::Table;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::Net;
 use scenarios::failure;
 use service::Spec;
@@ -22,6 +21,7 @@ use service::routes::acme_secret;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use workloads::salt::Salted;
 
 const HOST: &str = "authority";
 /// During the faults, two thirds of a certificate's life have passed after this time.
@@ -109,7 +109,7 @@ pub fn of(cluster: &Cluster) -> Option<Arc<dyn Authority>> {
         traffic: cluster.traffic.clone(),
         recorder: cluster.recorder.clone(),
         net: Net::new(cluster.world.network.driver(HOST)),
-        rng: Mutex::new(cluster.world.rngs().stream(&stream)),
+        rng: Mutex::new(cluster.world.stream(&stream)),
         workers: cluster.plan.workers,
         is_ahead: TrafficBug::of(&cluster.plan) == Some(TrafficBug::WrongTime),
     }))
@@ -182,7 +182,7 @@ struct SimAuthority {
     traffic: Traffic,
     recorder: Recorder,
     net: Net,
-    rng: Mutex<ChaCha8Rng>,
+    rng: Mutex<Salted>,
     workers: u32,
     is_ahead: bool,
 }

@@ -89,7 +89,7 @@ impl Programs {
             recorder: self.recorder.clone(),
             net: self.net(),
             clock: Clock::new(self.world.clocks.start(&self.host)),
-            rng: Mutex::new(self.world.rngs().stream(&stream)),
+            rng: Mutex::new(self.world.stream(&stream)),
             assignment: assignment.clone(),
             attempt,
             behaviour: behaviour.clone(),

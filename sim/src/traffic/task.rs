@@ -11,7 +11,6 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::{Clock, Net, Stream};
 use scenarios::RequestFault;
 use std::io;
@@ -21,6 +20,7 @@ use tokio::sync::Semaphore;
 use worker_protocol::assignment::Assignment;
 use workloads::behaviour::Behaviour;
 use workloads::requests::Request;
+use workloads::salt::Salted;
 
 /// How long a task waits for an upstream.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(super) struct Server {
     pub(super) recorder: Recorder,
     pub(super) net: Net,
     pub(super) clock: Clock,
-    pub(super) rng: Mutex<ChaCha8Rng>,
+    pub(super) rng: Mutex<Salted>,
     pub(super) assignment: Assignment,
     pub(super) attempt: u32,
     pub(super) behaviour: Behaviour,

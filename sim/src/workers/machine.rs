@@ -17,7 +17,6 @@ use crate::traffic::{Programs, networks};
 use base::types::TaskId;
 use madsim::runtime::NodeHandle;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::net::BoxFuture;
 use rt::{Clock, Instant};
 use service::spec::RestartCondition;
@@ -33,6 +32,7 @@ use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 use workloads::behaviour::{Behaviour, End};
 use workloads::ledger::{self, DONE, LEASE_ENDED, STOPPED, TaskProcess};
+use workloads::salt::Salted;
 
 /// Longest time until a watchdog has killed the processes tied to a worker.
 const WATCHDOG_DELAY_MAX: Duration = Duration::from_millis(20);
@@ -64,7 +64,7 @@ struct MachineState {
 }
 
 struct ProcessTable {
-    rng: ChaCha8Rng,
+    rng: Salted,
     /// Running processes, by number.
     processes: BTreeMap<u64, Process>,
     /// Exit statuses that the worker's current process has not collected yet.
@@ -106,7 +106,7 @@ struct Process {
 
 impl Machine {
     /// A machine without processes. `rng` is its own stream of the seed.
-    pub fn new(host: &str, home: Arc<NodeHandle>, cluster: &Cluster, rng: ChaCha8Rng) -> Self {
+    pub fn new(host: &str, home: Arc<NodeHandle>, cluster: &Cluster, rng: Salted) -> Self {
         Machine(Arc::new(MachineState {
             host: host.to_owned(),
             programs: Programs::of(cluster, host, &home),

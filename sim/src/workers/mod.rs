@@ -265,7 +265,7 @@ async fn wait_until(cluster: &Cluster, longest: Duration, holds: impl Fn() -> bo
 /// Operators who change services and workers all the time, until `done`. Returns the state that
 /// must result.
 pub async fn churn(cluster: Cluster, pause: Span, of_nodes: bool, done: Arc<AtomicBool>) -> Churn {
-    let mut rng = cluster.world.rngs().stream("churn");
+    let mut rng = cluster.world.stream("churn");
     let churn = if of_nodes {
         Churn::of_nodes()
     } else {

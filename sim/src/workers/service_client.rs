@@ -16,12 +16,12 @@ use crate::operator;
 use api_types::services::TaskInfo;
 use base::types::TaskId;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use service::{Desired, State};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use workloads::calls::Call;
+use workloads::salt::Salted;
 
 /// Interval between two calls of a service.
 const CALL_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,7 +68,7 @@ type ServiceTask = (TaskId, String);
 /// Calls tasks of `service` until `done`.
 pub async fn call_repeatedly(cluster: Cluster, service: String, done: Arc<AtomicBool>) {
     let copies: Arc<Mutex<Vec<ServiceTask>>> = Arc::default();
-    let rng = cluster.world.rngs().stream(&format!("calls.{service}"));
+    let rng = cluster.world.stream(&format!("calls.{service}"));
     let rng = Arc::new(Mutex::new(rng));
     let mut looked: Option<Duration> = None;
     let mut turn = 0;
@@ -104,7 +104,7 @@ async fn call_once(
     cluster: &Cluster,
     service: String,
     copies: Vec<ServiceTask>,
-    rng: &Mutex<ChaCha8Rng>,
+    rng: &Mutex<Salted>,
 ) {
     let began = cluster.recorder.now();
     let (mut answered, mut tried) = (None, 0);

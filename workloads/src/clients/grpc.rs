@@ -1,12 +1,12 @@
 //! A small gRPC client for etcd's protocol. It uses one manager until a call fails, then draws
 //! another one. It never repeats a call.
 
+use crate::salt::Salted;
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::RecvStream;
 use h2::client::SendRequest;
 use prost::Message;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::{Env, TaskGroup};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct GrpcClient {
     pub(super) env: Env,
     tasks: TaskGroup,
     endpoints: Vec<String>,
-    rng: ChaCha8Rng,
+    rng: Salted,
     /// Index of the endpoint of the last connection.
     pub(super) endpoint: usize,
     /// Number of connections so far.
@@ -51,7 +51,7 @@ impl GrpcClient {
             env: env.clone(),
             tasks: tasks.clone(),
             endpoints,
-            rng: env.rngs.stream("grpc client"),
+            rng: Salted::new(&env.rngs, "grpc client"),
             endpoint: 0,
             connections: 0,
             calls: None,

@@ -3,6 +3,7 @@
 use super::{HistoryRecorder, value_id};
 use crate::check::{WatchRecord, WatchStep};
 use crate::history::{Event, EventKind, Key};
+use crate::salt::Salted;
 use api_types::kv::WatchChange;
 use base::error::Code;
 use base::types::Revision;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 /// Draws what a watcher watches: all keys, a prefix, or one key that is the prefix of others.
 pub(super) fn draw_watch(env: &Env, name: &str) -> WatchRecord {
-    let mut rng = env.rngs.stream(&format!("watcher {name}"));
+    let mut rng = Salted::new(&env.rngs, &format!("watcher {name}"));
     let (prefix, is_single_key) = match rng.random_range(0..6) {
         0 => ("k", false),
         1 => ("k0", false),

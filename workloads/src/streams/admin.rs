@@ -2,6 +2,7 @@
 
 use super::client::{Client, error};
 use super::history::{AGING, AGING_RETENTION, COMPACTED, RESIZED, StreamRecorder, TIERED, Topic};
+use crate::salt::Salted;
 use kafka::apis::{ALTER_REASSIGNMENTS, CREATE_TOPICS, DELETE_TOPICS, METADATA};
 use kafka::messages::admin::{
     ConfigValue, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
@@ -14,7 +15,6 @@ use kafka::messages::replicas::{
 };
 use rand::Rng;
 use rand::seq::SliceRandom;
-use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 use stream::ErrorCode;
 
@@ -56,7 +56,7 @@ fn config((name, value): (&str, &str)) -> ConfigValue {
 pub struct Admin {
     pub client: Client,
     pub recorder: StreamRecorder,
-    pub rng: ChaCha8Rng,
+    pub rng: Salted,
     /// Replicas of most topics.
     pub replicas: i16,
     /// `retention.bytes` of the topic that has it.

@@ -3,8 +3,8 @@
 use super::fetch::{Fetcher, Position};
 use super::history::{StreamRecorder, TopicPartition};
 use super::producer::Producer;
+use crate::salt::Salted;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use rt::Clock;
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub async fn replay(fetcher: &mut Fetcher, place: &TopicPartition, is_done: impl
 pub async fn read_slowly(
     fetcher: &mut Fetcher,
     place: &TopicPartition,
-    mut rng: ChaCha8Rng,
+    mut rng: Salted,
     is_done: impl Fn() -> bool,
 ) {
     begin(fetcher, place, &is_done).await;

@@ -7,6 +7,7 @@ use super::client::{NoAnswer, error};
 use super::fetch::{Fetcher, Position};
 use super::history::{Assignment, GroupOffset, TopicPartition};
 use super::load::wait_for_topic;
+use crate::salt::Salted;
 use bytes::Bytes;
 use kafka::apis::{
     FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT, OFFSET_FETCH, SYNC_GROUP,
@@ -15,7 +16,6 @@ use kafka::messages::cluster::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka::messages::groups::*;
 use kafka::wire::{Wire, Writer};
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
@@ -30,7 +30,7 @@ const PROTOCOL: &str = "range";
 
 pub struct Member {
     pub fetcher: Fetcher,
-    pub rng: ChaCha8Rng,
+    pub rng: Salted,
     /// Factor by which it stays in its group, and out of it, shorter. Above 1 it also commits more.
     pub speedup: u32,
     group: String,
@@ -46,7 +46,7 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn new(fetcher: Fetcher, rng: ChaCha8Rng, group: &str, session_ms: i32) -> Member {
+    pub fn new(fetcher: Fetcher, rng: Salted, group: &str, session_ms: i32) -> Member {
         Member {
             fetcher,
             rng,

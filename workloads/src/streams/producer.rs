@@ -3,6 +3,7 @@
 use super::admin::REPLACED;
 use super::client::{Client, error};
 use super::history::{AGING, Loss, RecordId, Sent, StreamRecorder, TopicPartition};
+use crate::salt::Salted;
 use kafka::apis::{INIT_PRODUCER_ID, PRODUCE};
 use kafka::messages::records::{
     InitProducerIdRequest, InitProducerIdResponse, ProducePartition, ProduceRequest,
@@ -10,7 +11,6 @@ use kafka::messages::records::{
 };
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use stream::ErrorCode;
@@ -49,7 +49,7 @@ struct Line {
 pub struct Producer {
     pub client: Client,
     pub recorder: StreamRecorder,
-    pub rng: ChaCha8Rng,
+    pub rng: Salted,
     /// Different for all producers of a run.
     number: u32,
     is_idempotent: bool,
@@ -63,7 +63,7 @@ impl Producer {
     pub fn new(
         mut client: Client,
         recorder: StreamRecorder,
-        rng: ChaCha8Rng,
+        rng: Salted,
         (number, is_idempotent): (u32, bool),
         value_bytes: usize,
     ) -> Producer {

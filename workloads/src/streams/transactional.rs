@@ -3,6 +3,7 @@
 
 use super::client::{Client, error};
 use super::history::{Ending, RecordId, StreamRecorder, TopicPartition, Transaction};
+use crate::salt::Salted;
 use kafka::apis::*;
 use kafka::messages::admin::{CreateTopicsRequest, CreateTopicsResponse, NewTopic};
 use kafka::messages::cluster::*;
@@ -11,7 +12,6 @@ use kafka::messages::records::*;
 use kafka::messages::transactions::*;
 use kafka::wire::Wire;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 use stream::ErrorCode::{self, *};
 use stream_log::batch::set_transactional;
@@ -38,7 +38,7 @@ pub struct TransactionalProducer {
     /// Its name is the transactional id, and the name of the group.
     pub client: Client,
     pub recorder: StreamRecorder,
-    pub rng: ChaCha8Rng,
+    pub rng: Salted,
     /// The id of the next transaction.
     pub next: RecordId,
     /// The known addresses of its coordinators, by the key type of `FindCoordinator`.
