@@ -97,6 +97,25 @@ jobs:
           overwrite: true # A shard can be started again.
           retention-days: 7
 
+  # Its seeds come from the clock. The artifact has a shrunk plan for each cause of failures.
+  explore:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: storm
+      - run: chmod +x storm
+      - run: ./storm explore --minutes 120
+      - if: ${{ failure() || cancelled() }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: failures
+          path: failures
+          overwrite: true
+          retention-days: 7
+
   # Also after failed shards: it prints the command that replays each failure.
   merge:
     needs: [build, sweep]

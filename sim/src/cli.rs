@@ -7,6 +7,7 @@
 
 use crate::coverage::{CoverageArgs, coverage};
 use crate::edge_build;
+use crate::explore::{ExploreArgs, explore};
 use crate::file::{self, NewArgs};
 use crate::handbook::command::{HandbookArgs, handbook};
 use crate::metrics_command::{MetricsArgs, metrics};
@@ -38,6 +39,8 @@ struct Storm {
 enum Command {
     /// Run many seeds over the scenarios; exit code 1 if a run fails
     Run(RunArgs),
+    /// Search for some minutes, and save a shrunk plan of each cause; exit code 1 if a run fails
+    Explore(ExploreArgs),
     /// Combine the reports of shards; exit code 1 if a run failed, is missing or appears twice
     Merge(MergeArgs),
     /// Run one seed again and print its events, or write them as a page (--html)
@@ -103,6 +106,7 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
     }
     let result = match storm.command {
         Command::Run(args) => sweep::run(&args, seed_of_sources),
+        Command::Explore(args) => explore(&args),
         Command::Merge(args) => sweep::merge(&args),
         Command::Replay(args) => replay(&args),
         Command::Plan(args) => plan_command::plan(&args),

@@ -18,6 +18,7 @@
 //!   `majority`: recording and checks.
 //! - `run`: one run; `report`: its result; `seccomp`: keeps a run away from real files; `runner`:
 //!   many runs; `sweep`: which runs, and their summary.
+//! - `explore`: a search for failures; `shrink`, `inevitability`, `save`: what follows one.
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
 //! - `timeline`, `symptom`, `handbook`: the operator's handbook. `replay_page`: one run as a page.
 //! - `cli`: the command line `storm`.
@@ -40,10 +41,12 @@ mod edge_build;
 pub mod edges;
 mod editors;
 mod etcd_clients;
+pub mod explore;
 pub mod file;
 pub mod groups;
 pub mod handbook;
 mod health;
+pub mod inevitability;
 pub mod io_thread;
 pub mod join;
 pub mod key_history;

@@ -62,7 +62,8 @@ pub(crate) struct PlanArgs {
     #[arg(long, required_unless_present = "plan")]
     seed: Option<u64>,
     /// Start from the plan in this file instead of a scenario and seed
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "file", "seed", "bug", "cpu"])]
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["scenario", "file", "seed", "bug", "cpu"])]
     plan: Option<PathBuf>,
     /// Add a branch: from this virtual time on, the run gets other random numbers (repeatable)
     #[arg(long, value_name = "SECONDS:SALT", value_parser = parse_branch)]

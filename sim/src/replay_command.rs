@@ -6,14 +6,18 @@
 )]
 
 use crate::edge_build::CpuArgs;
+use crate::inevitability;
 use crate::plan_command::{self, ScenarioArg};
-use crate::replay_page;
+use crate::replay_page::{self, Branches};
 use crate::report::Report;
 use crate::runner::{Job, run_all};
 use crate::trace::Level;
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
+
+/// Branches for each point of the curve on a page.
+const BRANCHES: u32 = 12;
 
 #[derive(Args)]
 pub(crate) struct ReplayArgs {
@@ -38,6 +42,10 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "replay.html")]
     #[arg(conflicts_with_all = ["until", "grep", "level"])]
     html: Option<PathBuf>,
+    /// If the run fails, find when that became inevitable, with N branches at each of up to 15
+    /// times [default: 12 with --html, else 0]
+    #[arg(long, value_name = "N")]
+    branches: Option<u32>,
     #[command(flatten)]
     cpu: CpuArgs,
 }
@@ -68,18 +76,44 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<bool> {
 /// Runs `job`, and prints its events or writes its page. Returns whether the run passed.
 pub(crate) fn run_and_show(job: Job, args: &ReplayArgs) -> Result<bool> {
     let mut report = None;
-    run_all([job], 1, |replayed| report = Some(replayed));
+    run_all([job.clone()], 1, |replayed| report = Some(replayed));
     let report = report.context("the run has no report")?;
+    let write_page = |path: &PathBuf, curve: &[Branches]| {
+        std::fs::write(path, replay_page::render(&report, curve))
+            .with_context(|| format!("writing {}", path.display()))
+    };
     match &args.html {
         Some(path) => {
-            std::fs::write(path, replay_page::render(&report, &[]))
-                .with_context(|| format!("writing {}", path.display()))?;
+            // The curve of a long run takes minutes. The page is of use before that.
+            write_page(path, &[])?;
             println!("wrote {}: open it in a browser", path.display());
         }
         None => print_events(&report, args),
     }
     print_verdict(&report);
+    if let Some(curve) = measure_curve(&job, &report, args) {
+        println!("{}", inevitability::describe(&curve));
+        if let Some(path) = &args.html {
+            write_page(path, &curve)?;
+            println!("added the curve to {}", path.display());
+        }
+    }
     Ok(report.failures.is_empty())
+}
+
+/// When the failure of `report` became inevitable; none if it has none, or nobody asks.
+fn measure_curve(job: &Job, report: &Report, args: &ReplayArgs) -> Option<Vec<Branches>> {
+    // A run that was killed has no times.
+    let plan = (!report.lines.is_empty()).then(|| job.plan())?;
+    let failure = plan_command::main_failure(&plan, &report.failures)?;
+    let Some(runs) = args.branches.or(args.html.as_ref().map(|_| BRANCHES)) else {
+        println!("to see when it became inevitable, add --html or --branches {BRANCHES}");
+        return None;
+    };
+    (runs > 0).then(|| {
+        println!("searching when the failure became inevitable (--branches 0 skips this)");
+        inevitability::measure(&plan, report, failure, runs)
+    })
 }
 
 impl ReplayArgs {

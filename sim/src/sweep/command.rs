@@ -278,7 +278,7 @@ fn write_costs(summary: &Summary) -> Result<()> {
 }
 
 /// A progress bar, shown only on a terminal.
-fn progress(total: u64) -> ProgressBar {
+pub(crate) fn progress(total: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} runs  {msg}  {eta} left")
         .unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(total).with_style(style)

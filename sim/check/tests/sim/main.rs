@@ -12,6 +12,7 @@
 )]
 
 mod behaviour;
+mod branches;
 mod clock;
 mod coverage;
 mod determinism;
