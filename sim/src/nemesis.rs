@@ -135,6 +135,7 @@ impl Faults {
         streams: Option<StreamObserver>,
         symptoms: Symptoms,
     ) -> Self {
+        crate::explore::states::track(|states| states.on_start(start));
         let rng = cluster.world.stream("storm");
         Faults {
             cluster,

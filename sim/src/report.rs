@@ -74,6 +74,9 @@ pub struct Report {
     /// The nodes' metrics, if they were read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrapes: Option<Scrapes>,
+    /// The abstract states, in a guided search.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub states: Option<crate::explore::states::States>,
     /// Recorded lines; empty unless requested.
     pub lines: Vec<EventLine>,
 }
