@@ -1,7 +1,7 @@
 //! Applies all rules of `ci` to all files of this repository.
 
 use ci::tree::{self, Tree};
-use ci::{areas, assert_none, docs, manifest, prose, rust, text};
+use ci::{areas, assert_none, docs, manifest, messages, prose, rust, text};
 
 /// Applies `rule` to all files whose path ends with `ending`, and fails on findings.
 fn over(tree: &Tree, ending: &str, rule: impl Fn(&str, &str) -> Vec<ci::Finding>) {
@@ -111,6 +111,17 @@ fn every_requirement_id_of_a_scenario_is_explained() {
             }
         }
         found
+    });
+}
+
+#[test]
+fn messages_of_all_releases_are_still_read() {
+    let tree = tree::read();
+    let previous = tree["ci/previous-release"].lines().last().unwrap();
+    assert!(tree.contains_key(&format!("ci/releases/{previous}/messages.txt")));
+    let current = messages::all(&tree);
+    over(&tree, "/messages.txt", |path, text| {
+        messages::check(path, text, &current)
     });
 }
 

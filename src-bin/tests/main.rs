@@ -24,6 +24,7 @@ mod networks;
 mod open_files;
 mod orderly;
 mod program;
+mod releases;
 mod shim;
 mod sites;
 mod stacks;
