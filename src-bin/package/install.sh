@@ -34,6 +34,11 @@ fetch() {
 install_archive() {
     mkdir root
     tar --extract --gzip --file "$1" --directory root --no-same-owner
+    root/usr/bin/seaworthy version >/dev/null ||
+        die "the program does not run on this machine: it needs glibc 2.34 or newer; nothing was installed"
+    if [ -e root/usr/bin/storm ] && [ -e /usr/bin/storm ] && [ ! -d /usr/share/seaworthy ]; then
+        die "/usr/bin/storm is another program: move it away; nothing was installed"
+    fi
     # Otherwise `backup restore` creates it for root alone, and the manager cannot start.
     [ -d /var/lib/seaworthy ] || install -d -m 755 /var/lib/seaworthy
     mkdir -p /etc/seaworthy
@@ -59,8 +64,11 @@ case $source in
 esac
 [ "$(id -u)" = 0 ] || die "run this as root, for example with sudo"
 
-work=$(mktemp -d)
+umask 022 # Everybody may run the programs.
+# Not in /tmp, where many machines run no programs.
+work=$(mktemp -d /usr/lib/seaworthy-install.XXXXXX)
 trap 'rm -rf "$work"' EXIT
+trap 'exit 1' HUP INT TERM
 chmod 755 "$work" # apt reads the package as another user.
 cd "$work"
 
@@ -92,5 +100,10 @@ if $is_upgrade; then
     echo "Upgraded to $(seaworthy version). Running nodes were restarted."
 else
     echo "Installed $(seaworthy version). Next, on the first machine of a cluster:"
-    echo "  seaworthy init --systemd"
+    echo "  sudo seaworthy init --systemd"
+    if [ "$(uname -m)" = x86_64 ]; then
+        example=/usr/share/seaworthy/example
+        echo "Or first see what outages do to an example, without a cluster:"
+        echo "  storm rehearse $example/compose.yaml --machines $example/machines.toml"
+    fi
 fi
