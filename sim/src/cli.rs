@@ -13,6 +13,7 @@ use crate::handbook::command::{HandbookArgs, handbook};
 use crate::metrics_command::{MetricsArgs, metrics};
 use crate::mutants::{MutantsArgs, mutants};
 use crate::plan_command::{self, PlanArgs, ShrinkArgs};
+use crate::rehearse::command::{RehearseArgs, rehearse};
 use crate::replay_command::{ReplayArgs, replay};
 use crate::runner::warm_up;
 use crate::save::{self, SaveArgs};
@@ -37,6 +38,8 @@ struct Storm {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Put your own cluster through outages, and measure what they do to its services
+    Rehearse(Box<RehearseArgs>),
     /// Run many seeds over the scenarios; exit code 1 if a run fails
     Run(RunArgs),
     /// Search for some minutes, and save a shrunk plan of each cause; exit code 1 if a run fails
@@ -110,6 +113,7 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
         Command::Run(args) => sweep::run(&args, seed_of_sources),
         Command::Explore(args) => explore(&args),
         Command::CompareSearch(args) => crate::explore::compare::compare(&args),
+        Command::Rehearse(args) => rehearse(&args),
         Command::Merge(args) => sweep::merge(&args),
         Command::Replay(args) => replay(&args),
         Command::Plan(args) => plan_command::plan(&args),

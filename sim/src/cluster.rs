@@ -6,7 +6,7 @@
 //! node may restart. In between, the dead process can reach neither network nor disk.
 
 use crate::access::Access;
-use crate::configs::{config, founder};
+use crate::configs::{config, founder, founder_names};
 use crate::groups::GroupOwner;
 use crate::io_thread::SimIoThreads;
 use crate::join::JoinedManagers;
@@ -23,7 +23,7 @@ use crate::workers::alert::AlertHistory;
 use crate::workers::machine::Machine;
 use crate::workers::process_log::ProcessLog;
 use crate::workers::service_client::CallLog;
-use crate::workers::worker::{CAPACITY, WorkerProcess};
+use crate::workers::worker::WorkerProcess;
 use crate::world::SimWorld;
 use base::config::{Config, TokenText};
 use base::types::Role;
@@ -127,7 +127,7 @@ impl Cluster {
             injector,
             observer: (plan.workers > 0).then(|| FleetObserver::new(recorder.clone())),
             groups: plan.groups.then(|| GroupOwner::new(recorder.clone())),
-            process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease, CAPACITY),
+            process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease),
             calls: CallLog::default(),
             traffic: crate::traffic::Traffic::default(),
             alerts: AlertHistory::default(),
@@ -142,7 +142,7 @@ impl Cluster {
             access: Access::default(),
         };
         cluster.recorder.follow_services(&cluster);
-        let names = Vec::from_iter((1..=plan.nodes).map(|number| format!("{prefix}{number}")));
+        let names = founder_names(plan, prefix);
         for name in &names {
             cluster.create_machine(name);
             cluster.start_manager(name, config(plan, name, &names), plan.knobs.clone());
@@ -262,6 +262,7 @@ impl Cluster {
             return; // A plan without workers starts none.
         };
         let rng = self.world.stream(&format!("tasks.{name}"));
+        self.process_log.add_machine(name, config.machine.capacity);
         let machine = Machine::new(name, home, self, rng);
         let boot = WorkerProcess {
             cluster: self.clone(),

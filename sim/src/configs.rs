@@ -16,7 +16,16 @@ pub(crate) fn founder(name: &String) -> MemberConfig {
     }
 }
 
+/// The managers with which the cluster begins, in the order of their ids.
+pub(crate) fn founder_names(plan: &Plan, prefix: &str) -> Vec<String> {
+    match &plan.trial {
+        Some(trial) => trial.stage.manager_hosts(),
+        None => Vec::from_iter((1..=plan.nodes).map(|number| format!("{prefix}{number}"))),
+    }
+}
+
 pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
+    let machine = plan.trial.as_ref().and_then(|it| it.stage.machine_of(name));
     Config {
         name: name.to_owned(),
         data_dir: format!("/simdisk/{name}/data").into(),
@@ -41,6 +50,10 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             } else {
                 NewClusterAuth::Off
             }),
+            zone: machine
+                .filter(|_| plan.streams)
+                .and_then(|it| it.zone())
+                .map(str::to_owned),
             ..ClusterConfig::default()
         },
         limits: Limits {

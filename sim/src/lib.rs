@@ -21,6 +21,7 @@
 //! - `explore`: a search for failures; `shrink`, `inevitability`, `save`: what follows one.
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
 //! - `timeline`, `symptom`, `handbook`: the operator's handbook. `replay_page`: one run as a page.
+//! - `rehearse`: a user's own cluster in outages.
 //! - `cli`: the command line `storm`.
 //!
 //! Everything is `cfg(madsim)`: an ordinary build of the workspace compiles an empty crate. Nothing
@@ -67,6 +68,7 @@ pub mod planted;
 pub mod polls;
 mod procedure;
 pub mod processor;
+pub mod rehearse;
 mod replay_command;
 pub mod replay_page;
 pub mod report;

@@ -105,6 +105,9 @@ pub struct Plan {
     /// work is free.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub edge_ps: u32,
+    /// The user's cluster and its outage, in a rehearsal. Such a plan is never written.
+    #[serde(skip)]
+    pub trial: Option<crate::rehearse::Trial>,
     /// The planted bug; only for tests of the simulator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted_bug: Option<PlantedBug>,
@@ -297,6 +300,7 @@ impl Plan {
             seed,
             branches: Vec::new(),
             edge_ps: 0,
+            trial: None,
             planted_bug: None,
         }
     }

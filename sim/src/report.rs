@@ -77,6 +77,9 @@ pub struct Report {
     /// The abstract states, in a guided search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub states: Option<crate::explore::states::States>,
+    /// The figures of a run of a rehearsal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsed: Option<rehearsal::RunResult>,
     /// Recorded lines; empty unless requested.
     pub lines: Vec<EventLine>,
 }
@@ -145,15 +148,20 @@ impl Report {
         };
         match &self.file {
             Some(file) => {
-                let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
-                let file = if file.chars().all(is_plain) {
-                    file.clone()
-                } else {
-                    format!("'{}'", file.replace('\'', r"'\''"))
-                };
+                let file = shell_word(file);
                 format!("storm replay --file {file} --seed {}{cpu}", self.seed)
             }
             None => format!("storm replay {} --seed {}{cpu}", self.scenario, self.seed),
         }
+    }
+}
+
+/// `text` as one word of a shell's command line.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:,+=".contains(letter);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }

@@ -152,7 +152,9 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     }
     let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     let mut report = Report::of(&plan);
-    if wait_for_leader(&cluster).await {
+    if let Some(trial) = &plan.trial {
+        crate::rehearse::simulate(&cluster, trial, &mut report).await;
+    } else if wait_for_leader(&cluster).await {
         access::start(&cluster).await;
         set_limits(&cluster).await;
         if let Some(monitor) = monitor {
@@ -526,7 +528,7 @@ fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
     numbers.map(|number| format!("n{number}")).collect()
 }
 
-fn endpoints(names: &[String]) -> Vec<String> {
+pub(crate) fn endpoints(names: &[String]) -> Vec<String> {
     names.iter().map(|name| format!("{name}:8080")).collect()
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Promise {
     pub(super) ends_there: bool,
 }
 
-pub(super) async fn read_keys(handle: &Handle) -> Result<Keys, Failure> {
+pub(crate) async fn read_keys(handle: &Handle) -> Result<Keys, Failure> {
     let get = Get {
         key: "w/".into(),
         range_end: "w0".into(),

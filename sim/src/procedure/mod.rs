@@ -21,6 +21,8 @@ mod restart;
 mod restore;
 pub(crate) mod storage;
 
+pub(crate) use checks::read_keys;
+
 use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::planted::PlantedBug;

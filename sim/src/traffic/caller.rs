@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use workloads::calls::Call;
 
-const HOST: &str = "users";
+pub(crate) const HOST: &str = "users";
 /// Calls that take this long are logged.
 const SLOW_CALL: Duration = Duration::from_millis(500);
 /// Longest time without faults until a call succeeds: a breaker may have just opened, for 30 s.
@@ -60,7 +60,7 @@ fn clients(cluster: &Cluster) -> Vec<Client> {
     callers.filter_map(client).collect()
 }
 
-struct Client {
+pub(crate) struct Client {
     cluster: Cluster,
     caller: Caller,
     net: Net,
@@ -77,7 +77,11 @@ struct Client {
 impl Client {
     fn new(cluster: &Cluster, caller: &Caller) -> Option<Self> {
         let table = cluster.plan.scenario.service_table(&caller.service)?;
-        let spec: Spec = table.clone().try_into().ok()?;
+        Client::of(cluster, caller, table.clone().try_into().ok()?)
+    }
+
+    /// None if `spec` lacks the entrance of this caller.
+    pub(crate) fn of(cluster: &Cluster, caller: &Caller, spec: Spec) -> Option<Self> {
         let (port, host, prefix) = match caller.through {
             Entrance::Port => (spec.ports.first()?.host, spec.name, String::new()),
             Entrance::Route => {
@@ -157,7 +161,7 @@ impl Client {
     }
 
     /// Sends one request, on the `kept` connection with this number or on a new one.
-    async fn try_once(&self, worker: &str, kept: Option<usize>) -> Result<(), String> {
+    pub(crate) async fn try_once(&self, worker: &str, kept: Option<usize>) -> Result<(), String> {
         let timeout = Duration::from_millis(self.caller.timeout_ms);
         let ended = self.clock.timeout(timeout, self.send(worker, kept)).await;
         let status = ended.map_err(|elapsed| elapsed.to_string())?;

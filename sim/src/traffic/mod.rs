@@ -11,7 +11,7 @@
 
 pub mod authority;
 pub mod bugs;
-mod caller;
+pub(crate) mod caller;
 mod http;
 pub mod networks;
 mod programs;

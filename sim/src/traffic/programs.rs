@@ -29,7 +29,8 @@ pub struct Programs {
 impl Programs {
     /// None if the run has no callers.
     pub fn of(cluster: &Cluster, host: &str, node: &Arc<NodeHandle>) -> Option<Self> {
-        let has_callers = !cluster.plan.scenario.workload.callers.is_empty();
+        let plan = &cluster.plan;
+        let has_callers = plan.trial.is_some() || !plan.scenario.workload.callers.is_empty();
         has_callers.then(|| Programs {
             host: host.to_owned(),
             world: cluster.world.clone(),

@@ -321,10 +321,12 @@ impl Machine {
             ports: spec.host_ports(),
             reserved: spec.resources.reservations,
             started: from,
-            ready_after: spec
-                .health
-                .as_ref()
-                .map_or(Duration::ZERO, |_| behaviour.healthy_from),
+            // Its port opens only then, whether or not a health check looks.
+            ready_after: if spec.health.is_some() || self.programs().is_some() {
+                behaviour.healthy_from
+            } else {
+                Duration::ZERO
+            },
             stop_requested: None,
             declared_dead: None,
             ended: None,

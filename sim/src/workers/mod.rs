@@ -77,7 +77,7 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
 }
 
 /// The newest fleet state that any manager showed; empty without workers.
-fn newest(cluster: &Cluster) -> Arc<ClusterState> {
+pub(crate) fn newest(cluster: &Cluster) -> Arc<ClusterState> {
     let observer = cluster.observer.as_ref();
     observer
         .map(|observer| observer.newest())
@@ -251,7 +251,11 @@ fn not_converged(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Waits until `holds`; false if that takes longer than `longest`.
-async fn wait_until(cluster: &Cluster, longest: Duration, holds: impl Fn() -> bool) -> bool {
+pub(crate) async fn wait_until(
+    cluster: &Cluster,
+    longest: Duration,
+    holds: impl Fn() -> bool,
+) -> bool {
     let end = cluster.recorder.now() + longest;
     while !holds() {
         if cluster.recorder.now() >= end {

@@ -24,7 +24,7 @@ pub struct ProcessLog {
     /// Length of a lease by the slowest clock.
     lease: Duration,
     /// Capacity of each machine.
-    capacity: Amounts,
+    capacities: Arc<Mutex<BTreeMap<String, Amounts>>>,
     /// What is known about secrets.
     pub secrets: SecretChecker,
     pub volumes: VolumeData,
@@ -32,18 +32,21 @@ pub struct ProcessLog {
 }
 
 impl ProcessLog {
-    /// An empty log, for machines of this `capacity` and workers that are granted leases of this
-    /// length.
-    pub fn new(recorder: Recorder, lease: Duration, capacity: Amounts) -> Self {
+    /// An empty log, for workers that are granted leases of this length.
+    pub fn new(recorder: Recorder, lease: Duration) -> Self {
         ProcessLog {
             processes: Arc::default(),
             grants: Arc::default(),
             lease: lease + lease / DRIFT,
-            capacity,
+            capacities: Arc::default(),
             secrets: SecretChecker::new(recorder.clone()),
             volumes: VolumeData::new(recorder.clone()),
             recorder,
         }
+    }
+
+    pub fn add_machine(&self, host: &str, capacity: Amounts) {
+        base::sync::lock(&self.capacities).insert(host.to_owned(), capacity);
     }
 
     /// The worker of `host` has received a lease.
@@ -195,7 +198,7 @@ impl ProcessLog {
             cpu_milli += other.reserved.cpu_milli;
             memory_bytes += other.reserved.memory_bytes;
         }
-        let has = self.capacity;
+        let has = base::sync::lock(&self.capacities)[&run.host];
         (cpu_milli > has.cpu_milli || memory_bytes > has.memory_bytes).then(|| {
             failure!(Capacity, "machine_overfull: with {} on {}, {cpu_milli} CPU thousandths and {memory_bytes} bytes are reserved, \
                  but the machine has {} and {}",

@@ -41,22 +41,31 @@ pub(crate) const CAPACITY: Amounts = Amounts {
 };
 
 pub async fn start_all(cluster: &Cluster, plan: &Plan) {
+    create_token(cluster).await;
+    for number in 1..=plan.workers {
+        start(cluster, config(cluster, number));
+    }
+}
+
+pub(crate) async fn create_token(cluster: &Cluster) {
     let token = Command::TokenCreate {
         hash: access::token_hash(&join_token(cluster, TOKEN)),
         ttl_ms: TOKEN_TTL_MS,
         role: access::TokenRole::Worker,
     };
     super::send_command(cluster, token).await;
-    for number in 1..=plan.workers {
-        let name = format!("w{number}");
-        cluster.world.network.add_host(&name);
-        let disk = simdisk::disk(&name);
-        disk.set_capacity(64 << 20);
-        if plan.strict_names {
-            disk.set_name_mode(simdisk::NameMode::Strict);
-        }
-        cluster.add_worker(&name, config(cluster, number), plan.knobs.clone());
+}
+
+/// Starts a worker on a new machine of its name.
+pub(crate) fn start(cluster: &Cluster, config: WorkerConfig) {
+    let name = config.machine.name.clone();
+    cluster.world.network.add_host(&name);
+    let disk = simdisk::disk(&name);
+    disk.set_capacity(64 << 20);
+    if cluster.plan.strict_names {
+        disk.set_name_mode(simdisk::NameMode::Strict);
     }
+    cluster.add_worker(&name, config, cluster.plan.knobs.clone());
 }
 
 /// Starts a further machine whose worker has the name of the first one. Returns its host.
@@ -113,7 +122,15 @@ pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
 fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
     let name = format!("w{number}");
     let zone = format!("z{}", (number - 1) % workloads::targets::ZONES + 1);
-    let managers = cluster.manager_names();
+    config_of(cluster, &name, BTreeMap::from([("zone".to_owned(), zone)]))
+}
+
+pub(crate) fn config_of(
+    cluster: &Cluster,
+    name: &str,
+    labels: BTreeMap<String, String>,
+) -> WorkerConfig {
+    let (name, managers) = (name.to_owned(), cluster.manager_names());
     WorkerConfig {
         machine: MachineInfo {
             name: name.clone(),
@@ -124,7 +141,7 @@ fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
             shares_network: false,
             release: Release::default(),
             capacity: CAPACITY,
-            labels: BTreeMap::from([("zone".to_owned(), zone)]),
+            labels,
         },
         join: managers.iter().map(|name| format!("{name}:8080")).collect(),
         token: Some(join_token(cluster, TOKEN)),

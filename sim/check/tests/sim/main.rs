@@ -31,6 +31,7 @@ mod planted;
 mod polls;
 mod processor;
 mod rare;
+mod rehearse;
 mod support;
 mod sweep;
 mod untrusted;

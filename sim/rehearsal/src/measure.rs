@@ -1,0 +1,343 @@
+//! The figures of one run, from what callers and machines have recorded.
+
+use crate::layout::{Partition, pending};
+use crate::{Damage, DataAtRisk, Downtime, Fact, Layout, Stage, Subject};
+use serde::{Deserialize, Serialize};
+use service::status::Phase;
+use state::ClusterState;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use workloads::calls::Call;
+use workloads::ledger::TaskProcess;
+
+/// Time between two calls of a subject.
+pub const CALL_INTERVAL: Duration = Duration::from_millis(200);
+/// A call without an answer in this time has failed.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The name under which writes of keys are recorded. No service can have it.
+pub const KEYS_CALLER: &str = "the keys";
+/// A shorter time between two answers is no outage.
+const GAP_MIN: Duration = Duration::from_millis(500);
+/// The calls of this time before the repair show whether failures go on.
+const LAST_CALLS: Duration = Duration::from_secs(6);
+
+/// From and to, in virtual time.
+type Period = (Duration, Duration);
+
+/// What a run hands back.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RunResult {
+    pub layout: Layout,
+    /// One for each of [`Stage::subjects`]. Empty for a run without faults.
+    pub figures: Vec<Figures>,
+}
+
+/// An [`crate::Effect`] in one run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Figures {
+    pub downtime: Downtime,
+    pub failed_calls: Option<u64>,
+    pub after_repair_ms: Option<u64>,
+    pub data_at_risk: Vec<DataAtRisk>,
+    pub facts: Vec<Fact>,
+}
+
+pub struct Evidence<'a> {
+    pub stage: &'a Stage,
+    pub layout: &'a Layout,
+    pub damage: &'a Damage,
+    pub calls: Vec<Call>,
+    pub processes: Vec<TaskProcess>,
+    pub fault: Duration,
+    /// `Duration::MAX` until the repair.
+    pub repair: Duration,
+    pub end: Duration,
+}
+
+impl Evidence<'_> {
+    /// Whether everything is in service at the end. The calls of the last seconds are enough.
+    pub fn is_all_up(&self) -> bool {
+        let subjects = self.stage.subjects();
+        let mut gaps = subjects.iter().flat_map(|it| self.own_gaps(&it.subject));
+        gaps.all(|(_, to)| to < self.end)
+    }
+
+    /// `state` is from just before the repair.
+    pub fn figures(&self, state: &ClusterState) -> Vec<Figures> {
+        let subjects = self.stage.subjects();
+        subjects
+            .iter()
+            .map(|it| self.figures_of(&it.subject, state))
+            .collect()
+    }
+
+    fn figures_of(&self, subject: &Subject, state: &ClusterState) -> Figures {
+        let (mut facts, data_at_risk) = match subject {
+            Subject::Service(name) => (self.service_facts(name, state), self.volumes_at_risk(name)),
+            Subject::Keys => self.replicas_at_risk([&self.managers()]),
+            Subject::Topic(name) => {
+                self.replicas_at_risk(self.partitions(name).map(|it| &it.machines))
+            }
+        };
+        let mut of_needs = Vec::new();
+        for service in self.needs(subject) {
+            let gaps = self.own_gaps(&Subject::Service(service.clone()));
+            facts.extend((!gaps.is_empty()).then_some(Fact::Needs { service }));
+            of_needs.extend(gaps);
+        }
+        let gaps = merged([self.own_gaps(subject), of_needs.clone()].concat());
+        let longest = gaps.iter().map(|(from, to)| millis(*to - *from)).max();
+        let lasting = gaps
+            .iter()
+            .find(|(from, to)| *from + CALL_TIMEOUT < self.repair && self.repair <= *to);
+        let back = lasting.map(|(_, to)| *to).filter(|to| *to < self.end);
+        if self.damage.lost.is_empty() && lasting.is_some() && back.is_none() {
+            facts.push(Fact::NotBack);
+        }
+        let callers = self.callers(subject);
+        if lasting.is_none() {
+            let percent = callers.iter().map(|it| self.failing_percent(it)).max();
+            facts.extend(
+                percent
+                    .filter(|it| *it > 0)
+                    .map(|percent| Fact::KeepsFailing { percent }),
+            );
+        }
+        let has_failed = |call: &&Call| {
+            call.answered.is_none()
+                || of_needs
+                    .iter()
+                    .any(|(from, to)| *from < call.began && call.began + CALL_TIMEOUT < *to)
+        };
+        Figures {
+            downtime: lasting.map_or(Downtime::Ms(longest.unwrap_or(0)), |_| {
+                Downtime::UntilRepaired
+            }),
+            failed_calls: callers
+                .iter()
+                .map(|it| self.calls_of(it).filter(has_failed).count() as u64)
+                .max(),
+            after_repair_ms: back.map(|at| millis(at - self.repair)),
+            data_at_risk,
+            facts,
+        }
+    }
+
+    fn partitions(&self, topic: &str) -> impl Iterator<Item = &Partition> {
+        self.layout
+            .partitions
+            .iter()
+            .filter(move |it| it.topic == topic)
+    }
+
+    fn managers(&self) -> Vec<String> {
+        self.stage.managers().map(|it| it.name.clone()).collect()
+    }
+
+    fn callers(&self, subject: &Subject) -> Vec<String> {
+        match subject {
+            Subject::Service(name) => {
+                let entrance = self.stage.service(name).and_then(|it| it.entrance);
+                Vec::from_iter(entrance.map(|_| name.clone()))
+            }
+            Subject::Keys => vec![KEYS_CALLER.to_owned()],
+            Subject::Topic(name) => self
+                .partitions(name)
+                .map(|it| self.layout.probe_of(it).caller())
+                .collect(),
+        }
+    }
+
+    fn calls_of(&self, caller: &str) -> impl Iterator<Item = &Call> {
+        self.calls.iter().filter(move |it| it.service == caller)
+    }
+
+    fn processes_of(&self, service: &str) -> impl Iterator<Item = &TaskProcess> {
+        self.processes
+            .iter()
+            .filter(move |it| it.service == service)
+    }
+
+    fn failing_percent(&self, caller: &str) -> u32 {
+        let last = self.repair.saturating_sub(LAST_CALLS)..self.repair - CALL_TIMEOUT;
+        let calls = Vec::from_iter(self.calls_of(caller).filter(|it| last.contains(&it.began)));
+        let failed = calls.iter().filter(|it| it.answered.is_none()).count();
+        (100 * failed / calls.len().max(1)) as u32
+    }
+
+    /// The times without service, whatever the subject depends on. They may overlap.
+    fn own_gaps(&self, subject: &Subject) -> Vec<Period> {
+        let (callers, whole) = (self.callers(subject), (self.fault, self.end));
+        if let (Subject::Service(name), []) = (subject, &callers[..]) {
+            return gaps(self.serving(name), whole);
+        }
+        let answers = |caller| {
+            self.calls_of(caller)
+                .filter_map(|it| it.answered)
+                .map(|at| (at, at))
+        };
+        callers
+            .iter()
+            .flat_map(|caller| gaps(answers(caller).collect(), whole))
+            .collect()
+    }
+
+    /// When the processes of a service were ready, and their machines within reach.
+    fn serving(&self, service: &str) -> Vec<Period> {
+        let mut periods = Vec::new();
+        for process in self.processes_of(service) {
+            match process.serving_span(self.end) {
+                Some((from, to)) if self.damage.is_away(&process.host) => {
+                    periods.extend([(from, to.min(self.fault)), (from.max(self.repair), to)]);
+                }
+                period => periods.extend(period),
+            }
+        }
+        periods.retain(|(from, to)| from < to);
+        periods
+    }
+
+    /// The services that a subject needs, also through others.
+    fn needs(&self, subject: &Subject) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        let Subject::Service(own) = subject else {
+            return found;
+        };
+        let mut open = vec![own];
+        while let Some(name) = open.pop() {
+            if let Some(service) = self.stage.service(name)
+                && found.insert(name.clone())
+            {
+                open.extend(&service.needs);
+            }
+        }
+        found.remove(own);
+        found
+    }
+
+    fn away(&self, machines: &[String]) -> Vec<String> {
+        let mut away = Vec::from_iter(
+            machines
+                .iter()
+                .filter(|it| self.damage.is_away(it))
+                .cloned(),
+        );
+        away.sort();
+        away
+    }
+
+    fn service_facts(&self, name: &str, state: &ClusterState) -> Vec<Fact> {
+        let (mut facts, during) = (Vec::new(), self.fault..self.repair);
+        let before = self.layout.tasks.get(name).cloned().unwrap_or_default();
+        let mut machines = self.away(&before);
+        let (hit, of) = (machines.len() as u32, before.len() as u32);
+        machines.dedup();
+        facts.extend((hit > 0).then_some(Fact::CopiesHit { hit, of, machines }));
+        let waiting = pending(&state.fleet.view, name);
+        facts.extend(waiting.map(|(tasks, reason)| Fact::Pending { tasks, reason }));
+        if self.damage.rollouts.contains(name) {
+            let phase = state.fleet.service(name).map(|it| it.rollout.phase);
+            let was_rolled_back = matches!(phase, Some(Phase::RollingBack | Phase::RolledBack));
+            facts.push(Fact::Rollout { was_rolled_back });
+            return facts;
+        }
+        let new = self
+            .processes_of(name)
+            .find(|it| during.contains(&it.started));
+        facts.extend(new.map(|it| Fact::Replaced {
+            after_ms: millis(it.started - self.fault),
+            machine: it.host.clone(),
+        }));
+        let has_lost_lease = self.processes_of(name).any(|it| {
+            it.needs_lease
+                && !self.damage.off.contains(&it.host)
+                && it.ended.is_some_and(|at| during.contains(&at))
+        });
+        facts.extend(has_lost_lease.then_some(Fact::LeaseEnded));
+        if !facts.is_empty() {
+            facts.extend(self.replicas_at_risk([&self.managers()]).0);
+        }
+        facts
+    }
+
+    fn volumes_at_risk(&self, name: &str) -> Vec<DataAtRisk> {
+        let spec = self.stage.service(name).map(|it| &it.spec);
+        let hit = self.layout.volumes.iter().filter(|(volume, machine)| {
+            self.damage.is_away(machine)
+                && spec.is_some_and(|it| it.uses_volume(volume, it.replicas))
+        });
+        Vec::from_iter(hit.map(|(volume, machine)| DataAtRisk {
+            volume: Some(volume.clone()),
+            machines: vec![machine.clone()],
+            is_lost: self.damage.lost.contains(machine),
+        }))
+    }
+
+    /// For Raft groups on these machines: the first lost majority, and what all of them hold.
+    fn replicas_at_risk<'a>(
+        &self,
+        groups: impl IntoIterator<Item = &'a Vec<String>>,
+    ) -> (Vec<Fact>, Vec<DataAtRisk>) {
+        let (mut fact, mut risks) = (None, Vec::new());
+        for group in groups {
+            let machines = self.away(group);
+            if 2 * machines.len() >= group.len() {
+                let (left, of) = ((group.len() - machines.len()) as u32, group.len() as u32);
+                fact.get_or_insert(Fact::NoMajority { left, of });
+                let lost = group.iter().filter(|it| self.damage.lost.contains(*it));
+                risks.push(DataAtRisk {
+                    volume: None,
+                    machines,
+                    is_lost: 2 * lost.count() >= group.len(),
+                });
+            }
+        }
+        (Vec::from_iter(fact), risks)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis() as u64
+}
+
+/// The union of periods, in order.
+fn merged(mut periods: Vec<Period>) -> Vec<Period> {
+    periods.sort();
+    periods.dedup_by(|next, last| {
+        let is_joined = next.0 <= last.1;
+        if is_joined {
+            last.1 = last.1.max(next.1);
+        }
+        is_joined
+    });
+    periods
+}
+
+/// The times of at least [`GAP_MIN`] between periods of service, as far as they end after `fault`.
+fn gaps(mut served: Vec<Period>, (fault, end): Period) -> Vec<Period> {
+    served.extend([(Duration::ZERO, Duration::ZERO), (end, Duration::MAX)]);
+    let served = merged(served);
+    let between = served.windows(2).map(|pair| (pair[0].1, pair[1].0));
+    between
+        .filter(|(from, to)| *to > fault && *to - *from >= GAP_MIN)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_are_long_pauses_after_the_fault() {
+        let period = |(from, to)| (Duration::from_millis(from), Duration::from_millis(to));
+        let served = [
+            (4_000, 6_000),
+            (900, 900),
+            (4_500, 5_000),
+            (6_400, 6_400),
+            (9_500, 9_500),
+        ];
+        let found = gaps(served.map(period).into(), period((1_000, 9_000)));
+        assert_eq!(found, [(900, 4_000), (6_400, 9_000)].map(period));
+    }
+}

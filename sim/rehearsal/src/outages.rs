@@ -1,0 +1,320 @@
+//! Which outages a cluster gets, their names, and the machines that they hit.
+
+use crate::{Fault, Layout, Outage, Stage};
+use blueprint::Machine;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// Machines that are cut off, and that get a full disk, unless the user chooses.
+const SAMPLES_MAX: usize = 3;
+/// Two minutes on two cores, in microseconds.
+const BUDGET_US: u64 = 240_000_000;
+/// Processor time for a virtual second of a manager, a worker, a caller of a service and a producer,
+/// in microseconds.
+const COSTS_US: [u64; 4] = [1_200, 450, 1_600, 4_000];
+const FORMS: &str = "machine:NAME, zone:NAME, leader, majority, managers, cut:MACHINE, \
+    cut-zone:NAME, link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE, rollout:SERVICE, \
+    several joined by +, or a kind alone, such as machine or pairs";
+
+impl Fault {
+    /// Kind, argument and title.
+    fn words(&self) -> (&'static str, String, String) {
+        let alone = |kind, title: &str| (kind, String::new(), title.to_owned());
+        match self {
+            Fault::Machine(it) => ("machine", it.clone(), format!("machine {it} loses power")),
+            Fault::Zone(it) => ("zone", it.clone(), format!("zone {it} loses power")),
+            Fault::Leader => alone("leader", "the leader's machine loses power"),
+            Fault::Majority => alone("majority", "a majority of the managers loses power"),
+            Fault::Managers => alone("managers", "all managers lose power"),
+            Fault::CutMachine(it) => ("cut", it.clone(), format!("machine {it} is cut off")),
+            Fault::CutZone(it) => ("cut-zone", it.clone(), format!("zone {it} is cut off")),
+            Fault::CutLink(a, b) => (
+                "link",
+                format!("{a},{b}"),
+                format!("the link between {a} and {b} fails"),
+            ),
+            Fault::FullDisk(it) => ("full-disk", it.clone(), format!("the disk of {it} is full")),
+            Fault::LostDisk(it) => ("lost-disk", it.clone(), format!("the disk of {it} is lost")),
+            Fault::Rollout(it) => (
+                "rollout",
+                it.clone(),
+                format!("a bad version of {it} is rolled out"),
+            ),
+        }
+    }
+
+    fn parse(text: &str, stage: &Stage) -> Result<Fault, String> {
+        let one_of = |what: &str, known: Vec<String>, name: &str| {
+            if known.iter().any(|it| it == name) {
+                return Ok(name.to_owned());
+            }
+            let known = if known.is_empty() {
+                "none".to_owned()
+            } else {
+                known.join(", ")
+            };
+            Err(format!(
+                "there is no {what} '{name}': the cluster has {known}"
+            ))
+        };
+        let machine = |name| one_of("machine", names(&stage.blueprint.machines), name);
+        let zone = |name| one_of("zone", zones(stage), name);
+        Ok(match text.split_once(':').unwrap_or((text, "")) {
+            ("leader", "") => Fault::Leader,
+            ("majority", "") => Fault::Majority,
+            ("managers", "") => Fault::Managers,
+            ("machine", name) => Fault::Machine(machine(name)?),
+            ("zone", name) => Fault::Zone(zone(name)?),
+            ("cut", name) => Fault::CutMachine(machine(name)?),
+            ("cut-zone", name) => Fault::CutZone(zone(name)?),
+            ("link", ends) => {
+                let ends = ends.split_once(',').filter(|(a, b)| a != b);
+                let (a, b) = ends.ok_or("a link needs two machines, such as link:a1,b1")?;
+                Fault::CutLink(machine(a)?, machine(b)?)
+            }
+            ("full-disk", name) => Fault::FullDisk(machine(name)?),
+            ("lost-disk", name) => Fault::LostDisk(machine(name)?),
+            ("rollout", name) => Fault::Rollout(stage.service_name(name)?),
+            _ => {
+                return Err(format!(
+                    "'{text}' is no outage of this cluster: use {FORMS}"
+                ));
+            }
+        })
+    }
+}
+
+impl Outage {
+    pub fn of(faults: Vec<Fault>) -> Outage {
+        let (mut names, mut titles) = (Vec::new(), Vec::new());
+        for (kind, argument, title) in faults.iter().map(Fault::words) {
+            let colon = if argument.is_empty() { "" } else { ":" };
+            names.push(format!("{kind}{colon}{argument}"));
+            titles.push(title);
+        }
+        let mut title = titles.join(", and ");
+        if let Some(first) = title.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        Outage {
+            name: names.join("+"),
+            title,
+            faults,
+        }
+    }
+
+    /// The outage with this [`Outage::name`].
+    pub fn parse(name: &str, stage: &Stage) -> Result<Outage, String> {
+        let faults = name.split('+').map(|part| Fault::parse(part, stage));
+        let faults: Result<_, _> = faults.collect();
+        faults
+            .map(Outage::of)
+            .map_err(|why| format!("--outage {name}: {why}"))
+    }
+
+    fn kind(&self) -> &'static str {
+        match &self.faults[..] {
+            [fault] => fault.words().0,
+            _ => "pairs",
+        }
+    }
+
+    /// Whether it has a single cause, which a cluster can be built to survive.
+    pub(crate) fn is_single(&self) -> bool {
+        matches!(&self.faults[..], [fault] if !matches!(fault, Fault::Majority | Fault::Managers))
+    }
+}
+
+/// The outages that `--outage` names; without any, the usual ones. Fails for an unknown name.
+pub fn choose(stage: &Stage, layout: &Layout, wanted: &[String]) -> Result<Vec<Outage>, String> {
+    if wanted.is_empty() {
+        return Ok(list(stage, layout, false));
+    }
+    let mut chosen = Vec::new();
+    for name in wanted {
+        let mut found = list(stage, layout, true);
+        found.retain(|outage| outage.kind() == name);
+        if found.is_empty() {
+            found.push(Outage::parse(name, stage)?);
+        }
+        found.retain(|outage| !chosen.contains(outage));
+        chosen.extend(found);
+    }
+    Ok(chosen)
+}
+
+/// Runs of each outage that fit the budget. It is an estimate, and the same on every machine.
+pub fn default_seeds(stage: &Stage, layout: &Layout, outages: &[Outage]) -> u64 {
+    let called = stage.services.iter().filter(|it| it.entrance.is_some());
+    let counts = [
+        stage.managers().count(),
+        stage.workers().count(),
+        called.count(),
+        layout.probed().count(),
+    ];
+    let second_us: u64 = counts
+        .iter()
+        .zip(COSTS_US)
+        .map(|(count, cost)| *count as u64 * cost)
+        .sum();
+    let seconds = outages.iter().map(|outage| {
+        let (least, most) = stage.hold(&outage.faults);
+        (least + (most - least) / 10).as_secs() + 15
+    });
+    (BUDGET_US / (second_us * seconds.sum::<u64>()).max(1)).clamp(2, 20)
+}
+
+/// Unless `is_complete`, only some machines are cut off or get a fault of their disk.
+fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
+    let (all, managers) = (names(&stage.blueprint.machines), names(stage.managers()));
+    let mut zones = Some(zones(stage))
+        .filter(|zones| zones.len() > 1)
+        .unwrap_or_default();
+    let (mut samples, mut with_data) = (all.clone(), all.clone());
+    if !is_complete {
+        // A zone of one machine would repeat that machine.
+        zones.retain(|zone| in_zone(stage, zone).len() > 1);
+        samples = sample(stage, layout);
+        with_data.retain(|name| managers.first() == Some(name) || layout.has_sole_data(name));
+    }
+    let mut faults = Vec::from_iter(all.iter().cloned().map(Fault::Machine));
+    faults.extend(zones.iter().cloned().map(Fault::Zone));
+    faults.extend((managers.len() > 1).then_some(Fault::Leader));
+    faults.extend((managers.len() > 2).then_some(Fault::Majority));
+    faults.extend((managers.len() > 1).then_some(Fault::Managers));
+    if all.len() > 1 {
+        faults.extend(samples.iter().cloned().map(Fault::CutMachine));
+    }
+    faults.extend(zones.iter().cloned().map(Fault::CutZone));
+    let busiest = by_services(stage, layout);
+    let ends = [&managers, &busiest]
+        .into_iter()
+        .filter_map(|ends| first_two(ends));
+    faults.extend(
+        BTreeSet::from_iter(ends)
+            .into_iter()
+            .map(|(a, b)| Fault::CutLink(a, b)),
+    );
+    faults.extend(samples.into_iter().map(Fault::FullDisk));
+    faults.extend(with_data.into_iter().map(Fault::LostDisk));
+    faults.extend(
+        stage
+            .services
+            .iter()
+            .map(|it| Fault::Rollout(it.spec.name.clone())),
+    );
+    let singles = faults.into_iter().map(|fault| vec![fault]);
+    singles
+        .chain(pairs(stage, &busiest))
+        .map(Outage::of)
+        .collect()
+}
+
+/// One pair of each kind in which the second fault takes away what the first one needs.
+fn pairs(stage: &Stage, busiest: &[String]) -> Vec<Vec<Fault>> {
+    let mut pairs = Vec::new();
+    if let Some((a, b)) = first_two(busiest) {
+        pairs.push(vec![Fault::Machine(a), Fault::Machine(b)]);
+    }
+    if let Some((a, b)) = first_two(&names(stage.managers())) {
+        pairs.push(vec![Fault::Machine(a), Fault::FullDisk(b)]);
+        let largest = stage.services.iter().max_by_key(|it| it.spec.replicas);
+        pairs.extend(largest.map(|it| vec![Fault::Rollout(it.spec.name.clone()), Fault::Leader]));
+    }
+    if let Some(zone) = zones(stage).pop() {
+        let inside = in_zone(stage, &zone);
+        let other = busiest.iter().find(|name| !inside.contains(name));
+        pairs.extend(other.map(|it| vec![Fault::Zone(zone), Fault::CutMachine(it.clone())]));
+    }
+    pairs
+}
+
+/// The first manager, and the machines with the most services.
+fn sample(stage: &Stage, layout: &Layout) -> Vec<String> {
+    let mut chosen = BTreeSet::from_iter(names(stage.managers().take(1)));
+    for name in by_services(stage, layout) {
+        if chosen.len() < SAMPLES_MAX {
+            chosen.insert(name);
+        }
+    }
+    Vec::from_iter(chosen)
+}
+
+/// All machines, those with the most services first.
+fn by_services(stage: &Stage, layout: &Layout) -> Vec<String> {
+    let mut all = names(&stage.blueprint.machines);
+    all.sort_by_key(|name| Reverse(layout.tasks.values().filter(|on| on.contains(name)).count()));
+    all
+}
+
+fn first_two(names: &[String]) -> Option<(String, String)> {
+    let [a, b] = names.first_chunk()?;
+    Some((a.min(b).clone(), a.max(b).clone()))
+}
+
+fn names<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> Vec<String> {
+    machines.into_iter().map(|it| it.name.clone()).collect()
+}
+
+fn zones(stage: &Stage) -> Vec<String> {
+    let zones = stage.blueprint.machines.iter().filter_map(Machine::zone);
+    Vec::from_iter(BTreeSet::from_iter(zones.map(str::to_owned)))
+}
+
+fn in_zone(stage: &Stage, zone: &str) -> Vec<String> {
+    names(
+        stage
+            .blueprint
+            .machines
+            .iter()
+            .filter(|it| it.zone() == Some(zone)),
+    )
+}
+
+/// What the faults of one run do, by machine.
+#[derive(Clone, Debug, Default)]
+pub struct Damage {
+    /// Without power.
+    pub off: BTreeSet<String>,
+    /// Those of them that do not come back.
+    pub lost: BTreeSet<String>,
+    /// Groups that reach nobody else.
+    pub islands: Vec<Vec<String>>,
+    pub links: Vec<(String, String)>,
+    pub full: BTreeSet<String>,
+    /// The services that get a bad version.
+    pub rollouts: BTreeSet<String>,
+}
+
+impl Damage {
+    /// `leader` is the machine that leads now. A majority begins with it.
+    pub fn of(outage: &Outage, stage: &Stage, leader: &str) -> Damage {
+        let mut managers = names(stage.managers());
+        let place = managers.iter().position(|name| name == leader);
+        managers.rotate_left(place.unwrap_or(0));
+        let first = |count: usize| managers.iter().take(count).cloned();
+        let mut damage = Damage::default();
+        for fault in outage.faults.iter().cloned() {
+            match fault {
+                Fault::Machine(name) => damage.off.extend([name]),
+                Fault::Zone(zone) => damage.off.extend(in_zone(stage, &zone)),
+                Fault::Leader => damage.off.extend(first(1)),
+                Fault::Majority => damage.off.extend(first(managers.len() / 2 + 1)),
+                Fault::Managers => damage.off.extend(first(managers.len())),
+                Fault::CutMachine(name) => damage.islands.push(vec![name]),
+                Fault::CutZone(zone) => damage.islands.push(in_zone(stage, &zone)),
+                Fault::CutLink(a, b) => damage.links.push((a, b)),
+                Fault::FullDisk(name) => damage.full.extend([name]),
+                Fault::LostDisk(name) => damage.lost.extend([name]),
+                Fault::Rollout(name) => damage.rollouts.extend([name]),
+            }
+        }
+        damage.off.extend(damage.lost.iter().cloned());
+        damage
+    }
+
+    /// Whether callers cannot reach this machine.
+    pub fn is_away(&self, machine: &str) -> bool {
+        self.off.contains(machine) || self.islands.iter().flatten().any(|it| it == machine)
+    }
+}

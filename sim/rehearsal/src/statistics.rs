@@ -1,0 +1,87 @@
+//! From the figures of many runs to effects and limits.
+
+use crate::{Downtime, Effect, Figures, LimitResult, OutageResult, Spread, Stage, Subject};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl<T: Copy + Ord> Spread<T> {
+    /// None without values. Of two in the middle, the worse one is the usual one.
+    fn of(values: impl Iterator<Item = T>) -> Option<Self> {
+        let mut values = Vec::from_iter(values);
+        values.sort();
+        Some(Spread {
+            best: *values.first()?,
+            usual: values[values.len() / 2],
+            worst: *values.last()?,
+        })
+    }
+}
+
+/// The effects in these runs, which are by seed. None without runs.
+pub fn effects(
+    stage: &Stage,
+    runs: &BTreeMap<u64, Vec<Figures>>,
+    replay: &dyn Fn(u64) -> String,
+) -> Option<Vec<Effect>> {
+    let mut effects = Vec::new();
+    for (place, watched) in stage.subjects().into_iter().enumerate() {
+        let all = || runs.values().map(|figures| &figures[place]);
+        let by_seed = runs.keys().zip(all());
+        let (seed, worst) =
+            by_seed.max_by_key(|(seed, it)| (it.downtime, it.failed_calls, Reverse(**seed)))?;
+        let risks = BTreeSet::from_iter(all().flat_map(|it| it.data_at_risk.clone()));
+        effects.push(Effect {
+            subject: watched.subject,
+            downtime: Spread::of(all().map(|it| it.downtime))?,
+            failed_calls: Spread::of(all().filter_map(|it| it.failed_calls)),
+            after_repair_ms: Spread::of(all().filter_map(|it| it.after_repair_ms)),
+            data_at_risk: Vec::from_iter(risks),
+            facts: worst.facts.clone(),
+            worst_seed: *seed,
+            replay: replay(*seed),
+        });
+    }
+    Some(effects)
+}
+
+impl LimitResult {
+    /// Parses `web=5s`, `keys=3s` or `topic:orders=10s`. A time alone is a limit for each subject.
+    pub fn parse(text: &str, stage: &Stage) -> Result<Vec<LimitResult>, String> {
+        let wrong = |why: String| format!("--max-outage {text}: {why}");
+        let mut subjects = Vec::from_iter(stage.subjects().into_iter().map(|it| it.subject));
+        let mut time = text;
+        if let Some((name, rest)) = text.split_once('=') {
+            time = rest;
+            subjects.retain(|subject| subject.to_string() == name);
+            if subjects.is_empty() {
+                if let Some(topic) = name.strip_prefix("topic:") {
+                    return Err(wrong(format!("the cluster has no topic '{topic}'")));
+                }
+                subjects.push(Subject::Service(stage.service_name(name).map_err(wrong)?));
+            }
+        }
+        let max_ms = service::units::time_ms(time)
+            .map_err(|why| wrong(format!("{why}; a limit looks like web=5s")))?;
+        Ok(Vec::from_iter(subjects.into_iter().map(|subject| {
+            LimitResult {
+                subject,
+                max_ms,
+                exceeded_by: Vec::new(),
+            }
+        })))
+    }
+
+    /// Finds the outages that exceed it. `are_chosen` says that the user has named them.
+    pub fn judge(&mut self, outages: &[OutageResult], are_chosen: bool) {
+        let exceeds = |it: &Effect| {
+            it.subject == self.subject && it.downtime.worst > Downtime::Ms(self.max_ms)
+        };
+        let counted = outages
+            .iter()
+            .filter(|it| are_chosen || it.outage.is_single());
+        self.exceeded_by = counted
+            .filter(|it| it.effects.iter().any(exceeds))
+            .map(|it| it.outage.name.clone())
+            .collect();
+    }
+}

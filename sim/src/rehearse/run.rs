@@ -1,0 +1,254 @@
+//! One run of a rehearsal: the outage lasts until the cluster has done all that it does by itself.
+//! Then it is repaired.
+
+use super::Trial;
+use super::build::{build, is_changing};
+use super::users::Users;
+use crate::checks;
+use crate::cluster::Cluster;
+use crate::report::Report;
+use crate::timeline::FaultKind;
+use crate::trace::Level;
+use crate::traffic::caller;
+use crate::workers::{self, newest, send_command};
+use futures::future::join_all;
+use madsim::time::sleep;
+use rand::Rng;
+use rehearsal::{CALL_TIMEOUT, Damage, Evidence, Layout, RunResult, Stage};
+use scenarios::Crash;
+use simdisk::{CrashMode, disk};
+use std::time::Duration;
+use workloads::nemesis::FaultLog;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// So long, nothing must have changed before the repair. It covers an election, after which the
+/// timers for workers begin anew.
+const QUIET_TIME: Duration = Duration::from_secs(6);
+/// The same while something is out of service. It covers the pauses between retries.
+const QUIET_TIME_IF_DOWN: Duration = Duration::from_secs(15);
+/// So long, everything must have been in service after the repair.
+const BACK_TIME: Duration = Duration::from_secs(3);
+
+pub(crate) async fn simulate(cluster: &Cluster, trial: &Trial, report: &mut Report) {
+    match run(cluster, trial, report).await {
+        Ok(result) => report.rehearsed = Some(result),
+        Err(why) => cluster.recorder.fail(why),
+    }
+}
+
+async fn run(cluster: &Cluster, trial: &Trial, report: &mut Report) -> Result<RunResult, String> {
+    let (stage, outage, recorder) = (&*trial.stage, &trial.outage, &cluster.recorder);
+    let layout = build(cluster, stage).await?;
+    sleep(POLL_INTERVAL).await; // Proxies learn of the last task.
+    let users = Users::start(cluster, stage, &layout);
+    if outage.faults.is_empty() {
+        sleep(QUIET_TIME).await;
+        users.stop().await;
+        if let Some(call) = cluster.calls.all().iter().find(|it| it.answered.is_none()) {
+            return Err(format!(
+                "not all of five calls a second to {} get an answer within {CALL_TIMEOUT:?}: check its limits for traffic, and the distance between zones",
+                call.service
+            ));
+        }
+        return Ok(RunResult {
+            layout,
+            figures: Vec::new(),
+        });
+    }
+    // The fault comes at any moment between two heartbeats.
+    let mut rng = cluster.world.stream("rehearsal");
+    sleep(Duration::from_millis(rng.random_range(1_000..3_000))).await;
+    let leader = cluster.leader().and_then(|host| stage.machine_of(&host));
+    let leader = leader.ok_or("the managers keep no leader")?;
+    let mut run = Run {
+        cluster,
+        stage,
+        layout: &layout,
+        damage: Damage::of(outage, stage, &leader.name),
+        fault: recorder.now(),
+        repair: Duration::MAX,
+        capacities: Vec::new(),
+    };
+    recorder.log("storm", Level::Story, format!("— {}.", outage.title));
+    users.avoid(&run.damage);
+    run.inject(CrashMode::ALL[rng.random_range(0..CrashMode::ALL.len())])
+        .await;
+    run.hold(stage.hold(&outage.faults)).await;
+    let state = newest(cluster);
+    run.repair = recorder.now();
+    if run.damage.lost.len() < outage.faults.len() {
+        run.undo().await;
+        run.await_service().await;
+    }
+    let (end, is_all_up) = (recorder.now(), run.is_all_up());
+    users.stop().await;
+    let figures = Evidence {
+        calls: cluster.calls.all(),
+        end,
+        ..run.recent()
+    }
+    .figures(&state);
+    if is_all_up {
+        users.check_writes(&layout).await;
+    }
+    let mut happened = FaultLog::default();
+    happened.faults.push((run.fault, recorder.now()));
+    cluster.process_log.check_leases(None, recorder.now());
+    checks::check_tasks(
+        &workers::evidence(cluster, (run.fault, run.repair)),
+        &happened,
+        report,
+        recorder,
+    );
+    checks::compare_fleets(cluster);
+    Ok(RunResult { layout, figures })
+}
+
+struct Run<'a> {
+    cluster: &'a Cluster,
+    stage: &'a Stage,
+    layout: &'a Layout,
+    damage: Damage,
+    fault: Duration,
+    repair: Duration,
+    /// The hosts with a full disk, and its size before.
+    capacities: Vec<(String, u64)>,
+}
+
+impl Run<'_> {
+    async fn inject(&mut self, mode: CrashMode) {
+        let (cluster, stage, damage) = (self.cluster, self.stage, &self.damage);
+        // First, while there is a leader.
+        for service in damage.rollouts.iter().filter_map(|it| stage.service(it)) {
+            self.deploy(service.bad_version()).await;
+        }
+        let cut = |a: &str, b: &str| {
+            cluster.world.network.block(a, b);
+            cluster.world.network.block(b, a);
+        };
+        for island in &damage.islands {
+            let inside = stage.hosts(island);
+            let all = cluster
+                .all_names()
+                .into_iter()
+                .chain([caller::HOST.to_owned()]);
+            for other in all.filter(|host| !inside.contains(host)) {
+                inside.iter().for_each(|host| cut(host, &other));
+            }
+        }
+        for (a, b) in &damage.links {
+            for other in stage.hosts([b]) {
+                stage.hosts([a]).iter().for_each(|host| cut(host, &other));
+            }
+        }
+        for host in stage.hosts(&damage.full) {
+            let (disk, capacity) = (disk(&host), disk(&host).capacity());
+            disk.set_capacity(capacity - disk.free_bytes());
+            self.capacities.push((host, capacity));
+        }
+        let off = stage.hosts(&damage.off);
+        join_all(
+            off.iter()
+                .map(|host| cluster.end_process(host, Crash::PowerLoss, mode)),
+        )
+        .await;
+    }
+
+    async fn deploy(&self, spec: service::Spec) {
+        let condition = Default::default();
+        send_command(self.cluster, fleet::Command::ServicePut { spec, condition }).await;
+    }
+
+    async fn tick(&self) -> Duration {
+        sleep(POLL_INTERVAL).await;
+        self.cluster.supervise().await;
+        self.cluster.recorder.now()
+    }
+
+    async fn hold(&self, (least, most): (Duration, Duration)) {
+        let mut changed = self.fault + least;
+        loop {
+            let now = self.tick().await;
+            if now > changed
+                && self.cluster.leader().is_some()
+                && is_changing(self.cluster, self.stage)
+            {
+                changed = now;
+            }
+            let quiet = now.saturating_sub(changed);
+            if now >= self.fault + most
+                || quiet >= QUIET_TIME_IF_DOWN
+                || quiet >= QUIET_TIME && self.is_all_up()
+            {
+                return;
+            }
+        }
+    }
+
+    /// What an operator does: all machines come back but the lost ones, and so do the old versions.
+    async fn undo(&self) {
+        let (cluster, stage, damage) = (self.cluster, self.stage, &self.damage);
+        let (recorder, period) = (&cluster.recorder, (self.fault, self.repair));
+        recorder.log("storm", Level::Story, "— The outage is repaired.");
+        for island in &damage.islands {
+            recorder.add_fault(
+                "net",
+                FaultKind::Cut,
+                period,
+                format!("cut off: {}", island.join(", ")),
+            );
+        }
+        for (a, b) in &damage.links {
+            recorder.add_fault("net", FaultKind::Cut, period, format!("cut: {a} | {b}"));
+        }
+        cluster.world.network.heal_all();
+        for (host, capacity) in &self.capacities {
+            recorder.add_fault(host, FaultKind::Disk, period, "disk full");
+            disk(host).set_capacity(*capacity);
+        }
+        for host in stage.hosts(damage.off.difference(&damage.lost)) {
+            cluster.start_process(&host);
+        }
+        for service in damage.rollouts.iter().filter_map(|it| stage.service(it)) {
+            if workers::wait_until(cluster, QUIET_TIME_IF_DOWN, || cluster.leader().is_some()).await
+            {
+                self.deploy(service.spec.clone()).await;
+            }
+        }
+    }
+
+    async fn await_service(&self) {
+        let mut down = self.repair;
+        loop {
+            let now = self.tick().await;
+            if !self.is_all_up() {
+                down = now;
+            }
+            if now >= down + BACK_TIME || now >= self.repair + self.stage.start_max() {
+                return;
+            }
+        }
+    }
+
+    fn is_all_up(&self) -> bool {
+        self.recent().is_all_up()
+    }
+
+    /// The evidence until now, with only the last calls.
+    fn recent(&self) -> Evidence<'_> {
+        let end = self.cluster.recorder.now();
+        Evidence {
+            stage: self.stage,
+            layout: self.layout,
+            damage: &self.damage,
+            calls: self
+                .cluster
+                .calls
+                .since(end.saturating_sub(2 * CALL_TIMEOUT)),
+            processes: self.cluster.process_log.runs(),
+            fault: self.fault,
+            repair: self.repair,
+            end,
+        }
+    }
+}
