@@ -216,7 +216,7 @@ impl Users {
             place_of(&partition),
             &self.cluster.recorder,
         );
-        let rng = self.env.rngs.stream(&name);
+        let rng = self.cluster.world.stream(&name);
         let mut producer = Producer::new(
             self.kafka_client(),
             self.records.clone(),
