@@ -28,9 +28,18 @@ use std::process::ExitCode;
 /// Set in a process that runs without address randomisation.
 pub(crate) const FIXED_ADDRESSES: &str = "STORM_FIXED";
 
-/// Run simulated clusters under faults and check the results
+const EXAMPLES: &str = "\
+Operators need only `rehearse`; the other commands test Seaworthy itself.
+
+Examples:
+  storm rehearse compose.yaml --machines machines.toml
+  seaworthy cluster export > cluster.toml && storm rehearse cluster.toml
+
+Files to try are in /usr/share/seaworthy/example, or src-bin/example of a checkout.";
+
+/// See what outages do to a Seaworthy cluster, in a simulation on this machine
 #[derive(Parser)]
-#[command(name = "storm", version, about, long_about = None)]
+#[command(name = "storm", version, after_help = EXAMPLES)]
 struct Storm {
     #[command(subcommand)]
     command: Command,
