@@ -190,12 +190,13 @@ fn copies(change: &Copies, names: &[String]) -> Advice {
     let who = listed(names);
     let mut advice = if !dropped.is_empty() {
         let why = format!(
-            "`{}` keeps all copies in one place.",
+            "`{}` keeps all copies in one place. Remove it, if they can run elsewhere.",
             dropped.join("` with `")
         );
         Advice::new(format!("Let {who} run on more machines"), &why)
     } else if *needs_second {
-        let why = "A single copy is replaced only after its worker is marked down.";
+        let why = "A single copy is replaced only after its worker is marked down. Run two, if the \
+                   program allows that.";
         Advice::new(format!("Run two copies of {who}"), why)
     } else {
         let why = "All copies are on one machine, or in one zone.";
