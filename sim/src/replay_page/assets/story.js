@@ -85,7 +85,7 @@ const curve = run.branches
   .sort((a, b) => a.at - b.at);
 
 /** Smaller rises between two points may be chance. */
-const RISE_MIN = 0.25;
+const RISE_MIN = 0.33;
 const steepest = curve
   .slice(1)
   .map((to, index) => ({ from: curve[index], to, at: curve[index].at, end: to.at, rise: to.share - curve[index].share }))
