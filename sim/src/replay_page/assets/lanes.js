@@ -43,7 +43,7 @@ function arrangeLanes() {
   const ofPlaces = shown.map((place, index) => {
     const role = roleOf(place);
     const isFirst = rankOf(place) !== rankOf(shown[index - 1] ?? place);
-    return { place, role, isFirst, title: place.replace(/\.manager$/, ""), height: rankOf(place) ? height : 44 };
+    return { place, role, isFirst, title: machineOf(place), height: rankOf(place) ? height : 44 };
   });
   const above = ofPlaces.filter((lane) => rankOf(lane.place) === 0).length;
   lanes = ofPlaces.toSpliced(above, 0, ...services.filter(isWanted).flatMap(serviceLanes));

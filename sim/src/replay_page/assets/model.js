@@ -144,8 +144,14 @@ function describeLog(place, time) {
   return parts.length ? ` (log entries: ${parts.join(", ")})` : "";
 }
 
+const machineOf = (place) => place.replace(/\.manager$/, "");
+
 const faults = [
-  ...(timeline?.fault_intervals ?? []).map(({ from_us: at, to_us: end, place, kind, text }) => {
+  ...(timeline?.fault_intervals ?? []).flatMap(({ from_us: at, to_us: end, place, kind, text }) => {
+    // In a rehearsal, these machines are also cut off from the callers.
+    const island = text.match(/^cut off: (.*)/)?.[1].split(/[, ]+/);
+    const hosts = [...nodes].filter((host) => island?.includes(machineOf(host)));
+    if (hosts.length) return hosts.map((host) => ({ at, end, place: host, text: "cut off", isCutOff: true }));
     return { at, end, place, text: `${kind === "Cut" ? "network" : kind.toLowerCase()}: ${text}` };
   }),
   ...[...periods.values()]

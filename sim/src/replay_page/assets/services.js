@@ -23,9 +23,16 @@ function harmOf({ calls, shortages }) {
   return calls.failed.length + calls.retried.length / 10 + weights.reduce((sum, weight) => sum + weight, 0);
 }
 
+/** When a process was ready, and its machine not cut off. */
+function servingSpans({ host, serving_us }) {
+  const cuts = faults.filter((fault) => fault.isCutOff && fault.place === host);
+  const without = (spans, cut) => spans.flatMap(([from, to]) => [[from, Math.min(to, cut.at)], [Math.max(from, cut.end), to]]);
+  return cuts.reduce(without, serving_us ? [serving_us] : []).filter(([from, to]) => from < to);
+}
+
 /** The periods in which the numbers of serving and of wanted copies do not change. */
 function countCopies({ wanted, processes }) {
-  const spans = processes.map((process) => process.serving_us).filter(Boolean);
+  const spans = processes.flatMap(servingSpans);
   const times = [...new Set([...spans.flat(), ...wanted.map(([at]) => at)])].sort((a, b) => a - b);
   const steps = [];
   // Copies that never ran are not missing: the service is starting or growing.
@@ -65,7 +72,7 @@ function taskRows(name, { processes }) {
     if (!row) rows.push((row = { slot, place: `${name}.${slot}`, bars: [] }));
     const brief = `on ${host}${hasVersions ? `, version ${version}` : ""}`;
     const text = `task ${task} ${brief}${serving_us ? "" : ", never ready"}${reason && `; ended: ${reason}`}`;
-    const serving = serving_us && { at: serving_us[0], end: serving_us[1] < lastLineAt ? serving_us[1] : runEnd };
+    const serving = servingSpans({ host, serving_us }).map(([from, to]) => ({ at: from, end: to < lastLineAt ? to : runEnd }));
     row.bars.push({ at, end: ended_us ?? runEnd, place: row.place, host, brief, text, reason, serving });
   }
   return rows.sort((a, b) => a.slot - b.slot);
@@ -93,7 +100,7 @@ function drawCalls(pen, { calls, bursts }, { y }) {
   }
   for (const burst of bursts.filter(isInView)) {
     const [x, width] = extentOf(burst);
-    caption(burst.isBad ? colours.bad : colours.fault, [burst.text], x + width + 8, y, { isSolid: true });
+    caption(burst.isBad ? colours.bad : colours.fault, [burst.text], width > 260 ? x + width / 2 - 70 : x + width + 8, y, { isSolid: true });
     targets.push([burst, [x, y, x + width, y]]);
   }
 }
@@ -103,12 +110,13 @@ function drawTasks(pen, { bars }, { y }) {
     if (!isInView(bar)) continue;
     const [x, width] = extentOf(bar);
     box(pen, colours.dim, x, y - 1, width, 2);
-    if (bar.serving && isInView(bar.serving)) {
-      const [left, length] = extentOf(bar.serving);
+    for (const span of bar.serving.filter(isInView)) {
+      const [left, length] = extentOf(span);
       box(pen, colours.soft, left, y - 7, length, 14);
       box(pen, colours.accent, left, y - 7, 2, 14);
       label(pen, colours.text, [bar.brief, bar.host], left + 6, y, length - 8);
-    } else caption(colours.dim, [`${bar.brief}, not ready`, bar.host], x + 6, y, { width, isSolid: true });
+    }
+    if (!bar.serving.some(isInView)) caption(colours.dim, [`${bar.brief}, not serving`, bar.host], x + 6, y, { width, isSolid: true });
     const room = Math.min(chartWidth, xOf(bars[index + 1]?.at ?? runEnd)) - x - width - 6;
     if (bar.reason) caption(colours.dim, [`× ${bar.host}: ${bar.reason}`, "×"], x + width + 3, y, { width: room });
     targets.push([bar, [x, y, x + width, y]]);

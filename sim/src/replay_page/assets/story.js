@@ -3,18 +3,30 @@
 const STORY_LINES_MAX = 12;
 const NAMES_MAX = 5;
 /** The same thing on several nodes within this time is one line. */
-const TOGETHER_US = 6e6;
+const TOGETHER_US = Math.min(6e6, runEnd / 25);
 /** Events of the fleet that the lanes of tasks show better, or that explain nothing. */
 const ROUTINE = /^(task\.(?!assigned|failed|rejected)|node\.(joined|labelled|updated)|volume\.(created|placed))/;
 
 const listed = (names) =>
   names.length > NAMES_MAX ? `${names.slice(0, NAMES_MAX - 1).join(", ")} and ${names.length - NAMES_MAX + 1} more` : names.join(", ");
 
+/** A step without a text is logged as its table. */
+function describeStep(text) {
+  const value = (key) => text.match(new RegExp(`^{.*? ${key} = "([^"]*)"`))?.[1].replaceAll("_", " ");
+  return ["kind", "who", "service"].map(value).filter(Boolean).join(": ") || text;
+}
+
+const taskIn = (text, kind) => text.match(new RegExp(`^task\\.${kind}: \\S+ \\(task (\\d+)`))?.[1];
+const assignedAt = new Map(storyEvents.map(({ text, at }) => [taskIn(text, "assigned"), at]));
+
 /** Who and what, if an event is worth words in the chart. The simulator logs such ones in capitals. */
 function wordsOf(event) {
   const { place, text } = event;
-  if (isStep(event)) return { what: text.slice(2), isStep: true };
+  if (isStep(event)) return { what: describeStep(text.slice(2)), isStep: true };
   if (place === FLEET_LANE) {
+    const created = taskIn(text, "created");
+    const waits = created && (assignedAt.get(created) ?? runEnd) - event.at > TOGETHER_US;
+    if (waits) return { who: text.split(" ")[1], what: "waiting for a place" };
     if (ROUTINE.test(text)) return undefined;
     const message = text.replace(/^\S+: | \((task|epoch) \d+\)/g, "");
     if (text.startsWith("task.assigned")) return { who: message.replace("assigned to", "on"), what: "placed" };
@@ -23,7 +35,7 @@ function wordsOf(event) {
   }
   if (!periods.has(place) || !/^(is started|[^:]*\b[A-Z]{4,}\b)/.test(text)) return undefined;
   const what = text.split("\n")[0].replace(/\b(?!SIG)[A-Z]{4,}\b/g, (word) => word.toLowerCase());
-  return { who: place, what: what.replace(/^is /, "").replace(/^loses/, "lost") };
+  return { who: place, what: what.replace(/^is /, "").replace(/^loses/, "lost").replace(/^receives/, "got").replace("BUG", "bug") };
 }
 
 for (const event of storyEvents) if (event.at >= firstStepAt) event.words = wordsOf(event);
@@ -33,7 +45,7 @@ const happenings = [...Map.groupBy(storyEvents.filter((event) => event.words), (
   .flatMap((same) => runsOf(same, (last, next) => next.words.who && next.at - last.at < TOGETHER_US))
   .map((same) => {
     const [{ at, place, words }] = same;
-    const who = listed([...new Set(same.map((event) => event.words.who))].sort(byName));
+    const who = listed([...new Set(same.map((event) => machineOf(event.words.who ?? "")))].sort(byName));
     const text = words.what === "placed" ? `new tasks: ${who}` : `${who} ${words.what}`.trim();
     return { at, place, text, isStep: words.isStep };
   })
@@ -71,7 +83,7 @@ function showStory() {
   const spared = services.filter((service) => !harmed.includes(service)).map((service) => service.name);
   const lines = harmed.map((service) => element("li", {}, element("b", {}, `${service.name}: `), `${describeHarm(service)}.`));
   const part = (title, ...children) => element("div", {}, element("h2", {}, title), ...children);
-  const note = spared.length && element("p", { className: "dim" }, `Not affected: ${listed(spared)}.`);
+  const note = spared.length && element("p", { className: "dim" }, `No lost copy and no failed call: ${listed(spared)}.`);
   // The card of a failure is more important.
   const shown = failures.length ? 4 : STORY_LINES_MAX;
   if (happenings.length && !marked.some((event) => event.key)) byId("story").append(part("What happened", foldedList(happenings.map(storyLine), shown, "moments")));
