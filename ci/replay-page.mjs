@@ -37,7 +37,7 @@ async function inspect(name, height = 1300) {
 await page.goto(`file://${dir}/rehearsal.html`);
 assert.equal(await text("h1"), "One failure can take down shop-checkout and shop-search.");
 assert.match(await text("#advice"), /shop-search run on more machines.*two copies of shop-checkout.*replicas: 2/s);
-await inspect("rehearsal", Math.ceil((await page.locator(".halves").boundingBox()).y) + 24);
+await inspect("rehearsal", Math.ceil((await page.locator(".notes").boundingBox()).y) + 24);
 await page.getByRole("button", { name: "A machine loses power" }).click();
 assert.equal(await page.locator("#matrix .part").count(), 3);
 await page.locator("#matrix .part .down").first().press("Enter");

@@ -14,9 +14,9 @@ const NAMES_MAX = 3;
 const GRADES = {
   fine: "keeps serving",
   pause: `pauses for up to ${data.pause_ms_max / 1000} s`,
-  failing: "a share of the calls keeps failing",
-  down: "down, but comes back by itself",
-  until_repaired: "down until somebody repairs it",
+  failing: "fails some calls",
+  down: "down, comes back by itself",
+  until_repaired: "down until repaired",
   data_lost: "loses data",
 };
 const CLASSES = ["single", "rollout", "several"];
@@ -70,7 +70,8 @@ for (const [index, { cells }] of advice.entries()) for (const [row, column] of c
 const rankOf = (cell) => Object.keys(GRADES).indexOf(cell.grade);
 const isSerious = (cell) => !["fine", "pause"].includes(cell.grade);
 const lengthOf = (cell) => cell.downtime.worst.ms ?? Number.MAX_SAFE_INTEGER;
-const worstFirst = (a, b) => rankOf(b) - rankOf(a) || lengthOf(b) - lengthOf(a) || (b.failed_calls?.worst ?? 0) - (a.failed_calls?.worst ?? 0);
+const failedOf = (cell) => (cell.downtime.worst.ms === undefined ? 0 : (cell.failed_calls?.worst ?? 0));
+const worstFirst = (a, b) => rankOf(b) - rankOf(a) || lengthOf(b) - lengthOf(a) || failedOf(b) - failedOf(a);
 const worstOf = (cells) => cells.reduce((worst, cell) => (worstFirst(cell, worst) < 0 ? cell : worst));
 const failingPercent = (cell) => cell.facts.find((fact) => fact.kind === "keeps_failing")?.percent;
 
@@ -125,8 +126,7 @@ function matrixRow(title, outages, shown, className = "") {
 /** The rows of the single outages exist only while their group is open: there may be thousands of cells. */
 function matrixGroup(outages, shown) {
   const [first] = outages;
-  const isApart = first !== measured[0] && first === measured.find((row) => row.class === first.class);
-  const body = element("tbody", { className: isApart ? "apart" : "" });
+  const body = element("tbody", { className: first.class === "several" && !leading.includes(first) ? "beyond" : "" });
   const toggle = element("button", { ariaExpanded: "false" }, KINDS[first.kind], small(`the worst of ${outages.length}`));
   toggle.onclick = () => {
     const opens = body.rows.length === 1;
@@ -150,6 +150,8 @@ function showMatrix() {
   const groups = [...Map.groupBy(measured, (row) => row.kind).values()];
   const head = element("thead", {}, element("tr", {}, element("th", { scope: "col" }, small("Outage")), heads));
   byId("matrix").replaceChildren(head, ...groups.map((outages) => matrixGroup(outages, shown)));
+  const note = element("td", { colSpan: shown.length + 1 }, small("Beyond the verdict: several failures at once"));
+  document.querySelector(".beyond")?.before(element("tbody", { className: "divider" }, element("tr", {}, note)));
 }
 
 function showLegend() {
@@ -226,18 +228,20 @@ function showAdvice() {
 function showDataAtRisk() {
   const risks = measured.flatMap((row) => row.cells.flatMap((cell) => cell.data_at_risk.map((risk) => ({ ...risk, row, name: dataName(risk, cell.subject) }))));
   const lines = [...Map.groupBy(risks.sort((a, b) => b.is_lost - a.is_lost), (risk) => risk.name)].map(([name, all]) => {
-    const outages = (isLost) => listed([...new Set(all.filter((risk) => risk.is_lost === isLost).map((risk) => risk.row.name))]) || "none";
-    return [name, outages(true), outages(false)];
+    const outages = (isLost) => listed([...new Set(all.filter((risk) => risk.is_lost === isLost).map((risk) => risk.row.name))]);
+    const [lost, away] = [outages(true), outages(false)];
+    const fates = [lost && `lost by ${lost}`, away && `out of reach during ${away}`].filter(Boolean);
+    return element("p", { className: lost ? "mark data_lost" : "" }, element("b", {}, name), `: ${fates.join("; ")}.`);
   });
-  const none = element("p", {}, "None of these outages loses data, or puts it out of reach.");
-  byId("data-at-risk").append(lines.length ? table(["Data", "Outages that lose it", "Out of reach during"], lines) : none);
+  const none = risks.some((risk) => risk.is_lost) ? "" : element("p", { className: "mark fine" }, "None of these outages loses data.");
+  byId("data-at-risk").append(none, ...lines);
 }
 
 function showReplay() {
   byId("replay").hidden = columns.length === 0;
   if (columns.length === 0) return;
   const cell = worstOf(columns.map((column) => column.worst));
-  const text = `${cell.row.title}, seed ${cell.worst_seed}. The command writes a page with each copy of ${nameOf(cell.subject)}, each failed call and each message.`;
+  const text = `${cell.row.title}, seed ${cell.worst_seed}. This writes a page with each task, each failed call and each message.`;
   byId("replay").append(element("p", {}, text), block([cell.replay]));
 }
 
@@ -252,6 +256,9 @@ byId("results").classList.toggle("many", columns.length > BESIDE_MAX);
 byId("all-columns").parentNode.hidden = mainColumns.length === columns.length;
 byId("all-columns").after(` Show ${columns.length - mainColumns.length} more that are less affected`);
 byId("all-columns").onchange = showMatrix;
+const scroller = byId("matrix").parentNode;
+const sizes = new ResizeObserver(() => (byId("sideways").hidden = scroller.scrollWidth <= scroller.clientWidth));
+for (const watched of [scroller, byId("matrix")]) sizes.observe(watched);
 showVerdict();
 showMatrix();
 showLegend();

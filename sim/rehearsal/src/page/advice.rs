@@ -1,7 +1,7 @@
 //! What to change: the remedies of all effects, merged, ranked and put into words.
 
 use super::remedy::{CHECK_INTERVAL_S, Copies, Remedy, Rollout, remedies, spec_of, zones};
-use super::verdict::{Class, Grade, listed};
+use super::verdict::{Class, Grade, NAMES_MAX, listed};
 use crate::{Fact, OutageResult, Rehearsal, Subject};
 use blueprint::Blueprint;
 use serde::Serialize;
@@ -94,7 +94,7 @@ fn describe(
     }));
     let names = Vec::from_iter(names);
     let who = listed(&names);
-    match remedy {
+    let mut advice = match remedy {
         Remedy::Copies(change) => copies(change, &names),
         Remedy::Rollout(change) => rollout(change, &names),
         Remedy::Managers => managers(cluster),
@@ -147,7 +147,11 @@ fn describe(
              has ended. Give the lease up only if the program may run twice.",
         )
         .run_each("service update", &names, "--lease=false"),
+    };
+    if names.len() > NAMES_MAX {
+        advice.why += &format!(" This is about {}.", names.join(", "));
     }
+    advice
 }
 
 impl Advice {

@@ -118,6 +118,14 @@ fn of_service(
     {
         remedies.push(Remedy::Backup);
     }
+    // The proxy at one end of a cut link has no other copy to turn to.
+    let is_on_one_machine = (spec.mode == Mode::Replicated
+        && (spec.replicas == 1 || spec.common_volumes().next().is_some()))
+        || workers(cluster, &spec.placement.constraints).len() == 1;
+    let is_link = matches!(row.outage.faults[..], [Fault::CutLink(..)]);
+    if is_link && is_on_one_machine && Grade::of(effect) == Grade::Failing {
+        remedies.extend(of_all_copies(cluster, spec));
+    }
     let is_pending = effect
         .facts
         .iter()

@@ -6,7 +6,7 @@ use serde::Serialize;
 /// Up to this time without service, something has failed over. Beyond it, it was down.
 pub(super) const PAUSE_MS_MAX: u64 = 5_000;
 /// Further names in a sentence are counted.
-const NAMES_MAX: usize = 4;
+pub(super) const NAMES_MAX: usize = 4;
 
 /// How bad the worst run of an effect is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -44,6 +44,8 @@ pub(super) fn failing_percent(effect: &Effect) -> Option<u32> {
 /// Orders effects: the greater one is worse.
 pub(super) fn harm(effect: &Effect) -> (Grade, Downtime, Option<u64>) {
     let failed = effect.failed_calls.map(|calls| calls.worst);
+    // Until a repair, their number shows only how long the run was.
+    let failed = failed.filter(|_| effect.downtime.worst != Downtime::UntilRepaired);
     (Grade::of(effect), effect.downtime.worst, failed)
 }
 
@@ -101,10 +103,11 @@ pub(super) struct Finding {
 /// Sentences, the most important first. There is at least one.
 pub(super) fn verdict(result: &Rehearsal) -> Vec<Finding> {
     let broken: usize = result.outages.iter().map(|row| row.broken_runs.len()).sum();
-    let classes = Class::ALL
-        .into_iter()
-        .filter_map(|class| of_class(class, result));
-    let mut findings: Vec<Finding> = classes.collect();
+    let classes = [Class::Single, Class::Rollout].map(|class| of_class(class, result));
+    let mut findings = Vec::from_iter(classes.into_iter().flatten());
+    if findings.is_empty() {
+        findings.extend(of_class(Class::Several, result));
+    }
     if broken > 0 || findings.is_empty() {
         let runs = counted(broken, "run");
         let text = match broken {
@@ -149,10 +152,15 @@ fn of_class(class: Class, result: &Rehearsal) -> Option<Finding> {
         (!names.is_empty()).then(|| format!("{verb} {}", listed(&names)))
     }));
     let who = class.words();
+    let none = match class {
+        Class::Single => "No single failure",
+        Class::Rollout => "No bad rollout",
+        Class::Several => "None of these outages",
+    };
     let text = match longest {
         _ if !parts.is_empty() => format!("{who} can {}.", parts.join(", and ")),
-        Downtime::Ms(0) => format!("{who} took nothing down."),
-        _ => format!("{who} took nothing down: the longest pause was {longest}."),
+        Downtime::Ms(0) => format!("{none} took anything down."),
+        _ => format!("{none} took anything down: the longest pause was {longest}."),
     };
     Some(Finding {
         is_good: parts.is_empty(),
