@@ -1,3 +1,5 @@
+//! Advice and verdict for given effects. Advised keys are read back as a Compose file.
+
 use super::advice::{Advice, advice};
 use super::*;
 use crate::{
