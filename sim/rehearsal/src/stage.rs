@@ -14,6 +14,8 @@ use std::time::Duration;
 pub const OPEN_LABEL: (&str, &str) = ("rehearsal", "open");
 /// Hosts of the simulator itself.
 const RESERVED_NAMES: [&str; 2] = ["users", "operator"];
+/// A broker takes records for this long without the leader of the managers.
+const BROKER_LEASE: Duration = Duration::from_secs(30);
 /// A rollout is watched for this long at most.
 const ROLLOUT_MAX: Duration = Duration::from_secs(900);
 /// Time for elections, retries and reports, besides what settings say.
@@ -167,6 +169,9 @@ impl Stage {
         let mut timers = down.map_or(knobs.worker_down, Duration::from_millis);
         if self.services.iter().any(|service| service.spec.lease) {
             timers = timers.max(knobs.worker_lease);
+        }
+        if !self.topics.is_empty() {
+            timers = timers.max(BROKER_LEASE);
         }
         let is_rollout = |fault: &Fault| matches!(fault, Fault::Rollout(_));
         if faults.iter().all(is_rollout) {

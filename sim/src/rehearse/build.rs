@@ -35,13 +35,14 @@ pub(super) async fn build(cluster: &Cluster, stage: &Stage) -> Result<Layout, St
     Layout::of(stage, &newest(cluster))
 }
 
-/// Whether a task is starting or stopping, or a rollout is under way.
+/// Whether a task is starting or stopping, or a rollout is under way that does not wait for room.
 pub(super) fn is_changing(cluster: &Cluster, stage: &Stage) -> bool {
     let (state, now) = (newest(cluster), cluster.recorder.now());
     let view = &state.fleet.view;
+    let lacks_room = |id| view.tasks.of_service(id).any(|task| task.is_pending());
     let mut placed = view.tasks.values().filter(|task| task.worker.is_some());
     placed.any(|task| task.is_stopping() || task.is_live() && !task.is_available())
-        || view.services.values().any(|it| it.rollout.is_moving())
+        || view.services.values().any(|it| it.rollout.is_moving() && !lacks_room(it.id))
         // Without a health check, managers do not know that a process is not ready.
         || cluster.process_log.runs().iter().any(|run| {
             run.ended.is_none() && stage.service(&run.service).is_some_and(|it| now < run.started + it.start)

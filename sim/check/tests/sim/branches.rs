@@ -1,16 +1,13 @@
 //! Branches of plans, the curve of a failure, and the grouping of failures.
 
+use crate::support::in_own_process;
 use scenarios::failure;
 use sim::inevitability::{curve, describe};
 use sim::plan::Plan;
 use sim::replay_page::Branches;
 use sim::report::Report;
-use sim::runner::{Job, run_all, warm_up};
+use sim::runner::{Job, run_all};
 use sim::trace::Level;
-use std::process::Command;
-
-/// Makes a child process do the runs.
-const CHILD: &str = "SIM_CHECK_BRANCHES";
 
 fn plan() -> Plan {
     Plan::of(&scenarios::find("short-managers").unwrap(), 1, None)
@@ -37,7 +34,6 @@ fn puts(report: &Report) -> Vec<bool> {
 }
 
 fn compare_branches() {
-    warm_up();
     let text = r#"
         [cluster]
         nodes = [3]
@@ -73,18 +69,10 @@ fn compare_branches() {
 
 #[test]
 fn branch_changes_a_run_only_from_its_time_on() {
-    if std::env::var(CHILD).is_ok() {
-        return compare_branches();
-    }
-    // With one thread, as the runner needs it for forks, and with the allocator as `storm` has it.
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "--test-threads=1"])
-        .arg("branches::branch_changes_a_run_only_from_its_time_on")
-        .envs([(CHILD, "1"), ("MIMALLOC_PURGE_DELAY", "-1")])
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&child.stdout);
-    assert!(printed.contains("ok. 1 passed"), "{printed}");
+    in_own_process(
+        "branches::branch_changes_a_run_only_from_its_time_on",
+        compare_branches,
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Rehearsals find what was built into a cluster, and their replays show the same.
 
+use crate::support::in_own_process;
 use blueprint::{Blueprint, Input};
 use rehearsal::{Downtime, Effect, Fact, Rehearsal, Stage};
 use sim::rehearse::{Disk, Options, rehearse, run_once};
@@ -8,7 +9,6 @@ use std::sync::Arc;
 
 /// Workers are marked down early, so that runs are short.
 fn stage(mut blueprint: Blueprint) -> Arc<Stage> {
-    sim::runner::warm_up();
     blueprint.settings.down_after_ms = Some(6_000);
     Arc::new(Stage::new(blueprint).unwrap())
 }
@@ -61,7 +61,6 @@ fn effect<'a>(result: &'a Rehearsal, outage: usize, subject: &str) -> &'a Effect
         .unwrap()
 }
 
-#[test]
 fn both_weak_points_of_the_example_are_found_and_replayed() {
     let stage = example("compose.yaml");
     let result = run(&stage, &["machine"]);
@@ -99,13 +98,11 @@ fn both_weak_points_of_the_example_are_found_and_replayed() {
     }
 }
 
-#[test]
 fn mended_example_keeps_its_limits() {
     let result = run(&example("mended.yaml"), &["machine"]);
     assert_eq!(exceeded(&result), [] as [&str; 0]);
 }
 
-#[test]
 fn tasks_volumes_and_partitions_are_where_the_export_has_them() {
     let export = "machine = [{ name = 'm', count = 3 }]
         volumes = { data = 'm3' }
@@ -132,7 +129,6 @@ fn tasks_volumes_and_partitions_are_where_the_export_has_them() {
     assert_eq!(effect(&result, 0, "keys").data_at_risk, []);
 }
 
-#[test]
 fn service_that_fits_nowhere_is_explained() {
     let export = "machine = [{ name = 'm', cpus = 1 }]
         service = [{ name = 'big', resources.reservations.cpu_milli = 2000 }]";
@@ -142,4 +138,14 @@ fn service_that_fits_nowhere_is_explained() {
         error.contains("big has no place") && error.contains("CPU"),
         "{error}"
     );
+}
+
+#[test]
+fn rehearsals_show_what_was_built_in() {
+    in_own_process("rehearse::rehearsals_show_what_was_built_in", || {
+        both_weak_points_of_the_example_are_found_and_replayed();
+        mended_example_keeps_its_limits();
+        tasks_volumes_and_partitions_are_where_the_export_has_them();
+        service_that_fits_nowhere_is_explained();
+    });
 }

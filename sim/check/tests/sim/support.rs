@@ -124,3 +124,20 @@ pub(crate) async fn hear(stream: &mut Stream, text: &str) {
 pub(crate) async fn within<T>(span: Duration, work: impl Future<Output = T>) -> Option<T> {
     madsim::time::timeout(span, work).await.ok()
 }
+
+/// Runs `body` of the test `name` with one thread, as the runner needs it for forks, and with the
+/// allocator as `storm` has it.
+pub(crate) fn in_own_process(name: &str, body: fn()) {
+    const CHILD: &str = "SIM_CHECK_OWN_PROCESS";
+    if std::env::var(CHILD).is_ok() {
+        sim::runner::warm_up();
+        return body();
+    }
+    let child = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "--test-threads=1", name])
+        .envs([(CHILD, "1"), ("MIMALLOC_PURGE_DELAY", "-1")])
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&child.stdout);
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
+}
