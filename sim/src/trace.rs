@@ -4,9 +4,11 @@
 //! every note of the network, with virtual time and place. Two runs are equal if and only if their
 //! hashes and counts are.
 
+use crate::explore::states::track;
 use crate::net::Capture;
 use crate::oracle::raft::RaftChecker;
 use crate::oracle::refusals::RefusalChecker;
+use crate::replay_page::ServiceLogs;
 use crate::situations::SituationTracker;
 use crate::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
 use base::types::{NodeId, Role};
@@ -66,6 +68,7 @@ struct RecorderState {
     /// Data for the timeline; empty if no text is kept.
     timeline: Timeline,
     capture: Option<Capture>,
+    service_logs: Option<ServiceLogs>,
     clients: HistoryRecorder,
     /// The Raft checker.
     oracle: RaftChecker,
@@ -94,6 +97,7 @@ impl Recorder {
             events: Vec::new(),
             timeline: Timeline::default(),
             capture: (text_level == Some(Level::Traffic)).then(Capture::default),
+            service_logs: None,
             clients: HistoryRecorder::default(),
             oracle: RaftChecker::default(),
             refusals: RefusalChecker::default(),
@@ -119,6 +123,7 @@ impl Recorder {
     }
 
     pub fn log(&self, place: &str, level: Level, text: impl Into<String>) {
+        crate::branch::take_due();
         let (at, text) = (self.now(), text.into());
         let mut inner = self.lock();
         inner.digest(at, place, text.as_bytes());
@@ -154,6 +159,7 @@ impl Recorder {
         (from, to): (Duration, Duration),
         text: impl Into<String>,
     ) {
+        track(|states| states.on_fault(place, kind, from, to));
         let mut inner = self.lock();
         if inner.text_level.is_some() {
             let (from_us, to_us) = (micros(from), micros(to));
@@ -168,8 +174,17 @@ impl Recorder {
         }
     }
 
+    /// Keeps the logs of the services of `cluster`, if this run is for a replay page.
+    pub(crate) fn follow_services(&self, cluster: &crate::cluster::Cluster) {
+        let mut inner = self.lock();
+        if inner.capture.is_some() {
+            inner.service_logs = Some(ServiceLogs::of(cluster));
+        }
+    }
+
     /// Counts a hit of a probe: a situation that should occur in some runs.
     pub fn sometimes(&self, probe: &'static str) {
+        track(|states| states.reach(self.now(), probe));
         *self.lock().probes.entry(probe).or_default() += 1;
     }
 
@@ -191,6 +206,7 @@ impl Recorder {
             events: &inner.events,
             timeline: inner.text_level.is_some().then_some(&inner.timeline),
             capture: inner.capture.as_ref(),
+            service_logs: inner.service_logs.as_ref(),
             clients: &inner.clients,
             oracle: &inner.oracle,
             situations: &inner.situations,
@@ -280,6 +296,7 @@ pub struct Recording<'a> {
     pub timeline: Option<&'a Timeline>,
     /// The traffic, at [`Level::Traffic`].
     pub capture: Option<&'a Capture>,
+    pub service_logs: Option<&'a ServiceLogs>,
     /// The history of the clients of keys.
     pub clients: &'a HistoryRecorder,
     /// The Raft checker.
@@ -312,6 +329,7 @@ impl RecorderState {
 
     /// Adds a state change to the timeline.
     fn add_state_change(&mut self, at: Duration, place: &str, state: State) {
+        track(|states| states.on_state(at, place, state));
         if self.text_level.is_some() {
             let change = StateChange {
                 at_us: micros(at),
@@ -363,6 +381,9 @@ impl NodeJournal {
         let mut inner = self.recorder.lock();
         let bytes = compact(event);
         inner.digest(at, &self.name, &bytes);
+        if level_of(event) == Level::Story || matches!(event, Event::Trimmed { .. }) {
+            track(|states| states.on_event(at, &self.name, event));
+        }
         let is_control = !event.is_of_other_group();
         let level = if is_control {
             level_of(event)

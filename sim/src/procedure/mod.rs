@@ -21,6 +21,8 @@ mod restart;
 mod restore;
 pub(crate) mod storage;
 
+pub(crate) use checks::read_keys;
+
 use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::planted::PlantedBug;
@@ -83,7 +85,7 @@ struct RunState {
 
 pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -> Report {
     let choices = &plan.scenario.procedure;
-    let mut rng = world.rngs().stream("procedure.kind");
+    let mut rng = world.stream("procedure.kind");
     let procedure = choices[rng.random_range(0..choices.len())];
     let plan = Plan {
         groups: false,

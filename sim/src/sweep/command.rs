@@ -75,7 +75,7 @@ pub(crate) struct RunArgs {
     failures_max: usize,
     /// Store what these runs have cost in scenarios/costs.toml, by which sweeps are divided
     #[arg(long, conflicts_with = "file")]
-    write_costs: bool,
+    pub(crate) write_costs: bool,
 }
 
 #[derive(Args)]
@@ -278,7 +278,7 @@ fn write_costs(summary: &Summary) -> Result<()> {
 }
 
 /// A progress bar, shown only on a terminal.
-fn progress(total: u64) -> ProgressBar {
+pub(crate) fn progress(total: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} runs  {msg}  {eta} left")
         .unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(total).with_style(style)

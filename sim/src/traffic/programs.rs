@@ -29,7 +29,8 @@ pub struct Programs {
 impl Programs {
     /// None if the run has no callers.
     pub fn of(cluster: &Cluster, host: &str, node: &Arc<NodeHandle>) -> Option<Self> {
-        let has_callers = !cluster.plan.scenario.workload.callers.is_empty();
+        let plan = &cluster.plan;
+        let has_callers = plan.trial.is_some() || !plan.scenario.workload.callers.is_empty();
         has_callers.then(|| Programs {
             host: host.to_owned(),
             world: cluster.world.clone(),
@@ -89,7 +90,7 @@ impl Programs {
             recorder: self.recorder.clone(),
             net: self.net(),
             clock: Clock::new(self.world.clocks.start(&self.host)),
-            rng: Mutex::new(self.world.rngs().stream(&stream)),
+            rng: Mutex::new(self.world.stream(&stream)),
             assignment: assignment.clone(),
             attempt,
             behaviour: behaviour.clone(),

@@ -12,6 +12,7 @@
 )]
 
 mod behaviour;
+mod branches;
 mod clock;
 mod coverage;
 mod determinism;
@@ -30,6 +31,7 @@ mod planted;
 mod polls;
 mod processor;
 mod rare;
+mod rehearse;
 mod support;
 mod sweep;
 mod untrusted;

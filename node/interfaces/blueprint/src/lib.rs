@@ -1,0 +1,220 @@
+//! The description of a cluster that a rehearsal builds: machines, services, volumes and topics.
+//!
+//! Reading order: this file, the types; `strip`, what is kept of a service; `file`, the TOML that
+//! `cluster export` writes and people edit; `check`; `input`, the flags and Compose files.
+//!
+//! Pure. It never has a secret or a value.
+
+mod check;
+mod file;
+mod input;
+mod strip;
+#[cfg(test)]
+mod tests;
+
+pub use compose::project::{Access, Entry, Files};
+pub use input::Input;
+
+use base::knobs::Profile;
+use service::Spec;
+use service::constraint::{Constraint, ROLE_LABEL};
+use service::spec::{Amounts, Mode};
+use service::status::Availability;
+use service::upstreams::{Upstream, slot_and_service};
+use std::collections::BTreeMap;
+
+/// The label of a worker that names its zone.
+pub const ZONE_LABEL: &str = "zone";
+/// How long a service takes to start if nobody has measured or stated it, milliseconds.
+pub const START_MS_DEFAULT: u64 = 2_000;
+
+/// A cluster. One that was read has a manager, unique names, valid specifications, and refers only
+/// to machines that exist and have the role.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Blueprint {
+    pub settings: Settings,
+    pub machines: Vec<Machine>,
+    pub services: Vec<Service>,
+    /// The machine of each volume that has one. The others go where their first task goes.
+    pub volumes: BTreeMap<String, String>,
+    pub topics: Vec<Topic>,
+    /// What was assumed or left out, one sentence each, for the reader of the result.
+    pub notes: Vec<String>,
+}
+
+/// What decides how fast the cluster reacts. `None` is the default of the product.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Settings {
+    pub profile: Option<Profile>,
+    /// The setting `workers.down_after_ms`.
+    pub down_after_ms: Option<u64>,
+    /// Round trip between machines of different zones. `None`: as within a zone.
+    pub zone_round_trip_ms: Option<u64>,
+}
+
+/// What fails as a whole. Its manager and its worker both have its name.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Machine {
+    pub name: String,
+    pub role: Role,
+    /// Of its worker. Never zero.
+    pub capacity: Amounts,
+    /// All labels of its worker. [`ZONE_LABEL`] is also the zone of its manager.
+    pub labels: BTreeMap<String, String>,
+    /// Such as `linux/amd64`.
+    pub platform: String,
+    pub availability: Availability,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Manager,
+    Worker,
+    #[default]
+    Both,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Service {
+    /// Has what placement, rollouts and the proxy use, and nothing of the application: no image, no
+    /// variables, no secrets, and a placeholder as the command, also in a health check.
+    pub spec: Spec,
+    /// From the assignment of a task until it serves. `None`: [`START_MS_DEFAULT`] is assumed.
+    pub start_ms: Option<u64>,
+    /// The machine of each task now, by slot. The scheduler places the remaining ones.
+    pub tasks: Vec<String>,
+    /// The services that it needs, as far as known: `depends_on` and `upstreams`.
+    pub needs: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Topic {
+    pub name: String,
+    pub partitions: u32,
+    pub replicas: u32,
+    /// The managers of each partition now. Empty: the cluster decides.
+    pub placement: Vec<Vec<String>>,
+}
+
+impl Blueprint {
+    /// Finds a service by its name, or by its name within a stack: `web` for `shop-web`.
+    /// The error lists the names to choose from.
+    pub fn service(&self, name: &str) -> Result<&Service, String> {
+        self.position(name).map(|at| &self.services[at])
+    }
+
+    fn position(&self, name: &str) -> Result<usize, String> {
+        let dashed = name.to_ascii_lowercase().replace(['_', '.'], "-");
+        let specs = || self.services.iter().map(|service| &service.spec);
+        if let Some(at) = specs().position(|spec| spec.name == dashed) {
+            return Ok(at);
+        }
+        let mut found = specs().enumerate().filter(|(_, spec)| {
+            (spec.stack.as_ref()).is_some_and(|stack| spec.name == format!("{stack}-{dashed}"))
+        });
+        match (found.next(), found.next()) {
+            (Some((at, _)), None) => Ok(at),
+            (Some((_, first)), Some((_, second))) => Err(format!(
+                "{name} can be {} or {}: use the full name",
+                first.name, second.name
+            )),
+            (None, _) => {
+                let names = Vec::from_iter(specs().map(|spec| spec.name.as_str())).join(", ");
+                Err(format!(
+                    "there is no service {name}: the services are [{names}]"
+                ))
+            }
+        }
+    }
+
+    /// Adds the note `what: a, b`, unless there are no names.
+    pub fn note_names(&mut self, what: &str, names: &[String]) {
+        if !names.is_empty() {
+            self.notes.push(format!("{what}: {}.", names.join(", ")));
+        }
+    }
+
+    /// Removes the jobs with these names, and those with a schedule: nobody calls them. Then
+    /// completes each [`Service::needs`] from `upstreams`, and drops what refers to nothing.
+    pub fn leave_out_jobs(&mut self, jobs: &[String]) {
+        let is_job = |Service { spec, .. }: &mut Service| {
+            spec.schedule.is_some() || jobs.contains(&spec.name)
+        };
+        let removed = self.services.extract_if(.., is_job);
+        let removed = Vec::from_iter(removed.map(|job| job.spec.name));
+        self.note_names("Jobs are left out", &removed);
+
+        let names = Vec::from_iter(
+            self.services
+                .iter()
+                .map(|service| service.spec.name.clone()),
+        );
+        for Service { spec, needs, .. } in &mut self.services {
+            for upstream in spec.upstreams.iter().flat_map(|text| Upstream::parse(text)) {
+                let name = slot_and_service(upstream.name).map_or("", |(_, name)| name);
+                let name = name.replace('_', "-");
+                let in_stack = spec.stack.as_ref().map(|stack| format!("{stack}-{name}"));
+                needs.push(in_stack.filter(|name| names.contains(name)).unwrap_or(name));
+            }
+            needs.retain(|name| names.contains(name) && *name != spec.name);
+            needs.sort();
+            needs.dedup();
+        }
+        // The volumes of a global service are named after ids of workers, which no copy has.
+        self.volumes.retain(|name, _| {
+            self.services.iter().any(|Service { spec, .. }| {
+                let mount = spec.mount_of(name, spec.replicas);
+                mount.is_some_and(|mount| !(mount.per_replica && spec.mode == Mode::Global))
+            })
+        });
+    }
+}
+
+impl Service {
+    /// Keeps of `spec` only what a rehearsal needs.
+    pub fn new(spec: &Spec) -> Self {
+        Service {
+            spec: strip::spec(spec),
+            start_ms: None,
+            tasks: Vec::new(),
+            needs: Vec::new(),
+        }
+    }
+}
+
+impl Machine {
+    /// A machine with 4 CPUs and 16 GiB, and the labels that `seaworthy join` gives it.
+    pub fn new(name: impl Into<String>, role: Role) -> Self {
+        let label = (role == Role::Both).then(|| (ROLE_LABEL.to_owned(), "manager".to_owned()));
+        Machine {
+            name: name.into(),
+            role,
+            capacity: Amounts {
+                cpu_milli: 4_000,
+                memory_bytes: 16 << 30,
+            },
+            labels: label.into_iter().collect(),
+            platform: "linux/amd64".to_owned(),
+            availability: Availability::Active,
+        }
+    }
+
+    /// Whether it is a worker that meets all these constraints.
+    fn meets(&self, constraints: &[String]) -> bool {
+        let mut rules = constraints.iter().flat_map(|text| Constraint::parse(text));
+        self.is_worker() && rules.all(|rule| rule.holds(&self.name, &self.platform, &self.labels))
+    }
+
+    pub fn is_manager(&self) -> bool {
+        self.role != Role::Worker
+    }
+
+    pub fn is_worker(&self) -> bool {
+        self.role != Role::Manager
+    }
+
+    pub fn zone(&self) -> Option<&str> {
+        self.labels.get(ZONE_LABEL).map(String::as_str)
+    }
+}
