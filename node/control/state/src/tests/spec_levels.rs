@@ -2,9 +2,7 @@
 //! apply an entry that has it.
 //!
 //! `spec-level-1.txt` lists the fields and values that level 1 allows. Every other one needs a row
-//! in [`LATER`], and [`needed`] must return a later level for each command that carries it. Only
-//! while `ci/previous-release` names no release, `SEAWORTHY_GOLDEN=1 cargo test -p state
-//! spec_levels` adds it to level 1 instead.
+//! in [`LATER`], and [`needed`] must return a later level for each command that carries it.
 
 use crate::cluster::SiteChange;
 use crate::command::{ClusterOp, Command, Op};
@@ -104,19 +102,8 @@ fn faults(level_1: &str, later: &[Later]) -> Vec<String> {
 }
 
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "files of the repository, and the variable that records one"
-)]
 fn every_field_of_a_service_has_a_feature_level() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/spec-level-1.txt");
-    let previous = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../ci/previous-release");
-    let previous = std::fs::read_to_string(previous).unwrap();
-    if std::env::var("SEAWORTHY_GOLDEN").is_ok() && previous.lines().any(|line| line == "none") {
-        let text: String = fields().iter().map(|line| format!("{line}\n")).collect();
-        std::fs::write(path, text).unwrap();
-    }
-    let faults = faults(&std::fs::read_to_string(path).unwrap(), LATER);
+    let faults = faults(include_str!("spec-level-1.txt"), LATER);
     assert!(
         faults.is_empty(),
         "see the comment of this file: {faults:?}"

@@ -331,12 +331,12 @@ fn snapshot_with_format_1_is_refused_and_does_not_count_as_damaged() {
 
 /// An earlier build wrote this file. Later versions must read it and continue from it.
 ///
-/// `SEAWORTHY_RECORD=1 cargo test -p store recorded_snapshot` writes the file again. Do that only
-/// for a new format of the state.
+/// `SEAWORTHY_RECORD=1 cargo test -p store recorded_snapshot` writes the file for a new format of
+/// the state. It replaces none that exists.
 #[test]
 fn recorded_snapshot_still_reads() {
     let path = fixture(base::view::FORMAT);
-    if std::env::var("SEAWORTHY_RECORD").is_ok() {
+    if std::env::var("SEAWORTHY_RECORD").is_ok() && !path.exists() {
         let dir = path.parent().unwrap();
         fs::create_dir_all(dir).unwrap();
         write(dir, GroupId(0), 1_700_000_000_000, &some_state(120), 0).unwrap();

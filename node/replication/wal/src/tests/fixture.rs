@@ -1,7 +1,7 @@
 //! Reads a log that an earlier build wrote.
 //!
-//! `SEAWORTHY_RECORD=1 cargo test -p wal fixture` writes the fixture again. Do that only for a new
-//! format version, in a new directory.
+//! `SEAWORTHY_RECORD=1 cargo test -p wal fixture` writes the fixture of a new format version. It
+//! replaces none that exists.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn version_1_still_reads() {
         clippy::disallowed_methods,
         reason = "a developer asks for a new fixture"
     )]
-    if std::env::var("SEAWORTHY_RECORD").is_ok() {
+    if std::env::var("SEAWORTHY_RECORD").is_ok() && !source.exists() {
         record(source);
     }
     let dir = temp_dir();
