@@ -21,7 +21,7 @@ const LEVELS: [&[&str]; 7] = [
 const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
-const PURE: [&str; 16] = [
+const PURE: [&str; 17] = [
     "cluster-types",
     "compose",
     "worker-protocol",
@@ -38,6 +38,7 @@ const PURE: [&str; 16] = [
     "state",
     "stream",
     "topics",
+    "what-if",
 ];
 
 struct Crate {

@@ -10,11 +10,12 @@ use fleet::{Command, PutCondition};
 use handle::refusal;
 use kv::command::Refused;
 use scheduler::Change;
-use scheduler::model::{ClusterView, LeaderContext, Leases, Service, Status, Task};
+use scheduler::model::{ClusterView, LeaderContext, Leases, Service, Task};
 use scheduler::ramp::RampKind;
 use service::{Desired, Spec, State};
 use state::ClusterState;
 use std::collections::BTreeMap;
+use what_if::forecast::{simulate_workers, suspend_schedules};
 
 /// Maximum number of passes of the scheduler.
 const PASSES_MAX: u64 = 2_000;
@@ -82,18 +83,7 @@ impl DryRun {
                 })
             })?;
         }
-        // Future runs of scheduled jobs are no effect of this change.
-        let scheduled = copy
-            .fleet
-            .view
-            .services
-            .values()
-            .filter(|service| service.current.spec.schedule.is_some());
-        for id in Vec::from_iter(scheduled.map(|service| service.id)) {
-            if let Some(service) = copy.fleet.view.services.get_mut(&id) {
-                service.reset_schedule(u64::MAX);
-            }
-        }
+        suspend_schedules(&mut copy.fleet.view);
         let service = copy.fleet.service(&name);
         let (service, version) = service.map_or_else(Default::default, |service| {
             (service.id, service.current.version)
@@ -246,37 +236,6 @@ fn live_nodes(snapshot: &ClusterView, service: ServiceId) -> impl Iterator<Item 
     tasks
         .filter(|task| task.is_live())
         .filter_map(|task| task.worker)
-}
-
-/// Simulates the workers: starts assigned tasks and ends stopped ones. Returns true if anything
-/// changed.
-fn simulate_workers(snapshot: &mut ClusterView, now_ms: u64) -> bool {
-    let workers = &snapshot.workers;
-    let mut moved = false;
-    for task in snapshot.tasks.values_mut() {
-        let worker = task.worker.and_then(|worker| workers.get(&worker));
-        let there = worker.is_some_and(|worker| worker.status == Status::Ready);
-        if !there || !task.state.is_on_worker() || task.lost_ms.is_some() {
-            continue;
-        }
-        let next = match (task.desired, task.state) {
-            (Desired::Run, State::Running) if !task.restarting => continue,
-            (Desired::Run, State::Running) => {
-                task.record_process(false, true, 0, now_ms);
-                moved = true;
-                continue;
-            }
-            (Desired::Run, State::Assigned | State::Preparing | State::Starting) => State::Running,
-            _ => State::Stopped,
-        };
-        task.state = next;
-        task.changed_ms = now_ms;
-        if next == State::Running {
-            task.running_since_ms.get_or_insert(now_ms);
-        }
-        moved = true;
-    }
-    moved
 }
 
 /// Input for the scheduler. Only the leader knows the leases, so a lost task is assumed to hold its

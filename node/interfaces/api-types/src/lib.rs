@@ -50,6 +50,7 @@ pub mod txn;
 pub mod upgrade;
 pub mod usage;
 pub mod volumes;
+pub mod what_if;
 
 pub use call::{Call, CallParts};
 pub use operation::{Idempotency, Operation, Role, Route};

@@ -73,6 +73,7 @@ use crate::txn::{TxnAnswer, TxnRequest};
 use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
 use crate::usage::UsageAnswer;
 use crate::volumes::*;
+use crate::what_if::{RisksAnswer, WhatIfAnswer, WhatIfRequest};
 use base::error::Code;
 use http::Method;
 use identity::rights::Kind;
@@ -471,6 +472,11 @@ operations! {
     /// at most for three seconds.
     ShowManagersHealth: GET "/v1/cluster/health" -> Json<ManagersHealthAnswer>,
         Node, Read, [], [];
+    /// Dry run: shows what the loss or the drain of machines would do.
+    PredictFaults: POST "/v1/cluster/what-if" (Json<WhatIfRequest>) -> Json<WhatIfAnswer>,
+        Read, Read, [], [TooLarge, NotFound];
+    /// Returns the single points of failure, each with the change that removes it.
+    ShowRisks: GET "/v1/cluster/risks" -> Json<RisksAnswer>, Read, Read, [], [];
     /// Returns which managers and workers this manager reaches. Takes up to three seconds.
     ShowLinks: GET "/v1/cluster/links" -> Json<LinksAnswer>,
         Node, Read, [], [];

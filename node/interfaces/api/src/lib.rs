@@ -108,8 +108,8 @@ struct Api {
     closing: CancellationToken,
     /// Used to read task output from workers.
     dialer: Dialer,
-    /// Permits for plans: each uses a processor for up to seconds.
-    plan_permits: Semaphore,
+    /// Permits for plans and predictions: each uses a processor for up to seconds.
+    plan_permits: Arc<Semaphore>,
     port: Port,
     observed: Mutex<cluster::conditions::Observed>,
     /// The OpenAPI document, once somebody has asked for it.
@@ -174,7 +174,7 @@ pub fn serve(
             net: env.net.clone(),
             tasks: tasks.clone(),
         },
-        plan_permits: Semaphore::new(PLANS_MAX),
+        plan_permits: Arc::new(Semaphore::new(PLANS_MAX)),
         port,
         observed: Mutex::default(),
         openapi: Mutex::default(),

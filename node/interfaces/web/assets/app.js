@@ -1,7 +1,7 @@
 // The web page of a manager.
 //
 // Reading order: `cluster.js`, the state that the page keeps current; `overview.js`, `services.js`,
-// `stacks.js`, `tasks.js`, `nodes.js`, `topics.js`, `alerts.js` and `events.js`, the pages;
+// `stacks.js`, `tasks.js`, `nodes.js`, `topics.js`, `alerts.js`, `events.js`, `what-if.js`: pages;
 // `actions.js`, changes; `parts.js` and `words.js`, what they share; `client.js`, requests.
 //
 // After a change of the state everything is built again from it, and Preact updates what differs.
@@ -17,6 +17,7 @@ import { Service, Services } from "./services.js";
 import { Stacks } from "./stacks.js";
 import { Task, Tasks } from "./tasks.js";
 import { Topic, Topics } from "./topics.js";
+import { WhatIf } from "./what-if.js";
 
 const PAGES = [
   { name: "Overview", path: "", list: Overview },
@@ -32,6 +33,7 @@ const PAGES = [
   { name: "Topics", path: "topics", list: Topics, item: (name) => html`<${Topic} name=${name} />` },
   { name: "Alerts", path: "alerts", list: Alerts, item: (name) => html`<${Alert} name=${name} />` },
   { name: "Events", path: "events", list: EventLog },
+  { name: "What if", path: "what-if", list: WhatIf, item: (name) => html`<${WhatIf} target=${name} />` },
 ];
 
 /** Times such as "12 s ago" stay right also while nothing changes. */

@@ -5,6 +5,7 @@ import { state } from "./cluster.js";
 import { NodeActions } from "./actions.js";
 import { Ago, Events, Facts, Filter, State, Table } from "./parts.js";
 import { TaskTable } from "./tasks.js";
+import { Effects } from "./what-if.js";
 import { byName, cores, nodeState, size } from "./words.js";
 
 const labels = (node) =>
@@ -84,6 +85,7 @@ export function Node({ name }) {
       worker && ["Since", html`<${Ago} ms=${worker.changed_ms} />`],
     ]} />
     ${worker && html`<section><h2>Tasks</h2><${TaskTable} tasks=${tasks} of="node" /></section>`}
+    <${Effects} target=${name} />
     ${worker && html`<section><h2>Events</h2><${Events} events=${events} empty="No recent events." /></section>`}
   `;
 }

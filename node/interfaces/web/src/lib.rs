@@ -73,6 +73,7 @@ assets! {
     "/web/alerts.js": JAVASCRIPT = "alerts.js";
     "/web/alerts.md": TEXT = "../../../../docs/operate/handbook/alerts.md";
     "/web/events.js": JAVASCRIPT = "events.js";
+    "/web/what-if.js": JAVASCRIPT = "what-if.js";
     "/web/actions.js": JAVASCRIPT = "actions.js";
     "/web/vendor/preact.js": JAVASCRIPT = "vendor/preact.js";
     "/web/vendor/hooks.js": JAVASCRIPT = "vendor/hooks.js";

@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(crate) struct Diagnostics {
     log: RecentLog,
-    io_threads: IoThreads,
+    pub(super) io_threads: IoThreads,
     /// One profile runs at a time, because each has a thread.
     profile_permit: Semaphore,
 }
@@ -102,7 +102,7 @@ fn no_profile(why: String) -> Error {
     Error::new(Code::Conflict, why)
 }
 
-fn stopping<E>(_: E) -> Error {
+pub(super) fn stopping<E>(_: E) -> Error {
     Error::new(Code::ShuttingDown, "this node is stopping")
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod read_only;
 pub(crate) mod repair;
 pub(crate) mod slow_requests;
 pub(crate) mod upgrade;
+pub(crate) mod what_if;
 
 use crate::access::handle_for;
 use crate::keys::responses::cluster_answer;

@@ -278,7 +278,12 @@ fn names_of_schemas_are_unique() {
 #[test]
 fn roles_follow_what_an_operation_does() {
     for route in ROUTES {
-        let only_answers = [Id::PlanService, Id::IssueSignedToken, Id::IssueCertificate];
+        let only_answers = [
+            Id::PlanService,
+            Id::PredictFaults,
+            Id::IssueSignedToken,
+            Id::IssueCertificate,
+        ];
         let changes = route.method != "GET" && !only_answers.contains(&route.id);
         let may_change = matches!(route.role, Role::Operate | Role::Admin | Role::Worker);
         assert!(!changes || may_change, "{} needs a role", route.name);

@@ -215,6 +215,8 @@ handlers! {
 
     ShowCluster => cluster::show,
     ShowManagersHealth => managers::health,
+    PredictFaults => cluster::what_if::predict,
+    ShowRisks => cluster::what_if::risks,
     ShowLinks => crate::cluster::repair::links,
     VerifyState => crate::cluster::repair::verify,
     VerifyReplica => crate::cluster::repair::verify_replica,

@@ -6,7 +6,7 @@
 
 mod handlers;
 pub(crate) mod lists;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod openapi;
 pub(crate) mod overload;
 pub(crate) mod reply;

@@ -5,24 +5,29 @@ use api_types::explain::PlanAnswer;
 use base::error::{Code, Error};
 use manager::dry_run::DryRun;
 use service::Spec;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Longest wait for a permit while other plans are computed.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<PlanAnswer, Error> {
+/// Waits until no other dry run is computed.
+pub(crate) async fn permit(call: &ApiRequest) -> Result<OwnedSemaphorePermit, Error> {
     let wait = call.timeout().unwrap_or(PERMIT_TIMEOUT).min(PERMIT_TIMEOUT);
-    let place = call
-        .api
-        .clock
-        .timeout(wait, call.api.plan_permits.acquire());
+    let permit = Arc::clone(&call.api.plan_permits).acquire_owned();
     // The semaphore is never closed, so an error is a timeout.
-    let Ok(Ok(_place)) = place.await else {
+    let Ok(Ok(permit)) = call.api.clock.timeout(wait, permit).await else {
         return Err(
             Error::new(Code::Overloaded, "this node is busy with another plan")
                 .hint("retry later, or use another node"),
         );
     };
+    Ok(permit)
+}
+
+pub(crate) async fn plan(call: ApiRequest, spec: Spec) -> Result<PlanAnswer, Error> {
+    let _permit = permit(&call).await?;
     let (cluster, fresh) = call.cluster().await?;
     let now_ms = call.api.clock.wall_ms().max(cluster.newest_ms());
     let mut forecast = DryRun::new(&cluster, spec, now_ms)?;

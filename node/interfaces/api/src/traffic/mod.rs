@@ -38,6 +38,8 @@ const ASKED_MAX: usize = 32;
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a check of health waits for workers, and between its two looks.
 const HEALTH_STEP: Duration = Duration::from_secs(1);
+/// How long a prediction waits for workers. Their calls only add to its sentences.
+const SEEN_CALLS_TIMEOUT: Duration = Duration::from_millis(250);
 /// Fewer failed calls in a minute are no condition of health.
 const FAILED_CALLS_MIN: u64 = 3;
 /// Longest text of a worker in a condition, characters.
@@ -173,6 +175,25 @@ pub(crate) async fn calls(call: ApiRequest) -> Result<CallsAnswer, Error> {
         budgets: services.filter_map(|service| budgets.of(service)).collect(),
         roots: map.roots(&cluster, None, |_| true),
     })
+}
+
+/// Each caller with a service that it has called, according to the workers that answer at once.
+pub(crate) async fn seen_calls(
+    api: &Api,
+    cluster: &ClusterState,
+) -> BTreeSet<(ServiceId, ServiceId)> {
+    let reports = api.reports(cluster, &BTreeSet::new());
+    let (mut reports, mut sums) = (
+        reports.take_until(api.clock.sleep(SEEN_CALLS_TIMEOUT)),
+        Sums::default(),
+    );
+    while let Some((_, report)) = reports.next().await {
+        sums.add(&report.unwrap_or_default());
+    }
+    sums.0
+        .into_keys()
+        .filter_map(|(caller, service)| Some((caller?, service)))
+        .collect()
 }
 
 /// What only the workers themselves know: their disks, and their ports.

@@ -29,6 +29,35 @@ Examples:
 A spare is a learner: start a manager with a token, then run `seaworthy cluster members demote` for
 it. One voter is replaced at a time, and `seaworthy events` has the reason before anything changes.";
 
+const WHAT_IF_HELP: &str = "\
+Examples:
+  seaworthy cluster what-if
+  seaworthy cluster what-if --accept service/shop-db
+  seaworthy cluster what-if --down zone=a --down m4
+  seaworthy cluster what-if --drain m1 --down m1
+
+MACHINES is the name of a node, or a label such as zone=a. The manager and the worker of a machine
+fail together. Each flag can be repeated. Without a fault, each machine and each zone is tried.
+The exit code is 7 if something would stop or be lost that you have not accepted.";
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = WHAT_IF_HELP)]
+pub struct WhatIf {
+    /// Suppose that these machines stop
+    #[arg(long, value_name = "MACHINES")]
+    pub down: Vec<String>,
+    /// Suppose that their workers are drained, before the other faults
+    #[arg(long, value_name = "MACHINES")]
+    pub drain: Vec<String>,
+    /// Suppose that they stop, and that their data is lost
+    #[arg(long, value_name = "MACHINES")]
+    pub lose_disk: Vec<String>,
+    /// A known risk, as the answer names it: managers, service/NAME, topic/NAME or volume/NAME; in
+    /// the list also a machine or zone=NAME
+    #[arg(long, value_name = "RISK", value_delimiter = ',')]
+    pub accept: Vec<String>,
+}
+
 #[derive(Clone, Debug, Args)]
 #[command(after_help = VERIFY_HELP)]
 pub struct Verify {
@@ -65,6 +94,8 @@ pub enum Cluster {
     /// Show the health of managers, disks, workers and services; exit code 7 if a manager is not
     /// healthy
     Health,
+    /// List the single points of failure, or show what given faults would do; changes nothing
+    WhatIf(WhatIf),
     /// Show which managers reach each other, and which side has the majority; exit code 7 if a link
     /// is cut or unknown
     #[command(after_help = crate::cluster::args::PARTITIONS_HELP)]

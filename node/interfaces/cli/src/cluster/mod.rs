@@ -7,6 +7,7 @@ mod partitions;
 mod repair;
 mod restart;
 mod verify;
+mod what_if;
 
 use crate::cluster::args::{Cluster, Members};
 use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output, daemons, table};
@@ -42,6 +43,7 @@ pub async fn run(
     let answer = match verb {
         Cluster::Info => info(remote).await?,
         Cluster::Health => health::run(remote).await?,
+        Cluster::WhatIf(options) => what_if::run(options, remote).await?,
         Cluster::Partitions => partitions::run(remote).await?,
         Cluster::Verify(options) => Box::pin(verify::run(&options, remote)).await?,
         Cluster::Repair { verb } => repair::run(verb, remote).await?,

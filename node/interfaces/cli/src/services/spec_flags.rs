@@ -78,6 +78,9 @@ pub struct SpecFlags {
     /// Placement constraint, such as "node.labels.zone == north"
     #[arg(long, value_name = "CONSTRAINT", value_parser = constraint, help_heading = PLACEMENT_HEADING)]
     pub constraint: Vec<String>,
+    /// Remove a placement constraint
+    #[arg(long, value_name = "CONSTRAINT", value_parser = constraint, help_heading = PLACEMENT_HEADING)]
+    pub constraint_rm: Vec<String>,
     /// Spread tasks over the values of this node label, such as zone; most important label first
     #[arg(long, value_name = "LABEL", help_heading = PLACEMENT_HEADING)]
     pub spread: Vec<String>,
@@ -229,6 +232,9 @@ fn apply_placement(flags: &SpecFlags, spec: &mut Spec) {
     }
     replace(&mut spec.secrets, &flags.secret);
     replace(&mut spec.placement.constraints, &flags.constraint);
+    let is_removed =
+        |text: &str| constraint(text).is_ok_and(|rule| flags.constraint_rm.contains(&rule));
+    spec.placement.constraints.retain(|text| !is_removed(text));
     replace(&mut spec.placement.spread, &flags.spread);
     set(
         &mut spec.placement.replicas_per_node_max,

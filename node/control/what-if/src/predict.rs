@@ -1,0 +1,325 @@
+//! The effects of given faults on the cluster as it is now.
+
+use crate::callers::Callers;
+use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, pending, running};
+use crate::machines::{Machines, Selection};
+use crate::{Input, majorities, words};
+use api_types::what_if::{
+    ServiceEffect, ServiceOutage, TaskEffect, VolumeEffect, WhatIfAnswer, WhatIfRequest,
+};
+use base::error::{Code, Error};
+use base::types::{NodeId, WorkerId};
+use scheduler::model::{Service, Status, Task};
+use scheduler::{Change, ClusterView, Explainer};
+use service::spec::Mode;
+use service::status::Availability;
+use std::collections::{BTreeMap, BTreeSet};
+
+const SELECTORS_MAX: usize = 100;
+const LISTED_TASKS_MAX: usize = 1_000;
+
+/// The effects of `request`. The caller sets `fresh`.
+///
+/// # Errors
+///
+/// `InvalidArgument` without a fault or with more than 100; `NotFound` if one selects no machine.
+pub fn predict(input: &Input, request: &WhatIfRequest) -> Result<WhatIfAnswer, Error> {
+    let (machines, before) = (Machines::of(input), &input.state.fleet.view);
+    let faults = Faults::select(&machines, request)?;
+    let managers = majorities::managers(input, &faults);
+    let (after, complete) = faults.inflict(input, managers.has_majority);
+    let mut answer = WhatIfAnswer {
+        faults: faults.describe(),
+        topics: majorities::topics(input, &faults, managers.has_majority),
+        volumes: volumes(before, &faults),
+        notes: machines.notes(input),
+        managers,
+        complete,
+        ..WhatIfAnswer::default()
+    };
+    add_services(&mut answer, input, &faults, &after);
+    if answer.managers.has_majority {
+        answer.notes.extend(majorities::notes(input, &faults));
+    }
+    if !complete {
+        answer.notes.push(
+            "The scheduler reached its limit of work: more tasks may find a place.".to_owned(),
+        );
+    }
+    answer.outages = outages(&answer);
+    Ok(answer)
+}
+
+pub(crate) struct Faults<'a> {
+    /// Includes `wiped`.
+    pub(crate) down: Selection<'a>,
+    pub(crate) wiped: Selection<'a>,
+    pub(crate) drained: Selection<'a>,
+}
+
+impl<'a> Faults<'a> {
+    fn select(machines: &Machines<'a>, request: &WhatIfRequest) -> Result<Self, Error> {
+        let WhatIfRequest {
+            down,
+            drain,
+            lose_disk,
+        } = request;
+        if !(1..=SELECTORS_MAX).contains(&(down.len() + drain.len() + lose_disk.len())) {
+            let message =
+                format!("`down`, `drain` and `lose_disk` need 1 to {SELECTORS_MAX} entries in all");
+            return Err(Error::new(Code::InvalidArgument, message)
+                .hint("a label such as zone=a selects many machines"));
+        }
+        Ok(Faults {
+            down: machines.select(&[&down[..], lose_disk].concat())?,
+            wiped: machines.select(lose_disk)?,
+            drained: machines.select(drain)?,
+        })
+    }
+
+    pub(crate) fn is_gone(&self, input: &Input, manager: NodeId) -> bool {
+        self.down.managers.contains(&manager) || !input.is_up(manager)
+    }
+
+    fn hits(&self, worker: WorkerId) -> bool {
+        self.down.workers.contains(&worker) || self.drained.workers.contains(&worker)
+    }
+
+    fn describe(&self) -> String {
+        let parts = [
+            (&self.drained.names, "is drained", "are drained"),
+            (
+                &(&self.down.names - &self.wiped.names),
+                "is down",
+                "are down",
+            ),
+            (&self.wiped.names, "loses its disk", "lose their disks"),
+        ];
+        let parts = parts.iter().filter(|(names, ..)| !names.is_empty());
+        let parts = parts.map(|(names, one, many)| {
+            format!(
+                "{} {}",
+                words::all(*names),
+                if names.len() == 1 { one } else { many }
+            )
+        });
+        Vec::from_iter(parts).join(", and ")
+    }
+
+    /// The state in the end, and whether the scheduler got there.
+    fn inflict(&self, input: &Input, has_managers: bool) -> (Forecast, bool) {
+        let mut after = Forecast::new(&input.state.fleet.view, input.now_ms);
+        let mut is_complete = true;
+        if !self.drained.workers.is_empty() {
+            after.change_workers(&self.drained.workers, |worker| {
+                worker.availability = Availability::Drain
+            });
+            is_complete = after.settle(HORIZON_MS, &mut Work::default());
+        }
+        if has_managers {
+            after.change_workers(&self.down.workers, |worker| worker.status = Status::Down);
+            is_complete &= after.settle(HORIZON_MS, &mut Work::default());
+        } else {
+            let ends = |task: &&Task| {
+                task.needs_lease
+                    || task
+                        .worker
+                        .is_some_and(|id| self.down.workers.contains(&id))
+            };
+            for task in Vec::from_iter(after.view.tasks.values().filter(ends).map(|task| task.id)) {
+                after.view.apply(&Change::MarkLost { task }, input.now_ms);
+            }
+        }
+        (after, is_complete)
+    }
+}
+
+fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, after: &Forecast) {
+    let (before, callers) = (&input.state.fleet.view, Callers::new(input));
+    let has_managers = answer.managers.has_majority;
+    let mut explainer = Explainer::new(&after.view, &after.context);
+    let (mut out_already, mut hit_count) = (Vec::new(), 0);
+    for service in before.services.values().filter(|service| !service.removing) {
+        let spec = &service.current.spec;
+        let live = || {
+            before
+                .tasks
+                .of_service(service.id)
+                .filter(|task| task.is_live())
+        };
+        if !is_job(spec) && live().next().is_some() && running(before, service.id).next().is_none()
+        {
+            out_already.push(&spec.name);
+        }
+        let hit = live().filter_map(|task| {
+            let is_hit = |id: &WorkerId| faults.hits(*id) || task.needs_lease && !has_managers;
+            Some((task.slot, task.worker.filter(is_hit)?))
+        });
+        let hit = BTreeMap::from_iter(hit);
+        if hit.is_empty() {
+            continue;
+        }
+        hit_count += hit.len();
+        answer
+            .services
+            .push(service_effect(service, before, after, &callers));
+        let places = BTreeMap::from_iter(
+            running(&after.view, service.id).filter_map(|task| Some((task.slot, task.worker?))),
+        );
+        let waiting = after
+            .view
+            .tasks
+            .of_service(service.id)
+            .filter(|task| task.is_pending());
+        let waiting = BTreeMap::from_iter(waiting.map(|task| (task.slot, task)));
+        for (slot, from) in hit.into_iter().take(LISTED_TASKS_MAX - answer.tasks.len()) {
+            let to = places.get(&slot).filter(|id| !faults.hits(**id));
+            let reason = to.is_none().then(|| match waiting.get(&slot) {
+                _ if !faults.hits(from) => "its lease ends without managers".to_owned(),
+                _ if spec.mode == Mode::Global => {
+                    "a task of a global service does not move".to_owned()
+                }
+                _ if !has_managers => "the managers have no majority".to_owned(),
+                _ if spec.schedule.is_some() => "the job runs again at its next time".to_owned(),
+                _ if places.contains_key(&slot) && pending(&after.view, service.id).is_some() => {
+                    "it keeps running, and the drain waits: another task has no place".to_owned()
+                }
+                Some(task) => words::shortened(&explainer.explain(task).summary),
+                None => "its slot waits for another task, or for a rollout".to_owned(),
+            });
+            answer.tasks.push(TaskEffect {
+                service: spec.name.clone(),
+                slot,
+                from: before.worker_name(from),
+                to: to.map(|id| before.worker_name(*id)),
+                reason,
+            });
+        }
+    }
+    answer
+        .services
+        .sort_by(|a, b| (a.outage, &a.name).cmp(&(b.outage, &b.name)));
+    answer.tasks.sort_by_key(|task| task.to.is_some());
+    answer
+        .notes
+        .extend(words::note("Without a running task already", out_already));
+    if hit_count > answer.tasks.len() {
+        answer.notes.push(format!(
+            "Only {LISTED_TASKS_MAX} of {hit_count} tasks are listed."
+        ));
+    }
+}
+
+fn service_effect(
+    service: &Service,
+    view: &ClusterView,
+    forecast: &Forecast,
+    callers: &Callers<'_>,
+) -> ServiceEffect {
+    let (id, spec) = (service.id, &service.current.spec);
+    let (before, after) = (
+        running(view, id).count(),
+        running(&forecast.view, id).count(),
+    );
+    let (outage, text) = if spec.schedule.is_some() || is_job(spec) && after > 0 {
+        (
+            ServiceOutage::None,
+            "A job: an interrupted run starts again",
+        )
+    } else if after == 0 {
+        (
+            ServiceOutage::UntilRepaired,
+            "Out until the fault is repaired",
+        )
+    } else if forecast.interrupted.contains(&id) {
+        (ServiceOutage::UntilReplaced, "Out until a replacement runs")
+    } else {
+        (ServiceOutage::None, "Keeps running")
+    };
+    let mut summary = if (1..before).contains(&after) {
+        format!("{text}, with {after} of {before} tasks in the end.")
+    } else {
+        format!("{text}.")
+    };
+    let callers = if outage == ServiceOutage::None {
+        Vec::new()
+    } else {
+        callers.of(id)
+    };
+    summary.extend(words::note(" Needed by", &callers));
+    ServiceEffect {
+        name: spec.name.clone(),
+        outage,
+        before,
+        after,
+        callers,
+        summary,
+    }
+}
+
+/// The volumes that their services put into backups.
+pub(crate) fn backed_up(view: &ClusterView) -> BTreeSet<&String> {
+    let mounts = view.tasks.values().flat_map(|task| {
+        task.volumes
+            .iter()
+            .map(|mount| (task.service, &mount.volume))
+    });
+    let wanted = mounts.filter(|(id, name)| {
+        view.services
+            .get(id)
+            .is_some_and(|service| service.current.spec.backs_up(name))
+    });
+    wanted.map(|(_, name)| name).collect()
+}
+
+fn volumes(view: &ClusterView, faults: &Faults<'_>) -> Vec<VolumeEffect> {
+    let backed_up = backed_up(view);
+    let with_files = view.volumes.values().filter(|volume| volume.copy.is_some());
+    let effects = with_files.filter_map(|volume| {
+        let worker = volume.worker.filter(|id| faults.hits(*id))?;
+        let (name, node) = (volume.name.clone(), view.worker_name(worker));
+        let (is_lost, is_in_backups) = (
+            faults.wiped.workers.contains(&worker),
+            backed_up.contains(&name),
+        );
+        let summary = match &volume.worker_path {
+            Some(path) if is_lost => format!(
+                "Lost: the files in {} on {node}. Backups do not include them.",
+                words::shortened(path)
+            ),
+            _ if is_lost && is_in_backups => {
+                "Lost, except for what your last backup has.".to_owned()
+            }
+            _ if is_lost => "Lost. Backups do not include it.".to_owned(),
+            None if faults.drained.workers.contains(&worker) => {
+                format!("Stays on {node}. Move it first: `seaworthy volume move {name} NODE`.")
+            }
+            _ => format!("Out of reach until {node} is back."),
+        };
+        Some(VolumeEffect {
+            name,
+            node,
+            is_lost,
+            is_in_backups,
+            summary,
+        })
+    });
+    effects.collect()
+}
+
+fn outages(answer: &WhatIfAnswer) -> Vec<String> {
+    let services = answer
+        .services
+        .iter()
+        .filter(|service| service.outage != ServiceOutage::None);
+    let topics = answer
+        .topics
+        .iter()
+        .filter(|topic| !topic.without_majority.is_empty());
+    let volumes = answer.volumes.iter().filter(|volume| volume.is_lost);
+    let mut names = Vec::from_iter((!answer.managers.has_majority).then(|| "managers".to_owned()));
+    names.extend(services.map(|service| format!("service/{}", service.name)));
+    names.extend(topics.map(|topic| format!("topic/{}", topic.name)));
+    names.extend(volumes.map(|volume| format!("volume/{}", volume.name)));
+    names
+}

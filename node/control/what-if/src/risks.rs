@@ -1,0 +1,66 @@
+//! The list of single points of failure.
+//!
+//! Whether something is on the list follows from where its copies are. The scheduler only adds
+//! what happens next. So the list is whole also if the scheduler reaches its limit of work.
+
+use crate::machines::{Domain, Machines};
+use crate::majority_risks::Groups;
+use crate::predict::backed_up;
+use crate::{Input, service_risks, words};
+use api_types::what_if::{Risk, RisksAnswer};
+use std::collections::BTreeSet;
+
+/// Tries the loss of each machine and each zone. The caller sets `fresh`.
+pub fn risks(input: &Input) -> RisksAnswer {
+    let (machines, view) = (Machines::of(input), &input.state.fleet.view);
+    let mut answer = RisksAnswer {
+        notes: machines.notes(input),
+        ..RisksAnswer::default()
+    };
+    for domain in machines.domains().into_keys() {
+        match domain {
+            Domain::Machine(_) => answer.machines.push(domain.to_string()),
+            Domain::Zone(_) => answer.zones.push(domain.to_string()),
+        }
+    }
+    if !machines.has_zones && machines.all.len() > 1 {
+        answer.notes.push("No zone was tried, because there are fewer than two. Name racks or rooms with `seaworthy node label NODE zone=NAME`.".to_owned());
+    }
+    let groups = Groups {
+        input,
+        machines: &machines,
+    };
+    answer.risks.extend(groups.managers());
+    service_risks::add(&mut answer, input, &machines);
+    answer.risks.extend(groups.topics());
+    let backed_up = backed_up(view);
+    let unsaved = view
+        .volumes
+        .values()
+        .filter(|volume| volume.copy.is_some() && !backed_up.contains(&volume.name));
+    answer.notes.extend(words::note(
+        "Volumes on one disk that backups do not include",
+        unsaved.map(|volume| &volume.name),
+    ));
+    answer
+}
+
+/// The domains whose loss stops something. None if it has stopped already.
+pub(crate) type Causes<'a> = Option<BTreeSet<Domain<'a>>>;
+
+pub(crate) fn is_safe(causes: &Causes<'_>) -> bool {
+    causes.as_ref().is_some_and(BTreeSet::is_empty)
+}
+
+/// A risk without advice. `effect` continues the sentence "Without m1, ...".
+pub(crate) fn risk(name: String, causes: &Causes<'_>, effect: &str) -> Risk {
+    Risk {
+        name,
+        causes: causes.iter().flatten().map(Domain::to_string).collect(),
+        effect: match causes {
+            Some(causes) => format!("Without {}, {effect}", words::any(causes)),
+            None => format!("Already now, {effect}"),
+        },
+        ..Risk::default()
+    }
+}

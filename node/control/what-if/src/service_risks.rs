@@ -1,0 +1,382 @@
+//! Services whose tasks all depend on one machine or zone, and what changes that.
+
+use crate::callers::Callers;
+use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, pending, running};
+use crate::machines::{Domain, Machines, ZONE};
+use crate::majorities::majority;
+use crate::risks::{Causes, is_safe, risk};
+use crate::{Input, words};
+use api_types::what_if::RisksAnswer;
+use base::types::ServiceId;
+use scheduler::filter::Requirements;
+use scheduler::model::{Service, Status};
+use scheduler::usage::ClusterUsage;
+use scheduler::{ClusterView, Explainer, Reason};
+use service::Spec;
+use service::constraint::Constraint;
+use service::spec::Mode;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Adds the risks of services, and notes about them.
+pub(crate) fn add(answer: &mut RisksAnswer, input: &Input, machines: &Machines<'_>) {
+    // The second task of a rollout must not hide a risk, and one that starts must not make one.
+    let now = &input.state.fleet.view;
+    let mut settled = Forecast::new(now, input.now_ms);
+    settled.settle(HORIZON_MS, &mut Work::default());
+    let view = &settled.view;
+    let services = || {
+        view.services
+            .values()
+            .filter(|service| !is_job(&service.current.spec))
+    };
+    let changing = services().filter(|service| {
+        let ids = |view| running(view, service.id).map(|task| task.id);
+        !ids(now).eq(ids(view))
+    });
+    answer.notes.extend(words::note(
+        "Judged as if their starts and rollouts had succeeded",
+        changing.map(|service| &service.current.spec.name),
+    ));
+
+    let wanted =
+        services().filter(|service| view.tasks.of_service(service.id).any(|task| task.is_live()));
+    let exposed =
+        Vec::from_iter(wanted.filter(|service| !is_safe(&causes(machines, view, service.id))));
+    let outcomes = try_domains(&mut answer.notes, input, machines, &settled);
+    let (trial, callers) = (
+        Trial::run(machines, &settled, &exposed),
+        Callers::new(input),
+    );
+    for service in exposed {
+        let (id, name) = (service.id, &service.current.spec.name);
+        let causes = causes(machines, view, id);
+        let mut effect = effect(&causes, |domain| outcomes.get(&(id, domain)).copied());
+        effect.extend(words::note(" Needed by", callers.of(id)));
+        let mut risk = risk(format!("service/{name}"), &causes, &effect);
+        (risk.advice, risk.commands) = match causes {
+            Some(_) => trial.advice(service),
+            None => (
+                format!("`seaworthy service explain {name}` says why."),
+                Vec::new(),
+            ),
+        };
+        answer.risks.push(risk);
+    }
+}
+
+fn causes<'a>(machines: &Machines<'a>, view: &ClusterView, service: ServiceId) -> Causes<'a> {
+    let copies = running(view, service).filter_map(|task| machines.of_worker(task.worker?));
+    machines.causes(&Vec::from_iter(copies), 1)
+}
+
+/// For each service that the loss of a domain stops: whether it runs again without that domain.
+fn try_domains<'a>(
+    notes: &mut Vec<String>,
+    input: &Input,
+    machines: &Machines<'a>,
+    settled: &Forecast,
+) -> BTreeMap<(ServiceId, Domain<'a>), bool> {
+    let (mut outcomes, mut work, voters) = (BTreeMap::new(), Work::default(), input.voters());
+    let (mut needed, mut short) = (BTreeSet::new(), BTreeSet::new());
+    for (domain, nodes) in machines.domains() {
+        let tasks = nodes
+            .workers
+            .iter()
+            .flat_map(|id| settled.view.tasks.of_worker(*id));
+        let hit = BTreeSet::from_iter(
+            tasks
+                .filter(|task| task.is_available())
+                .map(|task| task.service),
+        );
+        let left = voters
+            .iter()
+            .filter(|id| input.is_up(**id) && !nodes.managers.contains(id));
+        if hit.is_empty() || left.count() < majority(voters.len()) {
+            outcomes.extend(hit.into_iter().map(|id| ((id, domain), false)));
+            continue;
+        }
+        let mut after = settled.clone();
+        after.change_workers(&nodes.workers, |worker| worker.status = Status::Down);
+        if !after.settle(0, &mut work) {
+            notes.push(format!("The scheduler reached its limit of work at {domain}. The list is whole, but may not say whether tasks are replaced."));
+            break;
+        }
+        let mut explainer = None;
+        for service in hit.iter().filter_map(|id| settled.view.services.get(id)) {
+            outcomes.insert(
+                (service.id, domain),
+                running(&after.view, service.id).next().is_some(),
+            );
+            let Some(task) = pending(&after.view, service.id) else {
+                continue;
+            };
+            let explainer =
+                explainer.get_or_insert_with(|| Explainer::new(&after.view, &after.context));
+            let why = explainer.explain(task);
+            if why
+                .workers
+                .iter()
+                .any(|(_, reason)| matches!(reason, Reason::Cpu { .. } | Reason::Memory { .. }))
+            {
+                needed.insert(domain);
+                short.insert(&service.current.spec.name);
+            }
+        }
+    }
+    notes.extend(words::note(
+        &format!(
+            "Without {}, CPU or memory is short for tasks of",
+            words::any(needed)
+        ),
+        short,
+    ));
+    outcomes
+}
+
+fn effect<'a>(causes: &Causes<'a>, recovers: impl Fn(Domain<'a>) -> Option<bool>) -> String {
+    let domains = Vec::from_iter(causes.iter().flatten().copied());
+    let lasting = Vec::from_iter(
+        domains
+            .iter()
+            .filter(|domain| recovers(**domain) == Some(false)),
+    );
+    if domains.is_empty() || domains.iter().any(|domain| recovers(*domain).is_none()) {
+        "it has no running task.".to_owned()
+    } else if lasting.is_empty() {
+        "it is out until a replacement runs.".to_owned()
+    } else if lasting.len() == domains.len() {
+        "it is out until the fault is repaired.".to_owned()
+    } else {
+        format!(
+            "it is out. Without {}, no replacement can run.",
+            words::any(lasting)
+        )
+    }
+}
+
+/// The cluster after all exposed services have got a second task and a better spread. They are
+/// changed together, so that no two count on the same room.
+struct Trial<'a> {
+    machines: &'a Machines<'a>,
+    after: Forecast,
+    usage: ClusterUsage,
+    is_complete: bool,
+}
+
+impl<'a> Trial<'a> {
+    fn run(machines: &'a Machines<'a>, settled: &Forecast, exposed: &[&Service]) -> Self {
+        let (mut after, mut work) = (settled.clone(), Work::default());
+        let exposed = Vec::from_iter(
+            exposed
+                .iter()
+                .filter(|service| fixed_advice(&service.current.spec).is_none()),
+        );
+        // If each zone has one worker, the spread over workers is one over zones.
+        let needs_spread = machines
+            .domains()
+            .iter()
+            .any(|(domain, nodes)| matches!(domain, Domain::Zone(_)) && nodes.workers.len() > 1);
+        for service in &exposed {
+            let mut spec = Spec::clone(&service.current.spec);
+            spec.replicas = spec.replicas.max(2);
+            // Files of its machine are a reason for a constraint.
+            if spec.volumes.is_empty() && spec.container.binds.iter().all(|bind| bind.shared) {
+                spec.placement
+                    .constraints
+                    .retain(|text| !is_pin(text, machines));
+            }
+            if needs_spread {
+                spec.placement.spread.retain(|label| label != ZONE);
+                spec.placement.spread.insert(0, ZONE.to_owned());
+            }
+            if let Some(service) = after.view.services.get_mut(&service.id) {
+                service.set_spec(spec, after.context.now_ms);
+            }
+        }
+        after.settle(HORIZON_MS, &mut work);
+        for service in &exposed {
+            let is_needed = !is_safe(&causes(machines, &after.view, service.id));
+            if let Some(service) = after.view.services.get_mut(&service.id) {
+                service.rebalancing = is_needed;
+            }
+        }
+        let is_complete = after.settle(HORIZON_MS, &mut work);
+        let usage = ClusterUsage::new(&after.view, &after.context);
+        Trial {
+            machines,
+            after,
+            usage,
+            is_complete,
+        }
+    }
+
+    /// The advice, and its commands if they have removed the risk.
+    fn advice(&self, service: &Service) -> (String, Vec<String>) {
+        let (id, old, view) = (service.id, &service.current.spec, &self.after.view);
+        if let Some(advice) = fixed_advice(old) {
+            return (advice, Vec::new());
+        }
+        let new = &view.services.get(&id).unwrap_or(service).current.spec;
+        let left = causes(self.machines, view, id);
+        if is_safe(&left) && pending(view, id).is_none() {
+            return (change_advice(old, new), commands(old, new));
+        }
+        let advice = match left.and_then(|left| left.last().copied()) {
+            _ if !self.is_complete => format!(
+                "{} The scheduler reached its limit of work before it had tried that.",
+                change_advice(old, new)
+            ),
+            Some(domain) => format!(
+                "It needs a task outside of {domain}. {} Then ask again.",
+                self.obstacle(id, new, domain)
+            ),
+            None => "Not all of its tasks have a place. Add a worker, then ask again.".to_owned(),
+        };
+        (advice, Vec::new())
+    }
+
+    /// Why no task runs outside of `domain`, and what to do.
+    fn obstacle(&self, id: ServiceId, spec: &Spec, domain: Domain<'a>) -> String {
+        let (view, need) = (&self.after.view, Requirements::new(id, spec));
+        let outside = view.workers.values().filter(|worker| {
+            let machine = self.machines.of_worker(worker.id);
+            machine
+                .is_some_and(|machine| self.machines.domains_of(machine).all(|own| own != domain))
+        });
+        // The worker that comes closest has the most useful reason.
+        let Some(worker) = outside.min_by_key(|worker| {
+            (
+                need.matches_constraints(worker).is_err(),
+                need.is_eligible(worker).is_err(),
+            )
+        }) else {
+            return "Add a worker elsewhere.".to_owned();
+        };
+        let name = &worker.name;
+        match need.fits(view, &self.usage, worker, 2) {
+            Err(Reason::Constraint(rule)) => format!("No worker there meets `{rule}`: widen that constraint, or let one meet it."),
+            Err(Reason::VolumeElsewhere { volume, .. }) => format!("Move a volume there: `seaworthy volume move {volume} {name}`."),
+            Err(reason) => format!("No worker there takes one ({name}: {reason}). Change that, or add a worker."),
+            Ok(()) => "Give each worker the label `zone`, and see whether the service has failed there, or shares a path with another one.".to_owned(),
+        }
+    }
+}
+
+/// The advice for a service that more replicas would not help, or would harm.
+fn fixed_advice(spec: &Spec) -> Option<String> {
+    let common = spec.volumes.iter().find(|mount| !mount.per_replica);
+    if let Some(mount) = common.or(spec
+        .volumes
+        .first()
+        .filter(|_| spec.replicas < 2 && spec.mode != Mode::Global))
+    {
+        let files = mount
+            .worker_path
+            .as_deref()
+            .map_or_else(|| format!("volume {}", mount.volume), words::shortened);
+        let backup = match (&mount.worker_path, &spec.backup, &spec.stack) {
+            (Some(_), ..) => "copy these files regularly",
+            (_, Some(_), _) => "take backups regularly",
+            (_, _, Some(_)) => "put the volume into backups (`x-backup`)",
+            _ => "put the volume into backups (`backup` in the specification)",
+        };
+        return Some(format!(
+            "Its files ({files}) are on one machine, and Seaworthy does not replicate them. Either let \
+             the program replicate its data, with a volume for each replica; or {backup}, and accept the risk."
+        ));
+    }
+    if spec.mode == Mode::Global {
+        return Some("It runs on each worker that matches. Add such a worker elsewhere, or widen its constraints.".to_owned());
+    }
+    (spec.lease && spec.replicas < 2).then(|| "It has a lease so that it never runs twice. The pause is the price of that: accept the risk.".to_owned())
+}
+
+/// Whether a constraint allows only one machine or zone, however many are added.
+fn is_pin(text: &str, machines: &Machines<'_>) -> bool {
+    let rule = Constraint::parse(text)
+        .map(|rule| rule.to_string())
+        .unwrap_or_default();
+    rule.starts_with("node.name ==")
+        || machines.has_zones && rule.starts_with("node.labels.zone ==")
+}
+
+/// The constraints that the trial has removed.
+fn pins<'a>(old: &'a Spec, new: &'a Spec) -> impl Iterator<Item = &'a String> {
+    old.placement
+        .constraints
+        .iter()
+        .filter(|text| !new.placement.constraints.contains(text))
+}
+
+fn change_advice(old: &Spec, new: &Spec) -> String {
+    let pins = words::all(pins(old, new).map(|text| format!("`{text}`")));
+    let unpin = format!("Remove the constraint {pins}, if it can run elsewhere.");
+    let changes = [
+        (!pins.is_empty(), unpin.as_str(), "without that constraint"),
+        (
+            old.replicas != new.replicas,
+            "Run two tasks, if the program allows that.",
+            "with `replicas: 2`",
+        ),
+        (
+            old.placement.spread != new.placement.spread,
+            "Spread its tasks over the zones.",
+            "with `placement: {preferences: [{spread: node.labels.zone}]}`",
+        ),
+    ];
+    let changes = changes.iter().filter(|(is_made, ..)| *is_made);
+    let advice = Vec::from_iter(changes.clone().map(|(_, sentence, _)| *sentence)).join(" ");
+    match old.stack {
+        _ if advice.is_empty() => {
+            "Spread its tasks again: they do not move by themselves.".to_owned()
+        }
+        Some(_) => format!(
+            "{advice} Change the Compose file too: `deploy` {}.",
+            words::all(changes.map(|(.., key)| key))
+        ),
+        None => advice,
+    }
+}
+
+fn commands(old: &Spec, new: &Spec) -> Vec<String> {
+    let (name, is_scaled) = (&old.name, old.replicas != new.replicas);
+    let rebalance = format!("seaworthy service rebalance {name} --wait");
+    if old.placement == new.placement {
+        return vec![if is_scaled {
+            format!("seaworthy service scale {name} 2 --wait")
+        } else {
+            rebalance
+        }];
+    }
+    let mut flags = String::from(if is_scaled { " --replicas 2" } else { "" });
+    flags.extend(
+        pins(old, new).map(|text| format!(" --constraint-rm {}", quoted(&text.replace(' ', "")))),
+    );
+    if old.placement.spread != new.placement.spread {
+        flags.extend(
+            new.placement
+                .spread
+                .iter()
+                .map(|label| format!(" --spread {}", quoted(label))),
+        );
+    }
+    // In a rollout, an old task may keep its replacement from the best worker.
+    vec![
+        format!("seaworthy service update {name}{flags} --wait"),
+        rebalance,
+    ]
+}
+
+/// Whoever may edit a service chooses its labels, and an administrator pastes them into a shell.
+fn quoted(word: &str) -> String {
+    if word
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "-_./=".contains(letter))
+    {
+        return word.to_owned();
+    }
+    format!(
+        "'{}'",
+        word.replace(char::is_control, "").replace('\'', "'\\''")
+    )
+}

@@ -1,0 +1,335 @@
+//! Small clusters whose answers can be checked by hand.
+
+use crate::forecast::{Forecast, Work};
+use crate::{Input, Manager, predict, risks};
+use api_types::what_if::ServiceOutage::{self, UntilRepaired, UntilReplaced};
+use api_types::what_if::{Risk, WhatIfAnswer, WhatIfRequest};
+use base::error::Code;
+use base::records::EntryContext;
+use base::types::{NodeId, ServiceId, WorkerId};
+use scheduler::model::{Service, Status, Worker};
+use service::Spec;
+use service::spec::{Mode, Mount, RestartCondition};
+use topics::Command;
+
+/// A machine with one CPU for each letter, which is its zone. The first ones are also managers.
+fn cluster(zones: &str, managers: u64) -> Input {
+    let mut input = Input::default();
+    for (id, zone) in (1..).zip(zones.chars()) {
+        let (name, labels) = (
+            format!("m{id}"),
+            [("zone".to_owned(), zone.to_string())].into(),
+        );
+        let mut worker = Worker {
+            id: WorkerId(id),
+            name: name.clone(),
+            labels,
+            status: Status::Ready,
+            ..Worker::default()
+        };
+        worker.capacity.cpu_milli = 1_000;
+        input.state.fleet.view.workers.insert(worker.id, worker);
+        if id <= managers {
+            let (node, address) = (NodeId(id), format!("10.0.0.{id}:1"));
+            input.managers.push(Manager {
+                id: node,
+                name,
+                address: address.clone(),
+                is_voter: true,
+                is_up: true,
+            });
+            input.apply(&Command::BrokerRegister {
+                node,
+                address,
+                is_full: false,
+                zone: None,
+            });
+        }
+    }
+    input
+}
+
+impl Input {
+    fn apply(&mut self, command: &Command) {
+        self.state
+            .streams
+            .apply(command, EntryContext::default())
+            .unwrap();
+    }
+
+    fn topic(&mut self, name: &str, partitions: u32, replicas: u32) {
+        self.apply(&Command::TopicCreate {
+            name: name.to_owned(),
+            partitions,
+            replicas,
+            settings: [].into(),
+        });
+    }
+
+    fn service(&mut self, name: &str, replicas: u32, change: fn(&mut Spec)) {
+        let mut spec = Spec {
+            replicas,
+            ..Spec::new(name, &["run"])
+        };
+        change(&mut spec);
+        let mut next = Forecast::new(&self.state.fleet.view, 0);
+        let id = ServiceId(next.view.services.len() as u64 + 1);
+        next.view.services.insert(id, Service::new(id, spec));
+        assert!(next.settle(0, &mut Work::default()));
+        self.state.fleet.view = next.view;
+    }
+
+    fn ask(&self, down: &str, drain: &str, lose_disk: &str) -> WhatIfAnswer {
+        let [down, drain, lose_disk] = [down, drain, lose_disk]
+            .map(|text| text.split_whitespace().map(str::to_owned).collect());
+        predict(
+            self,
+            &WhatIfRequest {
+                down,
+                drain,
+                lose_disk,
+            },
+        )
+        .unwrap()
+    }
+
+    fn risk(&self, name: &str) -> Risk {
+        risks(self)
+            .risks
+            .into_iter()
+            .find(|risk| risk.name == name)
+            .unwrap()
+    }
+}
+
+fn with_volume(spec: &mut Spec) {
+    spec.volumes = vec![Mount {
+        volume: "data".to_owned(),
+        target: "/data".to_owned(),
+        ..Mount::default()
+    }];
+}
+
+fn large(spec: &mut Spec) {
+    spec.resources.reservations.cpu_milli = 600;
+}
+
+fn services(answer: &WhatIfAnswer) -> Vec<(&str, ServiceOutage, usize)> {
+    answer
+        .services
+        .iter()
+        .map(|service| (&*service.name, service.outage, service.after))
+        .collect()
+}
+
+#[test]
+fn single_task_pauses_in_a_crash_but_not_after_a_drain() {
+    let mut input = cluster("abc", 3);
+    input.service("web", 1, |_| {});
+    let crash = input.ask("zone=a", "", "");
+    assert_eq!(services(&crash), [("web", UntilReplaced, 1)]);
+    assert_eq!(
+        (crash.managers.left, crash.tasks[0].to.as_deref()),
+        (2, Some("m2"))
+    );
+    assert_eq!(input.ask("m1", "m1", "").outages, [""; 0]);
+    assert_eq!(
+        input.risk("service/web").commands,
+        ["seaworthy service scale web 2 --wait"]
+    );
+}
+
+#[test]
+fn task_without_room_has_the_reason_of_the_scheduler() {
+    let mut input = cluster("abc", 3);
+    input.service("web", 3, large);
+    let answer = input.ask("m2", "", "");
+    assert_eq!(services(&answer), [("web", ServiceOutage::None, 2)]);
+    assert!(
+        answer.tasks[0]
+            .reason
+            .as_ref()
+            .unwrap()
+            .contains("not enough CPU")
+    );
+    assert!(
+        risks(&input)
+            .notes
+            .concat()
+            .contains("is short for tasks of: web")
+    );
+}
+
+#[test]
+fn without_managers_nothing_moves_and_leases_end() {
+    let mut input = cluster("abb", 3);
+    input.service("leased", 1, |spec| spec.lease = true);
+    input.service("web", 3, |_| {});
+    let answer = input.ask("zone=b", "", "");
+    assert_eq!(
+        services(&answer),
+        [
+            ("leased", UntilRepaired, 0),
+            ("web", ServiceOutage::None, 1)
+        ]
+    );
+    assert_eq!(answer.outages, ["managers", "service/leased"]);
+    assert_eq!(input.risk("managers").causes, ["zone=b"]);
+    assert!(input.risk("service/leased").commands.is_empty());
+}
+
+#[test]
+fn database_names_its_callers_and_is_never_scaled() {
+    let mut input = cluster("abc", 3);
+    input.service("db", 1, with_volume);
+    input.service("app", 2, |spec| {
+        spec.env = [("URL".into(), "pg://web:1@db/web".into())].into()
+    });
+    input.service("web", 2, |spec| spec.upstreams = vec!["app:80".into()]);
+    input.service("other", 2, |spec| {
+        spec.env = [("NAME".into(), "db".into())].into()
+    });
+    assert_eq!(input.ask("", "m1", "").services[0].callers, ["app", "web"]);
+    assert_eq!(input.ask("m1", "", "").outages, ["service/db"]);
+    assert_eq!(
+        input.ask("", "", "m1").outages,
+        ["service/db", "volume/data"]
+    );
+    let risk = input.risk("service/db");
+    assert!(
+        risk.commands.is_empty() && risk.effect.contains("repaired"),
+        "{risk:?}"
+    );
+    input
+        .state
+        .fleet
+        .view
+        .workers
+        .get_mut(&WorkerId(1))
+        .unwrap()
+        .status = Status::Down;
+    assert!(input.risk("service/db").effect.starts_with("Already now"));
+}
+
+#[test]
+fn jobs_and_a_single_zone_are_no_risks() {
+    let mut input = cluster("aaa", 3);
+    input.service("job", 1, |spec| {
+        spec.restart.condition = RestartCondition::Never
+    });
+    input.service("agent", 1, |spec| spec.mode = Mode::Global);
+    input.service("off", 0, |_| {});
+    input.topic("orders", 3, 3);
+    assert_eq!(risks(&input).risks, []);
+    assert_eq!(input.ask("m1", "", "").outages, [""; 0]);
+}
+
+#[test]
+fn commands_are_given_only_if_they_work() {
+    let mut input = cluster("aab", 3);
+    input.service("first", 1, large);
+    input.service("second", 1, large);
+    input.service("pinned", 2, |spec| {
+        spec.placement.constraints = vec!["node.labels.zone != b".into()]
+    });
+    input.service("named", 2, |spec| {
+        spec.placement.constraints = vec!["node.hostname == m1".into()]
+    });
+    assert!(input.risk("service/named").commands[0].contains("--constraint-rm node.hostname==m1"));
+    assert_eq!(
+        input.risk("service/first").commands[0],
+        "seaworthy service update first --replicas 2 --spread zone --wait"
+    );
+    for (name, why) in [
+        ("service/second", "not enough CPU"),
+        ("service/pinned", "widen"),
+    ] {
+        let risk = input.risk(name);
+        assert!(
+            risk.commands.is_empty() && risk.advice.contains(why),
+            "{risk:?}"
+        );
+    }
+}
+
+#[test]
+fn only_running_voters_count() {
+    let mut input = cluster("aabc", 4);
+    input.managers[3].is_voter = false;
+    assert_eq!(
+        input.risk("managers").commands,
+        [
+            "seaworthy cluster members promote m4",
+            "seaworthy cluster members demote m2"
+        ]
+    );
+    assert!(input.ask("m3 m4", "", "").managers.has_majority);
+    input.managers[0].is_up = false;
+    assert!(!input.ask("m3", "", "").managers.has_majority);
+    assert!(input.risk("managers").advice.ends_with("down: m1."));
+}
+
+#[test]
+fn nodes_with_one_address_fail_together() {
+    let mut input = cluster("aaaa", 3);
+    input
+        .state
+        .fleet
+        .worker_details
+        .or_default(WorkerId(4))
+        .address = "10.0.0.1:2".to_owned();
+    assert_eq!(input.ask("m4", "", "").managers.left, 2);
+    input.managers[1].address = "10.0.0.1:3".to_owned();
+    assert_eq!(input.risk("managers").causes, ["m1"]);
+}
+
+#[test]
+fn topic_needs_three_replicas_in_three_zones() {
+    let mut input = cluster("aabbc", 5);
+    input.topic("orders", 5, 3);
+    input.topic("logs", 5, 1);
+    let answer = input.ask("", "", "m1");
+    assert_eq!(answer.outages, ["topic/logs"]);
+    assert_eq!(answer.topics[0].lost, answer.topics[0].without_majority);
+    assert!(answer.notes.concat().contains(" gets "));
+    assert!(input.risk("topic/orders").advice.contains("cluster.zone"));
+    for (id, zone) in (1..).zip("aabbc".chars()) {
+        input
+            .state
+            .streams
+            .brokers
+            .get_mut(&NodeId(id))
+            .unwrap()
+            .zone = Some(zone.to_string());
+    }
+    assert_eq!(
+        input.risk("topic/orders").commands,
+        ["seaworthy broker rebalance"]
+    );
+    assert_eq!(
+        input.risk("topic/logs").commands,
+        ["seaworthy topic set logs --replicas 3"]
+    );
+}
+
+#[test]
+fn selector_without_a_machine_is_an_error() {
+    let input = cluster("abc", 3);
+    let code = |down| {
+        predict(
+            &input,
+            &WhatIfRequest {
+                down,
+                ..WhatIfRequest::default()
+            },
+        )
+        .unwrap_err()
+        .code
+    };
+    for selector in ["", "=", "m9", "zone=z", "rack=a"] {
+        assert_eq!(code(vec![selector.to_owned()]), Code::NotFound);
+    }
+    for count in [0, 101] {
+        assert_eq!(code(vec!["m1".to_owned(); count]), Code::InvalidArgument);
+    }
+}
