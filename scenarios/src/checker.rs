@@ -109,6 +109,8 @@ pub enum Checker {
     /// Tasks stop in time.
     StopInTime,
     Drain,
+    /// A fault does what `cluster what-if` has said, and its advice works.
+    Predictions,
     /// A worker knows each process of its machine.
     KnownProcesses,
     /// Faults that a proxy can hide cost no call.
@@ -261,6 +263,7 @@ impl Checker {
             Checker::DownInTime => "marked down in time",
             Checker::FalseDown => "no false mark-down",
             Checker::StopInTime => "stopped in time",
+            Checker::Predictions => "true predictions",
             Checker::Drain => "drains complete",
             Checker::KnownProcesses => "known processes",
             Checker::Calls => "no failed calls",

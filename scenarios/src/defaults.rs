@@ -46,6 +46,7 @@ impl Default for Workload {
             watchers: 0,
             churn_pause_s: zero(),
             node_churn: false,
+            what_if: false,
             editors: 0,
             streams: false,
             calls: Vec::new(),

@@ -284,6 +284,10 @@ pub struct Workload {
     /// Whether operators also label workers, stop and remove drained ones, and bring them back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_churn: bool,
+    /// In place of clients and steps, an operator draws services and faults, and checks the
+    /// predictions of `cluster what-if`. Needs workers and `streams`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub what_if: bool,
     /// Number of clients that edit the same services through the API.
     #[serde(default, skip_serializing_if = "is_none")]
     pub editors: u32,
@@ -405,6 +409,11 @@ impl Scenario {
 
     /// Checks that the rest of the scenario fits its procedure or its sites.
     fn check_script(&self) -> Result<(), &'static str> {
+        let is_bare = self.step.is_empty() && self.service.is_empty() && self.random.is_none();
+        let has_nodes = self.workload.streams && self.cluster.workers.low >= 1.0;
+        if self.workload.what_if && !(is_bare && has_nodes) {
+            return Err("what_if needs workers and streams, and draws its own steps and services");
+        }
         if !self.has_operator_script() {
             return Ok(());
         }

@@ -158,6 +158,7 @@ const FILES: &[(&str, &str)] = files![
     "short-members",
     "short-workers",
     "short-volumes",
+    "short-what-if",
     "short-callers",
     "short-networks",
     "short-streams",

@@ -81,6 +81,7 @@ pub mod timeline;
 mod timer;
 pub mod trace;
 pub mod traffic;
+mod what_if;
 pub mod workers;
 pub mod world;
 

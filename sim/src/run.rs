@@ -164,7 +164,11 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         cluster.with_injector(|injector| {
             injector.on_workers_ready(&cluster.worker_names(), &cluster.world.clocks)
         });
-        run_with_faults(&plan, &cluster, &mut report).await;
+        if scenario.workload.what_if {
+            crate::what_if::run(&cluster, &mut report).await;
+        } else {
+            run_with_faults(&plan, &cluster, &mut report).await;
+        }
     } else {
         recorder.fail(format!(
             "no leader within {FIRST_LEADER_MAX:?}: {}",

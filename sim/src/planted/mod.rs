@@ -32,6 +32,7 @@ mod procedure_bugs;
 pub mod search;
 mod site_bugs;
 mod traffic_bugs;
+mod what_if_bugs;
 mod worker_bugs;
 mod worker_proxy;
 
@@ -103,6 +104,8 @@ enum Injection {
     Procedure(crate::procedure::bugs::ProcedureBug),
     /// Auth mode, certificates or the authority are changed.
     Access(crate::access::AccessBug),
+    /// `cluster what-if` gets other labels or another question.
+    WhatIf(crate::what_if::WhatIfBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -182,6 +185,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         .chain(&access_bugs::ACCESS_BUGS)
         .chain(&site_bugs::SITE_BUGS)
         .chain(&procedure_bugs::PROCEDURE_BUGS)
+        .chain(&what_if_bugs::WHAT_IF_BUGS)
         .chain(&KAFKA_BUGS)
         .chain(&partition_bugs::PARTITION_BUGS)
 }
