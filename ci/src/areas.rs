@@ -28,6 +28,7 @@ const PURE: [&str; 17] = [
     "access",
     "api-types",
     "base",
+    "blueprint",
     "fleet",
     "identity",
     "kv",

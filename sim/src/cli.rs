@@ -7,6 +7,7 @@
 
 use crate::coverage::{CoverageArgs, coverage};
 use crate::edge_build;
+use crate::explore::{ExploreArgs, explore};
 use crate::file::{self, NewArgs};
 use crate::handbook::command::{HandbookArgs, handbook};
 use crate::metrics_command::{MetricsArgs, metrics};
@@ -18,7 +19,7 @@ use crate::save::{self, SaveArgs};
 use crate::sweep::command::{self as sweep, MergeArgs, RunArgs, SweepArgs};
 use crate::sweep::determinism::determinism;
 use crate::sweep::mix::Mix;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use scenarios::{Costs, Scenario};
 use std::process::ExitCode;
@@ -38,13 +39,17 @@ struct Storm {
 enum Command {
     /// Run many seeds over the scenarios; exit code 1 if a run fails
     Run(RunArgs),
+    /// Search for some minutes, and save a shrunk plan of each cause; exit code 1 if a run fails
+    Explore(ExploreArgs),
+    /// Compare the guided search with random seeds, on the hardest planted bugs
+    CompareSearch(crate::explore::compare::CompareArgs),
     /// Combine the reports of shards; exit code 1 if a run failed, is missing or appears twice
     Merge(MergeArgs),
     /// Run one seed again and print its events, or write them as a page (--html)
     Replay(ReplayArgs),
     /// Print the plan of a seed as JSON: cluster, clients, and faults with their times
     Plan(PlanArgs),
-    /// Find the smallest plan that fails like this seed; exit code 1 if the seed fails
+    /// Find the smallest plan that fails like this seed or plan; exit code 1 if that fails
     Shrink(ShrinkArgs),
     /// Write a regression scenario from a failing plan; it fails in at least 1 of 20 seeds
     Save(SaveArgs),
@@ -93,11 +98,7 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::from(2);
     }
-    match storm
-        .command
-        .must_count()
-        .and_then(edge_build::switch_if_needed)
-    {
+    match storm.command.choose_build() {
         Ok(None) => {}
         Ok(Some(code)) => return code,
         Err(error) => {
@@ -107,6 +108,8 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
     }
     let result = match storm.command {
         Command::Run(args) => sweep::run(&args, seed_of_sources),
+        Command::Explore(args) => explore(&args),
+        Command::CompareSearch(args) => crate::explore::compare::compare(&args),
         Command::Merge(args) => sweep::merge(&args),
         Command::Replay(args) => replay(&args),
         Command::Plan(args) => plan_command::plan(&args),
@@ -137,12 +140,33 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
 }
 
 impl Command {
+    /// Fails if the command needs sources that are missing. If it needs another build, runs that
+    /// and returns its exit code.
+    fn choose_build(&self) -> Result<Option<ExitCode>> {
+        let must_count = self.must_count()?;
+        let with_sources = match self {
+            Command::Coverage(_) => "`storm coverage`",
+            Command::Handbook(_) => "`storm handbook`",
+            Command::Live(_) => "`storm live`",
+            Command::Mutants(_) => "`storm mutants`",
+            Command::Run(args) if args.write_costs => "--write-costs",
+            _ if must_count && !crate::edges::is_counting() => "a run with --cpu",
+            _ => return Ok(None),
+        };
+        ensure!(
+            sim_launch::has_sources(),
+            "{with_sources} needs the sources of Seaworthy and a Rust compiler: in a checkout, \
+             type `cargo run -p storm --` instead of `storm`"
+        );
+        edge_build::switch_if_needed(must_count)
+    }
+
     /// Whether the command needs the build that counts edges.
     fn must_count(&self) -> Result<bool> {
         Ok(match self {
             Command::Run(args) => args.sweep.cpu.edge_ps() > 0,
             Command::Determinism(args) => args.cpu.edge_ps() > 0,
-            Command::Shrink(args) => args.edge_ps() > 0,
+            Command::Shrink(args) => args.edge_ps()? > 0,
             Command::Replay(args) => args.edge_ps()? > 0,
             Command::Coverage(_) => true,
             _ => false,

@@ -74,6 +74,9 @@ pub struct Report {
     /// The nodes' metrics, if they were read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrapes: Option<Scrapes>,
+    /// The abstract states, in a guided search.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub states: Option<crate::explore::states::States>,
     /// Recorded lines; empty unless requested.
     pub lines: Vec<EventLine>,
 }
@@ -126,7 +129,7 @@ impl Report {
     pub fn describe_failure(&self) -> Option<String> {
         let failure = self.failures.first()?.first_line();
         let replay = self.replay_command();
-        let replay = replay.replacen("storm", "cargo run -p storm --", 1);
+        let replay = replay.replacen("storm", sim_launch::invocation(), 1);
         let (scenario, seed) = (&self.scenario, self.seed);
         Some(format!(
             "FAILED {scenario} seed {seed}: {failure}\n       {replay}"
