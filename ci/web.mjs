@@ -222,7 +222,7 @@ await go("nodes/w1");
 await click("Drain");
 await page.getByRole("dialog").getByText("These tasks are replaced").waitFor();
 await page.getByRole("dialog").getByRole("button", { name: "Drain" }).click();
-await see("drained");
+await headline("drained");
 await click("Activate");
 await page.getByRole("dialog").getByRole("button", { name: "Activate" }).click();
 await see("ready", { exact: true });
@@ -250,13 +250,16 @@ await page.keyboard.press("/");
 await page.keyboard.type("w2");
 await page.keyboard.press("Tab");
 await page.keyboard.press("Enter");
-await page.getByRole("heading", { name: "w2" }).waitFor();
+await headline("w2");
 check(true, "keys lead to the page of w2");
 await judge("node");
 await go("nodes");
 await judge("nodes");
 await go("events");
 await judge("events");
+await go("what-if/w2");
+await see("Majority kept");
+await judge("what-if");
 
 // A large cluster. A second tab gets copies of a real worker and a real task, and the tasks change.
 const large = await browser.newPage({ viewport: { width: 1280, height: 860 } });

@@ -21,7 +21,7 @@ const LEVELS: [&[&str]; 7] = [
 const BELOW_THEIR_CALLERS: [&str; 2] = ["api-types", "client"];
 
 /// Crates without a clock, a socket or a task: they must not wait for `rt` in a build.
-const PURE: [&str; 17] = [
+const PURE: [&str; 18] = [
     "cluster-types",
     "compose",
     "worker-protocol",

@@ -48,14 +48,11 @@ pub(crate) fn managers(input: &Input, faults: &Faults<'_>) -> ManagersEffect {
 pub(crate) fn topics(input: &Input, faults: &Faults<'_>, has_managers: bool) -> Vec<TopicEffect> {
     let mut topics: BTreeMap<&str, TopicEffect> = BTreeMap::new();
     for partition in input.state.streams.partitions.values() {
-        let count = |ids: &BTreeSet<NodeId>| {
-            partition
-                .voters
-                .iter()
-                .filter(|id| ids.contains(id))
-                .count()
-        };
-        if count(&faults.down.managers) == 0 {
+        if !partition
+            .voters
+            .iter()
+            .any(|id| faults.down.managers.contains(id))
+        {
             continue;
         }
         let topic = topics.entry(&partition.topic).or_default();
@@ -64,7 +61,7 @@ pub(crate) fn topics(input: &Input, faults: &Faults<'_>, has_managers: bool) -> 
         } else {
             topic.without_majority.push(partition.number);
         }
-        if count(&faults.wiped.managers) >= majority(partition.voters.len()) {
+        if !partition.survives(|id| faults.wiped.managers.contains(&id)) {
             topic.lost.push(partition.number);
         }
     }
@@ -104,7 +101,7 @@ fn summary(name: &str, topic: &TopicEffect, has_managers: bool) -> String {
     }
     if !topic.lost.is_empty() {
         text += &format!(
-            " Records of {} are lost, unless a backup has them.",
+            " Too few disks are left for {}: records can be lost, unless a backup has them.",
             partitions(&topic.lost)
         );
     }

@@ -219,7 +219,17 @@ impl<'a> Trial<'a> {
         let new = &view.services.get(&id).unwrap_or(service).current.spec;
         let left = causes(self.machines, view, id);
         if is_safe(&left) && pending(view, id).is_none() {
-            return (change_advice(old, new), commands(old, new));
+            let mut advice = change_advice(old, new);
+            let paths = old
+                .container
+                .binds
+                .iter()
+                .filter(|bind| bind.is_local_data());
+            advice.extend(words::note(
+                " First give the other workers",
+                paths.map(|bind| words::shortened(&bind.source)),
+            ));
+            return (advice, commands(old, new));
         }
         let advice = match left.and_then(|left| left.last().copied()) {
             _ if !self.is_complete => format!(

@@ -107,7 +107,7 @@ pub struct TopicEffect {
     pub degraded: Vec<u32>,
     /// Those that lose a replica, and have no majority.
     pub without_majority: Vec<u32>,
-    /// Those of them that lose the disks of a majority, and with them acknowledged records.
+    /// Those of them that keep the disks of no majority. Acknowledged records can be lost.
     pub lost: Vec<u32>,
     pub summary: String,
 }
