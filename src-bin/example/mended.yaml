@@ -20,24 +20,34 @@ x-server: &server
         print $$call "HTTP/1.0 200 OK\r\n\r\nHello from copy $$ENV{SEAWORTHY_SLOT}\n";
         close $$call;
       }
+  healthcheck:
+    test: [CMD, perl, -MIO::Socket::INET, -e, 'IO::Socket::INET->new("127.0.0.1:$$ENV{PORT}") or die']
+    interval: 5s
+    start_period: 10s
+
+# An old copy stops only when a new one is healthy.
+x-update: &update {order: start-first, failure_action: rollback}
 
 services:
   web:
     <<: *server
     ports: ["8080:80"]
     deploy:
+      update_config: *update
       replicas: 3
 
   checkout:
     <<: *server
     ports: ["8081:80"]
     deploy:
+      update_config: *update
       replicas: 2
 
   search:
     <<: *server
     ports: ["8082:80"]
     deploy:
+      update_config: *update
       replicas: 2
       placement:
         max_replicas_per_node: 1
