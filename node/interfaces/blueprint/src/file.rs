@@ -16,7 +16,17 @@ use std::collections::BTreeMap;
 const FORMAT: i64 = 1;
 const HEADING: &str = "# A cluster, for `storm rehearse`. Edit it to try a change.\n";
 /// Keys that are written before all others of their table.
-const FIRST_KEYS: [&str; 6] = ["name", "role", "zone", "replicas", "start_time", "tasks"];
+const FIRST_KEYS: [&str; 9] = [
+    "name",
+    "role",
+    "zone",
+    "cpus",
+    "memory",
+    "partitions",
+    "replicas",
+    "start_time",
+    "tasks",
+];
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

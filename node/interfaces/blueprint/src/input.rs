@@ -5,6 +5,7 @@ use crate::file::{bytes_text, default_role, is_blueprint};
 use crate::{Blueprint, Files, Machine, Role, Service, ZONE_LABEL};
 use compose::ParsedFile;
 use compose::project::{Condition, Project};
+use service::check::NAME_LEN_MAX;
 use service::units;
 use std::collections::BTreeMap;
 
@@ -34,6 +35,9 @@ pub struct Input {
     /// [default: as measured in the export, or 2s]
     #[arg(long, value_name = "[SERVICE=]TIME", value_delimiter = ',', value_parser = start_time)]
     pub start_time: Vec<(Option<String>, u64)>,
+    /// Name of the stack [default: `name` in the Compose file, or the name of its directory]
+    #[arg(long, short = 'p', value_name = "NAME")]
+    pub name: Option<String>,
     /// Also take the services of this profile of the Compose file
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
@@ -60,6 +64,8 @@ impl Input {
         let mut project = Project {
             ignore_unsupported: true,
             is_stack: true,
+            is_outline: true,
+            name: self.name.as_deref(),
             variables,
             env_files: &self.env_file,
             profiles: &self.profile,
@@ -77,7 +83,10 @@ impl Input {
         let text = read(name, files)?;
         let mut blueprint = if is_blueprint(&text) {
             let lists = [overrides, &self.profile, &self.env_file];
-            if self.machines.is_some() || lists.iter().any(|list| !list.is_empty()) {
+            if self.machines.is_some()
+                || self.name.is_some()
+                || lists.iter().any(|list| !list.is_empty())
+            {
                 return Err(format!(
                     "{name} describes a whole cluster: edit it, or name a Compose file and add --machines {name}"
                 ));
@@ -93,6 +102,16 @@ impl Input {
     }
 
     fn with_machines(&self, parsed: ParsedFile, files: &dyn Files) -> Result<Blueprint, String> {
+        if let Some(spec) = parsed
+            .specs
+            .iter()
+            .find(|spec| spec.name.len() > NAME_LEN_MAX)
+        {
+            return Err(format!(
+                "the name {} has more than {NAME_LEN_MAX} characters: give the stack a short one with --name",
+                spec.name
+            ));
+        }
         let machines = self.machines.as_deref().unwrap_or("3");
         if let Ok(count) = machines.parse() {
             let mut blueprint = self.equal_machines(count)?;

@@ -83,6 +83,33 @@ fn compose_file_and_numbers_make_a_cluster() {
 }
 
 #[test]
+fn what_only_the_application_needs_may_be_missing() {
+    let file = "
+services:
+  web:
+    build: .
+    env_file: missing.env
+    environment: ['KEY=${KEY:?set it}']
+    secrets: [key]
+    ports: ['${PORT:?}:80']
+    mem_limit: $LIMIT
+    volumes: ['./missing.conf:/a.conf', '$DATA:/data']
+    depoly: {}
+secrets: {key: {file: missing.txt}}
+";
+    let cluster = load("c.yaml", file, "").unwrap();
+    let spec = &cluster.service("web").unwrap().spec;
+    assert_eq!((&spec.expose[..], spec.volumes.len()), (&[80][..], 1));
+    let notes = cluster.notes.join("\n");
+    assert!(
+        notes.contains("empty: PORT, LIMIT, DATA") && notes.contains("depoly"),
+        "{notes}"
+    );
+    let error = load("c.yaml", &file.replace("depoly: {}", "scale: x"), "").unwrap_err();
+    assert!(error.starts_with("c.yaml:11: "), "{error}");
+}
+
+#[test]
 fn no_value_of_a_service_is_kept() {
     let project = compose::project::Project {
         is_stack: true,

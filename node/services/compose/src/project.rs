@@ -16,6 +16,10 @@ pub struct Project<'a> {
     /// Whether the file is a stack. Otherwise names get no prefix, and there are neither uploads
     /// nor dependencies.
     pub is_stack: bool,
+    /// Whether only the outline of the services is read, for a rehearsal: where they run, and how
+    /// they are checked, replaced and called. Images, commands, variables and files may be missing.
+    /// The result must not be applied.
+    pub is_outline: bool,
     /// Overrides the name of the stack in the file.
     pub name: Option<&'a str>,
     /// Variables of the shell. They override those of the file `.env`.

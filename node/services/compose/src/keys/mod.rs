@@ -9,7 +9,7 @@
 //! those of `deploy`; `value`, strings, lists and maps in the notations of Compose; `mounts`,
 //! ports; `volumes`; `worker_paths`; `secrets`, also configs; `local`, files beside the Compose
 //! file; `variables`; `container`; `networks`; `routes`; `dependencies`; `templates`. Before all of
-//! them, `load` makes one document of several files.
+//! them, `load` makes one document of several files, and `outline` shortens it for a rehearsal.
 
 mod container;
 mod dependencies;
@@ -19,6 +19,7 @@ mod load;
 mod local;
 mod mounts;
 mod networks;
+mod outline;
 mod routes;
 mod secrets;
 mod services;
@@ -98,13 +99,21 @@ pub(crate) fn read(
     variables::load(&mut report);
     let documents = load::documents(root, &mut report).map_err(|why| vec![why])?;
     if project.is_stack {
-        let stack =
-            named_stack(&documents, &mut report).map_err(|why| vec![format!("{name}: {why}")])?;
+        let stack = match named_stack(&documents, &mut report) {
+            Err(_) if project.is_outline => Stack {
+                name: "app".to_owned(),
+                ..Stack::default()
+            },
+            named => named.map_err(|why| vec![format!("{name}: {why}")])?,
+        };
         report.stack = Some(stack);
     }
     let mut root = load::combine(documents, 0, &mut report)
         .map_err(|why| [&report.errors[..], &[why]].concat())?;
     let inactive = load::profiles::take_inactive(&mut root, &mut report);
+    if project.is_outline {
+        outline::complete(&mut root, &mut report);
+    }
     let defined = Defined {
         services: field(&root, "services"),
         volumes: volumes::top_level(&root, &mut report),
@@ -152,6 +161,12 @@ pub(crate) fn read(
         report.errors.push(fault);
     }
     if !report.errors.is_empty() {
+        let unset = report
+            .listed
+            .get(variables::UNSET)
+            .filter(|_| project.is_outline);
+        let hint = unset.map(|names| format!("{}: {}", variables::UNSET, names.join(", ")));
+        report.errors.extend(hint);
         return Err(report.errors);
     }
     for (what, mut items) in report.listed {

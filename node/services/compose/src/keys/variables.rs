@@ -5,6 +5,8 @@ use crate::project::Entry;
 use crate::yaml::{Node, Value};
 use std::collections::BTreeMap;
 
+/// Begins the note that lists them.
+pub(super) const UNSET: &str = "these variables are not set, so they are empty";
 /// Maximum size of all values that replace variables. Each line of a file can double a value.
 pub(super) const EXPANSION_BYTES_MAX: usize = 16 << 20;
 /// Maximum nesting of `${A:-${B}}`.
@@ -238,7 +240,7 @@ impl Expander<'_, '_> {
         match (operation, value) {
             _ if name.is_empty() => Err(invalid.to_owned()),
             (None, value) if rest.is_empty() => Ok(value.unwrap_or_else(|| {
-                report.note_item("these variables are not set, so they are empty", name);
+                report.note_item(UNSET, name);
                 String::new()
             })),
             (Some(("-" | "?", _)), Some(value)) => Ok(value),
@@ -246,6 +248,7 @@ impl Expander<'_, '_> {
                 self.expand(other, depth + 1)
             }
             (Some(("+", _)), None) => Ok(String::new()),
+            (Some(("?", _)), None) if report.project.is_outline => self.value(name, depth),
             (Some(("?", why)), None) => Err(format!(
                 "variable {name} must be set in the shell or in .env: {why}"
             )),

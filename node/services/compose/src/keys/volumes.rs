@@ -271,6 +271,12 @@ fn add(
             no_copy,
             ..anonymous_volume(lender.as_ref().unwrap_or(&spec.name), &target)
         }),
+        // A variable is not set. Whichever directory it names, what is written stays on the worker.
+        "bind" if source.is_empty() && report.project.is_outline => {
+            if !read_only && local::has_name_of_dir(&target) {
+                spec.volumes.push(anonymous_volume(&spec.name, &target));
+            }
+        }
         "bind" if source.is_empty() => report.error(line, path, "the source is empty: set it"),
         "bind" if source.ends_with("/docker.sock") => report.unsupported(
             line,
@@ -300,6 +306,8 @@ fn add(
                     ..Mount::default()
                 };
                 mount_data_dir(&dir, mount, volumes, spec, report)
+            } else if report.project.is_outline {
+                Ok(())
             } else if must_write {
                 Err(format!(
                     "tasks cannot write to a copy of {source}: write `ro`, or mount a directory with `seaworthy apply`"
@@ -459,6 +467,7 @@ fn mount_data_dir(
         ));
     }
     if spec.volumes.iter().all(|other| other.volume != *volume)
+        && !report.project.is_outline
         && let Entry::Dir { entries, .. } = local::inspect(source, report)?
         && !entries.iter().all(|name| PLACEHOLDERS.contains(&&**name))
     {

@@ -11,7 +11,7 @@ use service::container::{Bind, is_below, is_target, normal_path};
 use service::spec::{Mode, Mount};
 use std::collections::BTreeSet;
 
-const SHARED: &str = "x-shared-paths";
+pub(super) const SHARED: &str = "x-shared-paths";
 
 /// Gives `spec` a volume for each of its paths that `has_data`, and for no other one.
 pub fn set_path_volumes(spec: &mut Spec, has_data: impl Fn(&Bind) -> bool) {

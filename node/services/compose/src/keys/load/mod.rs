@@ -95,6 +95,9 @@ pub(super) fn combine(
 ) -> Result<Node, String> {
     let mut whole = Node::new(1, Value::Map(Vec::new()));
     for mut root in documents {
+        if report.project.is_outline {
+            super::outline::prune(&mut root);
+        }
         variables::interpolate(&mut root, report);
         if let Some(list) = root.remove("include") {
             for item in report.list("include", &list) {

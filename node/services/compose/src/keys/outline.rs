@@ -1,0 +1,110 @@
+//! For [`crate::project::Project::is_outline`]: removes what only the application needs.
+
+use super::services::UNSUPPORTED;
+use super::{Report, field, mounts};
+use crate::yaml::{Key, Node, Value};
+
+/// Keys of a service that decide neither where its tasks run nor when they get calls.
+const OF_THE_APPLICATION: &str = "build cap_add cap_drop command configs container_name devices \
+    entrypoint env_file environment extra_hosts group_add hostname image init label_file labels \
+    logging networks pids_limit privileged read_only secrets security_opt shm_size stdin_open \
+    stop_signal storage_opt sysctls tmpfs tty ulimits user working_dir x-registry-secret";
+
+/// Comes before variables are replaced, so that only those that matter are missed.
+pub(super) fn prune(root: &mut Node) {
+    retain(root, |key, _| match key {
+        "secrets" | "configs" | "networks" | "models" => false,
+        _ => !key.starts_with("x-") || key == super::worker_paths::SHARED,
+    });
+    for (_, service) in services(root) {
+        retain(service, |key, _| {
+            let unsupported = UNSUPPORTED.iter().map(|(name, _)| *name);
+            !OF_THE_APPLICATION
+                .split(' ')
+                .chain(unsupported)
+                .any(|name| name == key)
+        });
+        if let Some(deploy) = service.field_mut("deploy") {
+            // The key alone shows that the file is for Swarm.
+            if let Some(labels) = deploy.field_mut("labels") {
+                labels.value = Value::Map(Vec::new());
+            }
+        }
+    }
+}
+
+/// Makes the merged document one that can be read.
+pub(super) fn complete(root: &mut Node, report: &mut Report) {
+    prune(root); // `extends` has added more.
+    for (name, service) in services(root) {
+        let path = format!("services.{}", name.name);
+        remove_empty(&path, service, report);
+        expose_unpublished(&path, service, report);
+        let is_process = field(service, "x-process").is_some_and(|node| report.switch(&path, node));
+        let program = if is_process { "command" } else { "image" };
+        add(service, program, Node::string(name.line, "application"));
+    }
+}
+
+/// A value that is empty, as after a variable that is not set, gets its default.
+fn remove_empty(path: &str, node: &mut Node, report: &mut Report) {
+    retain(node, |key, value| {
+        let is_empty = value.text() == Some("");
+        if is_empty {
+            let what = "these keys are empty, so they have their defaults";
+            report.note_item(what, &format!("{path}.{key}"));
+        }
+        !is_empty
+    });
+    for (key, node) in node.fields_mut() {
+        remove_empty(&format!("{path}.{}", key.name), node, report);
+    }
+}
+
+/// A port that cannot be published as it is written is still one at which the service is called.
+fn expose_unpublished(path: &str, service: &mut Node, report: &mut Report) {
+    let Some(Value::List(ports)) = service.field_mut("ports").map(|node| &mut node.value) else {
+        return;
+    };
+    let (errors, notes) = (report.errors.len(), report.notes.len());
+    let refused =
+        Vec::from_iter(ports.extract_if(.., |port| mounts::ports(path, port, report).is_empty()));
+    report.errors.truncate(errors);
+    report.notes.truncate(notes);
+    for port in refused {
+        let what = "`seaworthy apply` would refuse these ports, so they are not published";
+        report.note_item(what, &report.place(port.line));
+        let text = field(&port, "target")
+            .unwrap_or(&port)
+            .text()
+            .unwrap_or_default();
+        let target = text
+            .rsplit(':')
+            .next()
+            .unwrap_or(text)
+            .trim_end_matches("/tcp");
+        if target.parse::<std::num::NonZeroU16>().is_ok() {
+            let old = service.remove("expose").unwrap_or(Node::null(port.line));
+            let mut all = report.list(path, &old).to_vec();
+            all.push(Node::string(port.line, target));
+            add(service, "expose", Node::new(port.line, Value::List(all)));
+        }
+    }
+}
+
+fn services(root: &mut Node) -> &mut [(Key, Node)] {
+    root.field_mut("services").map_or(&mut [], Node::fields_mut)
+}
+
+fn retain(node: &mut Node, mut keeps: impl FnMut(&str, &Node) -> bool) {
+    if let Value::Map(fields) = &mut node.value {
+        fields.retain(|(key, value)| keeps(&key.name, value));
+    }
+}
+
+fn add(node: &mut Node, name: &str, value: Node) {
+    if let Value::Map(fields) = &mut node.value {
+        let (name, line) = (name.to_owned(), value.line);
+        fields.push((Key { name, line }, value));
+    }
+}
