@@ -108,6 +108,7 @@ fn a_stack_follows_its_file() {
     };
     fs::create_dir(&shell.dir).unwrap();
     creates(&shell);
+    exports(&shell);
     runs_daily_commands(&shell, listen);
     changes_and_removes(&shell);
 }
@@ -133,6 +134,22 @@ fn creates(shell: &Shell) {
         tasks.contains("shop-web") && !tasks.contains("shop-extra"),
         "{tasks}"
     );
+}
+
+fn exports(shell: &Shell) {
+    let text = shell.run("cluster export", 0);
+    for part in [
+        "down_after = ",
+        "start_time = ",
+        r#"tasks = ["w1", "w1"]"#,
+        r#"shop-data-2 = "w1""#,
+        "Jobs are left out",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    for value in ["GREETING", "hello", "password", "sleep"] {
+        assert!(!text.contains(value), "{value}: {text}");
+    }
 }
 
 fn runs_daily_commands(shell: &Shell, worker: SocketAddr) {

@@ -180,6 +180,8 @@ pub async fn start_with_remote(
         .chain(&listen.kafka)
         .chain(&listen.etcd);
     let options = api::Options {
+        profile: config.profile,
+        worker_down: knobs.worker_down,
         listen: listen.cloned().collect(),
         name: config.name.clone(),
         addresses_that_need_auth: config.addresses_that_need_auth(),

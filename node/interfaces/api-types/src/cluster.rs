@@ -261,12 +261,23 @@ pub struct StatsAnswer {
     pub node: Map<String, Value>,
     /// Limits of the API, for people: the fields may change.
     pub limits: Map<String, Value>,
+    pub timing: TimingSettings,
     pub store: StoreStats,
     pub wal: WalStats,
     pub http: HttpStats,
     /// Absent if the system does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<ProcessStats>,
+}
+
+/// The settings of a manager that decide how fast it reacts to failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TimingSettings {
+    /// Of heartbeats and elections: `lan`, `edge` or `wan`.
+    #[schemars(with = "String")]
+    pub profile: base::knobs::Profile,
+    /// Time without contact until a worker is marked down.
+    pub down_after_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

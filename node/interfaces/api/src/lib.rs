@@ -77,6 +77,9 @@ pub struct Options {
     /// Time without events after which a watch sends a progress event
     /// ([`base::knobs::Knobs::watch_progress`]).
     pub watch_progress: Duration,
+    /// Only reported, as is `worker_down`.
+    pub profile: base::knobs::Profile,
+    pub worker_down: Duration,
 }
 
 /// State shared by all requests.

@@ -180,6 +180,8 @@ impl TestServer {
             limits,
             guard: base::browsers::CrossSiteGuard::default(),
             watch_progress: Duration::from_millis(100),
+            profile: base::knobs::Profile::Edge,
+            worker_down: Duration::from_secs(30),
         };
         let broker = Arc::new(FakeBroker::default());
         let streams = has_streams.then(|| Arc::clone(&broker) as Arc<dyn kafka::Broker>);

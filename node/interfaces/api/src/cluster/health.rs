@@ -10,7 +10,7 @@ use crate::server::reply::{content_response, json_response};
 use crate::server::request::ApiRequest;
 use api_types::cluster::{
     Component, Components, HealthAnswer, HealthStatus, HttpStats, LiveAnswer, ProcessStats,
-    ReadyAnswer, StatsAnswer, StoreStats, WalStats,
+    ReadyAnswer, StatsAnswer, StoreStats, TimingSettings, WalStats,
 };
 use api_types::conditions::{HealthCondition, Severity, Subject, status_of};
 use axum::response::Response;
@@ -81,6 +81,10 @@ pub(crate) async fn stats(call: ApiRequest) -> Result<StatsAnswer, Error> {
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         node: fields(&call.api.handle.status()),
         limits: fields(&call.api.options.limits),
+        timing: TimingSettings {
+            profile: call.api.options.profile,
+            down_after_ms: call.api.options.worker_down.as_millis() as u64,
+        },
         store: StoreStats {
             key_count: sample(&page, "seaworthy_storage_keys_total"),
         },

@@ -93,6 +93,16 @@ services. Logs, slow requests and profiles need the role admin.")]
         #[arg(long, value_name = "TIME", value_parser = crate::cluster::diagnose::profile_duration)]
         profile: Option<Duration>,
     },
+    /// Print a description of the cluster, for `storm rehearse`
+    #[command(after_help = "\
+Examples:
+  seaworthy cluster export > cluster.toml
+  storm rehearse cluster.toml
+
+It has the machines with their sizes and labels, the services with their ports, routes, policies and
+measured start times, and the places of tasks, volumes and partitions. It has no secrets, variables,
+commands, images, keys or records. The settings are those of the manager that responds.")]
+    Export,
     /// List or change the members
     #[command(after_help = "\
 Examples:

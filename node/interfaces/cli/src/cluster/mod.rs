@@ -2,6 +2,7 @@
 
 pub mod args;
 mod diagnose;
+mod export;
 mod health;
 mod partitions;
 mod repair;
@@ -48,6 +49,7 @@ pub async fn run(
         Cluster::Diagnose { dir, profile } => {
             return diagnose::run(dir, profile, remote, context).await;
         }
+        Cluster::Export => Box::pin(export::run(remote)).await?,
         Cluster::Members { verb } => {
             members(verb.unwrap_or(Members::List), remote, context).await?
         }

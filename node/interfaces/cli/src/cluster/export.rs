@@ -1,0 +1,238 @@
+//! `cluster export`: describes the cluster for `storm rehearse`. [`Service::new`] decides what
+//! may leave it.
+
+use crate::{CommandOutput, Error, Exit};
+use api_types::Call;
+use api_types::brokers::BrokerInfo;
+use api_types::nodes::NodeInfo;
+use api_types::operations::{
+    ListBrokers, ListNodes, ListServices, ListTasks, ListTopics, ListVolumes, ShowStats, ShowTopic,
+};
+use api_types::params::TOPIC;
+use api_types::services::{ServiceInfo, TaskInfo};
+use blueprint::{Blueprint, Machine, Role, Service, Topic, ZONE_LABEL};
+use client::remote::Remote;
+use serde_json::json;
+use service::Desired;
+use service::constraint::ROLE_LABEL;
+use service::spec::Mode;
+use std::collections::BTreeMap;
+
+/// Marks workers that run no images: the services of a blueprint have none that would show it.
+const CONTAINERS_LABEL: &str = "seaworthy.containers";
+
+/// The name of the machine of each voting manager.
+type MachineNames = BTreeMap<String, String>;
+
+pub(crate) async fn run(remote: &Remote) -> Result<CommandOutput, Error> {
+    let mut blueprint = Blueprint::default();
+    let timing = remote.call(Call::<ShowStats>::new()).await?.0.timing;
+    blueprint.settings.profile = Some(timing.profile);
+    blueprint.settings.down_after_ms = Some(timing.down_after_ms);
+
+    let nodes = remote.list(Call::<ListNodes>::new()).await?.0.nodes;
+    let brokers = match remote.call(Call::<ListBrokers>::new()).await {
+        Err(error) if Exit::of(&error) == Exit::Condition => Vec::new(), // It serves no topics.
+        answer => answer?.0.brokers,
+    };
+    let names = add_machines(&mut blueprint, &nodes, &brokers);
+    if !brokers.is_empty() {
+        add_topics(&mut blueprint, &names, remote).await?;
+    }
+    for volume in remote.list(Call::<ListVolumes>::new()).await?.0.volumes {
+        let machine = volume.node.filter(|name| has_worker(&blueprint, name));
+        blueprint
+            .volumes
+            .extend(machine.map(|name| (volume.name, name)));
+    }
+    let services = remote.list(Call::<ListServices>::new()).await?.0.services;
+    let tasks = remote.list(Call::<ListTasks>::new()).await?.0.tasks;
+    add_services(&mut blueprint, &services, &tasks);
+
+    let text = blueprint.to_toml();
+    Ok(CommandOutput::new(json!({ "toml": text }), text))
+}
+
+fn has_worker(blueprint: &Blueprint, name: &str) -> bool {
+    let mut machines = blueprint.machines.iter();
+    machines.any(|machine| machine.name == name && machine.is_worker())
+}
+
+/// A manager is on the machine of the worker that has its name, or else its host.
+fn add_machines(
+    blueprint: &mut Blueprint,
+    nodes: &[NodeInfo],
+    brokers: &[BrokerInfo],
+) -> MachineNames {
+    let mut machines = Vec::from_iter(
+        nodes
+            .iter()
+            .filter_map(|node| Some((worker(node)?, host(node)))),
+    );
+    let mut names = MachineNames::new();
+    for node in nodes
+        .iter()
+        .filter(|node| node.worker.is_none() && node.status != "learner")
+    {
+        let by_name = machines
+            .iter()
+            .position(|(machine, _)| machine.name == node.name);
+        let by_host = machines.iter().position(|(machine, other)| {
+            let is_taken = nodes
+                .iter()
+                .any(|node| node.worker.is_none() && node.name == machine.name);
+            !machine.is_manager() && !is_taken && other.is_some() && *other == host(node)
+        });
+        let at = by_name.or(by_host).unwrap_or_else(|| {
+            machines.push((Machine::new(&node.name, Role::Manager), host(node)));
+            machines.len() - 1
+        });
+        let (machine, _) = &mut machines[at];
+        if machine.is_worker() {
+            machine.role = Role::Both;
+            // In a file, a machine with both roles has the other value by default.
+            machine
+                .labels
+                .entry(ROLE_LABEL.to_owned())
+                .or_insert("worker".to_owned());
+        }
+        let broker = brokers.iter().find(|broker| broker.name == node.name);
+        if let Some(zone) = broker.and_then(|broker| broker.zone.clone()) {
+            machine.labels.entry(ZONE_LABEL.to_owned()).or_insert(zone);
+        }
+        names.insert(node.name.clone(), machine.name.clone());
+    }
+
+    for (status, what) in [
+        ("learner", "Managers that do not vote are left out"),
+        (
+            "down",
+            "These workers were down, but are rehearsed as running",
+        ),
+    ] {
+        let found = nodes.iter().filter(|node| node.status == status);
+        blueprint.note_names(what, &Vec::from_iter(found.map(|node| node.name.clone())));
+    }
+    let shared = machines.iter().filter(|(_, host)| {
+        host.is_some() && machines.iter().filter(|(_, other)| other == host).count() > 1
+    });
+    let shared = Vec::from_iter(shared.map(|(machine, _)| machine.name.clone()));
+    blueprint.note_names(
+        "These share a host, but are rehearsed as separate machines",
+        &shared,
+    );
+    blueprint.machines = machines.into_iter().map(|(machine, _)| machine).collect();
+    names
+}
+
+fn worker(node: &NodeInfo) -> Option<Machine> {
+    let worker = node.worker.as_ref()?;
+    let mut labels = worker.labels.clone();
+    if !worker.containers {
+        labels.insert(CONTAINERS_LABEL.to_owned(), "no".to_owned());
+    }
+    Some(Machine {
+        name: node.name.clone(),
+        role: Role::Worker,
+        capacity: worker.capacity,
+        labels,
+        platform: worker.platform.clone(),
+        availability: worker.availability,
+    })
+}
+
+/// None for loopback: there, each node stands for a machine.
+fn host(node: &NodeInfo) -> Option<&str> {
+    let (host, _) = node.address.rsplit_once(':')?;
+    (!host.starts_with("127.") && !["localhost", "[::1]"].contains(&host)).then_some(host)
+}
+
+async fn add_topics(
+    blueprint: &mut Blueprint,
+    names: &MachineNames,
+    remote: &Remote,
+) -> Result<(), Error> {
+    for listed in remote.list(Call::<ListTopics>::new()).await?.0.topics {
+        let shown = match remote
+            .call(Call::<ShowTopic>::new().with(&TOPIC, listed.name))
+            .await
+        {
+            Err(error) if Exit::of(&error) == Exit::NotFound => continue, // Deleted meanwhile.
+            answer => answer?.0,
+        };
+        let placement = shown.partitions.iter().map(|partition| {
+            partition
+                .replicas
+                .iter()
+                .filter_map(|name| names.get(name).cloned())
+                .collect()
+        });
+        let mut topic = Topic {
+            name: shown.name,
+            partitions: listed.partitions,
+            replicas: listed.replicas.min(names.len() as u32),
+            placement: placement.collect(),
+        };
+        if !blueprint.has_whole_placement(&topic) {
+            topic.placement.clear();
+            let name = &topic.name;
+            blueprint.notes.push(format!(
+                "Topic {name} is placed anew: replicas were moving, or not on voters."
+            ));
+        }
+        blueprint.topics.push(topic);
+    }
+    Ok(())
+}
+
+fn add_services(blueprint: &mut Blueprint, services: &[ServiceInfo], tasks: &[TaskInfo]) {
+    let mut machines = blueprint.machines.iter();
+    let some_lack_containers =
+        machines.any(|machine| machine.labels.contains_key(CONTAINERS_LABEL));
+    let (mut jobs, mut unchecked) = (Vec::new(), Vec::new());
+    for info in services.iter().filter(|info| !info.removing) {
+        let own = Vec::from_iter(tasks.iter().filter(|task| task.service_id == info.id));
+        let mut service = Service::new(&info.spec);
+        service.start_ms = start_ms(&own);
+        if info.mode == Mode::Replicated {
+            service.tasks = places(&own);
+            service.tasks.retain(|name| has_worker(blueprint, name));
+        }
+        if info.spec.image.is_some() && some_lack_containers {
+            let rule = format!("node.labels.{CONTAINERS_LABEL} != no");
+            service.spec.placement.constraints.push(rule);
+        }
+        if info.completed_tasks > 0 && info.running_tasks == 0 {
+            jobs.push(info.name.clone());
+        } else if service.spec.health.is_none() && service.spec.schedule.is_none() {
+            unchecked.push(info.name.clone());
+        }
+        blueprint.services.push(service);
+    }
+    blueprint.leave_out_jobs(&jobs);
+    let what = "These name no health check, so their start times may end before they answer (see --start-time)";
+    blueprint.note_names(what, &unchecked);
+    if services.iter().any(|info| info.spec.stack.is_some()) {
+        let note = "A cluster does not keep `depends_on`: add `needs` to a service that fails with another.";
+        blueprint.notes.push(note.to_owned());
+    }
+}
+
+/// The median time from the assignment of a task until it ran, with the pull of its image.
+fn start_ms(tasks: &[&TaskInfo]) -> Option<u64> {
+    let time = |task: &&TaskInfo| task.running_since_ms?.checked_sub(task.assigned_ms?);
+    let mut times = Vec::from_iter(tasks.iter().filter_map(time));
+    times.sort_unstable();
+    times.get(times.len() / 2).copied()
+}
+
+/// The worker of each slot. The newest task of a slot comes first in `tasks`.
+fn places(tasks: &[&TaskInfo]) -> Vec<String> {
+    let wanted = tasks
+        .iter()
+        .rev()
+        .filter(|task| task.desired == Desired::Run);
+    let slots =
+        BTreeMap::from_iter(wanted.filter_map(|task| Some((task.slot, task.node.clone()?))));
+    slots.into_values().collect()
+}
