@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import http.client
+import io
 import json
 import socket
 import struct
@@ -125,6 +126,7 @@ def short_string(text):
 
 # --- Kafka ----------
 
+METADATA = 3
 PRODUCE, SASL_HANDSHAKE, ALTER_CONFIGS, SASL_AUTHENTICATE = 0, 17, 33, 36
 GZIP = 1
 
@@ -175,15 +177,37 @@ def kafka_request(api, version, body, is_flexible=False):
     return struct.pack(">i", len(header) + len(body)) + header + body
 
 
-def produce_request(topic, batch):
-    """Writes to partition 0, with `acks=all`."""
+def produce_request(topic, batch, partition=0):
+    """Writes with `acks=all`."""
     body = struct.pack(">hhii", -1, -1, 9000, 1) + kafka_string(topic)
-    return kafka_request(PRODUCE, 3, body + struct.pack(">iii", 1, 0, len(batch)) + batch)
+    return kafka_request(PRODUCE, 3, body + struct.pack(">iii", 1, partition, len(batch)) + batch)
 
 
 def produce_error(topic, answer):
     """The error code in the answer to `produce_request`."""
     return struct.unpack_from(">h", answer, 14 + len(topic))[0]
+
+
+def partition_leaders(connection, topic):
+    """The host of the leader of each partition, or None."""
+    connection.sendall(kafka_request(METADATA, 1, struct.pack(">i", 1) + kafka_string(topic)))
+    answer, hosts, leaders = io.BytesIO(read_kafka_answer(connection)), {}, {}
+
+    def number(size=4):
+        return int.from_bytes(answer.read(size), "big", signed=True)
+
+    def text():
+        return answer.read(max(0, number(2))).decode()
+
+    for _ in range(number()):
+        broker, host, _port, _rack = number(), text(), number(), text()
+        hosts[broker] = host
+    _controller, _topics, _error, _name, _internal = number(), number(), number(2), text(), number(1)
+    for _ in range(number()):
+        _error, partition, leader = number(2), number(), number()
+        _replicas, _in_sync = answer.read(4 * number()), answer.read(4 * number())
+        leaders[partition] = hosts.get(leader)
+    return leaders
 
 
 def kafka_login(connection, key):
