@@ -7,6 +7,7 @@
 
 use crate::coverage::{CoverageArgs, coverage};
 use crate::edge_build;
+use crate::explore::{ExploreArgs, explore};
 use crate::file::{self, NewArgs};
 use crate::handbook::command::{HandbookArgs, handbook};
 use crate::metrics_command::{MetricsArgs, metrics};
@@ -38,13 +39,17 @@ struct Storm {
 enum Command {
     /// Run many seeds over the scenarios; exit code 1 if a run fails
     Run(RunArgs),
+    /// Search for some minutes, and save a shrunk plan of each cause; exit code 1 if a run fails
+    Explore(ExploreArgs),
+    /// Compare the guided search with random seeds, on the hardest planted bugs
+    CompareSearch(crate::explore::compare::CompareArgs),
     /// Combine the reports of shards; exit code 1 if a run failed, is missing or appears twice
     Merge(MergeArgs),
     /// Run one seed again and print its events, or write them as a page (--html)
     Replay(ReplayArgs),
     /// Print the plan of a seed as JSON: cluster, clients, and faults with their times
     Plan(PlanArgs),
-    /// Find the smallest plan that fails like this seed; exit code 1 if the seed fails
+    /// Find the smallest plan that fails like this seed or plan; exit code 1 if that fails
     Shrink(ShrinkArgs),
     /// Write a regression scenario from a failing plan; it fails in at least 1 of 20 seeds
     Save(SaveArgs),
@@ -103,6 +108,8 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
     }
     let result = match storm.command {
         Command::Run(args) => sweep::run(&args, seed_of_sources),
+        Command::Explore(args) => explore(&args),
+        Command::CompareSearch(args) => crate::explore::compare::compare(&args),
         Command::Merge(args) => sweep::merge(&args),
         Command::Replay(args) => replay(&args),
         Command::Plan(args) => plan_command::plan(&args),
@@ -159,7 +166,7 @@ impl Command {
         Ok(match self {
             Command::Run(args) => args.sweep.cpu.edge_ps() > 0,
             Command::Determinism(args) => args.cpu.edge_ps() > 0,
-            Command::Shrink(args) => args.edge_ps() > 0,
+            Command::Shrink(args) => args.edge_ps()? > 0,
             Command::Replay(args) => args.edge_ps()? > 0,
             Command::Coverage(_) => true,
             _ => false,

@@ -6,7 +6,7 @@
 //! Reading order:
 //! - `clock`, `net`, `io_thread`, `processor` with `edges`: the simulated environment; `world`
 //!   combines them per host.
-//! - `plan`: everything that a seed will do.
+//! - `plan`: everything that a seed will do; `branch`: other random numbers from some time on.
 //! - `cluster`, `groups`, `streams`, `workers`, `nemesis`, `operator`: managers, their groups, the
 //!   clients of topics, workers, faults and operators' commands.
 //! - `traffic`: callers, proxies, and tasks that answer requests.
@@ -18,6 +18,7 @@
 //!   `majority`: recording and checks.
 //! - `run`: one run; `report`: its result; `seccomp`: keeps a run away from real files; `runner`:
 //!   many runs; `sweep`: which runs, and their summary.
+//! - `explore`: a search for failures; `shrink`, `inevitability`, `save`: what follows one.
 //! - `coverage`, `planted`, `mutants`: the strength of the simulator itself.
 //! - `timeline`, `symptom`, `handbook`: the operator's handbook. `replay_page`: one run as a page.
 //! - `cli`: the command line `storm`.
@@ -29,6 +30,7 @@
 #![cfg(madsim)]
 
 pub mod access;
+pub mod branch;
 pub mod checks;
 pub mod cli;
 pub mod clock;
@@ -39,10 +41,12 @@ mod edge_build;
 pub mod edges;
 mod editors;
 mod etcd_clients;
+pub mod explore;
 pub mod file;
 pub mod groups;
 pub mod handbook;
 mod health;
+pub mod inevitability;
 pub mod io_thread;
 pub mod join;
 pub mod key_history;
