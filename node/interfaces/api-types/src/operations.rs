@@ -18,18 +18,10 @@
 //! parameter names (`SERVICE`, `NAME_PREFIX`, ...), or the field `name` of the body. Without a kind
 //! it is needed for the whole cluster. `Admin + Tokens` also needs an [`ExtraRight`].
 
-use crate::access::{
-    ApiKeyCreated, ApiKeyRequest, ApiKeysAnswer, AuthAnswer, AuthRequest, CertificateIssued,
-    CertificateRequest, KeysRequest, ReadOnlyAnswer, ReadOnlyRequest, RotateRequest,
-    SignedTokenIssued, SignedTokenRequest,
-};
+use crate::access::*;
 use crate::backup::*;
 use crate::brokers::{BrokersAnswer, RebalanceAnswer, RebalanceRequest};
-use crate::cluster::{
-    ClusterAnswer, HealthAnswer, LiveAnswer, ManagersHealthAnswer, MemberAnswer, MemberRequest,
-    RaftState, ReadyAnswer, RunbookLeader, RunbookLeave, RunbookNodes, SlowRequestsAnswer,
-    SnapshotAnswer, StatsAnswer, TransferRequest,
-};
+use crate::cluster::*;
 use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
 use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
