@@ -2,11 +2,13 @@
 
 pub mod args;
 mod diagnose;
+mod export;
 mod health;
 mod partitions;
 mod repair;
 mod restart;
 mod verify;
+mod what_if;
 
 use crate::cluster::args::{Cluster, Members};
 use crate::{CommandOutput, Context, Error, Exit, HostCommand, Output, daemons, table};
@@ -42,12 +44,14 @@ pub async fn run(
     let answer = match verb {
         Cluster::Info => info(remote).await?,
         Cluster::Health => health::run(remote).await?,
+        Cluster::WhatIf(options) => what_if::run(options, remote).await?,
         Cluster::Partitions => partitions::run(remote).await?,
         Cluster::Verify(options) => Box::pin(verify::run(&options, remote)).await?,
         Cluster::Repair { verb } => repair::run(verb, remote).await?,
         Cluster::Diagnose { dir, profile } => {
             return diagnose::run(dir, profile, remote, context).await;
         }
+        Cluster::Export => Box::pin(export::run(remote)).await?,
         Cluster::Members { verb } => {
             members(verb.unwrap_or(Members::List), remote, context).await?
         }
