@@ -91,7 +91,8 @@ def main(only):
             subprocess.run(side.etcdctl(args), capture_output=True, env=ENVIRONMENT)
     if only == "--python":
         checks = os.path.join(os.path.dirname(__file__), "with_python.py")
-        return subprocess.run([sys.executable, checks, sides[1].endpoint, sides[1].user]).returncode
+        authority = servers.write("authority.pem", servers.seaworthy("cluster", "ca"))
+        return subprocess.run([sys.executable, checks, sides[1].endpoint, sides[1].user, authority]).returncode
     if only.startswith("--random"):
         seed, count = (int(number) for number in only.split()[1:])
         return compare_random(sides, seed, count)

@@ -8,7 +8,14 @@ import etcd3
 
 host, port = sys.argv[1].rsplit(":", 1)
 user, password = sys.argv[2].split(":")
-client = etcd3.client(host=host, port=int(port), user=user, password=password, timeout=10)
+
+
+def connect():
+    """gRPC for Python sends credentials only over TLS."""
+    return etcd3.client(host=host, port=int(port), user=user, password=password, ca_cert=sys.argv[3], timeout=10)
+
+
+client = connect()
 
 
 def keys():
@@ -59,7 +66,7 @@ def locks():
     client.put("py/sum", "0")
 
     def add():
-        own = etcd3.client(host=host, port=int(port), timeout=10)
+        own = connect()
         with own.lock("sum", ttl=20):
             value = int(own.get("py/sum")[0])
             own.put("py/sum", str(value + 1))

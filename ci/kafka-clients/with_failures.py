@@ -150,4 +150,5 @@ def topic_returns():
 
 
 if __name__ == "__main__":
-    report([kills, rolling_restart, topic_returns])
+    # kcat exits at every error of its consumer, also if it sees that the topic is gone.
+    report([kills, rolling_restart] + ([] if PIPE == ["kcat"] else [topic_returns]))

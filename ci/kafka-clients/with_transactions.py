@@ -81,7 +81,7 @@ def fencing():
     assert_fenced(second)
 
 
-def copy(source, target, identifier):
+def copy(source, target, identifier, is_doomed=False):
     """Copies records in transactions, with their offsets. Ends at an error."""
     writer = transactional(identifier)
     settings = {"enable.auto.commit": False, "group.instance.id": identifier}
@@ -99,6 +99,8 @@ def copy(source, target, identifier):
         offsets = [TopicPartition(source, at, end) for at, end in ends.items()]
         writer.send_offsets_to_transaction(offsets, member, 60)
         writer.flush(60)
+        if is_doomed:
+            os.kill(os.getpid(), signal.SIGKILL)
         # Most kills should hit an open transaction.
         time.sleep(0.2)
         writer.commit_transaction(60)
@@ -110,7 +112,8 @@ def exactly_once():
     create(source, 2)
     create(target, 3)
     command = [sys.executable, __file__, "--copy", source, target, name("t")]
-    copier, sent = subprocess.Popen(command), 0
+    # The first copier dies in its first transaction. On a busy machine, all other kills may miss.
+    copier, sent = subprocess.Popen([*command, "doomed"]), 0
 
     def has_copied(count):
         nonlocal copier
