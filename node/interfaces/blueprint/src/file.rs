@@ -90,9 +90,9 @@ struct TopicTable {
 
 /// Whether `text` is meant as a blueprint, also if it has mistakes.
 pub(crate) fn is_blueprint(text: &str) -> bool {
-    let marks = ["[[machine", "machine =", "format ="];
+    let prefixes = ["[[machine", "machine =", "format ="];
     text.lines()
-        .any(|line| marks.iter().any(|mark| line.starts_with(mark)))
+        .any(|line| prefixes.iter().any(|prefix| line.starts_with(prefix)))
 }
 
 /// The role of the machine at `index` if none is stated, as with `seaworthy init` and `join`.

@@ -1,3 +1,5 @@
+//! Tests from the arguments to the blueprint, with files in memory.
+
 use super::*;
 use clap::Parser;
 
