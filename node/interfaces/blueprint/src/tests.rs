@@ -201,3 +201,12 @@ fn examples_of_the_packages_are_valid() {
         assert_eq!(cluster.notes, [""; 0]);
     }
 }
+
+#[test]
+fn export_of_the_first_release_still_reads() {
+    let text = include_str!("../../../../ci/releases/0.1.0/export.toml");
+    let cluster = Blueprint::parse(text).unwrap();
+    assert_eq!(cluster.volumes["files"], "w1");
+    assert_eq!(cluster.settings.down_after_ms, Some(30_000));
+    assert_eq!((cluster.services.len(), cluster.topics.len()), (1, 2));
+}
