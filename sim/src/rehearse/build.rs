@@ -8,8 +8,8 @@ use crate::workers::{newest, send_command, wait_until, worker};
 use fleet::Command;
 use futures::future::join_all;
 use rehearsal::{Layout, OPEN_LABEL, Stage};
-use scheduler::model::Status;
-use service::status::Availability;
+use scheduler::model::{Service, Status};
+use service::status::{Availability, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -40,12 +40,16 @@ pub(super) fn is_changing(cluster: &Cluster, stage: &Stage) -> bool {
     let (state, now) = (newest(cluster), cluster.recorder.now());
     let view = &state.fleet.view;
     let lacks_room = |id| view.tasks.of_service(id).any(|task| task.is_pending());
-    let mut placed = view.tasks.values().filter(|task| task.worker.is_some());
+    // The bad tasks of a paused rollout start again and again.
+    let is_paused = |it: &Service| it.rollout.phase == Phase::Paused;
+    let mut placed = view.tasks.values().filter(|task| {
+        task.worker.is_some() && !view.services.get(&task.service).is_some_and(is_paused)
+    });
     placed.any(|task| task.is_stopping() || task.is_live() && !task.is_available())
         || view.services.values().any(|it| it.rollout.is_moving() && !lacks_room(it.id))
         // Without a health check, managers do not know that a process is not ready.
         || cluster.process_log.runs().iter().any(|run| {
-            run.ended.is_none() && stage.service(&run.service).is_some_and(|it| now < run.started + it.start)
+            run.ended.is_none() && stage.service(&run.service).is_some_and(|it| it.spec.health.is_none() && now < run.started + it.start)
         })
 }
 
