@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 
 /// Marks workers that run no images: the services of a blueprint have none that would show it.
 const CONTAINERS_LABEL: &str = "seaworthy.containers";
+/// On a worker: the name of the manager on its machine.
+const MANAGER_LABEL: &str = "seaworthy.manager";
 
 /// The name of the machine of each voting manager.
 type MachineNames = BTreeMap<String, String>;
@@ -58,7 +60,7 @@ fn has_worker(blueprint: &Blueprint, name: &str) -> bool {
     machines.any(|machine| machine.name == name && machine.is_worker())
 }
 
-/// A manager is on the machine of the worker that has its name, or else its host.
+/// A manager is on the machine of the worker that has its name, names it, or has its host.
 fn add_machines(
     blueprint: &mut Blueprint,
     nodes: &[NodeInfo],
@@ -77,19 +79,23 @@ fn add_machines(
         let by_name = machines
             .iter()
             .position(|(machine, _)| machine.name == node.name);
+        let by_label = machines.iter().position(|(machine, _)| {
+            !machine.is_manager() && machine.labels.get(MANAGER_LABEL) == Some(&node.name)
+        });
         let by_host = machines.iter().position(|(machine, other)| {
             let is_taken = nodes
                 .iter()
                 .any(|node| node.worker.is_none() && node.name == machine.name);
             !machine.is_manager() && !is_taken && other.is_some() && *other == host(node)
         });
-        let at = by_name.or(by_host).unwrap_or_else(|| {
+        let at = by_name.or(by_label).or(by_host).unwrap_or_else(|| {
             machines.push((Machine::new(&node.name, Role::Manager), host(node)));
             machines.len() - 1
         });
         let (machine, _) = &mut machines[at];
         if machine.is_worker() {
             machine.role = Role::Both;
+            machine.labels.remove(MANAGER_LABEL); // Both have one name from here on.
             // In a file, a machine with both roles has the other value by default.
             machine
                 .labels
