@@ -79,10 +79,13 @@ impl Evidence<'_> {
                 self.replicas_at_risk(self.partitions(name).map(|it| &it.machines))
             }
         };
-        let mut of_needs = Vec::new();
+        let (mut of_needs, mut callers) = (Vec::new(), self.callers(subject));
+        let is_called = !callers.is_empty();
         for service in self.needs(subject) {
             let gaps = self.own_gaps(&Subject::Service(service.clone()));
-            facts.extend((!gaps.is_empty()).then_some(Fact::Needs { service }));
+            let is_failing = self.failing_percent(&service, self.fault) > 0;
+            callers.extend(is_failing.then(|| service.clone()));
+            facts.extend((is_failing || !gaps.is_empty()).then_some(Fact::Needs { service }));
             of_needs.extend(gaps);
         }
         let gaps = merged([self.own_gaps(subject), of_needs.clone()].concat());
@@ -94,9 +97,16 @@ impl Evidence<'_> {
         if self.damage.lost.is_empty() && lasting.is_some() && back.is_none() {
             facts.push(Fact::NotBack);
         }
-        let callers = self.callers(subject);
         if lasting.is_none() {
-            let percent = callers.iter().map(|it| self.failing_percent(it)).max();
+            // Calls in an outage that has ended do not count.
+            let long = gaps
+                .iter()
+                .rfind(|(from, to)| *to - *from > CALL_TIMEOUT && *to < self.repair);
+            let since = long.map_or(self.fault, |(_, to)| *to);
+            let percent = callers
+                .iter()
+                .map(|it| self.failing_percent(it, since))
+                .max();
             facts.extend(
                 percent
                     .filter(|it| *it > 0)
@@ -116,7 +126,8 @@ impl Evidence<'_> {
             failed_calls: callers
                 .iter()
                 .map(|it| self.calls_of(it).filter(has_failed).count() as u64)
-                .max(),
+                .max()
+                .filter(|_| is_called),
             after_repair_ms: back.map(|at| millis(at - self.repair)),
             data_at_risk,
             facts,
@@ -158,8 +169,8 @@ impl Evidence<'_> {
             .filter(move |it| it.service == service)
     }
 
-    fn failing_percent(&self, caller: &str) -> u32 {
-        let last = self.repair.saturating_sub(LAST_CALLS)..self.repair - CALL_TIMEOUT;
+    fn failing_percent(&self, caller: &str, since: Duration) -> u32 {
+        let last = self.repair.saturating_sub(LAST_CALLS).max(since)..self.repair - CALL_TIMEOUT;
         let calls = Vec::from_iter(self.calls_of(caller).filter(|it| last.contains(&it.began)));
         let failed = calls.iter().filter(|it| it.answered.is_none()).count();
         (100 * failed / calls.len().max(1)) as u32

@@ -105,6 +105,10 @@ impl Outage {
 
     /// The outage with this [`Outage::name`].
     pub fn parse(name: &str, stage: &Stage) -> Result<Outage, String> {
+        // The name of a zone may have a plus.
+        if let Ok(fault) = Fault::parse(name, stage) {
+            return Ok(Outage::of(vec![fault]));
+        }
         let faults = name.split('+').map(|part| Fault::parse(part, stage));
         let faults: Result<_, _> = faults.collect();
         faults

@@ -101,7 +101,7 @@ pub struct Effect {
     pub after_repair_ms: Option<Spread<u64>>,
     /// Of all runs.
     pub data_at_risk: Vec<DataAtRisk>,
-    /// Of the worst run.
+    /// Of the worst run, and [`Fact::KeepsFailing`] of any.
     pub facts: Vec<Fact>,
     pub worst_seed: u64,
     /// The command that writes the replay page of the worst run.
@@ -188,5 +188,6 @@ pub struct LimitResult {
     pub max_ms: u64,
     /// Names of the outages whose worst run exceeds it. Pairs, [`Fault::Majority`] and
     /// [`Fault::Managers`] count only if `--outage` chose them.
+    /// [`Fact::KeepsFailing`] exceeds every limit.
     pub exceeded_by: Vec<String>,
 }

@@ -1,6 +1,6 @@
 //! From the figures of many runs to effects and limits.
 
-use crate::{Downtime, Effect, Figures, LimitResult, OutageResult, Spread, Stage, Subject};
+use crate::{Downtime, Effect, Fact, Figures, LimitResult, OutageResult, Spread, Stage, Subject};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,13 +30,22 @@ pub fn effects(
         let (seed, worst) =
             by_seed.max_by_key(|(seed, it)| (it.downtime, it.failed_calls, Reverse(**seed)))?;
         let risks = BTreeSet::from_iter(all().flat_map(|it| it.data_at_risk.clone()));
+        let mut facts = worst.facts.clone();
+        if !facts.iter().any(keeps_failing) {
+            facts.extend(
+                all()
+                    .flat_map(|it| &it.facts)
+                    .find(|it| keeps_failing(it))
+                    .cloned(),
+            );
+        }
         effects.push(Effect {
             subject: watched.subject,
             downtime: Spread::of(all().map(|it| it.downtime))?,
             failed_calls: Spread::of(all().filter_map(|it| it.failed_calls)),
             after_repair_ms: Spread::of(all().filter_map(|it| it.after_repair_ms)),
             data_at_risk: Vec::from_iter(risks),
-            facts: worst.facts.clone(),
+            facts,
             worst_seed: *seed,
             replay: replay(*seed),
         });
@@ -44,15 +53,35 @@ pub fn effects(
     Some(effects)
 }
 
+fn keeps_failing(fact: &Fact) -> bool {
+    matches!(fact, Fact::KeepsFailing { .. })
+}
+
 impl LimitResult {
-    /// Parses `web=5s`, `keys=3s` or `topic:orders=10s`. A time alone is a limit for each subject.
-    pub fn parse(text: &str, stage: &Stage) -> Result<Vec<LimitResult>, String> {
+    /// Parses `web=5s`, `keys=3s` or `topic:orders=10s`. A time alone is a limit for all others.
+    pub fn parse_all(texts: &[String], stage: &Stage) -> Result<Vec<LimitResult>, String> {
+        let (named, general): (Vec<_>, Vec<_>) = texts.iter().partition(|it| it.contains('='));
+        let mut limits: Vec<LimitResult> = Vec::new();
+        for text in general.into_iter().chain(named) {
+            for limit in LimitResult::parse(text, stage)? {
+                limits.retain(|it| it.subject != limit.subject);
+                limits.push(limit);
+            }
+        }
+        Ok(limits)
+    }
+
+    fn parse(text: &str, stage: &Stage) -> Result<Vec<LimitResult>, String> {
         let wrong = |why: String| format!("--max-outage {text}: {why}");
         let mut subjects = Vec::from_iter(stage.subjects().into_iter().map(|it| it.subject));
         let mut time = text;
         if let Some((name, rest)) = text.split_once('=') {
             time = rest;
             subjects.retain(|subject| subject.to_string() == name);
+            // A service `keys` has this limit together with the store.
+            if subjects == [Subject::Keys] {
+                subjects.extend(stage.service_name(name).map(Subject::Service));
+            }
             if subjects.is_empty() {
                 if let Some(topic) = name.strip_prefix("topic:") {
                     return Err(wrong(format!("the cluster has no topic '{topic}'")));
@@ -74,7 +103,9 @@ impl LimitResult {
     /// Finds the outages that exceed it. `are_chosen` says that the user has named them.
     pub fn judge(&mut self, outages: &[OutageResult], are_chosen: bool) {
         let exceeds = |it: &Effect| {
-            it.subject == self.subject && it.downtime.worst > Downtime::Ms(self.max_ms)
+            it.subject == self.subject
+                && (it.downtime.worst > Downtime::Ms(self.max_ms)
+                    || it.facts.iter().any(keeps_failing))
         };
         let counted = outages
             .iter()

@@ -43,8 +43,9 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub seeds: Option<u64>,
     /// Exit with code 1 if a run is without service for longer: web=5s, keys=3s, topic:orders=10s,
-    /// or 5s for all; can be repeated
+    /// or 5s for all others; can be repeated
     ///
+    /// Calls that keep failing until the repair exceed any limit.
     /// Pairs, `majority` and `managers` count only if --outage names them.
     #[arg(long, value_name = "NAME=TIME")]
     pub max_outage: Vec<String>,
@@ -57,10 +58,7 @@ pub struct Options {
 ///
 /// Fails for wrong options, and if the cluster does not work without a fault.
 pub fn rehearse(stage: &Arc<Stage>, options: &Options, command: &str) -> Result<Rehearsal, String> {
-    let mut limits = Vec::new();
-    for text in &options.max_outage {
-        limits.extend(LimitResult::parse(text, stage)?);
-    }
+    let mut limits = LimitResult::parse_all(&options.max_outage, stage)?;
     let layout = layout(stage)?;
     let outages = rehearsal::choose(stage, &layout, &options.outage)?;
     let seeds = options

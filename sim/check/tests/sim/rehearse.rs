@@ -98,6 +98,17 @@ fn both_weak_points_of_the_example_are_found_and_replayed() {
     }
 }
 
+fn named_limit_replaces_the_general_one_but_allows_no_lasting_failures() {
+    let options = Options {
+        outage: vec!["machine:w1".to_owned(), "link:w1,w2".to_owned()],
+        seeds: Some(1),
+        max_outage: vec!["checkout=60s".to_owned(), "5s".to_owned()],
+        jobs: 1,
+    };
+    let result = rehearse(&example("compose.yaml"), &options, "").unwrap();
+    assert_eq!(exceeded(&result), ["shop-checkout link:w1,w2"]);
+}
+
 fn mended_example_keeps_its_limits() {
     let result = run(&example("mended.yaml"), &["machine"]);
     assert_eq!(exceeded(&result), [] as [&str; 0]);
@@ -144,6 +155,7 @@ fn service_that_fits_nowhere_is_explained() {
 fn rehearsals_show_what_was_built_in() {
     in_own_process("rehearse::rehearsals_show_what_was_built_in", || {
         both_weak_points_of_the_example_are_found_and_replayed();
+        named_limit_replaces_the_general_one_but_allows_no_lasting_failures();
         mended_example_keeps_its_limits();
         tasks_volumes_and_partitions_are_where_the_export_has_them();
         service_that_fits_nowhere_is_explained();
