@@ -47,6 +47,9 @@ pub(crate) struct ExploreArgs {
     /// First seed of each scenario [default: from the clock, so new for each search]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
+    /// Also derive plans from runs that reached rare states; not known to be faster
+    #[arg(long)]
+    guided: bool,
     /// Folder for the failing plans
     #[arg(long, value_name = "DIR", default_value = "failures")]
     out: PathBuf,
@@ -136,7 +139,12 @@ fn search(args: &ExploreArgs) -> Result<Vec<Cause>> {
     });
     let guide = std::cell::RefCell::new(guide::Guide::new(first_seed));
     let jobs = jobs.map(|fresh| guide.borrow_mut().choose(fresh));
-    let simulate = states::simulate_tracked;
+    // Without states, the guide derives no plan.
+    let simulate = if args.guided {
+        states::simulate_tracked
+    } else {
+        crate::runner::simulate
+    };
     run_all_with(jobs, parallel_runs(args.jobs), simulate, |job, report| {
         guide.borrow_mut().learn(job, &report);
         runs += 1;
