@@ -2,9 +2,9 @@
 //! assigned, and ends as soon as it is stopped.
 
 use base::types::{ServiceId, WorkerId};
-use scheduler::model::{Status, Task, Worker};
+use scheduler::model::{Service, Status, Task, Worker};
 use scheduler::{Change, ClusterView, LeaderContext, Reconciler};
-use service::spec::RestartCondition;
+use service::spec::{Mode, RestartCondition};
 use service::{Desired, Spec, State};
 use std::collections::BTreeSet;
 
@@ -105,6 +105,19 @@ pub(crate) fn is_job(spec: &Spec) -> bool {
         || spec.restart.condition == RestartCondition::Never
             && !has_ports
             && spec.volumes.is_empty()
+}
+
+/// Whether the service should run, and has no running task.
+pub(crate) fn is_out(view: &ClusterView, service: &Service) -> bool {
+    let (spec, tasks) = (&service.current.spec, || view.tasks.of_service(service.id));
+    let is_wanted =
+        !service.removing && view.runs(service) && (spec.replicas > 0 || spec.mode == Mode::Global);
+    let has_completed = spec.restart.condition != RestartCondition::Always
+        && !tasks().any(Task::is_live)
+        && tasks()
+            .next_back()
+            .is_some_and(|task| task.state == State::Complete);
+    is_wanted && !is_job(spec) && !has_completed && !tasks().any(Task::is_available)
 }
 
 /// Keeps scheduled jobs from starting. Their future runs are no effect of what is being tried.

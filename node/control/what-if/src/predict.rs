@@ -1,7 +1,7 @@
 //! The effects of given faults on the cluster as it is now.
 
 use crate::callers::Callers;
-use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, pending, running};
+use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
 use crate::machines::{Machines, Selection};
 use crate::{Input, majorities, words};
 use api_types::what_if::{
@@ -147,8 +147,7 @@ fn add_services(answer: &mut WhatIfAnswer, input: &Input, faults: &Faults<'_>, a
                 .of_service(service.id)
                 .filter(|task| task.is_live())
         };
-        if !is_job(spec) && live().next().is_some() && running(before, service.id).next().is_none()
-        {
+        if is_out(before, service) {
             out_already.push(&spec.name);
         }
         let hit = live().filter_map(|task| {
@@ -230,6 +229,11 @@ fn service_effect(
         (
             ServiceOutage::UntilRepaired,
             "Out until the fault is repaired",
+        )
+    } else if before == 0 {
+        (
+            ServiceOutage::UntilReplaced,
+            "Out already, until a task starts",
         )
     } else if forecast.interrupted.contains(&id) {
         (ServiceOutage::UntilReplaced, "Out until a replacement runs")

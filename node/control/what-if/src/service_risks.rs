@@ -1,20 +1,20 @@
 //! Services whose tasks all depend on one machine or zone, and what changes that.
 
 use crate::callers::Callers;
-use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, pending, running};
+use crate::forecast::{Forecast, HORIZON_MS, Work, is_job, is_out, pending, running};
 use crate::machines::{Domain, Machines, ZONE};
 use crate::majorities::majority;
 use crate::risks::{Causes, is_safe, risk};
 use crate::{Input, words};
-use api_types::what_if::RisksAnswer;
+use api_types::what_if::{Risk, RisksAnswer};
 use base::types::ServiceId;
 use scheduler::filter::Requirements;
 use scheduler::model::{Service, Status};
 use scheduler::usage::ClusterUsage;
 use scheduler::{ClusterView, Explainer, Reason};
-use service::Spec;
 use service::constraint::Constraint;
 use service::spec::Mode;
+use service::{Spec, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Adds the risks of services, and notes about them.
@@ -31,17 +31,22 @@ pub(crate) fn add(answer: &mut RisksAnswer, input: &Input, machines: &Machines<'
     };
     let changing = services().filter(|service| {
         let ids = |view| running(view, service.id).map(|task| task.id);
-        !ids(now).eq(ids(view))
+        !ids(now).eq(ids(view)) && failure_risk(machines, now, view, service).is_none()
     });
     answer.notes.extend(words::note(
         "Judged as if their starts and rollouts had succeeded",
         changing.map(|service| &service.current.spec.name),
     ));
 
-    let wanted =
-        services().filter(|service| view.tasks.of_service(service.id).any(|task| task.is_live()));
-    let exposed =
-        Vec::from_iter(wanted.filter(|service| !is_safe(&causes(machines, view, service.id))));
+    let mut exposed = Vec::new();
+    for service in services() {
+        let runs = running(view, service.id).next().is_some();
+        if let Some(risk) = failure_risk(machines, now, view, service) {
+            answer.risks.push(risk);
+        } else if runs && !is_safe(&causes(machines, view, service.id)) {
+            exposed.push(service);
+        }
+    }
     let outcomes = try_domains(&mut answer.notes, input, machines, &settled);
     let (trial, callers) = (
         Trial::run(machines, &settled, &exposed),
@@ -53,15 +58,39 @@ pub(crate) fn add(answer: &mut RisksAnswer, input: &Input, machines: &Machines<'
         let mut effect = effect(&causes, |domain| outcomes.get(&(id, domain)).copied());
         effect.extend(words::note(" Needed by", callers.of(id)));
         let mut risk = risk(format!("service/{name}"), &causes, &effect);
-        (risk.advice, risk.commands) = match causes {
-            Some(_) => trial.advice(service),
-            None => (
-                format!("`seaworthy service explain {name}` says why."),
-                Vec::new(),
-            ),
-        };
+        (risk.advice, risk.commands) = trial.advice(service);
         answer.risks.push(risk);
     }
+}
+
+/// The risk of a service that is out, or exposed while tasks fail. Ideal workers would hide both.
+fn failure_risk(
+    machines: &Machines<'_>,
+    now: &ClusterView,
+    settled: &ClusterView,
+    service: &Service,
+) -> Option<Risk> {
+    let newest = BTreeMap::from_iter(
+        now.tasks
+            .of_service(service.id)
+            .map(|task| (task.slot, task)),
+    );
+    let is_failing = newest.values().any(|task| {
+        let has_failed = matches!(task.state, State::Failed | State::Rejected);
+        has_failed || !task.is_available() && (task.restarting || task.failures > 0)
+    });
+    let (causes, effect) = match causes(machines, now, service.id) {
+        _ if is_out(now, service) || is_out(settled, service) => (None, "it has no running task."),
+        Some(causes) if is_failing && !causes.is_empty() => {
+            (Some(causes), "it is out: its other tasks fail.")
+        }
+        _ => return None,
+    };
+    let name = &service.current.spec.name;
+    Some(Risk {
+        advice: format!("`seaworthy service explain {name}` says why."),
+        ..risk(format!("service/{name}"), &causes, effect)
+    })
 }
 
 fn causes<'a>(machines: &Machines<'a>, view: &ClusterView, service: ServiceId) -> Causes<'a> {
@@ -140,7 +169,7 @@ fn effect<'a>(causes: &Causes<'a>, recovers: impl Fn(Domain<'a>) -> Option<bool>
             .iter()
             .filter(|domain| recovers(**domain) == Some(false)),
     );
-    if domains.is_empty() || domains.iter().any(|domain| recovers(*domain).is_none()) {
+    if domains.iter().any(|domain| recovers(*domain).is_none()) {
         "it has no running task.".to_owned()
     } else if lasting.is_empty() {
         "it is out until a replacement runs.".to_owned()

@@ -8,8 +8,8 @@ use base::error::Code;
 use base::records::EntryContext;
 use base::types::{NodeId, ServiceId, WorkerId};
 use scheduler::model::{Service, Status, Worker};
-use service::Spec;
 use service::spec::{Mode, Mount, RestartCondition};
+use service::{Spec, State};
 use topics::Command;
 
 /// A machine with one CPU for each letter, which is its zone. The first ones are also managers.
@@ -209,6 +209,52 @@ fn database_names_its_callers_and_is_never_scaled() {
         .unwrap()
         .status = Status::Down;
     assert!(input.risk("service/db").effect.starts_with("Already now"));
+}
+
+#[test]
+fn failing_tasks_are_no_copies() {
+    let mut input = cluster("abc", 3);
+    input.service("web", 2, |spec| {
+        spec.restart.condition = RestartCondition::OnFailure
+    });
+    input
+        .state
+        .fleet
+        .view
+        .tasks
+        .values_mut()
+        .next()
+        .unwrap()
+        .restarting = true;
+    assert_eq!(input.risk("service/web").causes, ["m2", "zone=b"]);
+    for (state, count) in [
+        (State::Starting, 1),
+        (State::Failed, 1),
+        (State::Complete, 0),
+    ] {
+        input
+            .state
+            .fleet
+            .view
+            .tasks
+            .values_mut()
+            .for_each(|task| task.state = state);
+        assert_eq!(risks(&input).risks.len(), count, "{state}");
+        assert_eq!(
+            input.ask("", "m1", "").outages.len(),
+            usize::from(state == State::Starting)
+        );
+    }
+    input.service("agent", 1, |spec| {
+        spec.mode = Mode::Global;
+        spec.placement.constraints = vec!["node.name == gone".into()];
+    });
+    assert!(
+        input
+            .risk("service/agent")
+            .effect
+            .starts_with("Already now")
+    );
 }
 
 #[test]

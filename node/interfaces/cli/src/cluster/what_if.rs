@@ -78,13 +78,19 @@ fn of_risks(answer: &RisksAnswer, accept: &[String]) -> Verdict {
             .any(|risk| risk.name == *name || risk.causes.contains(name))
     });
     text += &accepted_line(&Vec::from_iter(accepted.iter().map(|risk| &risk.name)));
+    for risk in accepted.iter().filter(|risk| risk.causes.is_empty()) {
+        text += &format!("Warning: {} is out now.\n", risk.name);
+    }
     text += &match open.len() {
         0 if accepted.is_empty() => "No single point of failure.\n".to_owned(),
         0 => "No other single point of failure.\n".to_owned(),
         1 => "1 single point of failure.\n".to_owned(),
         count => format!("{count} single points of failure.\n"),
     };
-    if let Some(risk) = open.iter().find(|risk| risk.commands.is_empty()) {
+    if let Some(risk) = open
+        .iter()
+        .find(|risk| risk.commands.is_empty() && !risk.causes.is_empty())
+    {
         text += &format!(
             "To accept a known risk, add for example: --accept {}\n",
             risk.name
