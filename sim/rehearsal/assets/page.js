@@ -228,10 +228,10 @@ function showAdvice() {
 function showDataAtRisk() {
   const risks = measured.flatMap((row) => row.cells.flatMap((cell) => cell.data_at_risk.map((risk) => ({ ...risk, row, name: dataName(risk, cell.subject) }))));
   const lines = [...Map.groupBy(risks.sort((a, b) => b.is_lost - a.is_lost), (risk) => risk.name)].map(([name, all]) => {
-    const outages = (isLost) => listed([...new Set(all.filter((risk) => risk.is_lost === isLost).map((risk) => risk.row.name))]);
+    const outages = (isLost) => listed([...new Set(all.filter((risk) => risk.is_lost === isLost).map((risk) => `\`${risk.row.name}\``))]);
     const [lost, away] = [outages(true), outages(false)];
-    const fates = [lost && `lost by ${lost}`, away && `out of reach during ${away}`].filter(Boolean);
-    return element("p", { className: lost ? "mark data_lost" : "" }, element("b", {}, name), `: ${fates.join("; ")}.`);
+    const fates = [lost && `lost in the outages ${lost}`, away && `out of reach in the outages ${away}`].filter(Boolean);
+    return element("p", { className: lost ? "mark data_lost" : "" }, element("b", {}, name), withCode(`: ${fates.join("; ")}.`));
   });
   const none = risks.some((risk) => risk.is_lost) ? "" : element("p", { className: "mark fine" }, "None of these outages loses data.");
   byId("data-at-risk").append(none, ...lines);
@@ -249,7 +249,7 @@ function showAssumptions() {
   const machines = data.machines.map(({ name, zone, role }) => [name, zone ?? "none", role === "both" ? "manager and worker" : role]);
   const services = data.services.map((service) => [service.name, copiesOf(service), `${seconds(service.start_ms)}${service.is_assumed ? " (assumed)" : ""}`]);
   const tables = [table(["Machine", "Zone", "Role"], machines), table(["Service", "Copies", "Start time"], services)];
-  byId("method").append(points(result.notes.map(withCode)) || "", folded("The cluster that was rehearsed", tables));
+  byId("method").append(points(result.notes.map((note) => withCode(note.includes("`") ? note : note.replace(/--[a-z-]+/g, "`$&`")))) || "", folded("The cluster that was rehearsed", tables));
 }
 
 byId("results").classList.toggle("many", columns.length > BESIDE_MAX);

@@ -10,6 +10,8 @@ pub struct Rehearsal {
     /// All services, then the keys, then the topics.
     pub subjects: Vec<Watched>,
     pub outages: Vec<OutageResult>,
+    /// Whether `--outage` chose the outages, so that others were not tried.
+    pub are_chosen: bool,
     pub limits: Vec<LimitResult>,
     /// What was assumed or left out for this cluster, in sentences.
     pub notes: Vec<String>,

@@ -89,6 +89,7 @@ pub fn rehearse(stage: &Arc<Stage>, options: &Options, command: &str) -> Result<
         seeds,
         subjects: stage.subjects(),
         outages: results,
+        are_chosen: !options.outage.is_empty(),
         limits,
         notes: [stage.notes.clone(), layout.notes].concat(),
     })

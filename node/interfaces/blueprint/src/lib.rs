@@ -14,6 +14,7 @@ mod tests;
 
 pub use compose::project::{Access, Entry, Files};
 pub use input::Input;
+pub use strip::is_worker_path;
 
 use base::knobs::Profile;
 use service::Spec;

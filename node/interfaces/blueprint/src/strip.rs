@@ -71,14 +71,27 @@ fn health(full: &Spec) -> Option<Health> {
     Some(Health { check, ..*health })
 }
 
+/// A kept volume that stands for a path of the worker is mounted in this directory.
+const WORKER_PATHS: &str = "/seaworthy-worker-path/";
+
+/// Whether a volume stands for a path of its worker, which backups leave out.
+pub fn is_worker_path(mount: &Mount) -> bool {
+    mount.worker_path.is_some() || mount.target.starts_with(WORKER_PATHS)
+}
+
 /// Each volume once. One that stands for a path of the worker binds its tasks like any other.
 fn mounts(full: &Spec) -> Vec<Mount> {
     let mut kept: Vec<Mount> = Vec::new();
     for mount in &full.volumes {
         if kept.iter().all(|other| other.volume != mount.volume) {
+            let dir = if is_worker_path(mount) {
+                WORKER_PATHS
+            } else {
+                "/"
+            };
             kept.push(Mount {
                 volume: mount.volume.clone(),
-                target: format!("/{}", mount.volume),
+                target: format!("{dir}{}", mount.volume),
                 shared: mount.shared,
                 per_replica: mount.per_replica,
                 ..Mount::default()

@@ -1,6 +1,6 @@
 //! What to change: the remedies of all effects, merged, ranked and put into words.
 
-use super::remedy::{CHECK_INTERVAL_S, Copies, Remedy, Rollout, remedies, spec_of, zones};
+use super::remedy::{Copies, Remedy, Rollout, remedies, spec_of, zones};
 use super::verdict::{Class, Grade, NAMES_MAX, listed};
 use crate::{Fact, OutageResult, Rehearsal, Subject};
 use blueprint::Blueprint;
@@ -38,7 +38,7 @@ pub(super) fn advice(cluster: &Blueprint, result: &Rehearsal) -> Vec<Advice> {
         let mut advice = describe(&remedy, &cells, cluster, result);
         for (index, column) in cells {
             let columns = match remedy {
-                Remedy::Backup | Remedy::Room => vec![column],
+                Remedy::Backup | Remedy::BackupPath | Remedy::Room => vec![column],
                 _ => with_dependants(&result.outages[index], column),
             };
             advice
@@ -53,7 +53,10 @@ pub(super) fn advice(cluster: &Blueprint, result: &Rehearsal) -> Vec<Advice> {
             )
         });
         // Other changes need the machines, and lost data is worse than any outage.
-        let can_wait = !matches!(remedy, Remedy::Backup | Remedy::Managers | Remedy::Worker);
+        let can_wait = !matches!(
+            remedy,
+            Remedy::Backup | Remedy::BackupPath | Remedy::Managers | Remedy::Worker
+        );
         all.push(((can_wait, worst.min(), Reverse(advice.cells.len())), advice));
     }
     all.sort_by_key(|(rank, _)| *rank);
@@ -107,6 +110,11 @@ fn describe(
                  `seaworthy backup create --storage URL` from a timer.",
             )
         },
+        Remedy::BackupPath => Advice::new(
+            format!("Move the data of {who} into a named volume, or back it up yourself"),
+            "It is in a path of the worker. Such a path is lost with its disk, and backups leave \
+             it out, also with `x-backup`.",
+        ),
         Remedy::Worker => {
             let place = if zones(cluster.machines.iter()) > 1 {
                 " in another zone"
@@ -199,7 +207,7 @@ fn copies(change: &Copies, names: &[String]) -> Advice {
         );
         Advice::new(format!("Let {who} run on more machines"), &why)
     } else if *needs_second {
-        let why = "A single copy is replaced only after its worker is marked down. Run two, if the \
+        let why = "While a single copy is out of reach, no other takes its calls. Run two, if the \
                    program allows that.";
         Advice::new(format!("Run two copies of {who}"), why)
     } else {
@@ -235,15 +243,10 @@ fn copies(change: &Copies, names: &[String]) -> Advice {
 fn rollout(change: &Rollout, names: &[String]) -> Advice {
     let (mut health, mut update, mut flags, mut why) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let interval = format!("--health-interval {CHECK_INTERVAL_S}s");
     if change.needs_check {
         why.push("Without a health check, here or in the image, a broken version counts as good.");
         health.push("test: COMMAND  # fails unless it serves".to_owned());
         flags.push("--health-cmd COMMAND");
-    }
-    if change.needs_interval {
-        health.push(format!("interval: {CHECK_INTERVAL_S}s"));
-        flags.push(&interval);
     }
     if change.needs_start_first {
         why.push("An old copy stops before the new one works.");
@@ -257,7 +260,7 @@ fn rollout(change: &Rollout, names: &[String]) -> Advice {
     }
     let who = listed(names);
     let title = if change.stops_first {
-        why.push("Old and new task cannot run together, so a shorter outage remains.");
+        why.push("Old and new task cannot run together, so it is down until the rollback.");
         format!("End bad rollouts of {who} sooner")
     } else {
         format!("Guard the rollouts of {who}")

@@ -9,13 +9,12 @@ use service::spec::{Mode, OnFailure, Order};
 use service::status::Availability;
 use std::collections::BTreeSet;
 
-/// The interval of health checks that the advice has.
-pub(super) const CHECK_INTERVAL_S: u64 = 5;
-
 /// Subjects with an equal remedy share one piece of advice.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Remedy {
     Backup,
+    /// The data is in a path of the worker.
+    BackupPath,
     /// Three voters, in three zones if there are zones.
     Managers,
     /// A second worker, or one in a second zone.
@@ -47,7 +46,6 @@ pub(super) struct Copies {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rollout {
     pub(super) needs_check: bool,
-    pub(super) needs_interval: bool,
     pub(super) needs_start_first: bool,
     pub(super) needs_rollback: bool,
     /// Its old task must end first, so the outage only gets shorter.
@@ -112,11 +110,15 @@ fn of_service(
     }
     let mut remedies = Vec::new();
     let lost = effect.data_at_risk.iter().filter(|data| data.is_lost);
-    if lost
-        .filter_map(|data| data.volume.as_ref())
-        .any(|volume| !spec.backs_up(volume))
-    {
-        remedies.push(Remedy::Backup);
+    for volume in lost.filter_map(|data| data.volume.as_ref()) {
+        if spec
+            .mount_of(volume, spec.replicas)
+            .is_some_and(blueprint::is_worker_path)
+        {
+            remedies.push(Remedy::BackupPath);
+        } else if !spec.backs_up(volume) {
+            remedies.push(Remedy::Backup);
+        }
     }
     // The proxy at one end of a cut link has no other copy to turn to.
     let is_on_one_machine = (spec.mode == Mode::Replicated
@@ -225,14 +227,12 @@ fn lacks_only_room(cluster: &Blueprint, spec: &Spec, row: &OutageResult, hit: &[
 
 fn rollout(spec: &Spec) -> Option<Remedy> {
     let (update, stops_first) = (&spec.update, spec.is_always_stop_first());
-    let needs_interval = (spec.health.as_ref())
-        .is_none_or(|health| stops_first && health.interval_ms > CHECK_INTERVAL_S * 1_000);
+    let needs_check = spec.health.is_none();
     let needs_start_first =
         !stops_first && (update.order == Order::StopFirst || update.unavailable_max > 0);
     let needs_rollback = update.on_failure != OnFailure::Rollback;
-    (needs_interval || needs_start_first || needs_rollback).then_some(Remedy::Rollout(Rollout {
-        needs_check: spec.health.is_none(),
-        needs_interval,
+    (needs_check || needs_start_first || needs_rollback).then_some(Remedy::Rollout(Rollout {
+        needs_check,
         needs_start_first,
         needs_rollback,
         stops_first,

@@ -133,21 +133,34 @@ fn advised_keys_leave_nothing_to_advise_for_a_rollout() {
 }
 
 #[test]
-fn service_with_a_volume_gets_a_backup_and_no_second_copy() {
-    let cluster = cluster(&[("db", "volumes: ['rows:/data']")]);
-    let mut lost = effect("db", 60_000, &[hit(1, 1)]);
-    let volume = Some(cluster.services[0].spec.volumes[0].volume.clone());
-    lost.data_at_risk.push(DataAtRisk {
-        volume,
-        machines: Vec::new(),
-        is_lost: true,
-    });
-    let keys = Vec::from_iter(
-        after_power_loss(&cluster, &[lost])
-            .into_iter()
-            .map(|advice| advice.compose.concat()),
+fn backup_key_is_advised_only_where_it_saves_the_data() {
+    let advised = |keys: &str| {
+        let cluster = Blueprint::parse(&cluster(&[("db", keys)]).to_toml()).unwrap();
+        let mut lost = effect("db", 60_000, &[hit(1, 1)]);
+        let volume = Some(cluster.services[0].spec.volumes[0].volume.clone());
+        lost.data_at_risk.push(DataAtRisk {
+            volume,
+            machines: Vec::new(),
+            is_lost: true,
+        });
+        let all = after_power_loss(&cluster, &[lost]);
+        Vec::from_iter(all.iter().map(|advice| advice.compose.concat()))
+    };
+    // The last advice is to replicate the data. It must not be a second copy.
+    assert_eq!(advised("volumes: ['rows:/data']"), ["x-backup: true", ""]);
+    assert_eq!(advised("volumes: ['rows:/data']\nx-backup: true"), [""]);
+    assert_eq!(advised("volumes: ['/srv/db:/data']"), ["", ""]);
+}
+
+#[test]
+fn verdict_claims_nothing_about_outages_that_were_not_chosen() {
+    let mut result = result(&[Fault::Leader], &[effect("web", 0, &[])]);
+    result.are_chosen = true;
+    assert!(
+        verdict::verdict(&result)[0]
+            .text
+            .starts_with("None of the chosen")
     );
-    assert_eq!(keys, ["x-backup: true", ""]);
 }
 
 #[test]

@@ -153,6 +153,8 @@ fn of_class(class: Class, result: &Rehearsal) -> Option<Finding> {
     }));
     let who = class.words();
     let none = match class {
+        Class::Single if result.are_chosen => "None of the chosen single failures",
+        Class::Rollout if result.are_chosen => "None of the chosen rollouts",
         Class::Single => "No single failure",
         Class::Rollout => "No bad rollout",
         Class::Several => "None of these outages",
