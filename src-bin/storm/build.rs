@@ -13,6 +13,10 @@ use xxhash_rust::xxh3::Xxh3;
 /// The workspace, from the folder of this package.
 const ROOT: &str = "../..";
 const SOURCES: [&str; 4] = ["node", "sim", "workloads", "scenarios"];
+/// The ends of the names of files and folders that change no run.
+const SKIPPED: [&str; 7] = [
+    "~", "target", "tests", "tests.rs", "benches", "assets", ".golden",
+];
 /// First seeds are this far apart, so that two sweeps share no run. There are as many of them.
 const SPACING: u64 = 1_000_000;
 
@@ -28,14 +32,14 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Hashes the names and contents of all files, except those that editors and builds leave.
+/// Hashes the names and contents of all files, except tests and what editors and builds leave.
 fn hash_folder(folder: &Path, hasher: &mut Xxh3) -> io::Result<()> {
     let mut entries = folder.read_dir()?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries {
         let (name, path) = (entry.file_name(), entry.path());
         let name = name.to_string_lossy();
-        if name.starts_with(['.', '#']) || name.ends_with('~') || name == "target" {
+        if name.starts_with(['.', '#']) || SKIPPED.iter().any(|end| name.ends_with(end)) {
             continue;
         }
         if path.is_dir() {
