@@ -49,7 +49,8 @@ pub(super) fn is_changing(cluster: &Cluster, stage: &Stage) -> bool {
         || view.services.values().any(|it| it.rollout.is_moving() && !lacks_room(it.id))
         // Without a health check, managers do not know that a process is not ready.
         || cluster.process_log.runs().iter().any(|run| {
-            run.ended.is_none() && stage.service(&run.service).is_some_and(|it| it.spec.health.is_none() && now < run.started + it.start)
+            let service = stage.service(&run.service).filter(|_| run.ended.is_none());
+            service.is_some_and(|it| it.spec.health.is_none() && now < run.started + it.start)
         })
 }
 

@@ -35,8 +35,8 @@ pub struct Options {
     /// Rehearse only this outage; can be repeated
     ///
     /// machine:NAME, zone:NAME, leader, majority, managers, cut:MACHINE, cut-zone:NAME,
-    /// link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE or rollout:SERVICE. A+B is both at
-    /// once. A kind alone, such as `cut` or `pairs`, is all of that kind.
+    /// link:MACHINE,MACHINE, full-disk:MACHINE, lost-disk:MACHINE or rollout:SERVICE. A+B is both
+    /// at once. A kind alone, such as `cut` or `pairs`, is all of that kind.
     #[arg(long, value_name = "NAME")]
     pub outage: Vec<String>,
     /// Runs of each outage [default: 2 to 20, by the size of the cluster]
