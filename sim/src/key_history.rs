@@ -66,22 +66,27 @@ impl KeyHistory {
     }
 }
 
-/// Reads new changes until it is dropped, first from the nodes with the newest revision.
+/// Reads new changes until it is dropped.
 pub async fn poll_nodes(cluster: Cluster) {
     loop {
         madsim::time::sleep(POLL_INTERVAL).await;
-        let mut statuses = cluster.statuses();
-        statuses.sort_by_key(|(_, status)| std::cmp::Reverse(status.revision));
-        for (name, _) in statuses {
-            let Some(handle) = cluster.handle(&name) else {
-                continue;
-            };
-            // A node that does not respond is asked again later; changes that all nodes have
-            // compacted fail the final checks.
-            let read = madsim::time::timeout(NODE_TIMEOUT, cluster.key_history.read_new(&handle));
-            if let Ok(Ok(())) = read.await {
-                break;
-            }
+        read_nodes(&cluster).await;
+    }
+}
+
+/// Reads new changes, first from the nodes with the newest revision.
+pub async fn read_nodes(cluster: &Cluster) {
+    let mut statuses = cluster.statuses();
+    statuses.sort_by_key(|(_, status)| std::cmp::Reverse(status.revision));
+    for (name, _) in statuses {
+        let Some(handle) = cluster.handle(&name) else {
+            continue;
+        };
+        // A node that does not respond is asked again later; changes that all nodes have
+        // compacted fail the final checks.
+        let read = madsim::time::timeout(NODE_TIMEOUT, cluster.key_history.read_new(&handle));
+        if let Ok(Ok(())) = read.await {
+            break;
         }
     }
 }

@@ -337,6 +337,8 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     let converged = checks::converge(cluster).await;
     watch.abort();
     reader.abort();
+    // The following checks can take longer than the nodes keep the last changes.
+    key_history::read_nodes(cluster).await;
     let worst_ms = leader_watch.longest_without_leader().as_secs_f64() * 1_000.0;
     report.measures.insert("leaderless_ms".to_owned(), worst_ms);
     match converged {
