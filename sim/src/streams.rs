@@ -235,7 +235,7 @@ impl StreamClients {
                     "{place} has an open transaction or no leader after {READ_MAX:?}"
                 ));
             }
-            let compared = self.compare_copies(group, &partition.replicas, 0).await;
+            let compared = self.compare_copies(group, &partition.replicas, None).await;
             compared.map_err(|why| format!("{place}: {why}"))?;
             partitions.push(reader.records);
         }
@@ -351,7 +351,7 @@ impl StreamClients {
                 }
                 // Otherwise the next leader could lack the tombstone of a key that was read.
                 if place.is_compacted()
-                    && let Err(why) = self.compare_copies(group, &replicas, 0).await
+                    && let Err(why) = self.compare_copies(group, &replicas, None).await
                 {
                     self.fail(failure!(Copies, "copies_differ: {place}: {why}"));
                 }
@@ -363,15 +363,8 @@ impl StreamClients {
                     ));
                     continue;
                 };
-                match self.compare_copies(group, &replicas, read.start).await {
-                    Ok(0) if !read.records.is_empty() && !self.is_tiered(group) => {
-                        self.fail(failure!(
-                            Copies,
-                            "copies_differ: {place}: no disk has its records"
-                        ));
-                    }
-                    Ok(_) => {}
-                    Err(why) => self.fail(failure!(Copies, "copies_differ: {place}: {why}")),
+                if let Err(why) = self.compare_copies(group, &replicas, Some(&read)).await {
+                    self.fail(failure!(Copies, "copies_differ: {place}: {why}"));
                 }
                 if self.is_tiered(group) {
                     self.check_uploads(group, &replicas, &read);
@@ -550,14 +543,16 @@ impl StreamClients {
         }
     }
 
-    /// Waits until the segment files of all replicas have the same records from `start` on. Returns
-    /// the number of batches.
+    /// Waits until the segment files of all replicas have the same records, from the start of what
+    /// was `read` on.
     async fn compare_copies(
         &self,
         group: GroupId,
         replicas: &[NodeId],
-        start: i64,
-    ) -> Result<usize, String> {
+        read: Option<&finish::FinalPartition>,
+    ) -> Result<(), String> {
+        let start = read.map_or(0, |read| read.start);
+        let has_records = read.is_some_and(|read| !read.records.is_empty());
         let members = self.members();
         let names: Vec<&String> = replicas.iter().filter_map(|id| members.get(id)).collect();
         let began = self.cluster.recorder.now();
@@ -567,10 +562,16 @@ impl StreamClients {
             if self.is_tiered(group) {
                 keep_local_part(&mut copies);
             }
-            if copies.windows(2).all(|pair| pair[0] == pair[1]) {
-                return Ok(copies.first().map_or(0, BTreeMap::len));
+            // During a move, all replicas may still wait for their copies.
+            let are_missing =
+                has_records && !self.is_tiered(group) && copies.iter().all(BTreeMap::is_empty);
+            if !are_missing && copies.windows(2).all(|pair| pair[0] == pair[1]) {
+                return Ok(());
             }
             if self.cluster.recorder.now() - began > EQUAL_MAX {
+                if are_missing {
+                    return Err("no replica has its records".to_owned());
+                }
                 return Err(describe_difference(&names, &copies));
             }
             time::sleep(LOOK_PAUSE).await;
