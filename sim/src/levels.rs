@@ -47,6 +47,8 @@ struct Versions {
     went_back: bool,
     /// Whether an operator upgrades the last managers: none goes back any more.
     is_final: bool,
+    /// Requests to raise the level that may still take effect. Meanwhile no manager goes back.
+    open_raises: u32,
 }
 
 impl Levels {
@@ -59,6 +61,7 @@ impl Levels {
             level_max: BTreeMap::new(),
             went_back: false,
             is_final: false,
+            open_raises: 0,
         })))
     }
 
@@ -76,6 +79,7 @@ impl Levels {
             level_max,
             went_back,
             is_final,
+            open_raises,
         } = &mut *versions;
         let before = level_max.get(name).copied();
         let Some(rng) = rng else {
@@ -84,7 +88,7 @@ impl Levels {
         let is_new = match before {
             _ if *is_final => true,
             None => rng.random_bool(NEW_AT_FIRST),
-            Some(NEXT) => !rng.random_bool(DOWNGRADED),
+            Some(NEXT) => !rng.random_bool(DOWNGRADED) || *open_raises > 0,
             Some(_) => rng.random_bool(UPGRADED),
         };
         *went_back |= before == Some(NEXT) && !is_new;
@@ -142,7 +146,12 @@ pub(crate) async fn raise_repeatedly(cluster: Cluster, done: Arc<AtomicBool>) {
             op: Some(Op::RaiseLevel(raise)),
             ..Command::default()
         };
-        match handle.propose(command, None).await {
+        cluster.levels.lock().open_raises += 1;
+        let result = handle.propose(command, None).await;
+        if result.as_ref().is_err_and(|error| !error.outcome_unknown) {
+            cluster.levels.lock().open_raises -= 1;
+        }
+        match result {
             Ok(outcome) if matches!(outcome.done, Some(Done::Level(_))) => {
                 check_members(&cluster, &handle.status());
                 return upgrade_the_rest(&cluster).await;
