@@ -1,10 +1,10 @@
 //! Builds a copy of the workspace with all mutants: the unit tests of the mutated crates, and a
 //! `storm`.
 
-use super::PARTS;
 use super::past_bugs::{self, PastBug};
 use super::plant::{self, Mutant};
 use super::results::Results;
+use super::{ALSO_TESTED, PARTS};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -185,6 +185,10 @@ fn insert_mutants(
     change(files, "node/foundation/base/src/lib.rs", |text| {
         Some(text + "\npub mod mutant;\n")
     })?;
+    // The only mutated crate that does not depend on the switch's.
+    change(files, "node/streams/stream/Cargo.toml", |text| {
+        Some(text + "\n[dependencies.base]\nworkspace = true\n")
+    })?;
     change(files, "sim/src/run.rs", |text| {
         let reached = "    report.probes.extend(::base::mutant::reached());\n";
         let place = text.find(REPORT)? + REPORT.len();
@@ -247,8 +251,9 @@ type Errors = BTreeSet<(String, usize)>;
 /// Builds the unit tests of the mutated crates; returns the programs, or the places of errors.
 fn tests(copy: &Path, dir: &Path) -> Result<Result<TestPrograms, Errors>> {
     let mut cargo = cargo(copy);
-    cargo.args(["test", "--lib", "--no-run", "--message-format", "json"]);
-    for name in PARTS.iter().flat_map(|(_, crates)| *crates) {
+    cargo.args(["build", "--tests", "--keep-going", "--message-format=json"]);
+    let mutated = PARTS.iter().flat_map(|(_, crates)| *crates);
+    for name in mutated.chain(&ALSO_TESTED) {
         cargo.args(["--package", name]);
     }
     cargo.arg("--target-dir").arg(dir.join("target"));
@@ -263,7 +268,11 @@ fn tests(copy: &Path, dir: &Path) -> Result<Result<TestPrograms, Errors>> {
             parsed["target"]["name"].as_str(),
             parsed["profile"]["test"].as_bool(),
         ) {
-            programs.insert(name.to_owned(), PathBuf::from(path));
+            let name = match parsed["target"]["kind"][0].as_str() {
+                Some("test") => format!("tests/{name}"),
+                _ => name.to_owned(),
+            };
+            programs.insert(name, PathBuf::from(path));
         }
         let message = &parsed["message"];
         if message["level"] == "error" {

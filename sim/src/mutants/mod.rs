@@ -34,14 +34,18 @@ use plant::Mutant;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The parts of the node, with their crates. Each of them depends on the crate `base`.
-const PARTS: [(&str, &[&str]); 5] = [
-    ("consensus", &["replica", "host", "control"]),
-    ("log", &["wal"]),
-    ("state", &["state", "kv", "store"]),
-    ("scheduler", &["scheduler"]),
-    ("worker", &["worker"]),
+/// The parts of the node, with their crates.
+const PARTS: [(&str, &[&str]); 4] = [
+    (
+        "replication",
+        &["replica", "host", "wal", "store", "control"],
+    ),
+    ("keys", &["kv", "state", "etcd"]),
+    ("services", &["scheduler", "service", "fleet", "worker"]),
+    ("streams", &["broker", "stream", "stream-log", "topics"]),
 ];
+/// Further crates whose tests run these parts in their own process.
+const ALSO_TESTED: [&str; 5] = ["handle", "manager", "api", "kafka", "server"];
 /// So many mutants are inserted for each wanted one, since many do not compile.
 const INSERTED_PER_WANTED: usize = 2;
 /// The document with the tables.
@@ -51,14 +55,17 @@ const TABLE: &str = "table.md";
 
 #[derive(Args)]
 pub(crate) struct MutantsArgs {
-    /// Number of mutants, in equal shares from consensus, log, state, scheduler and worker
-    #[arg(long, default_value_t = 300)]
+    /// Number of mutants, in equal shares from replication, keys, services and streams
+    #[arg(long, default_value_t = 200)]
     count: usize,
     /// Seed of the random selection
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Maximum number of simulated runs per mutant; with 0, the simulator is not built
-    #[arg(long, default_value_t = 200)]
+    /// Processor seconds of simulated runs per mutant; with 0, the simulator is not built
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    /// Maximum number of simulated runs per past bug
+    #[arg(long, default_value_t = 60, requires = "past_bugs")]
     runs: u64,
     /// Instead of mutants, put back the faults in sim/past-bugs.toml, and list which runs show them
     #[arg(long)]
@@ -67,7 +74,7 @@ pub(crate) struct MutantsArgs {
     #[arg(long)]
     write: bool,
     /// Folder for the copy, its builds and the results, outside of the repository; a second call
-    /// continues there, and tries the survivors with new tests
+    /// continues there, and tries the survivors with new tests and checkers
     #[arg(long, default_value_os_t = std::env::temp_dir().join("seaworthy-mutants"))]
     dir: PathBuf,
     /// Parallel tests and runs; 0 means one per core
@@ -127,7 +134,7 @@ fn test(args: &MutantsArgs, root: &Path, dir: &Path) -> Result<String> {
     }
     let wanted = first_of_each_part(&built.mutants, args.count.div_ceil(PARTS.len()));
     println!("{} mutants to test", wanted.len());
-    let results = tester::test_all(&built, &wanted, args.runs, jobs)?;
+    let results = tester::test_all(&built, &wanted, args.seconds, jobs)?;
     let document = std::fs::read_to_string(root.join(DOCUMENT))?;
     let rows: Vec<_> = wanted.values().copied().zip(results).collect();
     Ok(table::mutants(&rows, possible, args.seed, &document))

@@ -57,16 +57,19 @@ pub(super) fn wait(mut command: Command, timeout: Duration, grows: Option<&Path>
     })
 }
 
-/// Calls `work` for each of `items`, on `threads` threads.
+/// Calls `work` for each of `items`, on `threads` threads, with the index of the thread.
 pub(super) fn for_each<T: Send>(
     items: Vec<T>,
     threads: usize,
-    work: impl Fn(T) -> Result<()> + Sync,
+    work: impl Fn(usize, T) -> Result<()> + Sync,
 ) -> Result<()> {
     let items = Mutex::new(items.into_iter());
     let next = || items.lock().expect("`next` does not panic").next();
     std::thread::scope(|scope| {
-        let spawn = |_| scope.spawn(|| std::iter::from_fn(next).try_for_each(&work));
+        let work = &work;
+        let spawn = |thread| {
+            scope.spawn(move || std::iter::from_fn(next).try_for_each(|item| work(thread, item)))
+        };
         let threads: Vec<_> = (0..threads).map(spawn).collect();
         let mut ends = threads.into_iter().map(|thread| thread.join());
         ends.try_for_each(|end| end.expect("a thread panicked"))

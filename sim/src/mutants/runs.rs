@@ -56,10 +56,7 @@ impl Simulator {
                 let same = [format!("--scenario={scenario}"), format!("--seed={seed}")];
                 let fails = |number| anyhow::Ok(!self.run(number, &same)?[0].failures.is_empty());
                 if fails(number)? && !fails(0)? {
-                    let kind = kind_of(&report.failures[0]);
-                    // The text of a panic has paths of this machine.
-                    let kind = kind.split(':').next().unwrap_or_default().trim();
-                    failure = Some(format!("`{scenario}`, seed {seed}: {kind}"));
+                    failure = describe_failure(report);
                     break;
                 }
                 println!("{scenario} failed with seed {seed}, but not because of the mutant");
@@ -74,9 +71,30 @@ impl Simulator {
 
     /// The reports of `storm run` with `args` and the mutant `number`; at least one.
     pub(super) fn run(&self, number: u32, args: &[String]) -> Result<Vec<Report>> {
-        let file = self.folder.join("runs.jsonl");
+        self.run_within(number, args, None)
+    }
+
+    /// One run with the mutant `number`. It fails if it needs more than `cpu_max`.
+    pub(super) fn run_one(
+        &self,
+        number: u32,
+        scenario: &str,
+        seed: u64,
+        cpu_max: Duration,
+    ) -> Result<Report> {
+        let args = [format!("--scenario={scenario}"), format!("--seed={seed}")];
+        Ok(self.run_within(number, &args, Some(cpu_max))?.remove(0))
+    }
+
+    fn run_within(
+        &self,
+        number: u32,
+        args: &[String],
+        cpu_max: Option<Duration>,
+    ) -> Result<Vec<Report>> {
+        let file = self.folder.join(format!("runs-{number}.jsonl"));
         std::fs::remove_file(&file).ok();
-        let mut storm = with_mutant(&self.program, number, None);
+        let mut storm = with_mutant(&self.program, number, cpu_max);
         storm.args(["run", &format!("--jobs={}", self.jobs), "--json"]);
         storm.arg(&file).args(args).env_remove("STORM_FIXED");
         let end = wait(storm, HANG_TIMEOUT, Some(&file))?;
@@ -90,4 +108,15 @@ impl Simulator {
         );
         Ok(reports)
     }
+}
+
+/// Scenario, seed and kind of the run's failure, if it has one.
+pub(super) fn describe_failure(report: &Report) -> Option<String> {
+    let kind = kind_of(report.failures.first()?);
+    // The text of a panic has paths of this machine.
+    let kind = kind.split(':').next().unwrap_or_default().trim();
+    Some(format!(
+        "`{}`, seed {}: {kind}",
+        report.scenario, report.seed
+    ))
 }

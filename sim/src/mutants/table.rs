@@ -13,8 +13,8 @@ pub struct Outcome {
     /// Unit tests that reach the mutant's function.
     pub tests: usize,
     pub failed_test: Option<String>,
-    /// The limit of the runs that were made.
-    pub runs_max: u64,
+    /// The processor time that its runs were given.
+    pub seconds: u64,
     /// Runs that reached the mutant's function.
     pub runs: usize,
     /// Runs whose trace differs from the one without the mutant.
@@ -30,27 +30,25 @@ impl Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.failed_test.as_ref().or(self.failed_run.as_ref()) {
-            Some(failure) => write!(f, "found: {failure}"),
-            None => write!(f, "survived {} tests and {} runs", self.tests, self.runs),
-        }
+        let test = self.failed_test.as_deref().unwrap_or("none fails");
+        let run = self.failed_run.as_deref().unwrap_or("none fails");
+        write!(f, "{} tests: {test}; {} runs: {run}", self.tests, self.runs)
     }
 }
 
 /// Mutants by part, what found them, and a row for each survivor. A survivor keeps the reason that
 /// its row has in `document`.
 pub fn mutants(rows: &[(&Mutant, Outcome)], possible: usize, seed: u64, document: &str) -> String {
-    // Per part: drawn, found by unit tests, found by runs.
-    let mut parts: BTreeMap<&str, [usize; 3]> = BTreeMap::new();
+    // Per part: drawn, found by tests, by runs, and by either.
+    let mut parts: BTreeMap<&str, [usize; 4]> = BTreeMap::new();
     let mut survivors = Vec::new();
     for (mutant, outcome) in rows {
         let part = parts.entry(&mutant.part).or_default();
         part[0] += 1;
-        if outcome.failed_test.is_some() {
-            part[1] += 1;
-        } else if outcome.failed_run.is_some() {
-            part[2] += 1;
-        } else {
+        part[1] += usize::from(outcome.failed_test.is_some());
+        part[2] += usize::from(outcome.failed_run.is_some());
+        part[3] += usize::from(outcome.is_found());
+        if !outcome.is_found() {
             let name = format!("| `{}` |", mutant.name.replace('|', "\\|"));
             let old = document.lines().find(|line| line.starts_with(&name));
             let why = old.and_then(|line| line.strip_suffix(" |")?.rsplit_once(" | "));
@@ -64,18 +62,18 @@ pub fn mutants(rows: &[(&Mutant, Outcome)], possible: usize, seed: u64, document
         }
     }
     survivors.sort();
-    let total = parts.values().fold([0; 3], |sum, part| {
+    let total = parts.values().fold([0; 4], |sum, part| {
         std::array::from_fn(|place| sum[place] + part[place])
     });
     let mut text = format!(
         "{} of {possible} mutants, drawn by seed {seed}:\n\n\
-         | Part | Mutants | Found by unit tests | Found by runs | Found |\n\
+         | Part | Mutants | Found by tests | Found by runs | Found by either |\n\
          | --- | --- | --- | --- | --- |\n",
         total[0]
     );
-    for (name, [drawn, tests, runs]) in parts.into_iter().chain([("all", total)]) {
-        let share = (tests + runs) * 100 / drawn.max(1);
-        text += &format!("| {name} | {drawn} | {tests} | {runs} | {share} % |\n");
+    for (name, [drawn, found @ ..]) in parts.into_iter().chain([("all", total)]) {
+        let found = found.map(|count| format!("{count} ({} %)", count * 100 / drawn.max(1)));
+        text += &format!("| {name} | {drawn} | {} |\n", found.join(" | "));
     }
     text += "\nThe survivors, with the tests and runs that reached their function, and the runs \
              whose trace\nchanged:\n\n\

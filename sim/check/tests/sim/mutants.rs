@@ -33,7 +33,7 @@ fn mutant(function: Span, span: Span, replacement: &str) -> Mutant {
         function: Some(Function { span: function }),
         span,
         replacement: replacement.to_owned(),
-        part: "log".to_owned(),
+        part: "keys".to_owned(),
     }
 }
 
@@ -91,12 +91,12 @@ fn draw_alternates_between_parts_and_depends_only_on_the_seed() {
         ..mutant(span((1, 1), (1, 1)), span((1, 1), (1, 1)), "")
     };
     let all: Vec<Mutant> = (0..40)
-        .map(|name| of(if name < 30 { "worker" } else { "log" }, name))
+        .map(|name| of(if name < 30 { "services" } else { "keys" }, name))
         .collect();
     let names = |seed| -> Vec<String> {
         let drawn = draw(all.clone(), 10, seed);
         assert_eq!(
-            drawn.iter().filter(|mutant| mutant.part == "log").count(),
+            drawn.iter().filter(|mutant| mutant.part == "keys").count(),
             5
         );
         drawn.into_iter().map(|mutant| mutant.name).collect()
@@ -105,7 +105,7 @@ fn draw_alternates_between_parts_and_depends_only_on_the_seed() {
     assert_ne!(names(1), names(2));
 
     // A new mutant replaces at most one other.
-    let more = [vec![of("log", 40)], all.clone()].concat();
+    let more = [vec![of("keys", 40)], all.clone()].concat();
     let drawn = draw(more, 10, 1);
     let kept = drawn
         .iter()
@@ -139,6 +139,7 @@ fn names_have_no_lines_and_differ() {
 fn a_survivor_keeps_its_reason_when_the_table_is_written_again() {
     let (found, survivor) = (named("found"), named("replace || with &&"));
     let failed = Outcome {
+        failed_test: Some("a test".to_owned()),
         failed_run: Some("a run".to_owned()),
         ..Outcome::default()
     };
@@ -148,7 +149,10 @@ fn a_survivor_keeps_its_reason_when_the_table_is_written_again() {
         table::replace(document, "mutants", &text).unwrap()
     };
     let first = write("before\n<!-- generated: mutants -->\nold\n<!-- end: mutants -->\nbehind\n");
-    assert!(first.contains("| all | 2 | 0 | 1 | 50 % |"), "{first}");
+    assert!(
+        first.contains("| all | 2 | 1 (50 %) | 1 (50 %) | 1 (50 %) |"),
+        "{first}"
+    );
     assert!(first.starts_with("before") && first.ends_with("behind\n") && !first.contains("old"));
     let explained = first.replace("not explained yet", "both are never true");
     assert_ne!(explained, first);
