@@ -77,6 +77,7 @@ async fn every_partition_is_reached_over_http() {
     wait_for_lag(&env, &client, 4).await;
 
     // Every manager knows every partition.
+    let mut sizes = Vec::new();
     for member in &cluster.members {
         let call = Call::<ShowTopic>::new().with(&TOPIC, "orders");
         let shown = client.call_at(&member.http, call).await.unwrap();
@@ -85,7 +86,10 @@ async fn every_partition_is_reached_over_http() {
             .iter()
             .map(|partition| partition.end_offset);
         assert!(ends.into_iter().all(|end| end >= Some(1)), "{shown:?}");
+        sizes.extend(shown.partitions.iter().map(|partition| partition.bytes));
     }
+    // The size is unknown while an I/O thread uses the log.
+    assert!(sizes.iter().any(|bytes| *bytes != Some(0)), "{sizes:?}");
     cluster.stop(2).await;
     let noticed = async {
         loop {

@@ -351,6 +351,18 @@ async fn everything_survives_a_trimmed_log() {
     wait_for_coordinator(&mut client).await;
     let answer: OffsetFetchResponse = client.call(OFFSET_FETCH, 7, &request).await;
     assert_eq!(answer.topics[0].partitions[0].committed_offset, expected);
+    // The group has no members, so its offset can be deleted.
+    let delete = OffsetDeleteRequest {
+        group_id: "g".to_owned(),
+        topics: vec![OffsetDeleteTopic {
+            name: "a".to_owned(),
+            partitions: vec![OffsetDeletePartition::default()],
+        }],
+    };
+    let answer: OffsetDeleteResponse = client.call(OFFSET_DELETE, 0, &delete).await;
+    assert_eq!(answer.topics[0].partitions[0].error_code, 0);
+    let answer: OffsetFetchResponse = client.call(OFFSET_FETCH, 7, &request).await;
+    assert!(answer.topics.is_empty(), "{answer:?}");
     // One group for the topic, one for the offsets, and their log.
     let removed = async {
         while std::fs::read_dir(&groups).unwrap().count() > 3 {
@@ -397,4 +409,25 @@ async fn a_manager_without_its_listener_does_not_block_the_name_of_a_topic() {
         .await
         .unwrap()
         .unwrap();
+}
+
+#[tokio::test]
+async fn a_transactional_producer_finds_its_coordinator() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path()).await;
+    let mut client = node.connect().await;
+    let leader = create(&mut client, "a").await.partitions[0].leader_id;
+    let mut states = node.running.handle.subscribe_cluster();
+    let is_led = states.wait_for(|cluster| {
+        let offsets = cluster.streams.offsets();
+        offsets.is_some_and(|(_, partition)| partition.leader.0 != 0)
+    });
+    is_led.await.unwrap();
+    let request = FindCoordinatorRequest {
+        key: "t".to_owned(),
+        key_type: 1,
+        ..FindCoordinatorRequest::default()
+    };
+    let answer: FindCoordinatorResponse = client.call(FIND_COORDINATOR, 3, &request).await;
+    assert_eq!((answer.error_code, answer.node_id), (0, leader));
 }

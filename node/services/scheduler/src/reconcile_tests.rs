@@ -709,3 +709,19 @@ fn operate(world: &mut SimulatedCluster, services: &[ServiceId; 5]) {
 fn invariants_hold_under_random_faults_and_the_cluster_converges() {
     (0..40).for_each(random_faults);
 }
+
+#[test]
+fn restart_delay_doubles_from_its_setting_to_its_maximum() {
+    let mut world = SimulatedCluster::new(7, 1);
+    let mut web = spec("web", 1);
+    (web.restart.delay_ms, web.restart.delay_max_ms) = (10_000, 30_000);
+    web.restart.window_ms = 600_000;
+    world.create(web);
+    world
+        .bad
+        .insert((WEB, world.service(1).current.template_version));
+    world.run(90_000);
+    let tasks = Vec::from_iter(world.view.tasks.values());
+    let seconds = [1, 2, 3].map(|at| (tasks[at].created_ms - tasks[at - 1].changed_ms) / 1_000);
+    assert_eq!(seconds, [10, 20, 30]);
+}

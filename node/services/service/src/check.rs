@@ -529,4 +529,17 @@ mod tests {
             "{errors}"
         );
     }
+
+    #[test]
+    fn reserved_memory_may_reach_the_limit_but_not_exceed_it() {
+        let with = |reserved, limit| {
+            faults(|spec| {
+                spec.resources.reservations.memory_bytes = reserved;
+                spec.resources.limits.memory_bytes = limit;
+            })
+        };
+        assert_eq!(with(1 << 30, 0), "");
+        assert_eq!(with(1 << 30, 1 << 30), "");
+        assert!(with(2 << 30, 1 << 30).contains("more than `resources.limits.memory_bytes`"));
+    }
 }

@@ -67,3 +67,16 @@ fn only_services_without_volumes_that_are_no_jobs_can_be_warm() {
         assert!(check(rest).unwrap_err().contains("`warm`"), "{rest}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modes_are_parsed_by_name() {
+        assert_eq!(Standby::parse("cold"), Ok(Standby::Cold));
+        assert_eq!(Standby::parse("prepared"), Ok(Standby::Prepared));
+        assert_eq!(Standby::parse("warm"), Ok(Standby::Warm));
+        assert!(Standby::parse("hot").is_err());
+    }
+}

@@ -113,6 +113,7 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
+    use crate::event_loop::tests::ManualNode;
     use base::config::Config;
     use base::error::{Code, Error};
     use base::knobs::Knobs;
@@ -349,7 +350,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
     #[tokio::test]
     async fn a_contested_leader_expires_no_leases() {
-        let mut node = crate::event_loop::tests::ManualNode::start().await;
+        let mut node = ManualNode::start().await;
         let due = [crate::control::control_state::LeaseChange {
             id: base::types::LeaseId(1),
             alive: Some((Duration::ZERO, 0)),
@@ -363,6 +364,60 @@ mod tests {
             let (control, _) = node.parts();
             assert_eq!(control.raft().commit() > before, expires);
             control.on_older_cluster("n2 calls".to_owned());
+        }
+    }
+
+    /// Whether the node renews a lease that has a timer without an entry.
+    fn renews(node: &mut ManualNode, site_lease_epoch: u64) -> bool {
+        let (control, host) = node.parts();
+        let granted = crate::control::control_state::LeaseChange {
+            id: base::types::LeaseId(1),
+            alive: Some((Duration::from_secs(60), 0)),
+        };
+        control.leases.update(&[granted], false, host.now());
+        let command = Command {
+            op: Some(Op::LeaseKeepAlive(LeaseKeepAlive { id: 1 })),
+            site_lease_epoch,
+            ..Command::default()
+        };
+        control.renew(host, &command).is_some()
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn a_new_leader_renews_no_lease_before_it_has_applied_the_earlier_terms() {
+        let mut node = ManualNode::start().await;
+        node.follow_control_leader().await;
+        let (control, host) = node.parts();
+        for _ in 0..host.shared.config.profile.timing().election_ticks_max {
+            control.step(host, replica::Input::Tick);
+        }
+        assert_eq!(control.raft().role(), Role::Leader);
+        assert!(!renews(&mut node, 0));
+        node.settle().await;
+        assert!(renews(&mut node, 0));
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test builds its runtime")]
+    #[tokio::test]
+    async fn only_a_primary_site_with_its_site_lease_renews_leases() {
+        let mut node = ManualNode::start().await;
+        for (role, epoch, expected) in [
+            ("primary", 2, true),
+            ("primary", 1, false),
+            ("yielding", 2, false),
+        ] {
+            let site = serde_json::json!({
+                "name": "east", "lease_ms": 10_000, "primary_revision": 0,
+                "state": { "pair": 1, "role": role, "epoch": 2, "version": 1, "peer_version": 1, "has_standby": true },
+                "peer": { "name": "west", "cluster_id": base::types::ClusterId(8), "endpoints": [] },
+            });
+            let publisher = &node.parts().0.shared.cluster;
+            let mut cluster = publisher.cluster();
+            Arc::make_mut(&mut cluster).site =
+                Some(Arc::new(serde_json::from_value(site).unwrap()));
+            publisher.notify(publisher.publish(cluster));
+            assert_eq!(renews(&mut node, epoch), expected, "{role} {epoch}");
         }
     }
 }

@@ -17,6 +17,7 @@ use host::groups::{GroupCall, GroupStatus};
 use host::limits::disk::DiskUse;
 use host::snapshots::files::FetchResult;
 use host::snapshots::send_queue::Turn;
+use host::snapshots::transfer::FetchError;
 use host::{BOOTSTRAP_POSITION, Groups};
 use raft::eraftpb::{ConfState, Entry, Message, MessageType};
 use replica::SnapshotDemand;
@@ -546,4 +547,18 @@ async fn a_state_that_a_snapshot_is_about_to_replace_is_not_saved() {
     node.wait_for_copy_problem().await;
     let answer = machine.lock().unwrap().answer(()).unwrap();
     assert!(answer.unanswered.is_some(), "only the first question fails");
+}
+
+#[tokio::test]
+async fn a_partition_whose_snapshot_does_not_fit_is_reported() {
+    let mut node = ManualNode::follower().await;
+    let message = message(MessageType::MsgSnapshot, 2);
+    let result = Err(FetchError {
+        reason: "it does not fit".to_owned(),
+        lacks_space: true,
+    });
+    let fetched = GroupResult::SnapshotFetched(FetchResult { message, result });
+    node.deliver(GroupEvent::Result(fetched));
+    let problem = node.inner.host.copy_problem(node.clock.now()).unwrap();
+    assert!(problem.ends_with(": it does not fit"), "{problem}");
 }

@@ -126,7 +126,11 @@ fn the_reads_of_a_transaction_are_bounded() {
     };
     assert_eq!(refusal(&m.op(txn(vec![read(), read()]))), None);
     let five = (0..5).map(|_| read()).collect();
-    assert_eq!(refusal(&m.op(txn(five))), Some(Refusal::TooLarge));
+    let Some(Done::Refused(refused)) = m.op(txn(five)).done else {
+        panic!("five values are too large")
+    };
+    assert_eq!(refused.reason(), Refusal::TooLarge);
+    assert!(refused.message.contains("at most 4 MiB"), "{refused:?}");
     fill(&mut m, 12_000, 0);
     let count = TxnStep::Get(Get {
         key: "k/".into(),
@@ -458,4 +462,42 @@ fn a_page_of_history_ends_after_large_values_of_other_keys() {
     assert_eq!(page(1, "a"), (0, 1));
     assert_eq!(page(2, "a"), (1, 2));
     assert_eq!(page(1, "d"), (1, 1), "a page has whole revisions");
+}
+
+#[test]
+fn a_delete_reserves_memory_only_for_the_records_that_it_returns() {
+    for (prev, bytes) in [(false, 0), (true, 300)] {
+        let command = Command {
+            op: Some(Op::Delete(Delete { prev, ..range(3) })),
+            ..Command::default()
+        };
+        assert_eq!(command.result_bytes_max(100), bytes);
+    }
+}
+
+#[test]
+fn a_replaced_value_counts_towards_the_size_of_history() {
+    let mut m = TestState::new();
+    for expected in [0..1, 10_000..11_000, 20_000..22_000] {
+        m.op(Op::Put(Put {
+            value: vec![0; 10_000].into(),
+            ..put("a", "")
+        }));
+        let bytes = meta(&m.0).unwrap().unwrap().history_bytes;
+        assert!(expected.contains(&bytes), "{bytes}");
+    }
+}
+
+#[test]
+fn a_bundle_in_a_session_is_refused() {
+    let mut m = TestState::new();
+    let session = open(&mut m);
+    let commands = vec![Command {
+        op: Some(Op::Put(put("a", "1"))),
+        ..Command::default()
+    }];
+    let bundle = Op::Bundle(Bundle { commands });
+    let outcome = m.in_session(session, 1, bundle.clone());
+    assert_eq!((refusal(&outcome), keys(&m)), (Some(Refusal::Invalid), 0));
+    assert_eq!((refusal(&m.op(bundle)), keys(&m)), (None, 1));
 }

@@ -322,3 +322,12 @@ async fn a_login_is_short() {
     assert_eq!(error["error"], "etcdserver: request is too large");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn clients_can_ask_for_the_version() {
+    let server = TestServer::new().await;
+    let mut response = send(&server, "GET /version HTTP/1.1\r\nhost: localhost", "").await;
+    let versions = json!({ "etcdserver": crate::cluster::VERSION, "etcdcluster": "3.5.0" });
+    assert_eq!(response.next().await, versions);
+    server.stop().await;
+}

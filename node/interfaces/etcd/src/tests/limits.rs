@@ -495,3 +495,40 @@ async fn a_range_waits_for_room() {
     let _: RangeResponse = client.call("KV/Range", &old).await.unwrap();
     server.stop().await;
 }
+
+#[tokio::test]
+async fn an_inner_transaction_has_the_steps_that_the_outer_one_leaves() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let (mut txn, read) = (nested(1, ""), op(Operation::Range(range("a", ""))));
+    txn.failure = vec![read.clone(); Limits::default().txn_ops_max - 32];
+    let _: TxnResponse = client.call("KV/Txn", &txn).await.unwrap();
+    txn.failure.push(read);
+    let refused = client.call::<TxnResponse>("KV/Txn", &txn).await;
+    assert!(refused.unwrap_err().1.contains("too many operations"));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_value_does_not_count_as_many_steps() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let (mut txn, mut long) = (nested(1, ""), put("a", ""));
+    long.value = vec![0; 4 * crate::encoding::ITEMS_MAX].into();
+    txn.success.push(op(Operation::Put(long)));
+    let done: TxnResponse = client.call("KV/Txn", &txn).await.unwrap();
+    assert_eq!(done.responses.len(), 2);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_manager_that_stops_closes_its_connections() {
+    let server = TestServer::new().await;
+    let stream = server.env.net.connect(&server.address).await.unwrap();
+    let (_calls, connection) = h2::client::handshake(stream).await.unwrap();
+    server
+        .status
+        .send_modify(|status| status.condition = handle::Condition::Stopping);
+    in_time(&server, connection).await.ok();
+    server.stop().await;
+}

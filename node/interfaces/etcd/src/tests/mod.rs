@@ -9,6 +9,7 @@ mod limits;
 mod server;
 
 use crate::messages::*;
+use crate::source::{PemFiles, Source};
 use access::AuthMode;
 use bytes::Bytes;
 use identity::{ApiKey, Grants};
@@ -395,5 +396,38 @@ async fn a_revocation_that_fails_after_its_first_entry_times_out() {
             .await;
         assert_eq!(revoked.unwrap_err().1, text);
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn the_hash_of_the_keys_is_that_of_their_revision() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    let mut hashes = Vec::new();
+    for (value, revision) in [("1", 0), ("2", 0), ("3", 1)] {
+        let _: PutResponse = client.call("KV/Put", &put("a", value)).await.unwrap();
+        let request = HashKvRequest { revision };
+        let done: HashResponse = client.call("Maintenance/HashKV", &request).await.unwrap();
+        hashes.push(done.hash);
+    }
+    assert_ne!(hashes[0], hashes[1]);
+    assert_eq!(hashes[0], hashes[2]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn an_import_counts_all_keys_of_its_source() {
+    let server = TestServer::new().await;
+    let mut client = server.client().await;
+    for key in ["a", "b", "a"] {
+        let _: PutResponse = client.call("KV/Put", &put(key, "1")).await.unwrap();
+    }
+    let (tasks, url) = (
+        rt::TaskGroup::default(),
+        format!("http://{}", server.address),
+    );
+    let source = Source::connect(&server.env, &tasks, &url, &PemFiles::default()).await;
+    assert_eq!(source.unwrap().position().await, Ok((3, 2)));
+    tasks.stop().await;
     server.stop().await;
 }

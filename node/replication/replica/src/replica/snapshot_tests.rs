@@ -513,3 +513,18 @@ fn a_snapshot_waits_for_its_turn_and_is_removed_as_soon_as_it_is_delivered() {
     assert!(group.has_caught_up());
     assert_eq!(demand(&mut group), None);
 }
+
+#[test]
+fn a_snapshot_stays_while_the_follower_that_fetches_it_is_briefly_silent() {
+    let mut group = Group::<true>::restarting(0);
+    assert!(!group.has_caught_up());
+    let (by, index) = (NodeId(3), group.replica(1).applied().0);
+    group.step(1, Input::SnapshotRequested { by, index });
+    group.link = Link::Nothing;
+    for _ in 0..5 {
+        group.pass(1);
+    }
+    let now = group.now;
+    let demand = group.replica(1).snapshot_demand(now);
+    assert!(demand.is_some_and(|demand| demand.has_file));
+}

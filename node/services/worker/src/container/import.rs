@@ -220,6 +220,7 @@ fn parent<'a>(tree: &Tree, path: &'a Path) -> io::Result<(Dir, &'a OsStr)> {
 mod tests {
     use super::*;
     use std::fs;
+    use std::os::unix::fs::MetadataExt;
 
     fn put(dir: &Path, files: &[(&str, &str)]) -> Result<Option<PathBuf>, ExecutorError> {
         let entries = files.iter().map(|(path, text)| Entry {
@@ -260,5 +261,21 @@ mod tests {
         std::os::unix::fs::symlink(dir, dir.join(FILES).join("out")).unwrap();
         put(dir, &[("out/file", "1")]).unwrap();
         assert!(!dir.join("file").exists());
+    }
+
+    #[test]
+    fn a_new_mode_arrives_although_the_contents_are_the_same() {
+        let dir = tempfile::tempdir().unwrap();
+        for mode in [0o644, 0o755] {
+            let entry = Entry {
+                path: "run".into(),
+                contents: Some(b"1".to_vec()),
+                mode,
+                owner: (0, 0),
+            };
+            assert_eq!(import(&[entry], dir.path()), Ok(None));
+            let found = dir.path().join(FILES).join("run").metadata().unwrap();
+            assert_eq!(found.mode() & 0o777, mode);
+        }
     }
 }

@@ -684,3 +684,48 @@ async fn unused_images_are_deleted() {
         "the task has its own copy"
     );
 }
+
+#[test]
+fn an_interrupted_download_leaves_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let [tmp, file] = ["tmp", "blob"].map(|name| dir.path().join(name));
+    let begun = download::Download::begin(tmp, file, 2, "a layer".to_owned());
+    let half = begun.unwrap().take(b"a").unwrap();
+    assert!(half.end(&Digest::of(b"ab")).is_err());
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn containers_that_the_runtime_lists_after_a_power_loss_go_with_their_task() {
+    let worker = TestWorker::new();
+    let records = [(1, 1), (1, 2), (11, 1)].map(|(task, attempt)| {
+        let id = worker.executor.id(Key::new(TaskId(task), attempt));
+        let record = worker.executor.state_dir().join(id);
+        fs::create_dir_all(&record).unwrap();
+        record
+    });
+    worker.executor.remove_data(TaskId(1)).await;
+    assert_eq!(records.map(|record| record.exists()), [false, false, true]);
+}
+
+#[tokio::test]
+async fn the_shim_gets_the_settings_for_logs_and_input() {
+    let mut worker = TestWorker::new();
+    let program = worker.path("shim");
+    let script = "#!/bin/sh\necho \"$2\" >\"$0.json\"; shift 2; exec \"$@\"\n";
+    fs::write(&program, script).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    worker.executor.shim = Some(program.display().to_string());
+    let mut spec = worker.spec(&["true"]);
+    spec.container.log_files = Some(4);
+    spec.container.log_file_bytes = Some(2_048);
+    spec.container.stdin_open = true;
+    let handle = worker.start(Arc::new(assignment(1, spec))).await;
+    worker.wait(1, &handle).await;
+    let json = fs::read(worker.path("shim.json")).unwrap();
+    let options: shim::Options = serde_json::from_slice(&json).unwrap();
+    let (dir, limits) = options.logs.unwrap();
+    assert_eq!(dir, worker.path("tasks/1"));
+    assert_eq!((limits.file_bytes, limits.kept), (2_048, 3));
+    assert!(options.stdin_open);
+}

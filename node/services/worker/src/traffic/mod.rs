@@ -335,11 +335,13 @@ mod tests {
         let own = crate::tests::assignment(9, service::Spec::new("web", &["web"]));
         let table = catalog.table(&Local {
             serving: vec![(ServiceId(1), own.task, local_backend(&own))],
+            classes: [(ServiceId(1), service::class::Class::Low)].into(),
             ..Local::default()
         });
         let tasks = &table.services[&ServiceId(1)].tasks;
         let hosts = tasks.iter().map(|(task, backend)| (task.0, &*backend.host));
         assert!(hosts.eq([(8, "h3"), (9, LOCAL)]), "{tasks:?}");
+        assert_eq!(table.classes[&ServiceId(1)], service::class::Class::Low);
     }
 
     #[test]

@@ -293,4 +293,17 @@ mod tests {
         ports.release(third.task);
         assert!(ports.choose(&fourth).await.is_ok());
     }
+
+    #[tokio::test]
+    async fn an_internal_container_is_refused_on_the_network_of_the_worker() {
+        let env = real::env("test").unwrap();
+        let executor =
+            crate::process::ProcessExecutor::new(&env, "/none".into(), &Default::default());
+        let host = "127.0.0.1".to_owned();
+        let ports = TaskPorts::new(env.net.clone(), Arc::new(executor), host, 1..=1);
+        let mut spec = Spec::new("db", &["db"]);
+        (spec.image, spec.container.internal) = (Some("db:1".to_owned()), true);
+        let refusal = ports.choose(&assignment(1, spec)).await.unwrap_err();
+        assert!(refusal.message.contains("cannot be closed"), "{refusal:?}");
+    }
 }

@@ -73,6 +73,10 @@ fn a_copy_has_the_same_files_modes_times_and_links() {
     fs::write(old.join(&long).join(".wh.file"), &contents).unwrap();
     fs::hard_link(old.join(&long).join(".wh.file"), old.join("second")).unwrap();
     fs::set_permissions(old.join("second"), Permissions::from_mode(0o4751)).unwrap();
+    // The header of an entry cannot hold a time before 1970.
+    let early = std::time::UNIX_EPOCH - Duration::from_secs(60);
+    let file = File::open(old.join("second")).unwrap();
+    file.set_modified(early).unwrap();
     symlink("/etc", old.join("link")).unwrap();
     fs::write(old.with_file_name(IMPORTED), "{}").unwrap();
 
@@ -90,6 +94,7 @@ fn a_copy_has_the_same_files_modes_times_and_links() {
     assert!(fs::read(new.join("second")).unwrap() == contents);
     let second = fs::metadata(new.join("second")).unwrap();
     assert_eq!((second.nlink(), second.mode() & 0o7777), (2, 0o4751));
+    assert_eq!(second.mtime(), file.metadata().unwrap().mtime());
     assert!(new.with_file_name(IMPORTED).exists());
 }
 

@@ -388,3 +388,17 @@ fn compacted_topics_need_keys_and_ascending_offsets() {
     let wrong = batch::with_records(&two, 0, &same_offset, 2, 0);
     assert_eq!(validate(&wrong), Err(validation::Invalid::Record(1)));
 }
+
+#[test]
+fn a_pass_ends_at_the_first_key_beyond_its_limit() {
+    let (dir, mut model) = (tempfile::tempdir().unwrap(), Model::default());
+    let records = ["a", "b", "a", "c", "d"].map(|key| Record {
+        key: Some(key.into()),
+        value: Some("v".into()),
+        ..Record::default()
+    });
+    model.add(records::encode(&records, ProducerStamp::NONE));
+    let mut log = model.log(dir.path(), 4_096);
+    let compacted = run(&mut log, model.plan(0..model.end, 0, 2));
+    assert_eq!((compacted.end, compacted.removed), (3, 1));
+}

@@ -35,6 +35,8 @@ fn a_read_begins_with_the_batch_of_its_offset() {
         );
     }
     assert!(log.read(300, 100).unwrap().is_empty());
+    let two = 2 * log.read(0, 1).unwrap().len();
+    assert_eq!(log.read(0, two).unwrap().len(), two, "both fit exactly");
     assert!(matches!(log.read(301, 100), Err(Error::OutOfRange { .. })));
 }
 

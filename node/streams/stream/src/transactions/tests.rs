@@ -1,7 +1,7 @@
 //! Transactions in the coordinator and in a partition.
 
 use super::*;
-use crate::isolation::{ABORTED_MAX, Begin, ENDED_MAX, End, Serial};
+use crate::isolation::{ABORTED_MAX, Begin, ENDED_MAX, End, PartitionTransactions, Serial};
 use crate::offsets::{Commit, Committed};
 use crate::partition::{self, AdvanceStart, Append, BatchInfo, Partition};
 use ErrorCode::*;
@@ -391,4 +391,32 @@ fn of_two_transactions_the_committed_offset_that_was_sent_last_wins() {
         }
         assert_eq!(coordinator.offset(), Some(expected));
     }
+}
+
+#[test]
+fn a_late_begin_tells_only_an_older_epoch_that_it_is_fenced() {
+    let mut transactions = PartitionTransactions::default();
+    let mut end = End::default();
+    (end.serial.number, end.producer.epoch) = (1, 5);
+    transactions.end(end, 0);
+    for (epoch, code) in [
+        (4, InvalidProducerEpoch),
+        (5, InvalidTxnState),
+        (6, InvalidTxnState),
+    ] {
+        let (serial, producer) = (end.serial, ProducerEpoch { id: 0, epoch });
+        assert_eq!(transactions.begin(Begin { serial, producer }, 0), Err(code));
+    }
+}
+
+#[test]
+fn a_partition_stays_consistent_when_it_forgets_producers() {
+    let mut transactions = PartitionTransactions::default();
+    let mut end = End::default();
+    for _ in 0..=ENDED_MAX {
+        end.serial.number += 1;
+        end.producer.id += 1;
+        transactions.end(end, 0);
+    }
+    transactions.check_invariants(0);
 }

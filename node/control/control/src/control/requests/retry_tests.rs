@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::event_loop::tests::ManualNode;
+use futures::FutureExt;
 use state::command::Outcome;
 use tokio::sync::oneshot;
 
@@ -48,4 +49,22 @@ async fn a_request_is_retried_after_its_pause_if_it_has_time_and_a_place() {
     assert_eq!(waiting_after(&mut node, ms), limit);
     let error = all[limit].try_recv().unwrap().unwrap_err();
     assert_eq!(error.code, Code::Overloaded);
+}
+
+#[test]
+fn a_forwarded_request_is_retried_only_if_it_was_certainly_not_executed() {
+    for code in [Code::NotLeader, Code::NoLeader, Code::Overloaded] {
+        let error = Error::new(code, "refused");
+        assert!(may_retry(&error), "{code:?}");
+        assert!(!may_retry(&error.with_unknown_outcome()), "{code:?}");
+    }
+    assert!(!may_retry(&Error::new(Code::Conflict, "refused")));
+}
+
+#[test]
+fn a_forwarded_request_is_given_up_only_when_another_node_leads() {
+    for (leader, expected) in [(2, None), (0, None), (3, Some(NodeId(3)))] {
+        let (_sender, leads) = watch::channel(NodeId(leader));
+        assert_eq!(successor(leads, NodeId(2)).now_or_never(), expected);
+    }
 }

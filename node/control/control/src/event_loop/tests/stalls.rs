@@ -83,7 +83,7 @@ impl ManualNode {
     }
 
     /// The member 2 leads the control group, and sends one heartbeat.
-    async fn follow_control_leader(&mut self) {
+    pub(crate) async fn follow_control_leader(&mut self) {
         let (control, host) = self.parts();
         let mut heartbeat = message(MessageType::MsgHeartbeat, 2);
         heartbeat.term = control.group.replica.raft().term().0 + 1;

@@ -129,3 +129,32 @@ fn new_public_key_changes_the_assignments_version() {
     test.register_with(registration).unwrap();
     assert!(test.assignments_version("w1") > before);
 }
+
+#[test]
+fn certificate_of_a_route_cannot_be_removed() {
+    let mut test = TestFleet::new();
+    test.keyring();
+    test.secret("pem", 1);
+    test.secret("unused", 1);
+    let mut spec = spec("web", 1);
+    let route = r#"{"host": "shop.example.com", "target": 80, "certificate": "pem"}"#;
+    spec.routes = vec![serde_json::from_str(route).unwrap()];
+    test.create(spec);
+    let remove = |name: &str| Command::SecretRemove {
+        name: name.to_owned(),
+    };
+    test.refused(remove("pem"), "used by service web");
+    test.apply_ok(remove("unused"));
+}
+
+#[test]
+fn secrets_count_towards_the_size_of_each_task() {
+    let mut test = TestFleet::new();
+    // Ten such services fit without a secret.
+    let large = |number: u32| with_secret(spec(&format!("s{number}"), 10_000), &"x".repeat(60));
+    for number in 0..9 {
+        test.create(large(number));
+    }
+    let spec = large(9);
+    test.refused(Command::ServiceCreate { spec }, "about 100,000 tasks");
+}

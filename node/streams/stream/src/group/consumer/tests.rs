@@ -83,6 +83,8 @@ fn a_partition_moves_after_its_owner_has_given_it_up() {
     assert_eq!(cluster.beat("b", 2, &[]), (2, vec![0]));
     assert_eq!(cluster.load().check_commit(&old, 0), Err(StaleMemberEpoch));
     assert_eq!(cluster.send(request("a", 7, &[])), Err(FencedMemberEpoch));
+    let listed = &cluster.saved.summaries()["g"];
+    assert_eq!((listed.group_type, listed.members), ("consumer", 2));
 }
 
 #[test]
