@@ -53,8 +53,6 @@ enum Command {
     Run(RunArgs),
     /// Search for some minutes, and save a shrunk plan of each cause; exit code 1 if a run fails
     Explore(ExploreArgs),
-    /// Compare the guided search with random seeds, on the hardest planted bugs
-    CompareSearch(crate::explore::compare::CompareArgs),
     /// Combine the reports of shards; exit code 1 if a run failed, is missing or appears twice
     Merge(MergeArgs),
     /// Run one seed again and print its events, or write them as a page (--html)
@@ -121,7 +119,6 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
     let result = match storm.command {
         Command::Run(args) => sweep::run(&args, seed_of_sources),
         Command::Explore(args) => explore(&args),
-        Command::CompareSearch(args) => crate::explore::compare::compare(&args),
         Command::Rehearse(args) => rehearse(&args),
         Command::Merge(args) => sweep::merge(&args),
         Command::Replay(args) => replay(&args),

@@ -135,7 +135,6 @@ impl Faults {
         streams: Option<StreamObserver>,
         symptoms: Symptoms,
     ) -> Self {
-        crate::explore::states::track(|states| states.on_start(start));
         let rng = cluster.world.stream("storm");
         Faults {
             cluster,

@@ -307,7 +307,7 @@ impl Plan {
 }
 
 /// Whether no step loses data of one node behind its back: a topic without copies may be lost then.
-pub(crate) fn may_have_streams(steps: &[PlannedStep]) -> bool {
+fn may_have_streams(steps: &[PlannedStep]) -> bool {
     !steps.iter().any(|step| {
         matches!(
             step.step.action,

@@ -74,9 +74,6 @@ pub struct Report {
     /// The nodes' metrics, if they were read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrapes: Option<Scrapes>,
-    /// The abstract states, in a guided search.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub states: Option<crate::explore::states::States>,
     /// The figures of a run of a rehearsal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsed: Option<rehearsal::RunResult>,

@@ -4,7 +4,6 @@
 //! every note of the network, with virtual time and place. Two runs are equal if and only if their
 //! hashes and counts are.
 
-use crate::explore::states::track;
 use crate::net::Capture;
 use crate::oracle::raft::RaftChecker;
 use crate::oracle::refusals::RefusalChecker;
@@ -159,7 +158,6 @@ impl Recorder {
         (from, to): (Duration, Duration),
         text: impl Into<String>,
     ) {
-        track(|states| states.on_fault(place, kind, from, to));
         let mut inner = self.lock();
         if inner.text_level.is_some() {
             let (from_us, to_us) = (micros(from), micros(to));
@@ -184,7 +182,6 @@ impl Recorder {
 
     /// Counts a hit of a probe: a situation that should occur in some runs.
     pub fn sometimes(&self, probe: &'static str) {
-        track(|states| states.reach(self.now(), probe));
         *self.lock().probes.entry(probe).or_default() += 1;
     }
 
@@ -329,7 +326,6 @@ impl RecorderState {
 
     /// Adds a state change to the timeline.
     fn add_state_change(&mut self, at: Duration, place: &str, state: State) {
-        track(|states| states.on_state(at, place, state));
         if self.text_level.is_some() {
             let change = StateChange {
                 at_us: micros(at),
@@ -381,9 +377,6 @@ impl NodeJournal {
         let mut inner = self.recorder.lock();
         let bytes = compact(event);
         inner.digest(at, &self.name, &bytes);
-        if level_of(event) == Level::Story || matches!(event, Event::Trimmed { .. }) {
-            track(|states| states.on_event(at, &self.name, event));
-        }
         let is_control = !event.is_of_other_group();
         let level = if is_control {
             level_of(event)

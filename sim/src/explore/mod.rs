@@ -7,16 +7,12 @@
     reason = "a command uses the terminal, real files and real time"
 )]
 
-pub(crate) mod compare;
-mod guide;
-pub mod states;
-
 use crate::cli::{parallel_runs, scenarios_named};
 use crate::plan::Plan;
 use crate::plan_command::{active_bug, failures_of_bug, main_failure, size, write_plan};
 use crate::planted::PlantedBug;
 use crate::report::Report;
-use crate::runner::{Job, run_all_with};
+use crate::runner::{Job, run_all_with, simulate};
 use crate::shrink::{kind_of, shrink};
 use crate::sweep::mix::Mix;
 use anyhow::{Context, Result, ensure};
@@ -47,9 +43,6 @@ pub(crate) struct ExploreArgs {
     /// First seed of each scenario [default: from the clock, so new for each search]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
-    /// Also derive plans from runs that reached rare states; not known to be faster
-    #[arg(long)]
-    guided: bool,
     /// Folder for the failing plans
     #[arg(long, value_name = "DIR", default_value = "failures")]
     out: PathBuf,
@@ -137,16 +130,7 @@ fn search(args: &ExploreArgs) -> Result<Vec<Cause>> {
         planted_bug,
         ..Job::new(run.scenario, run.seed, None)
     });
-    let guide = std::cell::RefCell::new(guide::Guide::new(first_seed));
-    let jobs = jobs.map(|fresh| guide.borrow_mut().choose(fresh));
-    // Without states, the guide derives no plan.
-    let simulate = if args.guided {
-        states::simulate_tracked
-    } else {
-        crate::runner::simulate
-    };
     run_all_with(jobs, parallel_runs(args.jobs), simulate, |job, report| {
-        guide.borrow_mut().learn(job, &report);
         runs += 1;
         if let Some(cause) = group(&mut causes, job, &report) {
             let path = cause.path(out, "");
@@ -190,12 +174,7 @@ impl Cause {
             .scenario
             .name
             .replace(|letter: char| !letter.is_alphanumeric(), "-");
-        let number = self
-            .plan
-            .branches
-            .last()
-            .map_or(self.plan.seed, |last| last.salt);
-        folder.join(format!("{name}-{number}{suffix}.json"))
+        folder.join(format!("{name}-{}{suffix}.json", self.plan.seed))
     }
 }
 
