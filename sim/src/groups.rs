@@ -88,6 +88,8 @@ impl GroupOwner {
 
     /// Opens and removes groups on the manager `name`, until its process ends.
     pub async fn run_on_node(self, name: String, handle: Handle, groups: Groups) {
+        // Those of its former process are not open any more.
+        self.lock().machines.retain(|(of, _), _| *of != name);
         let status = loop {
             let status = handle.status();
             if status.id.0 != 0 {
