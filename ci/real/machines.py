@@ -115,6 +115,8 @@ class Disk:
             yield
         finally:
             os.remove(path)
+            # Otherwise a loss of power in the next seconds brings the file back.
+            run("sync", self.path)
 
     @contextlib.contextmanager
     def frozen(self):
