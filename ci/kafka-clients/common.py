@@ -65,9 +65,11 @@ def kill(node, how=signal.SIGKILL):
         try:
             os.waitpid(pid, os.WNOHANG)
         except ChildProcessError:
-            # The parent is another process; a zombie does not use the port.
+            # The parent is another process; a zombie does not use the port. But the state is that of
+            # the main thread, and the ports stay open until the last thread has ended.
             with contextlib.suppress(OSError), open(f"/proc/{pid}/stat") as file:
-                if file.read().rsplit(")", 1)[1].split()[0] == "Z":
+                is_zombie = file.read().rsplit(")", 1)[1].split()[0] == "Z"
+                if is_zombie and len(os.listdir(f"/proc/{pid}/task")) == 1:
                     return
         time.sleep(0.01)
 
