@@ -70,7 +70,9 @@ assert([2, 3].includes(await page.locator(".history").first().locator(".operatio
 assert.match(await text(".operation.wrong"), /linearizable get.*saw itself as leader/s);
 assert.match(await text("#rise"), /From [\d.]+ s on, every branch fails/);
 assert(!(await page.getByLabel("heartbeats").isChecked()));
-await inspect("failing");
+// The picture must show all lanes: the clients that contradict each other may be the last ones.
+const lanesEnd = await page.locator("#chart").evaluate((chart) => chart.getBoundingClientRect().bottom + scrollY);
+await inspect("failing", Math.ceil(lanesEnd) + 4);
 await page.locator(".operation.wrong").first().click();
 assert.match(await text("#detail"), /linearizable get/);
 await page.fill("#filter", "LEADS term");
