@@ -76,8 +76,17 @@ def compaction():
     options = ("-o", "beginning", "-e", "-q", "-X", "check.crcs=true", "-f", "%o %k %s\n")
     wait_for(lambda: kcat("-C", "-t", topic, *options) == expected, 150, "the topic is compacted")
     restart()
-    assert kcat("-C", "-t", topic, *options) == expected
-    assert len(seaworthy("topic", "consume", topic).splitlines()) == len(kept)
+
+    def is_compacted():
+        # Each replica compacts at its own pace, as in Kafka. So the next leader may have more
+        # records for a while, but never another last value of a key.
+        text = kcat("-C", "-t", topic, *options)
+        records = (line.split(" ") for line in text.splitlines())
+        newest = {key: (int(at), key, value) for at, key, value in records}
+        assert sorted(record for record in newest.values() if record[2]) == kept, text
+        return text == expected and len(seaworthy("topic", "consume", topic).splitlines()) == len(kept)
+
+    wait_for(is_compacted, 60, "the next leader has compacted the topic")
 
 
 if __name__ == "__main__":
