@@ -194,10 +194,14 @@ def quotas():
     key, topic = key_with(*SHOP), new_topic()
     seaworthy("quota", "set", "--user", key["user"], "--produce", "100000", "--fetch", "50000")
     client, values = Client(key), [f"{at:01000}" for at in range(600)]
+    if Client is not KafkaPython:
+        # Otherwise later batches overtake one that is sent again, as in Kafka.
+        client.config["enable.idempotence"] = "true"
     began = time.time()
     client.send(topic, values)
     sent = time.time()
-    assert client.read(topic, name("shop"), len(values)) == values
+    read = client.read(topic, name("shop"), len(values))
+    assert read == values, [int(value) for value in read]
     # The first second and the last request are free.
     assert sent - began > 4.5 and time.time() - sent > 9.5, (sent - began, time.time() - sent)
     assert Client is not Confluent or any(one.throttle_time > 0 for one in client.throttles)
