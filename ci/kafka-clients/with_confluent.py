@@ -85,7 +85,7 @@ def codecs():
 def times():
     """Offsets by time, start and end"""
     topic = name("times")
-    create(topic)
+    create(topic, **{"retention.ms": "-1"})  # The records are from 1970.
     client = producer()
     for at in range(100):
         client.produce(topic, str(at), partition=0, timestamp=1_000_000 + at * 1000)
@@ -197,7 +197,7 @@ def topics():
     wanted = {"retention.bytes": "9000", "compression.type": "producer"}
     changed = ConfigResource(ConfigResource.Type.TOPIC, topic, wanted)
     list(client.alter_configs([changed]).values())[0].result(20)
-    assert settings()["retention.bytes"].value == "9000"
+    wait_for(lambda: settings()["retention.bytes"].value == "9000", 5, "the new setting")
     assert settings()["retention.ms"].value == "604800000"
     try:
         create(topic)
@@ -205,7 +205,7 @@ def topics():
     except Exception as error:
         assert error.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS, error
     client.delete_topics([topic])[topic].result(20)
-    assert topic not in client.list_topics(timeout=10).topics
+    wait_for(lambda: topic not in client.list_topics(timeout=10).topics, 5, "the topic is gone")
 
 
 def group_administration():

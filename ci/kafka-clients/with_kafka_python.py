@@ -23,12 +23,15 @@ def create(topic, partitions=1, **config):
 
 
 def producer(**more):
+    if not IS_NEW:
+        # Version 2 does not retry by default. As in Kafka, other brokers may name the leader of a
+        # new topic before it is ready.
+        more = {"retries": 1000, "max_in_flight_requests_per_connection": 1} | more
     return KafkaProducer(bootstrap_servers=ADDRESS.split(","), linger_ms=5, **more)
 
 
 def reliable_producer():
-    in_order = {"retries": 1000, "max_in_flight_requests_per_connection": 1}
-    more = {"enable_idempotence": True} if IS_NEW else in_order
+    more = {"enable_idempotence": True} if IS_NEW else {}
     return producer(acks="all", retry_backoff_ms=50, **more)
 
 
@@ -80,7 +83,7 @@ def codecs():
 def times():
     """Offsets by time, start and end"""
     topic, client = name("times"), producer()
-    create(topic)
+    create(topic, **{"retention.ms": "-1"})  # The records are from 1970.
     for at in range(100):
         client.send(topic, b"x", partition=0, timestamp_ms=1_000_000 + at * 1000)
     client.flush(20)
@@ -159,15 +162,15 @@ def topics():
     topic, client = name("admin"), admin()
     create(topic, 2, **{"retention.ms": "5000000"})
     client.create_partitions({topic: NewPartitions(5)})
-    described = client.describe_topics([topic])
-    assert len(described[0]["partitions"]) == 5, described
+    # As in Kafka, the other brokers learn of a change a moment later.
+    wait_for(lambda: len(client.describe_topics([topic])[0]["partitions"]) == 5, 5, "five partitions")
     resource = ConfigResource(ConfigResourceType.TOPIC, topic)
     assert "5000000" in str(client.describe_configs([resource]))
     changed = ConfigResource(ConfigResourceType.TOPIC, topic, configs={"retention.bytes": "9000"})
     client.alter_configs([changed])
-    assert "9000" in str(client.describe_configs([resource]))
+    wait_for(lambda: "9000" in str(client.describe_configs([resource])), 5, "the new setting")
     client.delete_topics([topic])
-    assert topic not in client.list_topics()
+    wait_for(lambda: topic not in client.list_topics(), 5, "the topic is gone")
     client.close()
 
 
