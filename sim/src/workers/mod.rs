@@ -41,6 +41,8 @@ use workloads::churn::{Churn, ChurnAction, Step};
 /// Longest time until all workers have joined, and until services have converged at the start and
 /// after the faults.
 pub const SERVICES_CONVERGE_MAX: Duration = Duration::from_secs(180);
+/// The leader waits so long for the client of an import (docs/use/volumes.md).
+const ABANDONED_IMPORT_MAX: Duration = Duration::from_secs(300);
 /// How long everything must then stay unchanged; less in short runs, whose timers are shorter.
 pub const STABLE_TIME: Duration = Duration::from_secs(15);
 /// From the registration of a worker until it has a lease, and managers have its reports.
@@ -131,7 +133,13 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
             .filter_map(|name| cluster.handle(&name))
             .all(|handle| handle.cluster().index <= newest)
     };
-    if wait_until(cluster, SERVICES_CONVERGE_MAX, || {
+    let mut longest = SERVICES_CONVERGE_MAX;
+    let state = newest(cluster);
+    let mut volumes = state.fleet.view.volumes.values();
+    if volumes.any(|volume| volume.transfer.is_some_and(|transfer| transfer.is_import)) {
+        longest += ABANDONED_IMPORT_MAX;
+    }
+    if wait_until(cluster, longest, || {
         seen() && not_converged(cluster).is_empty()
     })
     .await
@@ -141,7 +149,7 @@ pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
     let why = not_converged(cluster).join("; ");
     cluster.recorder.fail(failure!(
         Converged,
-        "services_converged: not converged {when}, after {SERVICES_CONVERGE_MAX:?}: {why}"
+        "services_converged: not converged {when}, after {longest:?}: {why}"
     ));
     None
 }
