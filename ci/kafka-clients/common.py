@@ -65,8 +65,8 @@ def kill(node, how=signal.SIGKILL):
         try:
             os.waitpid(pid, os.WNOHANG)
         except ChildProcessError:
-            # The parent is another process; a zombie does not use the port. But the state is that of
-            # the main thread, and the ports stay open until the last thread has ended.
+            # The parent is another process; a zombie does not use the port. But the state is that
+            # of the main thread, and the ports stay open until the last thread has ended.
             with contextlib.suppress(OSError), open(f"/proc/{pid}/stat") as file:
                 is_zombie = file.read().rsplit(")", 1)[1].split()[0] == "Z"
                 if is_zombie and len(os.listdir(f"/proc/{pid}/task")) == 1:
