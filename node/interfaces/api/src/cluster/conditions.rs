@@ -15,6 +15,7 @@ use cluster_types::site::SiteRole;
 use fleet::Fleet;
 use fleet::counts::{TaskCounts, count_tasks};
 use handle::{Condition, Status};
+use kafka::broker::PartitionInfo;
 use rt::Instant;
 use rt::budget::Purpose;
 use scheduler::model::{Service, Status as WorkerStatus};
@@ -30,6 +31,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const READY_LAG_MAX: u64 = 1_000;
 /// A service without a task counts as down after this time. Updates stop the only one for a moment.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
+/// A partition whose replicas can elect a leader counts as unavailable after this time without one.
+/// Each move to its preferred leader leaves it without one for a moment.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
 /// Requests fail if at least this share did in each half of the last [`SAMPLES`], percent. An
 /// election ends sooner.
 const FAILED_PERCENT_MIN: u64 = 5;
@@ -47,11 +51,16 @@ const FULL_SOON: Duration = Duration::from_secs(4 * 86_400);
 pub(crate) struct Observed {
     /// Since when services have had no task.
     without_tasks: BTreeMap<ServiceId, Instant>,
+    /// Since when partitions have had no leader.
+    without_leader: Leaderless,
     /// The number of objects with each condition of the cluster.
     counts: BTreeMap<Kind, usize>,
     /// Counters at the last looks, oldest first.
     samples: VecDeque<Sample>,
 }
+
+/// By the name of the topic, and the number of the partition.
+type Leaderless = BTreeMap<(String, usize), Instant>;
 
 struct Sample {
     /// In the order of [`RequestKind::ALL`].
@@ -399,16 +408,27 @@ fn of_archive(cluster: &ClusterState, now_ms: u64) -> Option<HealthCondition> {
 
 fn of_topics(api: &Api) -> Vec<HealthCondition> {
     let (mut found, cluster) = (Vec::new(), api.handle.cluster());
+    let (earlier, now) = (observed(api).without_leader.clone(), api.clock.now());
+    let mut without_leader = Leaderless::new();
     for topic in api.streams.iter().flat_map(|broker| broker.topics(None)) {
+        let mut unavailable = 0;
+        for (number, partition) in topic.partitions.iter().enumerate() {
+            if partition.leader.is_none() {
+                let place = (topic.name.clone(), number);
+                let since = earlier.get(&place).copied().unwrap_or(now);
+                without_leader.insert(place, since);
+                unavailable += u32::from(is_outage(partition, now.since(since)));
+            }
+        }
         let topic = topic_info(&cluster, &topic);
         let stored = cluster.streams.topics.get(&topic.name);
         let mut groups = stored.iter().flat_map(|stored| &stored.partitions);
         let (kind, count, what) = if groups.any(|group| cluster.streams.is_restoring(*group)) {
             let what = "wait for `backup restore-topic`; if it was interrupted, run it again";
             (Kind::TopicUnavailable, topic.without_leader, what)
-        } else if topic.without_leader > 0 {
+        } else if unavailable > 0 {
             let what = "cannot be used: they have no leader";
-            (Kind::TopicUnavailable, topic.without_leader, what)
+            (Kind::TopicUnavailable, unavailable, what)
         } else if topic.full > 0 {
             let what = "refuse records: their managers are full";
             (Kind::RecordsRefused, topic.full, what)
@@ -427,7 +447,13 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
             format!("topic {name}: {count} of {all} partitions {what}"),
         ));
     }
+    observed(api).without_leader = without_leader;
     found
+}
+
+/// Whether it is more than a change of leader that a partition has had none for `waited`.
+fn is_outage(partition: &PartitionInfo, waited: Duration) -> bool {
+    waited >= LEADERLESS_AFTER || partition.in_sync.len() * 2 <= partition.replicas.len()
 }
 
 /// A duration in its largest unit.
@@ -443,6 +469,20 @@ pub(crate) fn rough(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn change_of_a_partitions_leader_is_no_outage() {
+        let partition = |in_sync: &[i32]| PartitionInfo {
+            leader: None,
+            leader_epoch: 1,
+            replicas: vec![1, 2, 3],
+            in_sync: in_sync.to_vec(),
+            wanted: 3,
+        };
+        assert!(!is_outage(&partition(&[1, 2]), INTERVAL));
+        assert!(is_outage(&partition(&[1, 2]), LEADERLESS_AFTER));
+        assert!(is_outage(&partition(&[1]), Duration::ZERO));
+    }
 
     #[test]
     fn failed_requests_are_a_condition_only_while_they_go_on() {
