@@ -82,6 +82,7 @@ const FILES: &[(&str, &str)] = files![
     "large-values",
     "reads-at-handover",
     "removed-endpoint",
+    "read-only-clock",
     "removed-while-elected",
     "removed-on-slow-disks",
     "snapshots-overlap",

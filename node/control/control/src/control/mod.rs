@@ -305,6 +305,9 @@ impl Control {
     /// Sets the timestamp of a command: the wall clock. Timestamps of cluster commands never go
     /// back and never stall after a wall clock was set back, also after a change of leader: the
     /// running time of tasks is computed from them (scenario `many-faults`, seed 1030).
+    ///
+    /// The end of the read-only mode is such a timestamp. So all commands get one while the wall
+    /// clock is before that end.
     fn stamp(&mut self, host: &Host, mut command: Command) -> Command {
         if command.writer == 0 {
             command.writer = WRITER;
@@ -312,8 +315,11 @@ impl Control {
         command.next_level = self.level.current > base::feature_level::MAX;
         let wall_ms = host.shared.env.clock.wall_ms();
         command.time_ms = wall_ms;
-        if let Some(Op::Cluster(_) | Op::Site(_)) = command.op {
-            let least_ms = wall_ms.max(self.shared.cluster.cluster().newest_ms());
+        let cluster = self.shared.cluster.cluster();
+        if matches!(command.op, Some(Op::Cluster(_) | Op::Site(_)))
+            || cluster.access.settings.is_read_only(wall_ms)
+        {
+            let least_ms = wall_ms.max(cluster.newest_ms());
             command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
         command
