@@ -116,6 +116,7 @@ const FILES: &[(&str, &str)] = files![
     "site-runbook",
     "site-witness",
     "site-automatic",
+    "site-automatic-clock",
     "site-not-automatic",
     "chaos",
     "streams-leader-crash",

@@ -35,8 +35,10 @@ pub struct Entry {
 pub(super) struct CommandContext {
     /// Index of its entry.
     pub(super) index: u64,
-    /// Leader's wall clock, milliseconds.
+    /// Its timestamp, milliseconds.
     pub(super) time_ms: u64,
+    /// Leader's wall clock, milliseconds.
+    pub(super) wall_ms: u64,
     /// Program version that wrote the command, as [`WRITER`]; zero if unknown.
     pub(super) writer: u32,
     /// The user whose request it is; may be empty.
@@ -230,6 +232,7 @@ impl<'a> Batch<'a> {
             }
         };
         context.time_ms = command.time_ms;
+        context.wall_ms = command.time_ms.saturating_sub(command.ahead_ms);
         context.writer = command.writer;
         context.user.clone_from(&command.user);
         // Decoding drops fields that are unknown to this version.

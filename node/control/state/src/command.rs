@@ -29,8 +29,7 @@ const fn decimal(text: &str) -> u32 {
 /// Payload of a log entry.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
-    /// The leader's wall clock at the proposal, milliseconds since the Unix epoch. For display
-    /// only.
+    /// The leader's time at the proposal, milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub time_ms: u64,
     /// Session of the client; zero for none.
@@ -56,6 +55,9 @@ pub struct Command {
     /// site; zero for none.
     #[prost(uint64, tag = "7")]
     pub site_lease_epoch: u64,
+    /// How far `time_ms` is ahead of the leader's wall clock, because a clock was set back.
+    #[prost(uint64, tag = "8")]
+    pub ahead_ms: u64,
     #[prost(
         oneof = "Op",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 30"

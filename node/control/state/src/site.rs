@@ -178,7 +178,7 @@ impl Batch<'_> {
         };
         let (before, result, after) = self.change_cluster(|cluster| {
             let before = cluster.site.as_ref().map(|site| site.state.version);
-            let result = cluster.change_site(&context.user, change, keys, at);
+            let result = cluster.change_site(&context.user, change, keys, at, context.wall_ms);
             (before, result, cluster.site.clone())
         })?;
         result.map_err(|refused| refuse(refused.why, refused.message))?;

@@ -322,6 +322,7 @@ impl Control {
             let least_ms = wall_ms.max(cluster.newest_ms());
             command.time_ms = next_timestamp(&mut self.timestamp_base, host.now(), least_ms);
         }
+        command.ahead_ms = command.time_ms - wall_ms;
         command
     }
 

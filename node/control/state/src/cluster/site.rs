@@ -14,14 +14,16 @@ use fleet::secret::Version;
 use std::sync::Arc;
 
 impl ClusterState {
+    /// `wall_ms` is the leader's wall clock. A copy's age is measured by it, not by `at.time_ms`.
     pub fn change_site(
         &mut self,
         user: &str,
         change: &SiteChange,
         keys: KeySummary,
         at: EntryContext,
+        wall_ms: u64,
     ) -> Result<(), Refused> {
-        let result = self.execute_site(change, keys, at);
+        let result = self.execute_site(change, keys, at, wall_ms);
         let has_changed = self.end_command(at.index);
         debug_assert!(
             result.is_ok() || !has_changed,
@@ -36,6 +38,7 @@ impl ClusterState {
         change: &SiteChange,
         keys: KeySummary,
         at: EntryContext,
+        wall_ms: u64,
     ) -> Result<(), Refused> {
         let Some(mut site) = self.site.as_deref().cloned() else {
             return match change {
@@ -77,7 +80,7 @@ impl ClusterState {
             SiteChange::Observe(source) if site.is_follower => {
                 self.observe_source(&mut site, source, keys.revision, at);
             }
-            SiteChange::Observe(peer) => observe(&mut site, peer, at),
+            SiteChange::Observe(peer) => observe(&mut site, peer, wall_ms),
             SiteChange::Problem(problem) => site.problem.clone_from(problem),
             SiteChange::WitnessProblem(problem) => site.witness_problem.clone_from(problem),
             SiteChange::HookEnded {
@@ -105,7 +108,9 @@ impl ClusterState {
             }
             SiteChange::StartPromotion(promotion) => self.start_promotion(&mut site, *promotion)?,
             SiteChange::StartSeed(revision) => self.start_seed(&site, *revision, keys, at)?,
-            SiteChange::StartAutomaticPromotion => self.start_automatic_promotion(&mut site, at)?,
+            SiteChange::StartAutomaticPromotion => {
+                self.start_automatic_promotion(&mut site, at, wall_ms)?;
+            }
             SiteChange::CancelPromotion(reason) => {
                 if site.promotion.take().is_none() {
                     return refuse(Refusal::Conflict, "no failover is in progress");
@@ -304,9 +309,10 @@ impl ClusterState {
         &mut self,
         site: &mut Site,
         at: EntryContext,
+        wall_ms: u64,
     ) -> Result<(), Refused> {
         // This site renews the primary's lease until now.
-        if let Some(reason) = site.automatic_refusal(at.time_ms) {
+        if let Some(reason) = site.automatic_refusal(wall_ms) {
             return refuse(Refusal::Conflict, reason);
         }
         let promotion = Promotion {
@@ -373,7 +379,7 @@ fn has_copy(site: &Site, keys: KeySummary) -> String {
 }
 
 /// Reacts to the state of the peer, unless a newer one is known.
-fn observe(site: &mut Site, peer: &SiteState, at: EntryContext) {
+fn observe(site: &mut Site, peer: &SiteState, wall_ms: u64) {
     let own = &mut site.state;
     if peer.pair != own.pair || peer.version <= own.peer_version {
         return;
@@ -395,7 +401,7 @@ fn observe(site: &mut Site, peer: &SiteState, at: EntryContext) {
         return;
     }
     (own.role, site.synced_ms) = match peer.role {
-        SiteRole::Promoting => (SiteRole::Yielding, Some(at.time_ms)),
+        SiteRole::Promoting => (SiteRole::Yielding, Some(wall_ms)),
         SiteRole::Standby => (SiteRole::Primary, None),
         SiteRole::Primary | SiteRole::Yielding | SiteRole::Fenced | SiteRole::Follower => return,
     };

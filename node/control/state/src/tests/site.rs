@@ -471,7 +471,7 @@ fn automatic_failover_counts_the_last_lease_as_loss() {
     assert_eq!(site.automatic_refusal(last_ms), None);
     assert!(site.automatic_refusal(last_ms + 1).is_some());
 
-    let mut start_at = |time_ms| {
+    let mut start_at = |wall_ms: u64| {
         let step = Some(SiteChange::StartAutomaticPromotion.into());
         let op = Some(Op::Site(SiteCommand {
             step,
@@ -479,7 +479,8 @@ fn automatic_failover_counts_the_last_lease_as_loss() {
         }));
         refusal(&standby.run(Command {
             op,
-            time_ms,
+            time_ms: wall_ms + 60_000,
+            ahead_ms: 60_000,
             ..Command::default()
         }))
     };

@@ -24,7 +24,8 @@ fn next(cluster: &ClusterState) -> EntryContext {
 }
 
 fn change(cluster: &mut ClusterState, change: SiteChange) -> Result<(), String> {
-    let changed = cluster.change_site("", &change, KeySummary::default(), next(cluster));
+    let at = next(cluster);
+    let changed = cluster.change_site("", &change, KeySummary::default(), at, at.time_ms);
     changed.map_err(|refused| refused.message)
 }
 
