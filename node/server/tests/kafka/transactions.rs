@@ -228,3 +228,58 @@ async fn markers_wait_while_a_backup_takes_its_checkpoints() {
     assert!(clock.now().since(began).as_secs() >= 1);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn a_standby_learns_its_lag_and_the_place_of_the_cut_that_it_has_read() {
+    use api_types::operations::PairSite;
+    use kafka::broker::SiteFeed;
+    let dir = tempfile::tempdir().unwrap();
+    let (node, mut client) = start(dir.path()).await;
+    let (broker, clock) = (node.running.broker.as_deref().unwrap(), &node.env.clock);
+    let tasks = rt::TaskGroup::default();
+    let http = ::client::Client::new(&node.env, &tasks, vec![node.running.http_address.clone()]);
+    let peer = serde_json::json!({
+        "name": "west",
+        "cluster_id": base::types::ClusterId(8),
+        "endpoints": [test_ports::address().to_string()],
+    });
+    let pairing = serde_json::json!({
+        "pair": 1, "name": "east", "is_primary": true, "topics": ["a"], "peer": peer,
+    });
+    let pairing: api_types::site::PairRequest = serde_json::from_value(pairing).unwrap();
+    let pair = Call::<PairSite>::new().body(&pairing);
+    http.call(pair).await.unwrap();
+    let mut states = node.running.handle.subscribe_cluster();
+    let paired = states.wait_for(|cluster| cluster.site.is_some()).await;
+    let partitions = paired.unwrap().streams.partitions.clone();
+    let (group, _) = partitions
+        .iter()
+        .find(|(_, partition)| partition.topic == "a")
+        .unwrap();
+
+    let mut producer = init(&mut client, 600_000).await;
+    let mut commit = async |text: &str, stable_offset: i64| {
+        write(&mut client, &mut producer, text).await;
+        assert_eq!(end(&mut client, producer, true).await, None);
+        let marked = async {
+            while read(&node).await.1 < stable_offset {
+                clock.sleep(std::time::Duration::from_millis(20)).await;
+            }
+        };
+        clock.timeout(WAIT_TIMEOUT, marked).await.unwrap();
+    };
+    commit("in the cut", 2).await;
+    let cut = SiteFeed::offsets(broker, None, None).await.unwrap().cut;
+    commit("after the cut", 4).await;
+
+    let from_start = [(group.0, 0)];
+    let feed = async |bytes_max| {
+        let read = SiteFeed::records(broker, &from_start, bytes_max, None, cut.as_ref());
+        read.await.remove(0).unwrap()
+    };
+    let (nothing, all) = (feed(0).await, feed(1 << 20).await);
+    assert_eq!((all.end, all.bytes_left), (4, 0));
+    assert_eq!(nothing.bytes_left, all.batches.len() as u64);
+    assert_eq!(all.point.map(|point| point.stable()), Some(2));
+    node.stop().await;
+}

@@ -288,6 +288,23 @@ async fn a_watch_that_requires_a_leader_ends_on_a_node_that_may_miss_events() {
 }
 
 #[tokio::test]
+async fn a_watch_that_requires_a_leader_outlasts_a_busy_node() {
+    let server = TestServer::new().await;
+    let head = "POST /v3/watch HTTP/1.1\r\ngrpc-metadata-hasleader: true";
+    let mut watch = send(&server, head, r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert_eq!(watch.next().await["result"]["created"], true);
+    let busy = base::error::Error::new(base::error::Code::Timeout, "the node is busy");
+    *server.reads.history_error.lock().unwrap() = Some(busy);
+    while server.reads.history_error.lock().unwrap().is_some() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    post(&server, "kv/put", json!({ "key": "YQ==" })).await;
+    let answer = watch.next().await;
+    assert_eq!(answer["result"]["events"][0]["kv"]["key"], "YQ==");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_cancelled_call_leaves_the_key_of_another_call_with_its_lease() {
     for cancelled in [0, 1] {
         let server = TestServer::new().await;

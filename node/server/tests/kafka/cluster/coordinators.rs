@@ -56,3 +56,24 @@ async fn groups_leave_a_stopped_manager_with_their_offsets_and_return() {
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test]
+async fn coordinators_that_stay_write_nothing_to_the_control_group() {
+    let home = tempfile::tempdir().unwrap();
+    let node = Node::start(home.path()).await;
+    let mut client = node.connect().await;
+    crate::create(&mut client, "a").await;
+    crate::wait_for_coordinator(&mut client).await;
+    let (clock, handle) = (&node.env.clock, &node.running.handle);
+    let is_quiet = async {
+        let mut before = None;
+        while before != Some(handle.status().applied_index) {
+            before = Some(handle.status().applied_index);
+            // Several checks of the shares.
+            clock.sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let is_quiet = clock.timeout(WAIT_TIMEOUT, is_quiet).await;
+    is_quiet.expect("the log stops growing");
+    node.stop().await;
+}
