@@ -77,12 +77,14 @@ pub fn group<'a>(causes: &'a mut Vec<Cause>, job: &Job, report: &Report) -> Opti
         known.scenarios.insert(scenario);
         return None;
     }
+    // The message of a panic is in the line after its place.
+    let text = failure.text.replacen(":\n", ": ", 1);
     causes.push(Cause {
         kind,
         runs: 1,
         scenarios: BTreeSet::from([scenario]),
         plan,
-        failure: failure.first_line().to_owned(),
+        failure: text.lines().next().unwrap_or_default().to_owned(),
         has_trace: !report.hash.is_empty(),
     });
     causes.last()
