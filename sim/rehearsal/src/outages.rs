@@ -168,7 +168,7 @@ pub fn default_seeds(stage: &Stage, layout: &Layout, outages: &[Outage]) -> u64 
     (BUDGET_US / (second_us * seconds.sum::<u64>()).max(1)).clamp(2, 20)
 }
 
-/// Unless `is_complete`, only some machines are cut off or get a fault of their disk.
+/// Unless `is_complete`, only some machines and links are cut, and only some disks fail.
 fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
     let (all, managers) = (names(&stage.blueprint.machines), names(stage.managers()));
     let mut zones = Some(zones(stage))
@@ -191,14 +191,18 @@ fn list(stage: &Stage, layout: &Layout, is_complete: bool) -> Vec<Outage> {
     }
     faults.extend(zones.iter().cloned().map(Fault::CutZone));
     let busiest = by_services(stage, layout);
-    let ends = [&managers, &busiest]
-        .into_iter()
-        .filter_map(|ends| first_two(ends));
-    faults.extend(
-        BTreeSet::from_iter(ends)
-            .into_iter()
-            .map(|(a, b)| Fault::CutLink(a, b)),
-    );
+    let mut links = BTreeSet::from_iter(first_two(&managers));
+    links.extend(first_two(&busiest));
+    if is_complete {
+        for a in &all {
+            links.extend(
+                all.iter()
+                    .filter(|b| a < *b)
+                    .map(|b| (a.clone(), b.clone())),
+            );
+        }
+    }
+    faults.extend(links.into_iter().map(|(a, b)| Fault::CutLink(a, b)));
     faults.extend(samples.into_iter().map(Fault::FullDisk));
     faults.extend(with_data.into_iter().map(Fault::LostDisk));
     faults.extend(

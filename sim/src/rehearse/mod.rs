@@ -91,7 +91,8 @@ pub fn rehearse(stage: &Arc<Stage>, options: &Options, command: &str) -> Result<
         outages: results,
         are_chosen: !options.outage.is_empty(),
         limits,
-        notes: [stage.notes.clone(), layout.notes].concat(),
+        // Tasks that have no place come first: a terminal shows only some notes.
+        notes: [layout.notes, stage.notes.clone()].concat(),
     })
 }
 

@@ -308,6 +308,9 @@ fn service_keys(service: &Service) -> Value {
     keys["start_time"] = json!(service.start_ms.map(time_text));
     keys["tasks"] = json!(service.tasks);
     keys["needs"] = json!(service.needs);
+    if service.host_network {
+        keys["container"] = json!({ "host_network": true });
+    }
     keys
 }
 

@@ -252,7 +252,7 @@ impl Blueprint {
     fn assume_constraints(&mut self) {
         let machines = &self.machines;
         let mut turns = BTreeMap::new();
-        for Service { spec, .. } in &mut self.services {
+        for Service { spec, assumed, .. } in &mut self.services {
             let rules = &mut spec.placement.constraints;
             let is_unmet = |rule: &mut String| {
                 !machines
@@ -267,16 +267,18 @@ impl Blueprint {
             let wanted = unmet.join(" and ");
             let is_general =
                 |rule: &String| rule.contains("node.role") || rule.contains("node.platform");
-            let mut assumed = "every machine";
+            let mut fits = "every machine";
             if !unmet.iter().all(is_general) {
                 let next = turns.len();
                 let turn = *turns.entry(wanted.replace(' ', "")).or_insert(next);
                 let fitting = machines.iter().filter(|machine| machine.meets(rules));
-                assumed = &fitting.cycle().nth(turn).unwrap_or(&machines[0]).name;
-                rules.push(format!("node.name == {assumed}"));
+                fits = &fitting.cycle().nth(turn).unwrap_or(&machines[0]).name;
+                assumed.stand_in = Some(format!("node.name == {fits}"));
+                rules.extend(assumed.stand_in.clone());
             }
+            assumed.constraints = unmet;
             self.notes.push(format!(
-                "{} needs {wanted}. This is assumed of {assumed}; --machines FILE can say otherwise.",
+                "{} needs {wanted}. This is assumed of {fits}; --machines FILE can say otherwise.",
                 spec.name
             ));
         }

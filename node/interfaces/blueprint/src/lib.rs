@@ -87,6 +87,18 @@ pub struct Service {
     pub tasks: Vec<String>,
     /// The services that it needs, as far as known: `depends_on` and `upstreams`.
     pub needs: Vec<String>,
+    /// Whether it uses the network of its worker. `spec` has only what follows from that.
+    pub host_network: bool,
+    pub assumed: Assumed,
+}
+
+/// The constraints of a service that none of the machines of `--machines COUNT` meets.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Assumed {
+    /// As the user wrote them. [`Service::spec`] lacks them.
+    pub constraints: Vec<String>,
+    /// The constraint that it has instead. `None`: every machine is assumed to meet them.
+    pub stand_in: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -180,6 +192,8 @@ impl Service {
             start_ms: None,
             tasks: Vec::new(),
             needs: Vec::new(),
+            host_network: spec.container.host_network,
+            assumed: Assumed::default(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What to change: the remedies of all effects, merged, ranked and put into words.
 
-use super::remedy::{Copies, Remedy, Rollout, remedies, spec_of, zones};
+use super::remedy::{Copies, Remedy, Rollout, remedies, zones};
 use super::verdict::{Class, Grade, NAMES_MAX, listed};
 use crate::{Fact, OutageResult, Rehearsal, Subject};
 use blueprint::Blueprint;
@@ -124,6 +124,14 @@ fn describe(
             let why = "When its workers fail together, the cluster has no place for tasks.";
             Advice::new(format!("Add a worker{place}"), why).run("cluster invite")
         }
+        Remedy::FittingWorker(constraints) => Advice::new(
+            format!("Give {who} a second place to run"),
+            &format!(
+                "All workers that meet `{}` fail together. Add or label one that does not fail \
+                 with them, and describe it with `--machines FILE`.",
+                constraints.join("` with `")
+            ),
+        ),
         Remedy::Replicate => Advice::new(
             format!("Replicate the data of {who}, or accept the outage"),
             "A volume is on one machine, and its tasks wait for that machine. More replicas help \
@@ -285,14 +293,15 @@ fn managers(cluster: &Blueprint) -> Advice {
     let title = match zones(cluster.machines.iter()) {
         0 | 1 => "Run three managers",
         _ if count <= 3 => "Run three managers in three zones",
-        _ => "Spread the managers evenly over three zones",
+        _ => "Run three or five managers in three zones",
     };
     let why = "One failure costs the managers their majority. Tasks go on, but none is replaced, \
                and no key is written.";
     if count < 3 {
         Advice::new(title.to_owned(), why).run("cluster invite")
     } else {
-        let how = "No zone may have half of them: add a manager elsewhere, then remove one there.";
+        let how = "No zone may have half of them: at most one of three, or two of five. Add a \
+                   manager before you remove one.";
         Advice::new(title.to_owned(), &format!("{why} {how}"))
     }
 }
@@ -301,7 +310,8 @@ fn room(cells: &BTreeSet<Cell>, cluster: &Blueprint, result: &Rehearsal, who: &s
     let mut missing: BTreeMap<usize, [u64; 2]> = BTreeMap::new();
     for &(index, column) in cells {
         let effect = &result.outages[index].effects[column];
-        let spec = spec_of(cluster, &effect.subject.to_string());
+        let service = cluster.service(&effect.subject.to_string());
+        let spec = service.ok().map(|service| &service.spec);
         for fact in &effect.facts {
             if let (Fact::Pending { tasks, .. }, Some(spec)) = (fact, spec) {
                 let [cpu_milli, memory_bytes] = missing.entry(index).or_default();

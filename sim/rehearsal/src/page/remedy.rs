@@ -2,7 +2,7 @@
 
 use super::verdict::{Class, Grade, PAUSE_MS_MAX};
 use crate::{Downtime, Effect, Fact, Fault, OutageResult, Subject};
-use blueprint::{Blueprint, Machine, ZONE_LABEL};
+use blueprint::{Blueprint, Machine, Service, ZONE_LABEL};
 use service::Spec;
 use service::constraint::Constraint;
 use service::spec::{Mode, OnFailure, Order};
@@ -19,6 +19,8 @@ pub(super) enum Remedy {
     Managers,
     /// A second worker, or one in a second zone.
     Worker,
+    /// A second worker that meets these constraints.
+    FittingWorker(Vec<String>),
     /// The program must keep its data on several machines.
     Replicate,
     /// The volumes of all replicas fail together.
@@ -56,8 +58,9 @@ pub(super) struct Rollout {
 pub(super) fn remedies(cluster: &Blueprint, row: &OutageResult, effect: &Effect) -> Vec<Remedy> {
     let is_single = Class::of(&row.outage) == Class::Single;
     match &effect.subject {
-        Subject::Service(name) => spec_of(cluster, name)
-            .map_or_else(Vec::new, |spec| of_service(cluster, spec, row, effect)),
+        Subject::Service(name) => cluster
+            .service(name)
+            .map_or_else(|_| Vec::new(), |it| of_service(cluster, it, row, effect)),
         _ if !is_single || !lacks_majority(effect) => Vec::new(),
         Subject::Keys => vec![Remedy::Managers],
         Subject::Topic(name) => {
@@ -78,14 +81,6 @@ pub(super) fn remedies(cluster: &Blueprint, row: &OutageResult, effect: &Effect)
     }
 }
 
-pub(super) fn spec_of<'a>(cluster: &'a Blueprint, name: &str) -> Option<&'a Spec> {
-    cluster
-        .services
-        .iter()
-        .map(|service| &service.spec)
-        .find(|spec| spec.name == name)
-}
-
 fn lacks_majority(effect: &Effect) -> bool {
     effect
         .facts
@@ -95,15 +90,16 @@ fn lacks_majority(effect: &Effect) -> bool {
 
 fn of_service(
     cluster: &Blueprint,
-    spec: &Spec,
+    service: &Service,
     row: &OutageResult,
     effect: &Effect,
 ) -> Vec<Remedy> {
+    let spec = &service.spec;
     let is_down = effect.downtime.worst > Downtime::Ms(PAUSE_MS_MAX);
     match Class::of(&row.outage) {
         Class::Single => {}
         Class::Rollout if row.outage.faults == [Fault::Rollout(spec.name.clone())] => {
-            return Vec::from_iter(rollout(spec).filter(|_| Grade::of(effect) > Grade::Pause));
+            return Vec::from_iter(rollout(service).filter(|_| Grade::of(effect) > Grade::Pause));
         }
         _ if is_down && effect.facts.contains(&Fact::LeaseEnded) => return vec![Remedy::Lease],
         _ => return Vec::new(),
@@ -121,12 +117,12 @@ fn of_service(
         }
     }
     // The proxy at one end of a cut link has no other copy to turn to.
-    let is_on_one_machine = (spec.mode == Mode::Replicated
-        && (spec.replicas == 1 || spec.common_volumes().next().is_some()))
+    let is_on_one_machine = (spec.mode == Mode::Replicated && spec.replicas == 1)
+        || spec.common_volumes().next().is_some()
         || workers(cluster, &spec.placement.constraints).len() == 1;
     let is_link = matches!(row.outage.faults[..], [Fault::CutLink(..)]);
     if is_link && is_on_one_machine && Grade::of(effect) == Grade::Failing {
-        remedies.extend(of_all_copies(cluster, spec));
+        remedies.extend(of_all_copies(cluster, service));
     }
     let is_pending = effect
         .facts
@@ -136,7 +132,7 @@ fn of_service(
         match fact {
             Fact::CopiesHit { hit, of, machines } => {
                 if is_down && hit == of {
-                    remedies.extend(of_all_copies(cluster, spec));
+                    remedies.extend(of_all_copies(cluster, service));
                 }
                 if is_pending && lacks_only_room(cluster, spec, row, machines) {
                     remedies.push(Remedy::Room);
@@ -151,8 +147,8 @@ fn of_service(
 
 /// For a service whose copies have all failed together. It follows from the description alone, so
 /// that one change covers the loss of a machine and that of its zone.
-fn of_all_copies(cluster: &Blueprint, spec: &Spec) -> Vec<Remedy> {
-    let all = workers(cluster, &[]);
+fn of_all_copies(cluster: &Blueprint, service: &Service) -> Vec<Remedy> {
+    let (spec, all) = (&service.spec, workers(cluster, &[]));
     let has_zones = zones(cluster.machines.iter()) > 1;
     let uses_zones = zones(all.iter().copied()) > 1;
     let are_apart = |constraints: &[String]| {
@@ -180,30 +176,48 @@ fn of_all_copies(cluster: &Blueprint, spec: &Spec) -> Vec<Remedy> {
         spread.push(ZONE_LABEL.to_owned());
         spread.extend(labels.iter().filter(|label| *label != ZONE_LABEL).cloned());
     }
-    let own = if is_replicated && !spec.volumes.is_empty() {
-        let is_replicating = spec.replicas > 1 && spec.common_volumes().next().is_none();
-        Some(if is_replicating {
-            Remedy::MoveVolume
-        } else {
-            Remedy::Replicate
-        })
-    } else if spec.lease && spec.replicas == 1 {
-        Some(Remedy::Lease)
+    let needs_second = is_replicated && spec.replicas < 2;
+    let mut remedies = Vec::from_iter(lacks_worker.then_some(Remedy::Worker));
+    if spec.common_volumes().next().is_some() || (needs_second && !spec.volumes.is_empty()) {
+        remedies.push(Remedy::Replicate);
+    } else if is_replicated && !spec.volumes.is_empty() {
+        remedies.push(Remedy::MoveVolume);
+    } else if spec.lease && needs_second {
+        remedies.push(Remedy::Lease);
     } else {
-        (is_replicated || !dropped.is_empty()).then(|| {
-            Remedy::Copies(Copies {
-                needs_second: is_replicated && spec.replicas < 2,
+        let lacking = keep_needed(service, &mut kept, &mut dropped);
+        if needs_second || !dropped.is_empty() || (is_replicated && lacking.is_empty()) {
+            remedies.push(Remedy::Copies(Copies {
+                needs_second,
                 spread,
                 kept: if dropped.is_empty() { Vec::new() } else { kept },
                 dropped,
-            })
-        })
-    };
-    lacks_worker
-        .then_some(Remedy::Worker)
-        .into_iter()
-        .chain(own)
-        .collect()
+            }));
+        }
+        remedies.extend((!lacking.is_empty()).then_some(Remedy::FittingWorker(lacking)));
+    }
+    remedies
+}
+
+/// Takes those constraints out of `dropped` that call for another worker instead, and returns them:
+/// an image needs its platform, and an assumed machine says nothing about the real ones. After
+/// this, all three lists have the user's own words.
+fn keep_needed(
+    service: &Service,
+    kept: &mut Vec<String>,
+    dropped: &mut Vec<String>,
+) -> Vec<String> {
+    let assumed = &service.assumed;
+    let is_stand_in = |rule: &String| assumed.stand_in.as_ref() == Some(rule);
+    let is_platform = |rule: &mut String| rule.starts_with("node.platform");
+    let mut lacking = Vec::from_iter(dropped.extract_if(.., is_platform));
+    kept.extend(lacking.iter().chain(&assumed.constraints).cloned());
+    if dropped.iter().any(is_stand_in) {
+        lacking.extend(assumed.constraints.iter().cloned());
+    }
+    kept.retain(|rule| !is_stand_in(rule));
+    dropped.retain(|rule| !is_stand_in(rule));
+    lacking
 }
 
 /// Whether nothing but their reservations can keep pending tasks from the workers that are left.
@@ -225,8 +239,9 @@ fn lacks_only_room(cluster: &Blueprint, spec: &Spec, row: &OutageResult, hit: &[
         && left.len() * per_worker as usize >= spec.replicas as usize
 }
 
-fn rollout(spec: &Spec) -> Option<Remedy> {
-    let (update, stops_first) = (&spec.update, spec.is_always_stop_first());
+fn rollout(service: &Service) -> Option<Remedy> {
+    let (spec, update) = (&service.spec, &service.spec.update);
+    let stops_first = spec.is_always_stop_first() || service.host_network;
     let needs_check = spec.health.is_none();
     let needs_start_first =
         !stops_first && (update.order == Order::StopFirst || update.unavailable_max > 0);

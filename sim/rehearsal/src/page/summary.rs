@@ -14,10 +14,12 @@ const ITEMS_MAX: usize = 5;
 /// Plain text that ends with a newline.
 pub fn summary(cluster: &Blueprint, result: &Rehearsal) -> String {
     let mut parts = vec![format!("Rehearsed {}.", super::about(cluster, result))];
-    let mut classes = Class::ALL
-        .into_iter()
-        .map(|class| (class, class.worst(result)));
-    if let Some((class, mut worst)) = classes.find(|(_, worst)| !worst.is_empty()) {
+    let notes = result.notes.iter().map(|note| wrapped(note, "  "));
+    parts.push(first(notes, ROWS_MAX));
+    let classes = Class::ALL.map(|class| (class, class.worst(result)));
+    let classes = classes.into_iter().filter(|(_, worst)| !worst.is_empty());
+    // Whoever names an outage wants its figures.
+    for (class, mut worst) in classes.take(if result.are_chosen { usize::MAX } else { 1 }) {
         worst.sort_by_key(|(_, effect)| Reverse(harm(effect)));
         let title = format!("{}: the longest time without service", class.words());
         parts.push(format!("{title}\n{}", table(&worst)));

@@ -133,6 +133,63 @@ fn advised_keys_leave_nothing_to_advise_for_a_rollout() {
 }
 
 #[test]
+fn start_first_is_not_advised_on_the_network_of_the_worker() {
+    let exported = cluster(&[("web", "network_mode: host")]).to_toml();
+    let result = result(
+        &[Fault::Rollout("web".to_owned())],
+        &[effect("web", 60_000, &[])],
+    );
+    let all = advice(&Blueprint::parse(&exported).unwrap(), &result);
+    assert_eq!(all[0].title, "End bad rollouts of web sooner");
+    assert!(!all[0].compose.concat().contains("start-first"));
+}
+
+#[test]
+fn constraints_that_cannot_go_call_for_a_worker() {
+    let down = [effect("web", 32_000, &[hit(2, 2)])];
+    let mut arm = cluster(&[("web", "platform: linux/arm64\ndeploy: {replicas: 2}")]);
+    arm.machines[0].platform = "linux/arm64".to_owned();
+    let keys = "deploy: {replicas: 2, placement: {constraints: [node.hostname == a1]}}";
+    let mut counted = cluster(&[("web", keys)]);
+    counted.services[0].assumed = blueprint::Assumed {
+        constraints: vec!["node.labels.tier == front".to_owned()],
+        stand_in: Some("node.name == a1".to_owned()),
+    };
+    for (cluster, constraint) in [(arm, "node.platform.arch"), (counted, "node.labels.tier")] {
+        let all = after_power_loss(&cluster, &down);
+        assert_eq!(all.len(), 1, "{all:?}");
+        assert!(all[0].why.contains(constraint), "{all:?}");
+        assert!(all[0].compose.is_empty(), "{all:?}");
+    }
+}
+
+#[test]
+fn a_global_service_is_told_that_its_volume_binds_it() {
+    let keys = "volumes: ['rows:/data']\ndeploy: {mode: global}";
+    let all = after_power_loss(
+        &cluster(&[("web", keys)]),
+        &[effect("web", 60_000, &[hit(1, 1)])],
+    );
+    assert!(all[0].why.contains("x-per-replica"), "{all:?}");
+}
+
+#[test]
+fn summary_has_the_notes_and_each_chosen_class() {
+    let faults = [Fault::Leader, Fault::Managers];
+    let mut result = result(&faults, &[effect("web", 0, &[])]);
+    result.outages[1].effects = vec![effect("web", 32_000, &[])];
+    (result.are_chosen, result.notes) = (true, vec!["A task has no place.".to_owned()]);
+    let text = summary(&cluster(&[("web", "")]), &result);
+    for part in [
+        "A task has no place.",
+        "32.0 s",
+        "at once can take down web",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
 fn backup_key_is_advised_only_where_it_saves_the_data() {
     let advised = |keys: &str| {
         let cluster = Blueprint::parse(&cluster(&[("db", keys)]).to_toml()).unwrap();

@@ -105,7 +105,7 @@ pub(super) fn verdict(result: &Rehearsal) -> Vec<Finding> {
     let broken: usize = result.outages.iter().map(|row| row.broken_runs.len()).sum();
     let classes = [Class::Single, Class::Rollout].map(|class| of_class(class, result));
     let mut findings = Vec::from_iter(classes.into_iter().flatten());
-    if findings.is_empty() {
+    if findings.is_empty() || result.are_chosen {
         findings.extend(of_class(Class::Several, result));
     }
     if broken > 0 || findings.is_empty() {
@@ -157,7 +157,7 @@ fn of_class(class: Class, result: &Rehearsal) -> Option<Finding> {
         Class::Rollout if result.are_chosen => "None of the chosen rollouts",
         Class::Single => "No single failure",
         Class::Rollout => "No bad rollout",
-        Class::Several => "None of these outages",
+        Class::Several => "None of the combined failures",
     };
     let text = match longest {
         _ if !parts.is_empty() => format!("{who} can {}.", parts.join(", and ")),

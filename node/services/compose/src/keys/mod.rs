@@ -100,7 +100,7 @@ pub(crate) fn read(
     let documents = load::documents(root, &mut report).map_err(|why| vec![why])?;
     if project.is_stack {
         let stack = match named_stack(&documents, &mut report) {
-            Err(_) if project.is_outline => Stack {
+            Err(_) if project.is_outline && project.name.is_none() => Stack {
                 name: "app".to_owned(),
                 ..Stack::default()
             },
