@@ -25,7 +25,9 @@ mod words;
 pub use predict::predict;
 pub use risks::risks;
 
-use base::types::{NodeId, ServiceId};
+use base::types::{NodeId, ServiceId, WorkerId};
+use scheduler::Change;
+use scheduler::model::Status;
 use state::ClusterState;
 use std::collections::BTreeSet;
 
@@ -52,6 +54,19 @@ pub struct Manager {
 }
 
 impl Input {
+    /// Takes a silent worker and its tasks as lost, before the managers do. Otherwise a machine
+    /// that has just failed would count as the one that keeps a service running.
+    pub fn assume_down(&mut self, id: WorkerId) {
+        let view = &mut self.state.fleet.view;
+        if let Some(worker) = view.workers.get_mut(&id) {
+            worker.status = Status::Down;
+        }
+        let live = view.tasks.of_worker(id).filter(|task| task.is_live());
+        for task in Vec::from_iter(live.map(|task| task.id)) {
+            view.apply(&Change::MarkLost { task }, self.now_ms);
+        }
+    }
+
     fn manager(&self, id: NodeId) -> Option<&Manager> {
         self.managers.iter().find(|manager| manager.id == id)
     }

@@ -119,9 +119,12 @@ impl<'a> Groups<'a> {
                 risk.commands.push("seaworthy broker rebalance".to_owned());
                 continue;
             }
-            risk.commands.clear();
             let other = "Each partition needs three replicas that do not fail together. See whether `seaworthy broker ls` shows full or missing brokers.";
-            risk.advice = obstacle.as_deref().unwrap_or(other).to_owned();
+            // The list of commands is only for those that remove the whole risk.
+            let first = risk.commands.pop().map(|command| {
+                format!("First give it three replicas: `{command}`. That alone is not enough. ")
+            });
+            risk.advice = first.unwrap_or_default() + obstacle.as_deref().unwrap_or(other);
         }
         risks
     }
@@ -155,7 +158,7 @@ impl<'a> Groups<'a> {
         Some(risk(format!("topic/{name}"), &causes, &effect))
     }
 
-    fn causes(&self, voters: &[NodeId]) -> Causes<'a> {
+    pub(crate) fn causes(&self, voters: &[NodeId]) -> Causes<'a> {
         let up = voters.iter().filter(|id| self.input.is_up(**id));
         let copies = Vec::from_iter(up.filter_map(|id| self.machines.of_manager(*id)));
         self.machines.causes(&copies, majority(voters.len()))

@@ -31,7 +31,8 @@ pub fn risks(input: &Input) -> RisksAnswer {
         machines: &machines,
     };
     answer.risks.extend(groups.managers());
-    service_risks::add(&mut answer, input, &machines);
+    let of_managers = groups.causes(&input.voters()).unwrap_or_default();
+    service_risks::add(&mut answer, input, &machines, &of_managers);
     answer.risks.extend(groups.topics());
     let backed_up = backed_up(view);
     let unsaved = view

@@ -17,8 +17,17 @@ use service::spec::Mode;
 use service::{Spec, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Adds the risks of services, and notes about them.
-pub(crate) fn add(answer: &mut RisksAnswer, input: &Input, machines: &Machines<'_>) {
+const LEASE_ADVICE: &str =
+    "Its leases end when the managers have no majority: remove their risk first.";
+
+/// Adds the risks of services, and notes about them. `of_managers` are the domains without which
+/// the managers have no majority.
+pub(crate) fn add<'a>(
+    answer: &mut RisksAnswer,
+    input: &Input,
+    machines: &Machines<'a>,
+    of_managers: &BTreeSet<Domain<'a>>,
+) {
     // The second task of a rollout must not hide a risk, and one that starts must not make one.
     let now = &input.state.fleet.view;
     let mut settled = Forecast::new(now, input.now_ms);
@@ -38,13 +47,17 @@ pub(crate) fn add(answer: &mut RisksAnswer, input: &Input, machines: &Machines<'
         changing.map(|service| &service.current.spec.name),
     ));
 
-    let mut exposed = Vec::new();
+    let ends_with_managers =
+        |id| !of_managers.is_empty() && running(view, id).all(|task| task.needs_lease);
+    let (mut exposed, mut leased) = (Vec::new(), Vec::new());
     for service in services() {
         let runs = running(view, service.id).next().is_some();
         if let Some(risk) = failure_risk(machines, now, view, service) {
             answer.risks.push(risk);
         } else if runs && !is_safe(&causes(machines, view, service.id)) {
             exposed.push(service);
+        } else if runs && ends_with_managers(service.id) {
+            leased.push(service);
         }
     }
     let outcomes = try_domains(&mut answer.notes, input, machines, &settled);
@@ -52,13 +65,27 @@ pub(crate) fn add(answer: &mut RisksAnswer, input: &Input, machines: &Machines<'
         Trial::run(machines, &settled, &exposed),
         Callers::new(input),
     );
-    for service in exposed {
+    for service in exposed.into_iter().chain(leased) {
         let (id, name) = (service.id, &service.current.spec.name);
-        let causes = causes(machines, view, id);
-        let mut effect = effect(&causes, |domain| outcomes.get(&(id, domain)).copied());
+        let mut causes = causes(machines, view, id);
+        let is_exposed = !is_safe(&causes);
+        if ends_with_managers(id) {
+            causes.get_or_insert_default().extend(of_managers);
+        }
+        let mut effect = effect(&causes, |domain| {
+            let outcome = outcomes.get(&(id, domain)).copied();
+            outcome.or(of_managers.contains(&domain).then_some(false))
+        });
         effect.extend(words::note(" Needed by", callers.of(id)));
         let mut risk = risk(format!("service/{name}"), &causes, &effect);
-        (risk.advice, risk.commands) = trial.advice(service);
+        if ends_with_managers(id) {
+            risk.advice = LEASE_ADVICE.to_owned();
+            if is_exposed {
+                risk.advice += &format!(" {}", trial.advice(service).0);
+            }
+        } else {
+            (risk.advice, risk.commands) = trial.advice(service);
+        }
         answer.risks.push(risk);
     }
 }
@@ -70,11 +97,11 @@ fn failure_risk(
     settled: &ClusterView,
     service: &Service,
 ) -> Option<Risk> {
-    let newest = BTreeMap::from_iter(
-        now.tasks
-            .of_service(service.id)
-            .map(|task| (task.slot, task)),
-    );
+    // After a rollback, the newest task of a slot is one of the bad version.
+    let tasks = now.tasks.of_service(service.id);
+    let tasks =
+        tasks.filter(|task| task.is_live() || task.version == service.current.template_version);
+    let newest = BTreeMap::from_iter(tasks.map(|task| (task.slot, task)));
     let is_failing = newest.values().any(|task| {
         let has_failed = matches!(task.state, State::Failed | State::Rejected);
         has_failed || !task.is_available() && (task.restarting || task.failures > 0)

@@ -179,6 +179,72 @@ fn without_managers_nothing_moves_and_leases_end() {
 }
 
 #[test]
+fn list_and_questions_name_the_same_outages() {
+    for (zones, managers) in [
+        ("aab", 3),
+        ("abc", 3),
+        ("abcc", 1),
+        ("aabbc", 5),
+        ("aaaa", 2),
+    ] {
+        let mut input = cluster(zones, managers);
+        for replicas in 1..=3 {
+            input.service(&format!("web{replicas}"), replicas, |_| {});
+            input.service(&format!("leased{replicas}"), replicas, |spec| {
+                spec.lease = true
+            });
+        }
+        input.service("db", 1, with_volume);
+        input.service("agent", 1, |spec| spec.mode = Mode::Global);
+        let list = risks(&input);
+        for cause in list.machines.iter().chain(&list.zones) {
+            let listed = list.risks.iter().filter(|risk| risk.causes.contains(cause));
+            let mut listed = Vec::from_iter(listed.map(|risk| risk.name.clone()));
+            let mut outages = input.ask(cause, "", "").outages;
+            listed.sort();
+            outages.sort();
+            assert_eq!(listed, outages, "{cause} of {zones}");
+        }
+    }
+}
+
+#[test]
+fn silent_worker_is_no_copy_and_no_place() {
+    let mut input = cluster("abcd", 1);
+    input.service("web", 2, |spec| {
+        spec.placement.constraints = vec!["node.name != m1".into(), "node.name != m3".into()]
+    });
+    assert_eq!(input.ask("m4", "", "").outages, [""; 0]);
+    input.assume_down(WorkerId(2));
+    let answer = input.ask("m4", "", "");
+    assert_eq!(services(&answer), [("web", UntilRepaired, 0)]);
+    assert_eq!(input.risk("service/web").causes, ["m4", "zone=d"]);
+}
+
+#[test]
+fn failure_of_a_version_that_was_rolled_back_does_not_count() {
+    let mut input = cluster("abc", 3);
+    input.service("web", 1, |_| {});
+    let before = input.risk("service/web");
+    let tasks = &mut input.state.fleet.view.tasks;
+    let mut failed = tasks.values().next().unwrap().clone();
+    (failed.id.0, failed.version, failed.state) = (99, 2, State::Failed);
+    tasks.insert(failed.id, failed);
+    assert_eq!(input.risk("service/web"), before);
+}
+
+#[test]
+fn topic_in_two_zones_is_still_told_to_replicate() {
+    let mut input = cluster("aab", 3);
+    input.topic("logs", 1, 1);
+    let Risk {
+        advice, commands, ..
+    } = input.risk("topic/logs");
+    assert!(advice.contains("topic set logs --replicas 3") && advice.contains("three zones"));
+    assert!(commands.is_empty());
+}
+
+#[test]
 fn database_names_its_callers_and_is_never_scaled() {
     let mut input = cluster("abc", 3);
     input.service("db", 1, with_volume);

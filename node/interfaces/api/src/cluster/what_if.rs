@@ -5,6 +5,7 @@ use crate::server::memory::LONG_READ_BYTES;
 use crate::server::request::ApiRequest;
 use crate::services::plan;
 use crate::traffic;
+use crate::workers::nodes::LastContacts;
 use api_types::header::ReadHeader;
 use api_types::what_if::{RisksAnswer, WhatIfAnswer, WhatIfRequest};
 use base::error::Error;
@@ -44,7 +45,8 @@ async fn compute<T: Send + 'static>(
     drop(known);
     let held = (plan::permit(call).await?, call.memory.clone());
     let (cluster, fresh) = call.cluster().await?;
-    let input = Input {
+    let silent = LastContacts::ask(call).await.silent();
+    let mut input = Input {
         state: ClusterState::clone(&cluster),
         managers: managers(&api.handle.status()),
         calls,
@@ -54,6 +56,7 @@ async fn compute<T: Send + 'static>(
     let done = thread.run(move || {
         // The work goes on if the client leaves, so it keeps the permit and the memory.
         let _held = held;
+        silent.into_keys().for_each(|id| input.assume_down(id));
         answer(&input)
     });
     Ok((done.await.map_err(stopping)?, fresh))
