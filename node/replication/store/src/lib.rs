@@ -53,6 +53,7 @@ use base::types::{ClusterId, Index};
 use base::view::{Scan, View, Writes};
 use bytes::Bytes;
 use fjall::compaction::filter::Factory;
+use fjall::config::PartitioningPolicy;
 use fjall::{Database, KeyspaceCreateOptions};
 use layers::{Layers, RecordSink};
 use merges::{Filters, Limit};
@@ -299,7 +300,14 @@ impl Store {
             .max_cached_files(Some(CACHED_FILES_MAX))
             .manual_journal_persist(true)
             .open()?;
-        let options = || KeyspaceCreateOptions::default().manual_journal_persist(true);
+        // The cache takes no block that is larger than its share for one core. Each read would
+        // then load the whole index and filter of a table again.
+        let options = || {
+            KeyspaceCreateOptions::default()
+                .manual_journal_persist(true)
+                .index_block_partitioning_policy(PartitioningPolicy::all(true))
+                .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+        };
         let keyspace = database.keyspace(KEYSPACE, options)?;
         let layers = Layers::new(path.clone(), database.clone(), keyspace, limit);
         Ok(Store {

@@ -707,3 +707,21 @@ fn a_purge_leaves_nothing_of_deleted_keys() {
         assert_eq!(everything(&store), before);
     }
 }
+
+#[test]
+fn a_read_does_not_load_the_whole_index_or_filter_of_a_table() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::create(dir.path(), &small()).unwrap();
+    let key = |number: u32| format!("{number:0100}").into_bytes();
+    let fill = |sink: &mut layers::RecordSink<'_>| {
+        (0..40_000).try_for_each(|number| sink(&key(number), Some(&[0; 100])))
+    };
+    store.layers.load(fill).unwrap();
+    let keyspace = &store.layers.keyspace;
+    let before = keyspace.metrics().block_io();
+    for number in (0..100).map(|number| number * 400) {
+        assert!(keyspace.contains_key(key(number)).unwrap());
+    }
+    let bytes = (keyspace.metrics().block_io() - before) / 100;
+    assert!(bytes < 20_000, "{bytes} bytes for each read");
+}
