@@ -222,9 +222,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Whether an outer cargo sets this variable for its children.
+/// Whether an outer cargo sets this variable for its children. `OUT_DIR` is set only for a package
+/// with a build script, and `ring` is built again when it changes.
 fn is_inherited(name: &str) -> bool {
-    name.starts_with("CARGO") && !KEPT_VARIABLES.iter().any(|kept| name.starts_with(kept))
+    let is_kept = KEPT_VARIABLES.iter().any(|kept| name.starts_with(kept));
+    name == "OUT_DIR" || name.starts_with("CARGO") && !is_kept
 }
 
 /// The user's flags, then ours, unless an outer call has already added them: other flags would make
