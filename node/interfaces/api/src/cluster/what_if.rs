@@ -12,10 +12,13 @@ use base::error::Error;
 use base::types::{NodeId, Role};
 use handle::Status;
 use state::ClusterState;
+use std::time::Duration;
 use what_if::{Input, Manager};
 
 /// Reserved for each task, volume and partition, bytes: its changed copies and its sentences.
 const OBJECT_BYTES: usize = 2 << 10;
+/// A worker that is silent for so long counts as down. Before that, it may only change managers.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn predict(
     call: ApiRequest,
@@ -45,7 +48,8 @@ async fn compute<T: Send + 'static>(
     drop(known);
     let held = (plan::permit(call).await?, call.memory.clone());
     let (cluster, fresh) = call.cluster().await?;
-    let silent = LastContacts::ask(call).await.silent();
+    let mut silent = LastContacts::ask(call).await.silent();
+    silent.retain(|_, time| *time >= SILENCE_MAX);
     let mut input = Input {
         state: ClusterState::clone(&cluster),
         managers: managers(&api.handle.status()),
