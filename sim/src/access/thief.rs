@@ -16,6 +16,7 @@ use api_types::params::{
     ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, INCARNATION, WORKER,
 };
 use api_types::{Call, CallParts};
+use base::feature_level::Release;
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, WorkerId};
 use bytes::BytesMut;
 use identity::{Credentials, Peer, TrustBundle, admin_key};
@@ -386,6 +387,7 @@ impl KnownWorker {
             machine: MachineInfo {
                 name: self.name.clone(),
                 platform: "linux/amd64".to_owned(),
+                release: Release::own(crate::levels::NEXT),
                 ..MachineInfo::default()
             },
             worker_state: Registration {

@@ -612,9 +612,10 @@ fn open_store(
             limits: shared_limits(),
             position: BOOTSTRAP_POSITION,
         };
+        let level = bootstrap::initial_level(first.cluster_id, &first.members);
         let store = create()?;
         // Without the flush, a crash would leave an empty store, which would be created again.
-        let written = store.write(state::genesis(&first));
+        let written = store.write(state::genesis_at_level(&first, level));
         let flushed = written.and_then(|()| store.flush());
         flushed.map_err(|error| error.to_string())?;
         found = Some(store);

@@ -2,6 +2,7 @@
 //!
 //! `cargo bench -p state --bench state`. Run it on an otherwise idle machine.
 
+use base::feature_level::{self, Release};
 use base::knobs::Knobs;
 use base::records::JsonCommand;
 use base::types::{ClusterId, Epoch, GroupId, Incarnation, Index, Term};
@@ -197,6 +198,7 @@ fn joining(number: u64) -> fleet::Command {
                 cpu_milli: 64_000,
                 memory_bytes: 256 << 30,
             },
+            release: Release::own(feature_level::MAX),
             ..MachineInfo::default()
         },
         worker_state: Registration {

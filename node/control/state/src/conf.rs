@@ -67,8 +67,13 @@ pub enum MemberChange {
     },
 }
 
-/// The first writes of a founded cluster, at revision 0.
+/// The first writes of a new cluster, at revision 0 and this version's feature level.
 pub fn genesis(genesis: &Genesis) -> Writes {
+    genesis_at_level(genesis, feature_level::MAX)
+}
+
+/// The first writes of a cluster that was bootstrapped at `feature_level`.
+pub fn genesis_at_level(genesis: &Genesis, feature_level: u32) -> Writes {
     let mut voters: Vec<u64> = genesis.members.iter().map(|member| member.id).collect();
     voters.sort_unstable();
     let meta = Meta {
@@ -80,7 +85,7 @@ pub fn genesis(genesis: &Genesis) -> Writes {
             ..ConfState::default()
         },
         limits: genesis.limits,
-        feature_level: feature_level::MIN,
+        feature_level,
         ..Meta::default()
     };
     let mut writes = Writes::default();

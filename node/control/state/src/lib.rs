@@ -39,6 +39,6 @@ mod tests;
 pub use apply::{Batch, Entry};
 pub use cluster::{ClusterCommand, ClusterState, ControlCommand};
 pub use cluster_commands::is_readable;
-pub use conf::{ConfEntry, Genesis, MemberChange, genesis, member, members};
+pub use conf::{ConfEntry, Genesis, MemberChange, genesis, genesis_at_level, member, members};
 pub use record::{Meta, meta};
 pub use restart::{Gaps, Restart, Restarted, first_member_after, restart};

@@ -1,8 +1,9 @@
 //! Feature levels: which formats and commands the members of a cluster may write.
 //!
-//! A cluster has one feature level. It is part of the replicated state, starts at 1, and is raised
-//! by an operator when every member and every worker reads the next one. Until then, leaders write
-//! only what the current level allows, so every member can go back to its previous version.
+//! A cluster has one feature level, which is part of the replicated state. A new cluster starts at
+//! the highest level that all its founding members read. An operator raises it when every member
+//! and every worker reads the next one. Until then, leaders write only what the current level
+//! allows, so every member can go back to its previous version.
 //!
 //! To add something that older versions cannot read (a command, a field of a command, a file
 //! format), raise [`MAX`] once per release, and name what the new level allows in
@@ -12,8 +13,11 @@
 /// The lowest feature level that this version reads.
 pub const MIN: u32 = 1;
 
+/// The level of everything that version 0.2 adds.
+pub const V0_2: u32 = 2;
+
 /// The highest feature level that this version reads and writes.
-pub const MAX: u32 = 1;
+pub const MAX: u32 = V0_2;
 
 /// The default of the knob `feature_level_max`. The cargo feature `next-level` adds a level, so
 /// that `ci/upgrade` has two versions to upgrade between.

@@ -6,7 +6,7 @@ use crate::startup::join_certificate::PendingCertificate;
 use crate::startup::{BootstrapRecord, StartupAborted};
 use base::config::MemberConfig;
 use base::error::{Code, Error};
-use base::feature_level::Release;
+use base::feature_level::{self, Release};
 use base::member::Member;
 use base::types::{ClusterId, ClusterOrigin, Incarnation, NodeId};
 use handle::{Condition, Request};
@@ -496,13 +496,9 @@ fn compute_identity(
     for (place, member) in members.iter_mut().enumerate() {
         member.id = place as u64 + 1;
     }
-    // Without the time, which differs between the founding members.
-    let map = BootstrapRecord {
-        members: members.clone(),
-        ..BootstrapRecord::default()
-    }
-    .encode_to_vec();
-    let cluster = ClusterId(xxhash_rust::xxh3::xxh3_64(&map) | 1);
+    let levels = answers.iter().map(|(_, answer)| answer.bootstrap_level);
+    let level = levels.fold(feature_level::MAX, u32::min).max(1);
+    let cluster = cluster_id(&members, level);
     let own = members
         .iter()
         .find(|member| member.name == me)
@@ -514,6 +510,30 @@ fn compute_identity(
         members,
         joined: false,
     }
+}
+
+/// The id of a cluster that `members` bootstrap at the feature level `level`.
+///
+/// The id covers everything that determines the initial state. Founding members that disagree, for
+/// example after an upgrade in the middle of the bootstrap, get different ids and reject each
+/// other, instead of applying one log to different states.
+fn cluster_id(members: &[Member], level: u32) -> ClusterId {
+    // Without the time, which differs between the founding members.
+    let record = BootstrapRecord {
+        members: members.to_vec(),
+        ..BootstrapRecord::default()
+    };
+    // Level 1 has the seed 0, which gives the ids of version 0.1.
+    let seed = u64::from(level - 1);
+    ClusterId(xxhash_rust::xxh3::xxh3_64_with_seed(&record.encode_to_vec(), seed) | 1)
+}
+
+/// The feature level at which `founders` bootstrapped `cluster`. A node that rebuilds its store
+/// from the whole log must start there, whichever version it runs now.
+pub(super) fn initial_level(cluster: ClusterId, founders: &[Member]) -> u32 {
+    (feature_level::MIN..=feature_level::MAX)
+        .find(|level| cluster_id(founders, *level) == cluster)
+        .unwrap_or(feature_level::MIN)
 }
 
 /// Rejects a request that arrives during startup.
@@ -566,6 +586,7 @@ fn startup_probe_answer(
         incarnation: incarnation.0,
         founders: founders.into_iter().map(founder).collect(),
         lost: lost.unwrap_or_default().to_owned(),
+        bootstrap_level: feature_level::MAX,
         ..ProbeAnswer::default()
     }
 }
@@ -625,6 +646,23 @@ mod tests {
         assert_eq!(at_second.members[0].peer, "10.0.0.1:7", "as n1 spells it");
         assert_eq!((at_first.id, at_second.id), (NodeId(1), NodeId(2)));
         assert_eq!(at_first.origin.by, ["n1", "n2"]);
+    }
+
+    #[test]
+    fn a_new_cluster_starts_at_the_level_of_its_oldest_founder() {
+        let founders = [founder("n1", "a"), founder("n2", "b")];
+        let level_with = |bootstrap_level| {
+            let answer = ProbeAnswer {
+                bootstrap_level,
+                ..new_node_answer("n2", &founders)
+            };
+            let answers = [(&founders[1], answer)];
+            let identity = compute_identity(&founders, "n1", Incarnation(1), &answers, 5);
+            initial_level(identity.cluster, &identity.members)
+        };
+        assert_eq!(level_with(0), 1, "version 0.1 does not send the field");
+        assert_eq!(level_with(feature_level::MAX), feature_level::MAX);
+        assert_eq!(level_with(feature_level::MAX + 1), feature_level::MAX);
     }
 
     #[test]

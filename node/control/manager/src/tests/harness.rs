@@ -2,6 +2,7 @@
 //! answers of other managers, and a record of all commands.
 
 use base::error::{Code, Error};
+use base::feature_level::{self, Release};
 use base::knobs::Knobs;
 use base::records::{EntryContext, JsonCommand};
 use base::types::{ClusterId, Epoch, Incarnation, NodeId, Revision, Role, Term, WorkerId};
@@ -244,6 +245,7 @@ pub(super) fn register_call(name: &str, worker: u64, epoch: u64) -> Call {
                 cpu_milli: 4_000,
                 memory_bytes: 8 << 30,
             },
+            release: Release::own(feature_level::MAX),
             ..MachineInfo::default()
         },
         worker_state: Registration {

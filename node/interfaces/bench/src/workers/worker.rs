@@ -10,6 +10,7 @@ use api_types::Call;
 use api_types::operations::{PollAssignments, RegisterWorker, SendHeartbeat, SendReports};
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, EPOCH, INCARNATION, WAIT_MS, WORKER};
 use base::error::{Code, Error};
+use base::feature_level::{self, Release};
 use base::sync::lock;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId};
 use client::{Attempts, Retry};
@@ -166,6 +167,7 @@ impl Worker {
             platform: "linux/amd64".to_owned(),
             capacity: CAPACITY,
             labels: BTreeMap::from([(LABEL.to_owned(), self.pool.tag.clone())]),
+            release: Release::own(feature_level::MAX),
             ..MachineInfo::default()
         }
     }

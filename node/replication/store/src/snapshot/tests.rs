@@ -42,7 +42,7 @@ fn some_state(entries: u64) -> Memory {
         token: 0,
         etcd: String::new(),
     };
-    memory.write(&state::genesis(&Genesis {
+    let genesis = Genesis {
         cluster_id: ClusterId(0xfeed),
         members: vec![member],
         limits: Limits {
@@ -50,7 +50,8 @@ fn some_state(entries: u64) -> Memory {
             history_revisions: 100,
         },
         position: (Index(0), Term(0)),
-    }));
+    };
+    memory.write(&state::genesis_at_level(&genesis, 1));
     let writes = {
         let mut batch = Batch::new(&memory).unwrap();
         for index in 1..=entries {

@@ -174,6 +174,9 @@ pub struct ProbeAnswer {
     /// True if it knows of no loss, and `lost` describes calls from a cluster that may be its own.
     #[prost(bool, tag = "8")]
     pub suspects_old_cluster: bool,
+    /// For a new node: the highest feature level at which it can bootstrap. Zero means level 1.
+    #[prost(uint32, tag = "9")]
+    pub bootstrap_level: u32,
 }
 
 /// Sent to any member by a node with an empty data directory, to join the cluster.

@@ -197,7 +197,7 @@ impl TestFleet {
                 containers: true,
                 public_key: None,
                 shares_network: false,
-                release: Release::default(),
+                release: Release::own(base::feature_level::MAX),
                 capacity: Amounts {
                     cpu_milli: 1_000,
                     memory_bytes: 1 << 30,
