@@ -61,6 +61,7 @@ async fn worker_joins_over_http_and_gets_a_task_within_a_second() {
         "machine": {
             "name": "w1", "address": "w1.invalid:8200", "platform": "linux/amd64",
             "capacity": { "cpu_milli": 4_000, "memory_bytes": 1_u64 << 30 },
+            "release": { "level_max": base::feature_level::MAX },
         },
         "worker_state": {
             "identity": { "cluster": "0", "worker": 0, "incarnation": "77" },
