@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      # `ci/workflows` gets actionlint with it, and `ci/book` mdBook.
+      # `ci/lint/workflows` gets actionlint with it, and `ci/lint/book` mdBook.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -46,7 +46,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          fetch-depth: 0 # `ci/upgrade` builds the previous release.
+          fetch-depth: 0 # `ci/real/upgrade` builds the previous release.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

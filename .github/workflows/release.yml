@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          fetch-depth: 0 # With the tags: `ci/package` looks for its own.
+          fetch-depth: 0 # With the tags: `ci/packaging/build` looks for its own.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

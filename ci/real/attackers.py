@@ -16,9 +16,9 @@ import struct
 import threading
 import time
 
-import clients
-from clients import CONNECTION_ERRORS, call, raw_get, to_base64, unsigned_varint
-from cluster import run, spawn, until
+from harness import clients, run, until
+from harness.clients import CONNECTION_ERRORS, call, raw_get, to_base64, unsigned_varint
+from harness.managers import spawn
 
 TIMEOUT_SECONDS = 30
 SMALL_BUFFER_BYTES = 4096

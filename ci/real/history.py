@@ -5,7 +5,7 @@ import threading
 import time
 import traceback
 
-from cluster import log
+from harness import log
 
 VIOLATIONS_SHOWN_MAX = 40
 

@@ -7,7 +7,7 @@ import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
-from clients import key_id
+from harness.clients import key_id
 
 PLAIN, TRANSACTIONAL = "plain", "transactional"  # the topics
 PARTITIONS = range(3)

@@ -5,8 +5,8 @@ import json
 import threading
 import time
 
-from clients import CONNECTION_ERRORS, call, from_base64, http_connection, send_request, to_base64
-from cluster import until
+from harness import until
+from harness.clients import CONNECTION_ERRORS, call, from_base64, http_connection, send_request, to_base64
 
 PUT_PREFIX, COUNTER, LEASED = "put/", "counter", "leased"
 LEASE_SECONDS = 8

@@ -1,4 +1,4 @@
-//! Targets for libFuzzer, through `cargo fuzz`. `ci/fuzz` runs them.
+//! Targets for libFuzzer, through `cargo fuzz`. `fuzz/run` runs them.
 //!
 //! A target gets bytes, and panics if a property is violated. The property is never "it succeeds",
 //! but "it does not panic, and accepted input is valid". It returns whether the input was accepted.

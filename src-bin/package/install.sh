@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs or upgrades Seaworthy from the files that `ci/package` made, after checking them.
+# Installs or upgrades Seaworthy from the files that `ci/packaging/build` made, after checking them.
 #
 #   install.sh SOURCE [SHA256]
 #

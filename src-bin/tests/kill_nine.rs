@@ -5,7 +5,7 @@
 //! acknowledged write must exist at the end, with the acknowledged revision. One more key is
 //! written by all writers; its version must not be lower than the highest acknowledged one. The
 //! leader is killed in every second round, a follower in the others, and all three nodes at once in
-//! the last. `KILL_ROUNDS` sets the number of rounds. `ci/kill-nine` runs more of them.
+//! the last. `KILL_ROUNDS` sets the number of rounds. `ci/real/kill-nine` runs more of them.
 //!
 //! This test cannot prove that data is synced: a killed process leaves the kernel's cache intact.
 //! The simulated disk tests that.

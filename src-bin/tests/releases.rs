@@ -1,4 +1,4 @@
-//! The program reads what each release has written: the files of `ci/record-release`.
+//! The program reads what each release has written: the files of `ci/packaging/record-release`.
 //!
 //! They are years old, so the history of keys and the offsets of groups expire after the start.
 

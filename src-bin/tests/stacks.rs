@@ -1,4 +1,4 @@
-//! A stack and the daily commands, with real processes. `ci/containers` does this with containers.
+//! A stack and the daily commands, with real processes. `ci/e2e` does this with containers.
 
 use crate::common::{PROGRAM, Server, ask, free_ports, logged, signal, three, whole};
 use serde_json::Value;

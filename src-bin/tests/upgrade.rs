@@ -2,8 +2,8 @@
 //! tasks run. No acknowledged write may be lost, no task restarted, and writes may pause for less
 //! than a second.
 //!
-//! `UPGRADE_FROM` and `UPGRADE_TO` are the two programs; `ci/upgrade` builds them. Without them,
-//! the program under test is both: then this test shows that rolling restarts are harmless.
+//! `UPGRADE_FROM` and `UPGRADE_TO` are the two programs; `ci/real/upgrade` builds them. Without
+//! them, the program under test is both: then this test shows that rolling restarts are harmless.
 
 use crate::common::writers::{
     Record, Stop, WRITERS, revisions_differ, verify, wait_for_writes, write,
@@ -24,7 +24,8 @@ use std::time::Duration;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long writers run between two steps.
 const CALM: Duration = Duration::from_millis(500);
-/// Longest time without an acknowledged write in `ci/upgrade`, which has the machine to itself.
+/// Longest time without an acknowledged write in `ci/real/upgrade`, which has the machine to
+/// itself.
 const GAP_MAX: Duration = Duration::from_secs(1);
 /// The same beside other tests and builds.
 const BUSY_GAP_MAX: Duration = Duration::from_secs(5);

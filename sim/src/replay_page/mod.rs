@@ -2,7 +2,7 @@
 //!
 //! A run at `Level::Traffic` captures its connections. After the run, [`Details::of`] turns that
 //! into messages (`messages`) and adds terms, client operations and `services`. [`render`] puts the
-//! data and the files of `assets` into one page. `ci/replay-page` tests it in a browser.
+//! data and the files of `assets` into one page. `ci/browser/replay-page` tests it in a browser.
 
 mod messages;
 mod services;

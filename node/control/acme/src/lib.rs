@@ -2,7 +2,7 @@
 //! `instant-acme`. A separate crate, so that the simulator links no other HTTP client.
 //!
 //! Reading order: this file, the steps of an order; `session`, their requests and errors. It does
-//! not decide when to order, and keeps nothing. `ci/acme` tests it against Pebble.
+//! not decide when to order, and keeps nothing. `ci/compat/acme` tests it against Pebble.
 
 mod session;
 

@@ -20,7 +20,7 @@ pub const V0_2: u32 = 2;
 pub const MAX: u32 = V0_2;
 
 /// The default of the knob `feature_level_max`. The cargo feature `next-level` adds a level, so
-/// that `ci/upgrade` has two versions to upgrade between.
+/// that `ci/real/upgrade` has two versions to upgrade between.
 pub(crate) const SUPPORTED: u32 = if cfg!(feature = "next-level") {
     MAX + 1
 } else {

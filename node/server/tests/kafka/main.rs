@@ -1,5 +1,5 @@
 //! Managers that serve Kafka clients, over real connections and files: here one manager, in
-//! `cluster` three, and in `http` their API. Clients of others are in `ci/kafka-clients`.
+//! `cluster` three, and in `http` their API. Clients of others are in `ci/compat/kafka`.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -1,7 +1,7 @@
 //! A result for people: one self-contained page, and a summary for the terminal.
 //!
 //! Both have the sentences of `verdict` and of `advice`, which puts each `remedy` into words. The
-//! files of `assets` draw the page. `ci/replay-page` tests it in a browser.
+//! files of `assets` draw the page. `ci/browser/replay-page` tests it in a browser.
 
 mod advice;
 mod remedy;

@@ -1,4 +1,4 @@
-//! Bundles with overlays. `ci/containers` runs them with a real runtime.
+//! Bundles with overlays. `ci/e2e` runs them with a real runtime.
 
 use super::*;
 

@@ -1,0 +1,345 @@
+// The browser's part of `ci/browser/web-ui`: node ci/browser/web-ui.mjs MODULES URL PID DIR
+// MODULES has playwright-core and axe-core, PID is the worker w4, and screenshots go to DIR.
+
+import { execFileSync } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
+
+const [modules, url, victim, shots] = process.argv.slice(2);
+const require = createRequire(`${modules}/`);
+const { chromium } = require("playwright-core");
+const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
+
+const problems = [];
+const check = (is, what) => {
+  console.log(`web: ${is ? "ok" : "FAILED"}: ${what}`);
+  if (!is) problems.push(what);
+};
+const seaworthy = (...words) => execFileSync(process.env.SEAWORTHY, words, { encoding: "utf8" });
+
+const browser = await chromium.launch({
+  executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
+  args: ["--disable-gpu", "--disable-background-networking"],
+});
+// The certificate of a manager is signed by the cluster's own authority.
+const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, ignoreHTTPSErrors: true });
+const secureUrl = url.replace("http:", "https:");
+page.setDefaultTimeout(20_000);
+page.on("pageerror", (error) => check(false, `script error: ${error.message}`));
+// The browser also logs each refused request, and the login page is made of them.
+page.on("console", (message) => {
+  const isRefusal = message.text().includes("status of 403");
+  if (message.type() === "error" && !isRefusal) check(false, `console: ${message.text()}`);
+});
+page.on("request", (request) => {
+  const isOwn = [url, secureUrl].some((own) => request.url().startsWith(own));
+  if (!isOwn) check(false, `request to another host: ${request.url()}`);
+});
+
+const go = (path) => page.goto(`${url}/#/${path}`);
+const see = (text, options) => page.getByText(text, options).first().waitFor(options);
+const shot = (name) => page.screenshot({ path: `${shots}/${name}.png` });
+const headline = (name) => page.getByRole("heading", { level: 1, name }).waitFor({ timeout: 90_000 });
+const click = (name) => page.getByRole("button", { name, exact: true }).click();
+
+/** Lets axe judge the page as it is, in both colour schemes, and looks at it on a phone. */
+async function judge(name) {
+  for (const colorScheme of ["light", "dark"]) {
+    await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
+    await page.evaluate(axe);
+    const { violations } = await page.evaluate(() => window.axe.run());
+    const found = violations.map(
+      (one) => `${one.id} at ${one.nodes[0].target} (${one.nodes[0].any[0]?.message})`,
+    );
+    check(
+      found.length === 0,
+      `${name}, ${colorScheme}: axe finds ${found.join("; ") || "nothing"}`,
+    );
+    await shot(`${name}-${colorScheme}`);
+  }
+  await page.setViewportSize({ width: 390, height: 800 });
+  await page.waitForTimeout(300);
+  const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+  check(overflow <= 0, `${name}: fits on a phone (${overflow} px too wide)`);
+  const hidden = await page.$$eval("nav a", (links) =>
+    links.filter((one) => one.getBoundingClientRect().right > innerWidth).map((one) => one.textContent),
+  );
+  if (hidden.length) check(false, `${name}: a phone does not show the links ${hidden}`);
+  await shot(`${name}-phone`);
+  await page.setViewportSize({ width: 1280, height: 860 });
+  await page.emulateMedia({ colorScheme: "light" });
+}
+
+process.on("uncaughtException", async (error) => {
+  await shot("failed");
+  console.error(`web: FAILED: ${error.message}; see ${shots}/failed.png`);
+  process.exit(1);
+});
+
+// A cluster with work to do. The command has HTML, which must remain text.
+const loop = "while true; do echo '<b id=injected>ahoy</b>' $SEAWORTHY_SLOT; sleep 1; done";
+await go("");
+await see("No services yet");
+await judge("empty");
+// The command that a newcomer is told to run works as it is.
+const hint = (await page.locator(".empty code").first().textContent()).split(" ");
+seaworthy(...hint.slice(1));
+await see("3/3");
+seaworthy("service", "rm", "hello");
+await see("No services yet");
+seaworthy("service", "create", "web", "--replicas", "4", "--", "sh", "-c", loop);
+seaworthy("service", "create", "mail", "--replicas", "2", "--", "sleep", "1000");
+const nowhere = ["--constraint", "node.labels.gpu==yes"];
+seaworthy("service", "create", "images", "--image", "registry.example/images:1", ...nowhere);
+await see("service images has 0 of 1 tasks");
+await headline("1 service is missing tasks");
+check(true, "new services appear without reloading");
+await judge("overview");
+
+// Scale, with the plan shown first.
+await page.getByRole("link", { name: "web", exact: true }).click();
+await see("4/4");
+await click("Scale");
+await page.getByLabel("Replicas").fill("8");
+await see("Starts 4 tasks, stops 0");
+await shot("scale");
+await click("Scale to 8");
+await see("8/8");
+check(true, "scaled to 8 after the plan was shown");
+await judge("service");
+
+// The output of a task, and its text as text.
+await page.getByRole("link", { name: "web.1", exact: true }).click();
+await see("<b id=injected>ahoy</b> 1");
+check((await page.locator("#injected").count()) === 0, "output with HTML is shown as text");
+await judge("task");
+
+// A task that wrote only to stderr shows that.
+seaworthy("service", "create", "noisy", "--wait", "--", "sh", "-c", "echo $((6 * 7)) missing >&2; sleep 1000");
+await go("services/noisy");
+await page.getByRole("link", { name: "noisy.1", exact: true }).click();
+await see("42 missing");
+seaworthy("service", "rm", "noisy");
+
+// The page of a crashing service has its output, and hides the values of its variables.
+seaworthy("service", "create", "crash", "-e", "PASSWORD=swordfish", "--", "sh", "-c", "echo $((6 * 8)) lost; exit 3");
+await go("services/crash");
+await see("48 lost");
+check((await page.getByText("swordfish").count()) === 0, "values of variables are hidden");
+await judge("crash");
+await click("Show values of variables");
+await see("swordfish");
+seaworthy("service", "rm", "crash");
+
+// A stack, with its port and its volume.
+const blogPort = String(Number(new URL(url).port) + 60);
+const blog = { image: "registry.example/blog:1", ports: [`${blogPort}:80`], volumes: ["posts:/posts"], deploy: { replicas: 0 } };
+writeFileSync(`${shots}/compose.yaml`, JSON.stringify({ services: { site: blog }, volumes: { posts: {} } }));
+seaworthy("apply", "-f", `${shots}/compose.yaml`, "--name", "blog", "--resolve-image", "never");
+seaworthy("volume", "create", "blog-posts");
+await go("stacks");
+const target = await page.getByRole("link", { name: blogPort }).getAttribute("href");
+check(target === `http://127.0.0.1:${blogPort}`, `the port of a stack leads to ${target}`);
+await page.getByRole("row", { name: /posts.* blog-site/ }).waitFor();
+await judge("stacks");
+seaworthy("stack", "rm", "blog");
+
+// Update and roll back.
+await go("services/mail");
+await click("Update");
+const text = page.getByLabel("Specification");
+await text.fill((await text.inputValue()).replace('"1000"', '"2000"'));
+await see("Starts 2 tasks, stops 2");
+await page.getByRole("dialog").getByRole("button", { name: "Update" }).click();
+await see("sleep 2000");
+await click("Roll back");
+await page.getByRole("dialog").getByRole("button", { name: "Roll back" }).click();
+await page.locator(".facts").getByText("sleep 1000").waitFor();
+check(true, "updated and rolled back");
+
+// Why a task waits.
+await go("services/images");
+await see("Why tasks wait");
+await shot("waits");
+
+// An alert leads to the handbook.
+await go("alerts");
+await see("SeaworthyNoLeader");
+await judge("alerts");
+await page.locator("li", { hasText: "service images" }).getByText("What to do").click();
+await see("seaworthy service explain NAME");
+await judge("alert");
+
+// The lag of a topic moves. Only one manager coordinates groups, but all can say it.
+seaworthy("topic", "create", "orders", "--partitions", "3");
+seaworthy("topic", "produce", "orders", "first");
+seaworthy("group", "reset-offsets", "billing", "--topic", "orders", "--to", "start");
+await go("topics");
+await page.getByRole("row", { name: /orders.* 1 billing/ }).waitFor();
+await judge("topics");
+await page.getByRole("link", { name: "orders" }).click();
+seaworthy("topic", "produce", "orders", "second");
+await page.getByRole("row", { name: /billing.* 2$/ }).waitFor();
+await judge("topic");
+const json = async (address) => (await fetch(address)).json();
+for (const { name, http } of (await json(`${url}/v1/cluster`)).members) {
+  const { groups } = await json(`http://${http}/v1/groups?forward=true`);
+  const { lag } = await json(`http://${http}/v1/groups/${groups[0].name}?forward=true`);
+  check(lag === 2, `${name} knows the lag`);
+}
+
+// Connections to a published port.
+const port = String(Number(new URL(url).port) + 50);
+const server = "require('http').createServer((_, out) => out.end('1')).listen(process.env.PORT)";
+seaworthy("service", "create", "shop", "-p", port, "--wait", "--", process.execPath, "-e", server);
+await go("services/shop");
+const calling = setInterval(() => json(`http://127.0.0.2:${port}`).catch(() => {}), 500);
+await see(/→ shop\.1/);
+await page.getByRole("row", { name: /outside → shop [1-9]\d* 0$/ }).waitFor();
+
+// Calls between services. One of them goes to a port that `stock` does not have.
+const calls = `setInterval(() => {
+  for (const [name, address] of Object.entries(process.env))
+    if (name.startsWith('SEAWORTHY_ADDRESS_')) fetch('http://' + address, { method: 'HEAD' }).catch(() => {});
+}, 1000)`;
+// Not on the worker that dies: its counts would be lost.
+const node = ["--constraint", "node.name!=w4", "--wait", "--", process.execPath, "-e"];
+seaworthy("service", "create", "stock", "-p", String(Number(port) + 1), ...node, server);
+seaworthy("service", "create", "report", "--upstream", `shop:${port}`, "--upstream", "stock:81", ...node, calls);
+await page.getByRole("row", { name: /report → shop [1-9]\d* 0$/ }).waitFor();
+for (const hasText of [/Processor \d/, /Memory [1-9]\d* MiB/, /Requests [\d.]*[1-9]/, "Errors 0/s"])
+  await page.locator("figure", { hasText, has: page.locator("path[d*=L]") }).waitFor();
+check(true, "the charts of a service have lines");
+await judge("traffic");
+await go("services");
+await page.getByRole("row", { name: /report → stock [1-9]\d* [1-9]\d*$/ }).waitFor();
+await judge("services");
+clearInterval(calling);
+check(/^report +shop +[1-9]\d* +0$/m.test(seaworthy("service", "traffic")), "page and command show who calls whom");
+
+// Drain a worker.
+await go("nodes/w1");
+await click("Drain");
+await page.getByRole("dialog").getByText("These tasks are replaced").waitFor();
+await page.getByRole("dialog").getByRole("button", { name: "Drain" }).click();
+await headline("drained");
+await click("Activate");
+await page.getByRole("dialog").getByRole("button", { name: "Activate" }).click();
+await see("ready", { exact: true });
+check(true, "drained and activated w1");
+
+// A worker dies.
+process.kill(Number(victim), "SIGKILL");
+await go("");
+await see(/worker w4 is down, for/, { timeout: 90_000 });
+await see("worker w4 marked down");
+await see("report → shop");
+await see("are missing: no response", { state: "hidden" });
+check(true, "the page says that w4 is down, without reloading");
+await page.mouse.move(0, 0);
+await shot("worker-down");
+await page.getByRole("link", { name: "web", exact: true }).click();
+await page.locator(".facts").getByText("8/8").waitFor();
+check(true, "its tasks run elsewhere");
+for (const name of ["report", "stock", "shop"]) seaworthy("service", "rm", name);
+
+// With the keyboard only: digits choose pages, `/` the filter, arrows the row.
+await page.keyboard.press("5");
+await page.getByRole("heading", { name: "Nodes", exact: true }).waitFor();
+await page.keyboard.press("/");
+await page.keyboard.type("w2");
+await page.keyboard.press("Tab");
+await page.keyboard.press("Enter");
+await headline("w2");
+check(true, "keys lead to the page of w2");
+await judge("node");
+await go("nodes");
+await judge("nodes");
+await go("events");
+await judge("events");
+await go("what-if/w2");
+await see("Majority kept");
+await judge("what-if");
+
+// A large cluster. A second tab gets copies of a real worker and a real task, and the tasks change.
+const large = await browser.newPage({ viewport: { width: 1280, height: 860 } });
+large.setDefaultTimeout(60_000);
+const worker = (await json(`${url}/v1/nodes`)).nodes.find((one) => one.name === "w2");
+const task = (await json(`${url}/v1/tasks`)).tasks.find((one) => one.state === "running");
+await large.addInitScript(([worker, task]) => {
+  const real = fetch;
+  const many = (length, make) => Array.from({ length }, (_, id) => make(id));
+  const nodes = many(1_000, (id) => ({ ...worker, id, name: `w${id}` }));
+  const put = (id) => `event: put\ndata: ${JSON.stringify({ ...task, id, slot: id, node_id: id % 1_000 })}\n\n`;
+  const start = (stream) => {
+    const send = (text) => stream.enqueue(new TextEncoder().encode(text));
+    send(`${many(10_000, put).join("")}event: progress\ndata: {}\n\n`);
+    setInterval(() => send(many(20, put).join("")), 200);
+  };
+  window.fetch = async (path, options) => {
+    if (path.startsWith("/v1/nodes?")) return Response.json({ nodes });
+    if (path.startsWith("/v1/watch/tasks")) return new Response(new ReadableStream({ start }));
+    return real(path, options);
+  };
+}, [worker, task]);
+// Processor time, so that a busy machine does not fail the test.
+const session = await large.context().newCDPSession(large);
+await session.send("Performance.enable", { timeDomain: "threadTicks" });
+const used = async () =>
+  (await session.send("Performance.getMetrics")).metrics.find((one) => one.name === "TaskDuration").value;
+for (const [path, last] of [["", "[title^=w999]"], ["tasks", "[aria-rowcount='10001']"]]) {
+  await large.goto(`${url}/#/${path}`);
+  await large.locator(last).waitFor();
+  await large.screenshot({ path: `${shots}/large-${path || "overview"}.png` });
+  const before = await used();
+  await large.evaluate(async () => {
+    for (let frame = 0; frame < 100; frame++) await new Promise(requestAnimationFrame).then(() => scrollBy(0, 40));
+  });
+  const frameMs = 10 * ((await used()) - before);
+  check(frameMs < 16, `1,000 workers, 10,000 tasks: scrolling #/${path} takes ${frameMs.toFixed(1)} ms a frame`);
+}
+await large.close();
+
+// Login.
+const key = seaworthy("key", "create", "ann", "--all").match(/swk-\S+/)[0];
+seaworthy("cluster", "auth", "warn");
+for (let tries = 60; ; tries--) {
+  try {
+    seaworthy("cluster", "auth", "required");
+    break;
+  } catch (error) {
+    // The nodes get their certificates first.
+    if (tries === 0 || !String(error).includes("no certificate yet")) throw error;
+    await new Promise((resolve) => setTimeout(resolve, 1000));
+  }
+}
+await see("API key");
+// With a real key, over HTTPS.
+const secure = await page.goto(`${secureUrl}/`);
+const { protocol } = (await secure.securityDetails()) ?? {};
+check(protocol?.startsWith("TLS"), `the login page comes over ${protocol}`);
+await see("API key");
+await judge("login");
+await page.getByLabel("API key").fill("swk-wrong");
+await click("Log in");
+await page.getByRole("alert").waitFor();
+await page.getByLabel("API key").fill(key);
+await click("Log in");
+await see("Log out");
+await page.getByRole("link", { name: "Services" }).first().click();
+await see("registry.example/images:1");
+process.env.SEAWORTHY_API_KEY = key;
+seaworthy("service", "create", "later", "--", "sleep", "1001");
+await see("sleep 1001");
+check(true, "the page is live over HTTPS");
+const kept = await page.evaluate(() =>
+  [localStorage.length, document.cookie, location.href].join(" "),
+);
+check(kept === `0  ${secureUrl}/#/services`, "the key is in no cookie, address or lasting storage");
+await click("Log out");
+await page.getByLabel("API key").waitFor();
+check(true, "login and logout over HTTPS");
+
+await browser.close();
+console.log(problems.length ? `web: ${problems.length} problems` : "web: everything works");
+process.exit(problems.length ? 1 : 0);

@@ -1,8 +1,0 @@
-//! Prints the fields of all types that are stored or sent, for `ci/record-release`.
-#![expect(clippy::disallowed_macros, reason = "prints its result")]
-
-fn main() {
-    for line in ci::messages::all(&ci::tree::read()) {
-        println!("{line}");
-    }
-}

@@ -1,0 +1,87 @@
+"""ext4 on a loop device, which can lose power, fill up and freeze."""
+
+import contextlib
+import errno
+import fcntl
+import os
+import struct
+
+from . import Failure, run
+
+EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
+
+
+class Disk:
+    """A file system in an image. Each destructive method first calls `check_is_own`."""
+
+    def __init__(self, path, size_bytes=2 << 30):
+        self.path = os.path.realpath(path)
+        self.image = f"{self.path}.img"
+        with open(self.image, "xb") as image:
+            image.truncate(size_bytes)
+        run("mkfs.ext4", "-q", "-m0", self.image)
+        os.mkdir(self.path)
+        self.mount()
+
+    def mount(self):
+        run("mount", "-o", "loop", self.image, self.path)
+
+    def unmount(self):
+        """Also releases the loop device."""
+        if os.path.ismount(self.path):
+            run("umount", self.path)
+
+    def check_is_own(self):
+        """Without the mount, a fault would shut down, fill or freeze the disk of the host."""
+        device = os.stat(self.path).st_dev
+        backing_file = f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file"
+        with contextlib.suppress(FileNotFoundError), open(backing_file) as file:
+            if os.path.ismount(self.path) and file.read().strip() == self.image:
+                return
+        raise Failure(f"{self.path} is not on the loop device of {self.image}")
+
+    def cut_power(self):
+        """Loses all that was not synced. The disk works again after `unmount` and `mount`."""
+        self.check_is_own()
+        directory = os.open(self.path, os.O_RDONLY)
+        try:
+            fcntl.ioctl(directory, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+        finally:
+            os.close(directory)
+
+    @contextlib.contextmanager
+    def full(self):
+        self.check_is_own()
+        path = f"{self.path}/filler"
+        with open(path, "wb") as filler:
+            for step in (64 << 20, 1 << 20, 4096):
+                grow_until_full(filler.fileno(), step)
+        try:
+            yield
+        finally:
+            os.remove(path)
+            # Otherwise a loss of power in the next seconds brings the file back.
+            run("sync", self.path)
+
+    @contextlib.contextmanager
+    def frozen(self):
+        self.check_is_own()
+        run("fsfreeze", "--freeze", self.path)
+        try:
+            yield
+        finally:
+            run("fsfreeze", "--unfreeze", self.path)
+
+    def wipe(self):
+        self.check_is_own()
+        for name in set(os.listdir(self.path)) - {"lost+found"}:
+            run("rm", "-rf", f"{self.path}/{name}")
+
+
+def grow_until_full(descriptor, step):
+    try:
+        while True:
+            os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, step)
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise

@@ -1,0 +1,188 @@
+"""The reference deployment: three machines from `init` and `join`, with default settings.
+
+Each machine has its own network, PID, mount and UTS namespaces, and keeps its files in a directory
+with its name below the working directory. Needs the sandbox and its LAN.
+"""
+
+import contextlib
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+from pathlib import Path
+
+from . import Failure, binary, expect, run, shell, until
+from .disk import Disk
+from .network import SUBNET, Host
+
+READY = "Ctrl-C stops"
+
+
+class Machine:
+    """One machine, initially off. With `disk_bytes`, its data is on an ext4 disk of that size."""
+
+    def __init__(self, number, disk_bytes=None):
+        self.number, self.name, self.address = number, f"m{number}", f"{SUBNET}.{number}"
+        self.home = Path(self.name).resolve()
+        self.data = self.home / "data"
+        self.home.mkdir()
+        self.disk = Disk(self.data, disk_bytes) if disk_bytes else None
+        # The CLI with the context that `init` or `join` wrote here. It runs outside of the machine.
+        self.command = f"HOME={self.home} {shlex.quote(binary())}"
+        self.host = self.process = self.subcommand = None
+
+    def boot(self, arguments=None):
+        """Runs `seaworthy ARGUMENTS`, by default as after a reboot. Returns its output when it is ready."""
+        arguments = arguments or self.subcommand
+        self.subcommand = arguments.split()[0]
+        self.host = Host(self.name, self.number)
+        script = f"mount -t tmpfs none /run; mount -t tmpfs none /dev/shm; hostname {self.name};"
+        # A copy of another machine's mount would keep its file system alive through a power loss.
+        for path in self.home.parent.glob("m*/data"):
+            if path != self.data and path.is_mount():
+                script += f" umount {path};"
+        script += f" setsid env {self.command} {arguments} --data-dir {self.data} & wait"
+        namespaces = "setpriv --pdeathsig=KILL unshare --uts --pid --mount-proc --kill-child".split()
+        with open(self.home / "log", "w") as log:
+            self.process = subprocess.Popen([*self.host.wrapper, *namespaces, "bash", "-c", script],
+                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        until(f"{self.name} is ready", lambda: READY in self.log() or not self.is_running(), 180)
+        if READY not in self.log():
+            raise Failure(f"`{arguments}` failed on {self.name}:\n{self.log()}")
+        return self.log()
+
+    def is_running(self):
+        return self.process is not None and self.process.poll() is None
+
+    def power_off(self):
+        """Kills all processes and closes no connection. A `Disk` also loses its unsynced writes."""
+        if not self.process:
+            return
+        self.host.unplug()
+        if self.disk:
+            self.disk.cut_power()
+        # The first process of a PID namespace is reaped only after all others are gone.
+        for pid in children(self.process.pid):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        self.process.wait(120)
+        self.host.remove()
+        self.host = self.process = None
+        if self.disk:
+            self.disk.unmount()
+            self.disk.mount()
+
+    def quit(self):
+        """Asks the machine to stop with its tasks, so that the worker removes its cgroups."""
+        for init in children(self.process.pid):
+            for pid in children(init)[:1]:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGQUIT)
+
+    def wipe(self):
+        """Powers the machine off, and deletes its data and its context."""
+        self.power_off()
+        if self.disk:
+            self.disk.wipe()
+        else:
+            run("rm", "-rf", self.data)
+        run("rm", "-rf", self.home / ".config")
+
+    def log(self):
+        """The output since the last boot."""
+        return (self.home / "log").read_text(errors="replace")
+
+    def cli(self, arguments, prints="", seconds=0):
+        """Runs the CLI in a shell. It must succeed and print `prints`, within `seconds`."""
+        return expect(prints, f"{self.command} {arguments}", seconds)
+
+    def try_cli(self, arguments):
+        """Returns the exit code and the output."""
+        return shell(f"{self.command} {arguments}")
+
+    def json(self, arguments):
+        return json.loads(run("bash", "-c", f"{self.command} {arguments} --output json"))
+
+    def inside(self, line):
+        """Runs a shell command in the machine's namespaces. It must succeed."""
+        (init,) = children(self.process.pid)
+        return expect("", f"nsenter --target {init} --net --mount --pid --uts bash -c {shlex.quote(line)}")
+
+
+class Cluster:
+    """Machines with consecutive numbers. As a context manager, it creates the cluster and removes it."""
+
+    def __init__(self, size=3, first=1, disk_bytes=None):
+        self.machines = [Machine(number, disk_bytes) for number in range(first, first + size)]
+
+    def __enter__(self):
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.remove)
+            self.create()
+            on_failure.pop_all()
+        return self
+
+    def __exit__(self, failure, *_):
+        if failure:
+            self.print_logs()
+        self.remove()
+
+    def __iter__(self):
+        return iter(self.machines)
+
+    def __getitem__(self, name):
+        return {machine.name: machine for machine in self}[name]
+
+    def create(self):
+        """Runs `init` on the first machine, and the `join` that it prints on the others."""
+        first, *others = self.machines
+        join = re.search(r"seaworthy (join .*)", first.boot("init"))[1]
+        for machine in others:
+            machine.boot(join)
+
+    def running(self):
+        return [machine for machine in self if machine.is_running()]
+
+    def cli(self, arguments, prints="", seconds=0):
+        """As `Machine.cli`, with the context of the first running machine."""
+        return self.running()[0].cli(arguments, prints, seconds)
+
+    def json(self, arguments):
+        return self.running()[0].json(arguments)
+
+    def apply(self, compose):
+        """Writes compose.yaml, applies it, and waits for its services."""
+        Path("compose.yaml").write_text(compose)
+        return self.cli("apply --wait")
+
+    def leader(self):
+        def names():
+            return [node["name"] for node in self.json("node ls")["nodes"] if node["status"] == "leader"]
+
+        return self[until("a leader", names, ignore=[Failure])[0]]
+
+    def print_logs(self):
+        for machine in self:
+            print(shell(f"tail --verbose -n 30 {machine.home}/log")[1])
+
+    def remove(self):
+        running = self.running()
+        for machine in running:
+            machine.quit()
+        with contextlib.suppress(Failure):
+            until("the machines stop", lambda: not self.running(), 15)
+        for machine in self:
+            machine.power_off()
+        for machine in self:
+            if machine.disk:
+                machine.disk.unmount()
+            run("rm", "-rf", machine.home)
+
+
+def children(pid):
+    """The children of a single-threaded process, oldest first."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+    return []

@@ -1,0 +1,64 @@
+"""A LAN inside the sandbox: one bridge, and a network namespace for each host."""
+
+from . import run
+
+SUBNET = "192.0.2"
+# The test itself is on the LAN at this address, as the client outside of the cluster.
+GATEWAY = f"{SUBNET}.254"
+
+
+def ip(line):
+    return run("ip", *line.split())
+
+
+def create_lan():
+    # A bridge without an address of its own changes it as ports come and go.
+    ip("link add lan up address 02:00:00:00:00:fe type bridge")
+    ip(f"address add {GATEWAY}/24 dev lan")
+
+
+class Host:
+    """A network namespace on the LAN. Prefix a command with `wrapper` to run it there."""
+
+    def __init__(self, name, number):
+        self.name, self.address = name, f"{SUBNET}.{number}"
+        self.wrapper = ["nsenter", f"--net=/run/netns/{name}"]
+        ip(f"netns add {name}")
+        # The same MAC address after a reboot, so that the neighbors' ARP entries stay valid.
+        peer = f"name eth0 address 02:00:00:00:00:{number:02x} netns {name}"
+        ip(f"link add {name} up master lan type veth peer {peer}")
+        ip(f"-n {name} address add {self.address}/24 dev eth0")
+        ip(f"-n {name} link set eth0 up")
+        ip(f"-n {name} link set lo up")
+        ip(f"-n {name} route add default via {GATEWAY}")
+
+    def remove(self):
+        ip(f"link delete {self.name}")
+        ip(f"netns delete {self.name}")
+
+    def pids(self):
+        return [int(pid) for pid in ip(f"netns pids {self.name}").split()]
+
+    def unplug(self):
+        ip(f"link set {self.name} down")
+
+    def drop_from(self, others):
+        """Drops all packets that come from `others`."""
+        self._drop("prerouting", f"ip saddr {address_set(others)}")
+
+    def drop_to(self, others, port):
+        """Cuts this host's connections to a TCP port of `others`. Theirs to this host still work."""
+        self._drop("output", f"ip daddr {address_set(others)} tcp dport {port}")
+
+    def heal(self):
+        """Ends all network faults of this host. A worker's own rules stay."""
+        ip(f"link set {self.name} up")
+        run(*self.wrapper, "nft", "add table ip faults; delete table ip faults")
+
+    def _drop(self, hook, match):
+        chain = f"type filter hook {hook} priority 0; {match} drop;"
+        run(*self.wrapper, "nft", "-f", "-", stdin=f"table ip faults {{ chain on_{hook} {{ {chain} }}; }}")
+
+
+def address_set(hosts):
+    return "{ %s }" % ", ".join(host.address for host in hosts)
