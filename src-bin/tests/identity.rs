@@ -384,7 +384,7 @@ fn check_tokens_and_audit(operator: &Operator, dir: &Path) {
 /// What can be done with the certificate of a worker, while it is a member and after its removal.
 fn check_certificates(operator: &Operator, servers: &[Server], worker: &Worker) {
     if Command::new("openssl").arg("version").output().is_err() {
-        return println!("skipped: openssl is not installed");
+        return test_skip::skip("openssl is not installed");
     }
     let manager = servers[2].http;
     let peer = peer_address(&servers[2]);

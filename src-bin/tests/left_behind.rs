@@ -145,7 +145,7 @@ fn worker_as_process_1_leaves_no_zombies() {
         command
     };
     if !unshare().arg("true").status().unwrap().success() {
-        return; // Only root may create namespaces.
+        return test_skip::skip("needs root");
     }
     let dir = tempfile::tempdir().unwrap();
     let http = free_ports(1)[0].to_string();

@@ -278,7 +278,7 @@ fn task_with_changed_title_is_taken_over_and_stopped() {
 #[test]
 fn task_with_changed_title_is_taken_over_without_cgroups() {
     if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
-        return; // Without root, the previous test covers this case.
+        return test_skip::skip("needs root");
     }
     check_task_with_changed_title(Rights::None);
 }
@@ -289,7 +289,7 @@ fn tasks_are_stopped_although_other_processes_are_unreadable() {
     if tried.unwrap().success() {
         check_task_with_changed_title(Rights::HidePid);
     } else {
-        eprintln!("cannot mount /proc here: nothing is tested");
+        test_skip::skip("cannot mount /proc here");
     }
 }
 
@@ -297,7 +297,7 @@ fn tasks_are_stopped_although_other_processes_are_unreadable() {
 fn stopping_a_task_keeps_the_workers_unit() {
     match Rights::unit() {
         Some(rights) => check_task_with_changed_title(rights),
-        None => eprintln!("cannot create cgroups here: nothing is tested"),
+        None => test_skip::skip("cannot create cgroups here"),
     }
 }
 

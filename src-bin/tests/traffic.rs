@@ -472,7 +472,7 @@ fn etcdctl_reaches_an_etcd_task_through_routes() {
     {
         let why = "needs etcd, etcdctl and openssl";
         assert!(std::env::var("TEST_CONTAINERS").is_err(), "{why}");
-        return eprintln!("not tested: {why}");
+        return test_skip::skip(why);
     }
     let dir = tempfile::tempdir().unwrap();
     let mut servers = three(dir.path());

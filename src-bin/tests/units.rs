@@ -66,7 +66,7 @@ fn systemd_accepts_the_units() {
             .arg(file)
             .output()
         else {
-            return; // systemd is not installed.
+            return test_skip::skip("needs systemd");
         };
         // The exit code is not reliable.
         let stderr = String::from_utf8(checked.stderr).unwrap();

@@ -36,7 +36,7 @@ pub(crate) fn is_possible() -> bool {
     if !is_possible {
         let why = "needs root, iproute2, nftables, crun, busybox-static, curl and openssl";
         assert!(std::env::var("TEST_CONTAINERS").is_err(), "{why}");
-        eprintln!("not tested: {why}");
+        test_skip::skip(why);
     }
     is_possible
 }

@@ -1,7 +1,6 @@
 //! Tests processes whose ids have wrapped around, in a PID namespace.
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_macros,
     reason = "the test runs itself in a namespace"
 )]
 
@@ -29,7 +28,7 @@ async fn a_child_with_a_lower_id_is_not_taken_for_the_started_process() {
         if in_namespace(&format!("echo 100 > {LAST_ID}")) {
             assert!(in_namespace("\"$TEST\"; exit"));
         } else {
-            eprintln!("skipped: this system does not let the test choose process ids");
+            test_skip::skip("this system does not let the test choose process ids");
         }
         return;
     };

@@ -2,7 +2,6 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    clippy::disallowed_macros,
     reason = "tests with real processes, files and sockets"
 )]
 
@@ -37,7 +36,7 @@ fn openssl(dir: &Path, arguments: &str, input: &str) -> (bool, String) {
 fn is_installed() -> bool {
     let found = Command::new("openssl").arg("version").output().is_ok();
     if !found {
-        println!("skipped: openssl is not installed");
+        test_skip::skip("openssl is not installed");
     }
     found
 }

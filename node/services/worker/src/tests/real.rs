@@ -534,7 +534,7 @@ impl TestWorker {
         let output = self.output(99);
         let is_caged = output.contains("/seaworthy-");
         if !is_caged {
-            tracing::warn!(output, "cgroups are not available: test skipped");
+            test_skip::skip("needs cgroups");
         }
         is_caged
     }

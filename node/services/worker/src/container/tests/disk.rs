@@ -46,7 +46,7 @@ async fn a_failed_copy_of_an_image_leaves_nothing_behind() {
 async fn a_new_volume_is_owned_by_the_images_user() {
     let worker = TestWorker::new();
     if !worker.executor.runtime.is_root() {
-        return; // Only root can change owners.
+        return test_skip::skip("needs root");
     }
     let image_config = json!({ "User": "1001:7", "Cmd": ["true"] });
     worker.registry.put("h/web:1", &image_config, ("a", "1"));

@@ -1,6 +1,7 @@
 //! Containers with a real runtime, where one is installed.
 
 use super::*;
+use test_skip::skip;
 
 /// Runs the same checks with a real runtime. It is skipped, with a line on the terminal, only where
 /// the runtime cannot run its own example: no fault of the worker can cause that.
@@ -54,12 +55,6 @@ async fn a_real_runtime_behaves_like_the_fake_one() {
         .await
         .unwrap();
     worker.dies_and_takes_all_with_it().await;
-}
-
-/// Not with `eprintln`, which is hidden for a test that passes.
-fn skip(why: &str) {
-    let line = format!("SKIPPED a_real_runtime_behaves_like_the_fake_one: {why}\n");
-    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
 }
 
 /// Runs the container that the runtime's command `spec` describes: a shell without input.
