@@ -98,8 +98,8 @@ struct LiveArgs {
     rest: Vec<String>,
 }
 
-/// Runs the command line. Sweeps begin with `seed_of_sources`, unless a flag sets their first seed.
-pub fn main(seed_of_sources: u64) -> ExitCode {
+/// Runs the command line. Sweeps begin with `default_seed`, unless a flag sets their first seed.
+pub fn main(default_seed: u64) -> ExitCode {
     disable_address_randomisation();
     restore_sigpipe();
     warm_up();
@@ -117,7 +117,7 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
         }
     }
     let result = match storm.command {
-        Command::Run(args) => sweep::run(&args, seed_of_sources),
+        Command::Run(args) => sweep::run(&args, default_seed),
         Command::Explore(args) => explore(&args),
         Command::Rehearse(args) => rehearse(&args),
         Command::Merge(args) => sweep::merge(&args),
@@ -126,8 +126,8 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
         Command::Shrink(args) => plan_command::shrink_and_save(&args),
         Command::Save(args) => save::save(&args, parallel_runs(0)),
         Command::New(args) => file::new(&args),
-        Command::Determinism(args) => determinism(&args, seed_of_sources),
-        Command::Coverage(args) => coverage(&args, seed_of_sources),
+        Command::Determinism(args) => determinism(&args, default_seed),
+        Command::Coverage(args) => coverage(&args, default_seed),
         Command::Handbook(args) => handbook(&args),
         Command::Metrics(args) => metrics(&args),
         Command::List(args) => list(&args),
@@ -137,7 +137,7 @@ pub fn main(seed_of_sources: u64) -> ExitCode {
             args.rest.join(" ")
         )),
         Command::Mutants(args) => mutants(&args),
-        Command::Planted(args) => crate::planted::command::planted(&args, seed_of_sources),
+        Command::Planted(args) => crate::planted::command::planted(&args, default_seed),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,

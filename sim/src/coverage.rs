@@ -44,12 +44,10 @@ pub(crate) struct CoverageArgs {
 }
 
 /// Runs a sweep and prints what it did not reach. Returns whether all runs passed.
-pub(crate) fn coverage(args: &CoverageArgs, seed_of_sources: u64) -> Result<bool> {
+pub(crate) fn coverage(args: &CoverageArgs, default_seed: u64) -> Result<bool> {
     edges::share_map();
     let (sweep, mix) = (&args.sweep, args.sweep.mix()?);
-    let chosen = mix
-        .runs(sweep.first_seed(seed_of_sources))
-        .take(sweep.seeds);
+    let chosen = mix.runs(sweep.first_seed(default_seed)).take(sweep.seeds);
     let (mut runs, mut failed) = (0, 0);
     run_all(
         chosen.map(|run| sweep.job(run)),

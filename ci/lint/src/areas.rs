@@ -84,7 +84,13 @@ pub fn unknown_names(tree: &Tree) -> Vec<Finding> {
     let names = PURE.iter().chain(&BELOW_THEIR_CALLERS);
     names
         .filter(|name| !crates.contains_key(**name))
-        .map(|name| Finding::new("ci/lint/src/areas.rs", 0, format!("there is no crate `{name}`")))
+        .map(|name| {
+            Finding::new(
+                "ci/lint/src/areas.rs",
+                0,
+                format!("there is no crate `{name}`"),
+            )
+        })
         .collect()
 }
 

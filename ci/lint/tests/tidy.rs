@@ -117,7 +117,10 @@ fn every_requirement_id_of_a_scenario_is_explained() {
 #[test]
 fn messages_of_all_releases_are_still_read() {
     let tree = tree::read();
-    let previous = tree["ci/packaging/previous-release"].lines().last().unwrap();
+    let previous = tree["ci/packaging/previous-release"]
+        .lines()
+        .last()
+        .unwrap();
     assert!(tree.contains_key(&format!("ci/releases/{previous}/messages.txt")));
     let current = messages::all(&tree);
     over(&tree, "/messages.txt", |path, text| {

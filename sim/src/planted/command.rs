@@ -31,7 +31,7 @@ pub struct PlantedArgs {
     /// Maximum number of runs per bug; after that it counts as missed
     #[arg(long, value_name = "N", default_value_t = 2_000)]
     seeds_max: usize,
-    /// First seed of the sweep [default: derived from the sources, as for `storm run`]
+    /// First seed of the sweep [default: the one that CI uses]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
     /// Search only for this bug (repeatable)
@@ -69,7 +69,7 @@ enum PlantedCommand {
 }
 
 /// Searches for bugs; false if one was missed, or if its run also fails without it.
-pub fn planted(args: &PlantedArgs, seed_of_sources: u64) -> Result<bool> {
+pub fn planted(args: &PlantedArgs, default_seed: u64) -> Result<bool> {
     if let Some(PlantedCommand::Replay { bug, without, run }) = &args.tell {
         return replay_with_bug(bug, !without, run);
     }
@@ -92,7 +92,7 @@ pub fn planted(args: &PlantedArgs, seed_of_sources: u64) -> Result<bool> {
             Some(scenario) => Mix::even(vec![scenario]),
             None => Mix::by_cost(scenarios::all(), &Costs::stored()),
         },
-        first_seed: args.first_seed.unwrap_or(seed_of_sources),
+        first_seed: args.first_seed.unwrap_or(default_seed),
         runs_max: args.seeds_max,
     };
     let findings = search(&bugs, &scope, at_once, print_finding);

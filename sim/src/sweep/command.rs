@@ -37,7 +37,7 @@ pub(crate) struct SweepArgs {
     #[arg(long, value_name = "N", default_value_t = 300)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=RUNS_MAX))]
     pub(crate) seeds: usize,
-    /// First seed of each scenario [default: derived from the sources, so new after each change]
+    /// First seed of each scenario [default: the one that CI uses]
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u64>,
     /// Run only this scenario (repeatable)
@@ -107,9 +107,9 @@ impl SweepArgs {
         !self.evenly && self.scenario.is_empty()
     }
 
-    /// The first seed; `of_sources` unless a flag sets it.
-    pub(crate) fn first_seed(&self, of_sources: u64) -> u64 {
-        self.first_seed.unwrap_or(of_sources)
+    /// The first seed; `default_seed` unless a flag sets it.
+    pub(crate) fn first_seed(&self, default_seed: u64) -> u64 {
+        self.first_seed.unwrap_or(default_seed)
     }
 
     pub(crate) fn at_once(&self) -> usize {
@@ -160,11 +160,11 @@ fn check_names(scenarios: &[Scenario]) -> Result<()> {
 }
 
 /// Makes the runs and prints their summary. Returns whether all checks passed.
-pub(crate) fn run(args: &RunArgs, seed_of_sources: u64) -> Result<bool> {
+pub(crate) fn run(args: &RunArgs, default_seed: u64) -> Result<bool> {
     let (mix, files) = args.mix_and_files()?;
     let (first_seed, count) = match args.seed {
         Some(seed) => (seed, mix.shares().count()),
-        None => (args.sweep.first_seed(seed_of_sources), args.sweep.seeds),
+        None => (args.sweep.first_seed(default_seed), args.sweep.seeds),
     };
     let shard = args.shard.unwrap_or_default();
     let create =

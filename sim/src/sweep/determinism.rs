@@ -29,8 +29,8 @@ type Traces = BTreeMap<(String, u64), (String, u64, u64)>;
 /// Makes each run twice, in ways that must not change it. The first one records its events. The
 /// second one has another number of neighbours, and its plan was written and read as JSON; or it
 /// has a fresh process, as a replay does. Returns whether all traces are equal.
-pub(crate) fn determinism(args: &SweepArgs, seed_of_sources: u64) -> Result<bool> {
-    let (mix, first_seed) = (args.mix()?, args.first_seed(seed_of_sources));
+pub(crate) fn determinism(args: &SweepArgs, default_seed: u64) -> Result<bool> {
+    let (mix, first_seed) = (args.mix()?, args.first_seed(default_seed));
     let runs: Vec<Run<'_>> = mix.runs(first_seed).take(args.seeds).collect();
     let (mut first, mut second) = (Traces::new(), Traces::new());
     let job = |index: usize| {

@@ -4,8 +4,10 @@
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
-    let first_seed = env!("STORM_FIRST_SEED").parse();
-    sim::cli::main(first_seed.expect("the build script prints a number"))
+    /// Where sweeps start by default, and so in CI. It advances when work on an issue begins, and
+    /// never to get rid of a failure.
+    const FIRST_SEED: u64 = 91_726_000_000;
+    sim::cli::main(FIRST_SEED)
 }
 
 #[cfg(not(madsim))]
