@@ -33,6 +33,7 @@ pub mod vault;
 pub mod watches;
 
 pub use keys::Checked;
+pub use put_secret::check_secret;
 pub use refusal::refusal;
 
 use crate::backup::SnapshotReader;

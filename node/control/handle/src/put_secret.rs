@@ -18,6 +18,19 @@ use std::time::Duration;
 /// Attempts when others update the same secret at the same time.
 const TRIES: u32 = 5;
 
+/// Refuses an invalid name, and a value of `bytes` that is empty or too long.
+pub fn check_secret(name: &str, bytes: usize) -> Result<(), Error> {
+    service::check::secret_name(name)
+        .map_err(|message| Error::new(Code::InvalidArgument, message))?;
+    if !(1..=VALUE_BYTES_MAX).contains(&bytes) {
+        let message = format!(
+            "the value of secret {name} has {bytes} bytes: it must have 1 to {VALUE_BYTES_MAX}"
+        );
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    Ok(())
+}
+
 impl Handle {
     /// Creates the secret `name`, or sets a new value. Returns the new version.
     pub async fn put_secret(
@@ -27,16 +40,7 @@ impl Handle {
         is_new: bool,
         timeout: Option<Duration>,
     ) -> Result<(u64, Outcome), Error> {
-        if let Err(message) = service::check::secret_name(name) {
-            return Err(Error::new(Code::InvalidArgument, message));
-        }
-        if value.is_empty() || value.len() > VALUE_BYTES_MAX {
-            let message = format!(
-                "the value of secret {name} has {} bytes: it must have 1 to {VALUE_BYTES_MAX}",
-                value.len()
-            );
-            return Err(Error::new(Code::InvalidArgument, message));
-        }
+        check_secret(name, value.len())?;
         let vault = self.vault()?;
         let end = self.deadline(timeout);
         let mut tries = 0;

@@ -31,6 +31,28 @@ const HORIZON_MS: u64 = 7 * 24 * 3_600_000;
 /// sum of times overflows.
 const LEASE_MS: u64 = 1 << 40;
 
+/// Applies `command` to a private copy of the state, as if it were the next entry of the log.
+pub fn apply_to_copy(copy: &mut ClusterState, command: Command, now_ms: u64) -> Result<(), Error> {
+    let at = EntryContext {
+        index: copy.index.saturating_add(1),
+        term: Term(0),
+        time_ms: now_ms,
+    };
+    copy.apply(&command.into(), at).map_err(refusal_error)?;
+    // The index becomes the id of a new service, so the next command needs another one.
+    copy.index = at.index;
+    Ok(())
+}
+
+/// The error that a client gets when the state machine refuses its command.
+pub fn refusal_error(refused: base::records::Refused) -> Error {
+    refusal(Refused {
+        reason: refused.why as i32,
+        message: refused.message,
+        current: None,
+    })
+}
+
 /// The state of a dry run.
 pub struct DryRun {
     /// A copy of the fleet that the dry run changes.
@@ -70,18 +92,7 @@ impl DryRun {
             condition: PutCondition::None,
         };
         if action != "none" {
-            let at = EntryContext {
-                index: cluster.index.saturating_add(1),
-                term: Term(0),
-                time_ms: now_ms,
-            };
-            copy.apply(&command.into(), at).map_err(|refused| {
-                refusal(Refused {
-                    reason: refused.why as i32,
-                    message: refused.message,
-                    current: None,
-                })
-            })?;
+            apply_to_copy(&mut copy, command, now_ms)?;
         }
         suspend_schedules(&mut copy.fleet.view);
         let service = copy.fleet.service(&name);

@@ -20,6 +20,7 @@ pub mod access;
 pub mod backup;
 pub mod brokers;
 pub mod call;
+pub mod changes;
 pub mod cluster;
 pub mod conditions;
 pub mod diagnostics;

@@ -198,6 +198,8 @@ pub enum ExtraRight {
     Spec,
     /// The same for the specification to which the service returns.
     PreviousSpec,
+    /// The same for each specification in a series of changes.
+    SpecsOfChanges,
     /// `exec` for the service of the task, and the rights for what the task has got.
     Exec,
     /// `secret-values` for the secret.

@@ -21,12 +21,13 @@
 use crate::access::*;
 use crate::backup::*;
 use crate::brokers::{BrokersAnswer, RebalanceAnswer, RebalanceRequest};
+use crate::changes::ChangesRequest;
 use crate::cluster::*;
 use crate::diagnostics::{ManagerLogAnswer, ProfileAnswer};
 use crate::events::EventsAnswer;
 use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
-use crate::header::WriteHeader;
+use crate::header::{ReadHeader, WriteHeader};
 use crate::kv::{
     CompactRequest, DeleteAnswer, GetAnswer, LeaseAnswer, LeaseRequest, PutAnswer, RangeAnswer,
     SessionAnswer,
@@ -159,6 +160,9 @@ operations! {
     /// Dry run: shows which tasks a new or changed service would start and stop on each node.
     PlanService: POST "/v1/plan" (Json<Spec>) -> Json<PlanAnswer>,
         Read, Read(Service), [], [TooLarge, Conflict];
+    /// Dry run: fails as the first of these writes would that the cluster refuses.
+    CheckChanges: POST "/v1/check" (Json<ChangesRequest>) -> Json<ReadHeader>,
+        Read, Operate(Service) + SpecsOfChanges, [], [NotFound, TooLarge, Conflict, ReadOnly];
     /// Returns a service with its specification and status.
     ShowService: GET "/v1/services/{name}" -> Json<ServiceAnswer>,
         Read, Read(Service), [SERVICE, ETAG], [NotFound];

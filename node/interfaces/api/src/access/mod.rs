@@ -38,6 +38,7 @@ use crate::server::request::ApiRequest;
 use crate::services::secrets;
 use crate::workers::access as worker_access;
 use access::{AuthMode, TokenRole};
+use api_types::changes::{Change, ChangesRequest};
 use api_types::operation::ExtraRight;
 use api_types::operations::Id;
 use api_types::params::{
@@ -225,6 +226,7 @@ fn check_role(
     }
     match call.route.id {
         Id::Transact => check_transaction(call, caller)?,
+        Id::CheckChanges => check_changes(call, caller)?,
         Id::MoveVolume => {
             let check = |name: &str| {
                 caller.check(&Needed::Role(
@@ -352,6 +354,24 @@ fn check_transaction(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error
         })
 }
 
+fn check_changes(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error> {
+    let check = |object| caller.check(&Needed::Role(rights::Role::Operate, object));
+    let ChangesRequest { changes } = call.json()?;
+    if changes.is_empty() {
+        return check(Object::Cluster);
+    }
+    changes.iter().try_for_each(|change| {
+        let (kind, name) = match change {
+            Change::CreateSecret { name, .. } => (Kind::Secret, name),
+            Change::PutService { spec } => (Kind::Service, &spec.name),
+            Change::RestartService { name } | Change::RemoveService { name } => {
+                (Kind::Service, name)
+            }
+        };
+        check(Object::Named(kind, name.as_bytes()))
+    })
+}
+
 /// Checks what the operation needs besides its role.
 fn check_extra_right(
     cluster: &ClusterState,
@@ -373,6 +393,13 @@ fn check_extra_right(
     };
     match right {
         ExtraRight::Spec => check_new_spec(&call.json()?),
+        ExtraRight::SpecsOfChanges => {
+            let ChangesRequest { changes } = call.json()?;
+            changes.iter().try_for_each(|change| match change {
+                Change::PutService { spec } => check_new_spec(spec),
+                _ => Ok(()),
+            })
+        }
         ExtraRight::PreviousSpec => {
             let service = cluster.fleet.service(&call.required(&SERVICE));
             let target = service.and_then(|service| match call.get(&TO_VERSION) {

@@ -116,6 +116,7 @@ handlers! {
     ListServices => services::list,
     WatchServices => fleet_watch::services,
     PlanService => plan::plan,
+    CheckChanges => services::check::check,
     ShowService => services::show,
     PutService => services::put,
     RemoveService => services::remove,

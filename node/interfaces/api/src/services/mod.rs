@@ -1,6 +1,7 @@
 //! Service and task routes: create, update, scale, roll back and remove services; read services and
 //! tasks.
 
+pub(crate) mod check;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod explain;
@@ -122,8 +123,12 @@ pub(crate) async fn rebalance(call: ApiRequest) -> Result<Reply<ServiceWritten>,
 
 pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
     let name = call.required(&SERVICE);
-    let cluster = call.newest_cluster().await?;
-    let service = find(&cluster, &name)?;
+    let command = restart_command(&*call.newest_cluster().await?, &name)?;
+    write_service(&call, name, command).await
+}
+
+fn restart_command(cluster: &ClusterState, name: &str) -> Result<Command, Error> {
+    let service = find(cluster, name)?;
     let mut spec = Spec::clone(&service.current.spec);
     if spec.schedule.is_some() {
         let error = Error::new(
@@ -142,7 +147,7 @@ pub(crate) async fn restart(call: ApiRequest) -> Result<Reply<ServiceWritten>, E
         .ok_or_else(|| invalid(format!("`restarts` of service {name} is at its maximum")))?;
     let (id, version) = (service.id, service.current.version);
     let condition = PutCondition::Version { id, version };
-    write_service(&call, name, Command::ServicePut { spec, condition }).await
+    Ok(Command::ServicePut { spec, condition })
 }
 
 pub(crate) async fn pause(call: ApiRequest) -> Result<Reply<ServiceWritten>, Error> {
@@ -173,9 +178,7 @@ async fn write_service(
     name: String,
     command: Command,
 ) -> Result<Reply<ServiceWritten>, Error> {
-    if let Command::ServiceCreate { spec } | Command::ServicePut { spec, .. } = &command {
-        crate::access::reserved_ports::check_free(spec, &call.api)?;
-    }
+    check_command(call, &command)?;
     let (done, place) = call.commit_for_result(command).await?;
     match done {
         CommandResult::Service { id, version } => {
@@ -189,6 +192,14 @@ async fn write_service(
         }
         other => Err(unexpected_outcome(&other)),
     }
+}
+
+/// The checks that the state machine cannot make, because they need the addresses of the members.
+fn check_command(call: &ApiRequest, command: &Command) -> Result<(), Error> {
+    if let Command::ServiceCreate { spec } | Command::ServicePut { spec, .. } = command {
+        crate::access::reserved_ports::check_free(spec, &call.api)?;
+    }
+    Ok(())
 }
 
 /// The result does not belong to this command, which is a bug. The command was applied.

@@ -57,6 +57,9 @@ impl World {
         let stored = Arc::clone(&spec);
         let mut terminal = TestTerminal::new(move |asked| {
             let mut spec = stored.lock().unwrap();
+            if asked.line.starts_with("POST /v1/check") {
+                return (200, "{}".to_owned());
+            }
             if !asked.line.starts_with("GET") {
                 *spec = serde_json::from_str(&asked.body).unwrap();
                 return crate::services::tests::written(1);

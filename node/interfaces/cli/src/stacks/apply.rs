@@ -1,7 +1,8 @@
 //! `apply`: makes the services of a stack match its Compose file.
 //!
-//! It is not a transaction. It first checks what it can, writes each service only if nobody has
-//! changed it meanwhile, and removes services last. Repeating it finishes an interrupted run.
+//! It plans all writes, and lets the cluster check them before it makes the first one. It is not a
+//! transaction: it writes each service only if nobody has changed it meanwhile, and removes
+//! services last. Repeating it finishes an interrupted run.
 
 use crate::services::reasons::{self, Reasons};
 use crate::services::{
@@ -12,13 +13,17 @@ use crate::stacks::args::ApplyStack;
 use crate::stacks::{remove_service, secrets as stack_secrets, services_with_prefix, unchanged};
 use crate::{Context, Error, Exit, Output};
 use api_types::Call;
+use api_types::changes::{Change, ChangesRequest};
 use api_types::operations::{
-    CreateSecret, CreateService, PlanService, PutService, RestartService, ShowSecret, ShowVolume,
+    CheckChanges, CreateSecret, CreateService, PutService, RestartService, ShowSecret, ShowVolume,
 };
 use api_types::params::{IF_MATCH, SECRET, VOLUME};
+use api_types::secrets::SecretRequest;
 use api_types::services::ServiceInfo;
 use api_types::volumes::VolumeInfo;
 use base::error::{self, Code};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use client::remote::Remote;
 use compose::project::{Condition, Dependency, Project, Stack};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -44,12 +49,39 @@ struct Run<'a> {
     stack: Stack,
     /// The services of the file that exist.
     existing: Vec<ServiceInfo>,
-    /// Services of the stack that are not in the file, and have not been removed yet.
+    /// Services of the stack that are not in the file.
     surplus: Vec<ServiceInfo>,
     /// The version that each service has got, or kept.
     versions: BTreeMap<String, u64>,
     /// For the output as JSON.
     changes: Vec<Value>,
+}
+
+/// What happens to one service. A [`ServiceInfo`] is the service as it was read at the start.
+enum Step<'a> {
+    Create(&'a Spec),
+    Update(ServiceInfo, &'a Spec),
+    Restart(ServiceInfo),
+    Keep(ServiceInfo),
+    Remove(ServiceInfo),
+}
+
+impl Step<'_> {
+    /// The write that this step makes, if any.
+    fn change(&self) -> Option<Change> {
+        match self {
+            Step::Create(spec) | Step::Update(_, spec) => Some(Change::PutService {
+                spec: Box::new(Spec::clone(spec)),
+            }),
+            Step::Restart(old) => Some(Change::RestartService {
+                name: old.name.clone(),
+            }),
+            Step::Remove(old) if !old.removing => Some(Change::RemoveService {
+                name: old.name.clone(),
+            }),
+            Step::Remove(_) | Step::Keep(_) => None,
+        }
+    }
 }
 
 pub(crate) async fn run(
@@ -146,9 +178,8 @@ impl Run<'_> {
         pin.pin_stack(specs, uploads, self.remote, self.context)
             .await?;
         let secrets = stack_secrets::resolve(&self.stack, specs, self.remote).await?;
-        for spec in specs.iter() {
-            self.check_change(spec).await?;
-        }
+        let steps = self.plan(specs).await?;
+        self.check(&secrets, &steps).await?;
         for secret in secrets {
             if !self.options.dry_run {
                 self.remote
@@ -158,11 +189,9 @@ impl Run<'_> {
             self.report("secret", &secret.name, "created", "");
         }
         let removed = Vec::from_iter(self.surplus.iter().map(|service| service.name.clone()));
-        for spec in specs.iter() {
-            self.remove(|old| is_in_the_way(old, spec)).await?;
-            self.put(spec).await?;
+        for step in &steps {
+            self.execute(step).await?;
         }
-        self.remove(|_| true).await?;
         if self.options.wait {
             self.wait(specs, &removed).await?;
         }
@@ -286,71 +315,99 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Asks whether the cluster would accept the service, unless that depends on other changes.
-    async fn check_change(&self, spec: &Spec) -> Result<(), Error> {
-        let mut own = self.existing.iter().chain(&self.surplus);
-        if !own.any(|old| {
-            old.spec == *spec || old.name != spec.name && old.spec.port_conflict(spec).is_some()
-        }) {
-            self.remote
-                .send(Call::<PlanService>::new().body(spec))
-                .await?;
+    /// Decides what happens to each service, and in which order.
+    async fn plan<'s>(&self, specs: &'s [Spec]) -> Result<Vec<Step<'s>>, Error> {
+        let (mut steps, mut surplus) = (Vec::new(), self.surplus.clone());
+        for spec in specs {
+            let in_the_way = surplus.extract_if(.., |old| is_in_the_way(&old.spec, spec));
+            steps.extend(in_the_way.map(Step::Remove));
+            let old = self.existing.iter().find(|old| old.name == spec.name);
+            let step = match old.cloned() {
+                None => Step::Create(spec),
+                Some(old) if old.spec != *spec => Step::Update(old, spec),
+                Some(old) if self.follows_change(&old.name, &steps) => Step::Restart(old),
+                Some(old) if self.is_failed_dependency(&old).await? => Step::Restart(old),
+                Some(old) => Step::Keep(old),
+            };
+            steps.push(step);
         }
-        Ok(())
+        steps.extend(surplus.into_iter().map(Step::Remove));
+        Ok(steps)
     }
 
-    async fn put(&mut self, spec: &Spec) -> Result<(), Error> {
-        let name = &spec.name;
-        let old = self.existing.iter().find(|old| old.name == *name);
-        let mut diff = String::new();
-        let (action, version) = match old {
-            Some(old)
-                if old.spec == *spec
-                    && !self.follows_change(name)
-                    && !self.is_failed_dependency(old).await? =>
-            {
-                ("unchanged", old.version)
+    /// Fails if the cluster would refuse any of the writes.
+    async fn check(&self, secrets: &[SecretRequest], steps: &[Step<'_>]) -> Result<(), Error> {
+        let secrets = secrets.iter().map(|secret| Change::CreateSecret {
+            name: secret.name.clone(),
+            bytes: STANDARD
+                .decode(&secret.value)
+                .map_or(0, |value| value.len()),
+        });
+        let changes = Vec::from_iter(secrets.chain(steps.iter().filter_map(Step::change)));
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let call = Call::<CheckChanges>::new().body(&ChangesRequest { changes });
+        match self.remote.send(call).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.code == Code::NotFound => {
+                let hint = "nothing was changed; run it again, with the CLI of version 0.1 if managers still run that";
+                Err(error.hint(hint).into())
             }
-            Some(old) if old.spec == *spec && self.options.dry_run => ("restarted", old.version),
-            Some(old) if old.spec == *spec => {
-                self.wait_for_dependencies(name).await?;
-                let call = of::<RestartService>(name);
-                ("restarted", self.remote.call(call).await?.0.version)
-            }
-            Some(old) if self.options.dry_run => {
-                diff = explain::diff(&old.spec, spec);
-                ("updated", 0)
-            }
-            None if self.options.dry_run => ("created", 0),
-            Some(old) => {
-                self.wait_for_dependencies(name).await?;
-                let call = of::<PutService>(name).with(&IF_MATCH, unchanged(old));
-                let (written, _) = self.remote.call(call.body(spec)).await?;
-                ("updated", written.version)
-            }
-            None => {
-                self.wait_for_dependencies(name).await?;
-                let call = Call::<CreateService>::new().body(spec);
-                ("created", self.remote.call(call).await?.0.version)
-            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn execute(&mut self, step: &Step<'_>) -> Result<(), Error> {
+        let (name, action) = match step {
+            Step::Create(spec) => (&spec.name, "created"),
+            Step::Update(old, _) => (&old.name, "updated"),
+            Step::Restart(old) => (&old.name, "restarted"),
+            Step::Keep(old) => (&old.name, "unchanged"),
+            Step::Remove(old) => (&old.name, "removed"),
         };
-        self.versions.insert(name.clone(), version);
+        let mut diff = String::new();
+        if !self.options.dry_run {
+            self.write(name, step).await?;
+        } else if let Step::Update(old, spec) = step {
+            diff = explain::diff(&old.spec, spec);
+        }
         self.report("service", name, action, &diff);
         Ok(())
     }
 
-    /// Whether this run has changed a service on which `name` depends with `restart: true`.
-    fn follows_change(&self, name: &str) -> bool {
-        let is_changed = |old: &&ServiceInfo| {
-            self.versions
-                .get(&old.name)
-                .is_some_and(|version| *version != old.version)
+    async fn write(&mut self, name: &str, step: &Step<'_>) -> Result<(), Error> {
+        if !matches!(step, Step::Keep(_) | Step::Remove(_)) {
+            self.wait_for_dependencies(name).await?;
+        }
+        let version = match step {
+            Step::Create(spec) => {
+                let call = Call::<CreateService>::new().body(spec);
+                self.remote.call(call).await?.0.version
+            }
+            Step::Update(old, spec) => {
+                let call = of::<PutService>(name).with(&IF_MATCH, unchanged(old));
+                self.remote.call(call.body(spec)).await?.0.version
+            }
+            Step::Restart(_) => {
+                let call = of::<RestartService>(name);
+                self.remote.call(call).await?.0.version
+            }
+            Step::Keep(old) => old.version,
+            Step::Remove(old) => return remove_service(old, self.remote).await,
         };
+        self.versions.insert(name.to_owned(), version);
+        Ok(())
+    }
+
+    /// Whether `earlier` changes a service on which `name` depends with `restart: true`.
+    fn follows_change(&self, name: &str, earlier: &[Step<'_>]) -> bool {
         self.stack.dependencies.iter().any(|dependency| {
-            let mut changed = self.existing.iter().filter(is_changed);
-            dependency.restarts
-                && dependency.service == name
-                && changed.any(|old| old.name == dependency.needs)
+            let changes_it = |step: &Step<'_>| match step {
+                Step::Update(old, _) | Step::Restart(old) => old.name == dependency.needs,
+                _ => false,
+            };
+            dependency.restarts && dependency.service == name && earlier.iter().any(changes_it)
         })
     }
 
@@ -361,17 +418,6 @@ impl Run<'_> {
             dependency.needs == job.name && dependency.condition == Condition::Completed
         });
         Ok(is_needed && failed_task(job, self.remote).await?.is_some())
-    }
-
-    async fn remove(&mut self, is_chosen: impl Fn(&Spec) -> bool) -> Result<(), Error> {
-        let chosen = Vec::from_iter(self.surplus.extract_if(.., |old| is_chosen(&old.spec)));
-        for old in chosen {
-            if !self.options.dry_run {
-                remove_service(&old, self.remote).await?;
-            }
-            self.report("service", &old.name, "removed", "");
-        }
-        Ok(())
     }
 
     async fn wait_for_dependencies(&self, name: &str) -> Result<(), Error> {

@@ -47,10 +47,8 @@ impl Fleet {
         if data.sealed.len() > SEALED_LEN_MAX {
             return refuse(Refusal::Invalid, format!("secret {name} is too long"));
         }
-        if known.is_none() && self.secrets.len() >= SECRETS_MAX {
-            let message =
-                format!("the cluster has {SECRETS_MAX} secrets, the maximum: remove some first");
-            return refuse(Refusal::Invalid, message);
+        if known.is_none() {
+            self.check_room_for_secrets(1)?;
         }
         let secret = self.secrets.or_default(name.to_owned());
         if version == 1 {
@@ -71,6 +69,16 @@ impl Fleet {
         };
         self.emit(kind, EventSubject::default(), message, at);
         Ok(CommandResult::Secret { version })
+    }
+
+    /// Refuses `count` more secrets if they would exceed the cluster's limit.
+    pub fn check_room_for_secrets(&self, count: usize) -> Result<(), Refused> {
+        if self.secrets.len() + count > SECRETS_MAX {
+            let message =
+                format!("the cluster has {SECRETS_MAX} secrets, the maximum: remove some first");
+            return refuse(Refusal::Invalid, message);
+        }
+        Ok(())
     }
 
     pub(super) fn remove_secret(
