@@ -1,9 +1,9 @@
 //! Where the healthy tasks of services listen, read from the fleet.
 //!
 //! Each manager derives this from its own applied state and notes at which entry it saw a service
-//! change. Another manager may have seen the same change earlier, never before the entry that made
-//! it. So a worker can continue with any manager: it gets everything that changed after the index
-//! of its last answer, and perhaps something twice.
+//! change. It looks only when a worker asks, so it can miss a change that was undone in between,
+//! such as a task's restart. Another manager may have reported just that state. So a worker gets
+//! only the changes if it has a state that this manager has seen, and everything otherwise.
 
 use base::types::{ServiceId, WorkerId};
 use fleet::Fleet;
@@ -27,6 +27,8 @@ pub struct Endpoints {
     index: u64,
     /// The last entry at which a service changed or disappeared.
     changed: u64,
+    /// For each worker, the last entry whose state both it and this manager have seen.
+    synced: BTreeMap<WorkerId, u64>,
 }
 
 impl Endpoints {
@@ -35,10 +37,9 @@ impl Endpoints {
         if cluster.index <= self.index {
             return;
         }
-        if self.index == 0 {
-            // Services may have disappeared before this manager started.
-            self.changed = cluster.index;
-        }
+        let registered = &cluster.fleet.worker_details;
+        self.synced
+            .retain(|worker, _| registered.contains_key(worker));
         let mut before = std::mem::take(&mut self.services);
         for service in cluster.fleet.view.services.values() {
             if service.removing || !service.current.spec.is_reachable() {
@@ -65,11 +66,18 @@ impl Endpoints {
         self.index = cluster.index;
     }
 
-    /// What changed after the entry `after`; none if nothing did.
-    pub fn newer(&self, worker: WorkerId, after: u64) -> Option<EndpointsAnswer> {
-        if self.changed <= after {
+    /// What `worker` lacks if it has the state at the entry `after`; none if it lacks nothing.
+    pub fn newer(&mut self, worker: WorkerId, after: u64) -> Option<EndpointsAnswer> {
+        if after > self.index {
             return None;
         }
+        let has_seen = after == self.index || self.synced.get(&worker) == Some(&after);
+        let after = if has_seen { after } else { 0 };
+        if self.changed <= after {
+            self.synced.insert(worker, after);
+            return None;
+        }
+        self.synced.insert(worker, self.index);
         let changed = self.services.values().filter(|(at, _)| *at > after);
         Some(EndpointsAnswer {
             index: self.index,
@@ -243,6 +251,7 @@ mod tests {
             address: "10.0.0.9:8200".to_owned(),
             ..WorkerDetails::default()
         };
+        cluster.fleet.worker_details.insert(OTHER, details.clone());
         cluster.fleet.worker_details.insert(WorkerId(2), details);
         for id in (1..=tasks).map(TaskId) {
             let task = Task {
@@ -294,6 +303,20 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_that_only_another_manager_saw_does_not_hide_the_task() {
+        let (mut endpoints, mut cluster) = (Endpoints::default(), cluster(1));
+        endpoints.update(&cluster);
+        endpoints.newer(OTHER, 0).unwrap();
+        // The task is down at entry 11, as the worker learns elsewhere, and runs again at 12.
+        assert_eq!(endpoints.newer(OTHER, 11), None, "this manager is behind");
+        cluster.index = 12;
+        endpoints.update(&cluster);
+        let answer = endpoints.newer(OTHER, 11).unwrap();
+        assert_eq!((answer.index, answer.changed[0].tasks.len()), (12, 1));
+        assert_eq!(endpoints.newer(OTHER, 12), None);
+    }
+
+    #[test]
     fn a_manager_that_has_just_started_tells_of_removed_services() {
         let mut endpoints = Endpoints::default();
         endpoints.update(&at(20));
@@ -305,7 +328,7 @@ mod tests {
     fn workers_learn_different_parts_of_a_large_service() {
         let mut endpoints = Endpoints::default();
         endpoints.update(&cluster(1_000));
-        let of = |worker| {
+        let mut of = |worker| {
             endpoints
                 .newer(WorkerId(worker), 0)
                 .unwrap()
