@@ -78,7 +78,8 @@
 //! secrets. The program: [`config`]; `running`, start and stop; `agent`, the main loop;
 //! `manager_client`, the connections to managers; `traffic`, the tasks behind published ports, for
 //! the proxy (crate `proxy`); [`network`], the interface to the network of containers;
-//! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes.
+//! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes;
+//! [`tree`], the traversal of files that tasks control.
 //!
 //! # Caveats
 //!
@@ -117,6 +118,7 @@ mod running;
 pub mod task;
 mod traffic;
 mod transfer;
+pub mod tree;
 
 pub use config::WorkerConfig;
 pub use core::Worker;
