@@ -131,7 +131,7 @@ async fn serve(
 /// The directory of the cluster's data.
 enum DataDir {
     /// A temporary directory, removed with the cluster.
-    Temporary(tempfile::TempDir),
+    Temporary(PathBuf),
     /// A directory that is kept.
     Kept(PathBuf),
 }
@@ -142,16 +142,27 @@ impl DataDir {
             return Ok(DataDir::Kept(dir.into()));
         }
         let made = tempfile::Builder::new().prefix("seaworthy-dev-").tempdir();
-        made.map(DataDir::Temporary).map_err(|error| {
-            let message = format!("cannot create a data directory: {error}");
-            Error::local(message, "choose one with --data-dir")
-        })
+        made.map(|dir| DataDir::Temporary(dir.keep()))
+            .map_err(|error| {
+                let message = format!("cannot create a data directory: {error}");
+                Error::local(message, "choose one with --data-dir")
+            })
     }
 
     fn path(&self) -> &Path {
         match self {
-            DataDir::Temporary(dir) => dir.path(),
-            DataDir::Kept(dir) => dir,
+            DataDir::Temporary(dir) | DataDir::Kept(dir) => dir,
+        }
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // Not with `TempDir`, which recurses: this holds the files of tasks.
+        if let DataDir::Temporary(dir) = self
+            && let Err(error) = ::worker::tree::remove(dir)
+        {
+            tracing::warn!(?dir, %error, "cannot remove the data directory");
         }
     }
 }

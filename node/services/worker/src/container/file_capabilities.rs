@@ -1,10 +1,9 @@
 //! The capabilities that `setcap` has given to the programs of an image. They are set last, because
 //! a write or a new owner removes them.
 
-use rustix::fs::{XattrFlags, fsetxattr, lgetxattr, lsetxattr};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use std::io::{self, Read};
 use std::os::fd::AsFd;
-use std::path::Path;
 
 const ATTRIBUTE: &str = "security.capability";
 const PAX_KEY: &[u8] = b"SCHILY.xattr.security.capability";
@@ -24,10 +23,10 @@ pub(super) fn unpack(entry: &mut tar::Entry<'_, impl Read>, file: impl AsFd) -> 
     Ok(())
 }
 
-pub(super) fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: impl AsFd, to: impl AsFd) {
     let mut value = [0; VALUE_BYTES_MAX];
-    if let Ok(length) = lgetxattr(from, ATTRIBUTE, &mut value) {
-        warn(lsetxattr(
+    if let Ok(length) = fgetxattr(from, ATTRIBUTE, &mut value) {
+        warn(fsetxattr(
             to,
             ATTRIBUTE,
             &value[..length],

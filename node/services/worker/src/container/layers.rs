@@ -1,4 +1,4 @@
-//! Root file systems on disk: unpacking layers on top of each other, and copying the result.
+//! Root file systems on disk: unpacking layers on top of each other.
 //!
 //! A layer is an archive with the files that it adds, and whiteouts for the files that it removes.
 //! Nothing in an archive can refer to a file outside of the root ([`super::tree`]): the modes and
@@ -9,7 +9,6 @@
 //!
 //! Not supported: extended attributes other than file capabilities.
 #![expect(
-    clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "files below the worker's directory; runs on an I/O thread"
 )]
@@ -17,11 +16,11 @@
 use super::tree::{Dir, Missing, Tree, invalid};
 use super::zstd::Zstd;
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, fchown, lchown, symlink};
+use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Component, Path, PathBuf};
 use tar::EntryType;
 
@@ -68,7 +67,7 @@ impl Budget {
     }
 
     /// Counts one entry with `bytes` of contents.
-    fn spend(&mut self, bytes: u64) -> io::Result<()> {
+    pub(super) fn spend(&mut self, bytes: u64) -> io::Result<()> {
         let left = self.bytes.checked_sub(bytes);
         self.bytes = left.ok_or_else(|| {
             invalid(&format!(
@@ -82,7 +81,7 @@ impl Budget {
     }
 
     /// Counts the path of an entry.
-    fn spend_name(&mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn spend_name(&mut self, path: &Path) -> io::Result<()> {
         let left = self.names.checked_sub(path.as_os_str().len() as u64);
         self.names = left.ok_or_else(|| invalid("the paths of its files are too long in total"))?;
         Ok(())
@@ -369,109 +368,13 @@ fn relative(path: &Path) -> io::Result<Option<PathBuf>> {
     Ok((!below.as_os_str().is_empty()).then_some(below))
 }
 
-/// Copies a root file system that does not change meanwhile; `to` must not exist. Uses reflinks
-/// where the file system supports them.
-pub(super) fn copy(from: &Path, to: &Path, is_root: bool, budget: &mut Budget) -> io::Result<()> {
-    let mut copying = Copying {
-        is_root,
-        budget,
-        linked: BTreeMap::new(),
-    };
-    copying.copy(from, to)
-}
-
-/// State of a copy.
-struct Copying<'a> {
-    /// Whether owners can be set.
-    is_root: bool,
-    budget: &'a mut Budget,
-    /// Copies of files with several hard links, by device and inode of the original.
-    linked: BTreeMap<(u64, u64), PathBuf>,
-}
-
-impl Copying<'_> {
-    fn copy(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let metadata = fs::symlink_metadata(from)?;
-        let kind = metadata.file_type();
-        let inode = (metadata.dev(), metadata.ino());
-        if let Some(first) = self.linked.get(&inode).filter(|_| kind.is_file()) {
-            self.budget.spend(0)?;
-            return fs::hard_link(first, to);
-        }
-        self.budget
-            .spend(if kind.is_file() { metadata.len() } else { 0 })?;
-        if kind.is_symlink() {
-            symlink(fs::read_link(from)?, to)?;
-            return if self.is_root {
-                lchown(to, Some(metadata.uid()), Some(metadata.gid()))
-            } else {
-                Ok(())
-            };
-        }
-        if kind.is_file() {
-            copy_file(from, to)?;
-            if metadata.nlink() > 1 {
-                self.linked.insert(inode, to.to_owned());
-            }
-            apply_metadata(to, &metadata, metadata.mode(), self.is_root)?;
-            if self.is_root {
-                super::file_capabilities::copy(from, to);
-            }
-            return Ok(());
-        }
-        if !kind.is_dir() {
-            return Ok(());
-        }
-        fs::create_dir(to)?;
-        for child in fs::read_dir(from)? {
-            let name = child?.file_name();
-            self.copy(&from.join(&name), &to.join(&name))?;
-        }
-        apply_metadata(
-            to,
-            &metadata,
-            dir_mode(metadata.mode(), self.is_root),
-            self.is_root,
-        )
-    }
-}
-
-/// Copies the contents of a file, with its holes.
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let (mut from, mut to) = (File::open(from)?, File::create_new(to)?);
-    match rustix::fs::ioctl_ficlone(&to, &from) {
-        Ok(()) => Ok(()),
-        // Another file system, or one without reflinks.
-        Err(_) => pour(&mut from, &mut to),
-    }
-}
-
-/// Sets owner, mode and time of a copy like those of the original. In this order, because changing
-/// the owner clears the setuid bits.
-fn apply_metadata(path: &Path, metadata: &Metadata, mode: u32, is_root: bool) -> io::Result<()> {
-    if is_root {
-        chown(path, Some(metadata.uid()), Some(metadata.gid()))?;
-    }
-    fs::set_permissions(path, Permissions::from_mode(mode & 0o7777))?;
-    set_time(path, u64::try_from(metadata.mtime()).unwrap_or(0))
-}
-
 /// The mode of a directory. Without root, the worker itself must be able to write to it and delete
 /// it.
-fn dir_mode(mode: u32, is_root: bool) -> u32 {
+pub(super) fn dir_mode(mode: u32, is_root: bool) -> u32 {
     (mode & 0o7777) | if is_root { 0 } else { 0o700 }
 }
 
-/// Sets the modification time, seconds.
-fn set_time(path: &Path, mtime: u64) -> io::Result<()> {
-    match File::open(path) {
-        // A file of another owner that this user cannot read: the time is not worth an error.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        file => file?.set_modified(time(mtime)),
-    }
-}
-
-fn time(seconds: u64) -> std::time::SystemTime {
+pub(super) fn time(seconds: u64) -> std::time::SystemTime {
     std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.min(1 << 40))
 }
 
@@ -482,6 +385,9 @@ fn id(number: u64) -> io::Result<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::container::copy::copy;
+    use std::fs;
+    use std::os::unix::fs::MetadataExt;
 
     /// An archive of entries: name, type, and contents or link target.
     fn archive(entries: &[(&str, EntryType, &str)]) -> tempfile::NamedTempFile {

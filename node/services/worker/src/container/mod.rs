@@ -22,7 +22,8 @@
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
 //! filter for system calls; `network`, their namespaces and name files; `host`, what they get from
-//! the machine; [`shim`], their standard streams; [`image_volumes`]; `import`; `subpaths`.
+//! the machine; [`shim`], their standard streams; [`image_volumes`]; `import`; `subpaths`; `copy`;
+//! `eviction`.
 //!
 //! Caveats:
 //! - Files that a container writes outlive the attempt, but not the task.
@@ -41,6 +42,7 @@
 #[cfg(test)]
 mod archive_tests;
 mod bundle;
+mod copy;
 mod download;
 mod eviction;
 mod exec;

@@ -1,7 +1,7 @@
 //! What a service mounts besides volumes, and the first contents of volumes.
 
 use super::files::disk_error;
-use super::layers::{self, Budget};
+use super::layers::Budget;
 use super::tree::{Missing, Tree};
 use super::{permanent_error, temporary_error};
 use crate::files::secret_files::path_of;
@@ -198,7 +198,7 @@ pub(super) fn fill_volume(
             return copy_access(&root.join(&dir.path), volume, is_root);
         }
         remove_dir(&part);
-        layers::copy(&root.join(&dir.path), &part, is_root, budget)?;
+        super::copy::copy(&root.join(&dir.path), &part, is_root, budget)?;
         rustix::fs::syncfs(&lock)?;
         fs::rename(&part, &copy)?;
     }

@@ -528,7 +528,7 @@ fn fill_bundle(
         root = from.to_owned();
         overlay::create(tmp, from)
     } else {
-        layers::copy(from, &root, is_root, &mut budget)
+        super::copy::copy(from, &root, is_root, &mut budget)
     };
     laid.map_err(|error| unpacking(image, tmp, &error))?;
     for (mount, volume) in &options.volumes {

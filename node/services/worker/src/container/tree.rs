@@ -17,14 +17,14 @@ use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Maximum number of symbolic links that are followed for one path.
 const LINKS_MAX: usize = 40;
-/// Maximum depth of a directory. Removing a tree opens one descriptor per level.
-pub(crate) const DEPTH_MAX: usize = 128;
+/// Maximum depth of a directory in an image. Each entry is resolved from the root.
+const DEPTH_MAX: usize = 128;
 
 /// Flags to open a directory for lookups.
 const LOOK: OFlags = OFlags::PATH
@@ -278,17 +278,7 @@ impl Dir {
 
     /// Removes `name` recursively; a missing one is no error.
     pub(crate) fn remove(&self, name: &OsStr) -> io::Result<()> {
-        if !self.is_dir(name)? {
-            return match fs::unlinkat(&self.fd, name, AtFlags::empty()) {
-                Ok(()) | Err(Errno::NOENT) => Ok(()),
-                Err(error) => Err(error.into()),
-            };
-        }
-        let inside = self.enter(name)?;
-        for child in self.list(name)? {
-            inside.remove(&child)?;
-        }
-        Ok(fs::unlinkat(&self.fd, name, AtFlags::REMOVEDIR)?)
+        crate::tree::remove_at(self.fd.as_fd(), name.as_ref()).map(drop)
     }
 
     fn read(&self, name: &OsStr, most: u64) -> io::Result<Vec<u8>> {

@@ -273,11 +273,8 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 
 /// Removes a directory; a missing one is no error.
 fn remove(dir: &Path) {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::error!(dir = %dir.display(), %error, "cannot remove secrets");
-        }
-        _ => {}
+    if let Err(error) = crate::tree::remove(dir) {
+        tracing::error!(dir = %dir.display(), %error, "cannot remove secrets");
     }
 }
 

@@ -400,11 +400,10 @@ pub(crate) fn make_dirs(dirs: &[PathBuf]) -> Result<(), ExecutorError> {
 
 /// Removes a directory; a missing one is no error.
 pub(crate) fn remove_dir(dir: &Path) {
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(dir = %dir.display(), %error, "cannot remove a directory");
-        }
-        _ => {}
+    match crate::tree::remove(dir) {
+        Ok(None) => {}
+        Ok(Some(mount)) => tracing::warn!(?mount, "mounted files are not deleted"),
+        Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot remove a directory"),
     }
 }
 

@@ -12,8 +12,12 @@
     reason = "volume directories; runs on an I/O thread"
 )]
 
+mod destination;
+#[cfg(test)]
+mod hostile_tests;
 mod pack;
 mod pax;
+mod sparse;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -21,6 +25,7 @@ mod unpack;
 use crate::files::size_limit::{SizeLimits, image};
 use crate::files::space::free_and_reserve;
 use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED};
+use crate::tree;
 use base::error::{Code, Error};
 use bytes::Bytes;
 use pack::Packer;
@@ -28,7 +33,7 @@ use rt::{Clock, TaskGroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -245,13 +250,10 @@ impl Copies {
         self.imports.remove(name);
         self.exports.retain(|export| export.name != name);
         let (volume, all) = (self.volume(name), self.dir.join("volumes"));
-        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
-        if device(&volume.join(FILES)).is_some_and(|own| Some(own) != device(&all)) {
-            tracing::warn!(volume = name, "not deleted: an operator has mounted it");
-            return Ok(());
-        }
         unless_missing(fs::remove_file(image(&volume)))?;
-        remove_tree(&volume)?;
+        if let Some(mount) = tree::remove(&volume)? {
+            tracing::warn!(volume = name, ?mount, "mounted files are not deleted");
+        }
         unless_missing(File::open(all).and_then(|all| all.sync_all()))?;
         // Against late writes, and against a restored cluster that would start with it empty.
         volumes::record(&self.dir, name)
@@ -260,7 +262,7 @@ impl Copies {
 
 fn begin_import(volume: &Path) -> io::Result<Unpacker> {
     let partial = volume.join(PARTIAL);
-    remove_tree(&partial)?;
+    tree::remove(&partial)?;
     fs::create_dir_all(&partial)?;
     fs::set_permissions(volume, Permissions::from_mode(CLOSED_MODE))?;
     Unpacker::new(&partial)
@@ -275,23 +277,6 @@ fn complete(volume: &Path, mut unpacker: Unpacker) -> io::Result<()> {
     File::open(volume)?.sync_all()
 }
 
-/// Removes a directory that no task uses.
-fn remove_tree(top: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(top) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-        removed => return unless_missing(removed),
-    }
-    // Only root can empty a read-only directory.
-    let mut open = vec![top.to_owned()];
-    while let Some(dir) = open.pop() {
-        fs::set_permissions(&dir, Permissions::from_mode(CLOSED_MODE))?;
-        for entry in fs::read_dir(dir)?.flatten() {
-            open.extend(entry.file_type()?.is_dir().then(|| entry.path()));
-        }
-    }
-    fs::remove_dir_all(top)
-}
-
 fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
@@ -302,10 +287,4 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 fn interrupted() -> io::Error {
     let message = "the export has ended, perhaps by a restart of the worker: begin it again";
     io::Error::new(ErrorKind::ConnectionReset, message)
-}
-
-/// Adds the name of a file to an error.
-fn about(path: &Path, error: &io::Error) -> io::Error {
-    let path: String = path.to_string_lossy().chars().take(200).collect();
-    io::Error::new(error.kind(), format!("{path:?}: {error}"))
 }

@@ -1,7 +1,7 @@
 //! Tests of archives and sessions, on real files.
 
 use super::*;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use tar::EntryType;
 
 fn copies(dir: &tempfile::TempDir) -> Copies {
@@ -90,7 +90,10 @@ fn a_copy_has_the_same_files_modes_times_and_links() {
         5
     );
     import(&mut copies, "a.2", &archive).unwrap();
-    assert!(export(&mut copies, "a.2") == archive);
+    let with_holes = export(&mut copies, "a.2");
+    assert!(with_holes.len() < archive.len() / 2);
+    import(&mut copies, "a.3", &with_holes).unwrap();
+    assert!(export(&mut copies, "a.3") == with_holes);
     assert!(fs::read(new.join("second")).unwrap() == contents);
     let second = fs::metadata(new.join("second")).unwrap();
     assert_eq!((second.nlink(), second.mode() & 0o7777), (2, 0o4751));
@@ -112,7 +115,7 @@ fn hostile_archives_reach_nothing_outside() {
         (&[(Symlink, ".", outside)], false),
         (&[(Link, "a", &victim)], false),
         (&[(Symlink, "a", outside), (Link, "b", "a/victim")], false),
-        (&[(Symlink, "a", outside), (Regular, "a/victim", "")], true),
+        (&[(Symlink, "a", outside), (Regular, "a/victim", "")], false),
         (&[(Symlink, "a", &victim), (Regular, "a", "")], true),
     ];
     for (number, (entries, is_accepted)) in cases.into_iter().enumerate() {

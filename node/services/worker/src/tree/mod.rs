@@ -10,6 +10,10 @@
 #![expect(clippy::disallowed_types, reason = "runs on an I/O thread")]
 
 mod cursor;
+#[cfg(test)]
+pub(crate) mod hostile;
+#[cfg(test)]
+mod tests;
 mod walker;
 
 pub(crate) use cursor::Cursor;
