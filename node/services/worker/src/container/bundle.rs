@@ -27,20 +27,25 @@ const MARK: &str = "SEAWORTHY_MARK";
 const NET_RAW: &str = "NET_RAW";
 /// Maximum length of a host name, bytes: that of a DNS label. The kernel allows one more.
 const HOST_NAME_BYTES_MAX: usize = 63;
+/// The highest user or group id, as in Docker. To the kernel, `u32::MAX` means "stay root".
+const ID_MAX: u32 = i32::MAX.cast_unsigned();
 /// CPU quota period, microseconds.
 const PERIOD_US: u64 = 100_000;
 /// Minimum CPU quota that the kernel accepts, microseconds.
 const QUOTA_US_MIN: u64 = 1_000;
-/// Kernel files that are hidden from containers.
-const MASKED: [&str; 9] = [
+/// Kernel files that are hidden from containers, as by Docker. `host` adds one for each CPU.
+const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
+    "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
     "/proc/sched_debug",
     "/proc/scsi",
     "/proc/timer_list",
+    "/proc/timer_stats",
+    "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
 /// Kernel files that are read-only for containers.
@@ -64,7 +69,8 @@ pub(super) struct User {
 
 impl User {
     /// Resolves `user` (`user` or `user:group`, names or numbers, may be empty) with the image's
-    /// `/etc/passwd` and `/etc/group`. `added` are more groups.
+    /// `/etc/passwd` and `/etc/group`. `added` are more groups. A number is never looked up as a
+    /// name, or the image could map it to root.
     pub(super) fn find(
         user: &str,
         added: &[String],
@@ -74,11 +80,20 @@ impl User {
         let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
         let row = |text: &str, key: &str| {
             let mut rows = text.lines().map(fields).filter(|row| row.len() > 2);
-            rows.find(|row| row[0] == key || row[2] == key)
+            if is_number(key) {
+                let id = parse_id(key)?;
+                rows.find(|row| parse_id(&row[2]) == Some(id))
+            } else {
+                rows.find(|row| row[0] == key)
+            }
         };
         let number = |text: &str, file: &str| {
-            text.parse::<u32>().map_err(|_| {
-                permanent_error(format!("the user {user:?} is not in the image's {file}"))
+            parse_id(text).ok_or_else(|| {
+                permanent_error(if is_number(text) {
+                    format!("the user {user:?} has the id {text}: use one from 0 to {ID_MAX}")
+                } else {
+                    format!("the user {user:?} is not in the image's {file}")
+                })
             })
         };
         let (name, team) = user.split_once(':').unwrap_or((user, ""));
@@ -105,13 +120,13 @@ impl User {
                 .lines()
                 .map(fields)
                 .filter(|row| row.get(3).is_some_and(has_user));
-            groups.extend(rows.filter_map(|row| row[2].parse::<u32>().ok()));
+            groups.extend(rows.filter_map(|row| parse_id(&row[2])));
         }
         for name in added {
-            let gid = row(group, name).map_or(name.parse(), |row| row[2].parse());
-            groups.insert(gid.map_err(|_| {
+            let gid = row(group, name).map_or(parse_id(name), |row| parse_id(&row[2]));
+            groups.insert(gid.ok_or_else(|| {
                 permanent_error(format!(
-                    "the group {name:?} is not in the image's /etc/group: use its number"
+                    "the group {name:?} is not in the image's /etc/group: use its number, from 0 to {ID_MAX}"
                 ))
             })?);
         }
@@ -122,6 +137,16 @@ impl User {
             home,
         })
     }
+}
+
+/// Also true for a number that is no valid id.
+fn is_number(text: &str) -> bool {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn parse_id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id| *id <= ID_MAX)
 }
 
 /// Host name of a container: `SERVICE-SLOT`, with the service name cut if it is too long.
@@ -331,7 +356,7 @@ impl Bundle<'_> {
             )
         };
         let mut mounts = vec![
-            mount("proc", "/proc", &[]),
+            mount("proc", "/proc", &["nosuid", "noexec", "nodev"]),
             mount(
                 "tmpfs",
                 "/dev",
@@ -534,6 +559,24 @@ mod tests {
         assert_eq!(find("101:staff"), Ok((101, 50, "/srv".to_owned())));
         assert_eq!(find("9000:9"), Ok((9000, 9, "/".to_owned())));
         assert!(find("nobody").unwrap_err().message.contains("/etc/passwd"));
+    }
+
+    #[test]
+    fn image_cannot_map_a_number_to_root() {
+        let find = |user: &str, added: &str| {
+            let table = format!("{}:x:0:0\n{added}:x:0:0\n", user.replace(':', ":x:0:0\n"));
+            let user = User::find(user, &[added.to_owned()], &table, &table).ok()?;
+            Some((user.uid, Vec::from_iter(user.groups)))
+        };
+        for user in ["1000:50", "01000:+50"] {
+            assert_eq!(find(user, "7"), Some((1000, vec![7, 50])));
+        }
+        for id in ["-1", "2147483648", "4294967295", "4294967296"] {
+            assert_eq!(find(id, "7"), None);
+            assert_eq!(find(&format!("1:{id}"), "7"), None);
+            assert_eq!(find("1:1", id), None);
+        }
+        assert!(User::find("app", &[], "app:x:4294967295:1", "").is_err());
     }
 
     #[test]

@@ -51,11 +51,24 @@ pub(super) fn configure(
     if spec.container.init {
         add_init(config)?;
     }
+    if let Some(Value::Array(masked)) = config["linux"].get_mut("maskedPaths") {
+        masked.extend(thermal_counters().map(|path| json!(path)));
+    }
     if !is_root {
         return check_rootless(spec);
     }
     limit_swap(spec, config);
     add_devices(&spec.container, &mut config["linux"])
+}
+
+/// They are a side channel that tells what other programs compute.
+fn thermal_counters() -> impl Iterator<Item = PathBuf> {
+    let cpus = fs::read_dir("/sys/devices/system/cpu")
+        .into_iter()
+        .flatten()
+        .flatten();
+    cpus.map(|cpu| cpu.path().join("thermal_throttle"))
+        .filter(|path| path.exists())
 }
 
 /// The capabilities that this process can pass on.
