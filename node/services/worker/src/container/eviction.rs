@@ -1,5 +1,8 @@
-//! Kills a container whose own files fill the disk, as the kubelet does under disk pressure.
-//! Otherwise one task could stop the databases of its worker.
+//! Takes disk space and inodes back from containers, as the kubelet does under disk pressure.
+//! Otherwise one task could stop the databases and the manager of its machine.
+//!
+//! A task's logs and its whole bundle count, whether its container runs or not, and so do deleted
+//! files that it keeps open. Volumes do not: their files are never deleted to make room.
 #![expect(
     clippy::disallowed_methods,
     reason = "files below the worker's directory; runs on an I/O thread"
@@ -7,88 +10,188 @@
 
 use super::files::container_pid;
 use super::key::parse_handle;
-use super::{ContainerExecutor, Key, Signal, overlay};
-use crate::files::size_limit::image;
-use crate::files::space::free_and_reserve;
+use super::store::{RECORD_FILE, ROOTFS, TaskImage, read_record};
+use super::{ContainerExecutor, Key, Signal};
+use crate::executor::Executor;
+use crate::files::logs;
+use crate::files::space::{Shortage, shortages};
 use crate::process::remove_dir;
+use crate::tree::{self, Usage};
 use base::sync::lock;
-use std::collections::BTreeMap;
+use base::types::TaskId;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+/// A container that holds less than this fraction of the reserve is never evicted.
+const SMALL_DIVISOR: u64 = 16;
+
+/// Keeps a bundle from being deleted while its container starts.
+#[derive(Clone, Default)]
+pub(super) struct BundleLocks(Arc<Mutex<BTreeMap<TaskId, Arc<tokio::sync::Mutex<()>>>>>);
+
+impl BundleLocks {
+    pub(super) fn of(&self, task: TaskId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = lock(&self.0);
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(task).or_default())
+    }
+}
+
+/// What can be taken from a container.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Holding {
+    Logs,
+    Files,
+}
 
 impl ContainerExecutor {
-    /// If the reserve is not free, kills the container with the largest upper layer. One that is
-    /// smaller than the reserve is not the cause.
     pub(super) async fn evict(&self) {
         let (io_thread, dir) = (&self.store.io_thread, self.dir.clone());
-        if let Ok(Some((free, reserve))) = io_thread.run(move || free_and_reserve(&dir)).await
-            && free < reserve
+        for shortage in io_thread
+            .run(move || shortages(&dir))
+            .await
+            .unwrap_or_default()
         {
-            self.evict_above(reserve).await;
+            self.relieve(shortage).await;
         }
     }
 
-    pub(super) async fn evict_above(&self, reserve: u64) {
-        let io_thread = &self.store.io_thread;
-        let running = self.running_containers().await.unwrap_or_default();
-        let mut largest = None;
-        for (key, process) in running
-            .iter()
-            .filter_map(|attempt| parse_handle(&attempt.handle))
-        {
-            let bundle = self.bundle(key.task);
-            let measure = move || match fs::metadata(image(&bundle.join(overlay::LIMITED))) {
-                Ok(image) => image.blocks() * 512,
-                Err(_) => size(&bundle.join(overlay::UPPER)) + deleted_size(&bundle).unwrap_or(0),
-            };
-            let bytes = io_thread.run(measure).await.unwrap_or(0);
-            largest = largest.max(Some((bytes, key, process)));
-        }
-        let Some((bytes, key, process)) = largest.filter(|(bytes, ..)| *bytes > reserve) else {
+    /// Frees the largest holding, unless containers together hold less than the reserve: then they
+    /// are not the cause.
+    pub(super) async fn relieve(&self, shortage: Shortage) {
+        let Ok(running) = self.running_containers().await else {
             return;
         };
-        tracing::warn!(%key, bytes, "the disk is nearly full: killing the container that has written most outside its volumes");
-        lock(&self.evicted).insert(key);
-        self.signal_container(key, process, Signal::Kill).await;
+        let (io_thread, mut holdings) = (&self.store.io_thread, Vec::new());
+        for task in self.tasks_with_data().await {
+            let is_running = running.iter().any(|attempt| attempt.task == task);
+            let (dir, bundle) = (self.process.task_dir(task), self.bundle(task));
+            let measuring = io_thread.run(move || {
+                let logs = Usage {
+                    bytes: logs::bytes_of(&dir),
+                    inodes: 0,
+                };
+                let files = written_files(&bundle, is_running).unwrap_or_default();
+                [(Holding::Logs, logs), (Holding::Files, files)]
+            });
+            for (holding, usage) in measuring.await.into_iter().flatten() {
+                holdings.push((shortage.resource.of(usage), holding, task));
+            }
+        }
+        holdings.retain(|(amount, ..)| *amount > shortage.reserve / SMALL_DIVISOR);
+        let total: u64 = holdings.iter().map(|(amount, ..)| amount).sum();
+        let largest = holdings
+            .into_iter()
+            .max()
+            .filter(|_| total > shortage.reserve);
+        let Some((amount, holding, task)) = largest else {
+            return;
+        };
+        match holding {
+            Holding::Logs => {
+                let dir = self.process.task_dir(task);
+                let result = self
+                    .process
+                    .io_thread
+                    .run(move || logs::free_space_of(&[dir]))
+                    .await;
+                tracing::warn!(%task, ?result, "the disk has only {shortage} left: deleting the largest logs");
+            }
+            Holding::Files => {
+                tracing::warn!(%task, amount, "the disk has only {shortage} left: evicting the container that has written most outside its volumes");
+                self.evict_task(task).await;
+            }
+        }
+    }
+
+    async fn evict_task(&self, task: TaskId) {
+        let Ok(_no_start) = self.bundle_locks.of(task).try_lock_owned() else {
+            return; // The next check finds it running.
+        };
+        let Ok(running) = self.running_containers().await else {
+            return;
+        };
+        let own = running.iter().find(|attempt| attempt.task == task);
+        match own.and_then(|attempt| parse_handle(&attempt.handle)) {
+            Some((key, process)) => {
+                lock(&self.evicted).insert(key);
+                self.signal_container(key, process, Signal::Kill).await;
+            }
+            None => self.remove_bundle(task).await,
+        }
     }
 
     /// Whether an attempt that has ended was evicted. Then this deletes its files.
     pub(super) async fn end_eviction(&self, key: Key) -> bool {
-        let (was_evicted, bundle) = (lock(&self.evicted).remove(&key), self.bundle(key.task));
+        let was_evicted = lock(&self.evicted).remove(&key);
         if was_evicted {
-            let removing = self.store.io_thread.run(move || remove_dir(&bundle));
-            removing.await.unwrap_or(());
+            self.remove_bundle(key.task).await;
         }
         was_evicted
     }
+
+    /// The next attempt creates it again.
+    async fn remove_bundle(&self, task: TaskId) {
+        let bundle = self.bundle(task);
+        let removing = self.store.io_thread.run(move || remove_dir(&bundle));
+        removing.await.unwrap_or(());
+    }
 }
 
-/// Bytes of the files of a container's own file system that are deleted, but still open.
-fn deleted_size(bundle: &Path) -> Option<u64> {
-    let pid = container_pid(bundle)?;
-    let root = PathBuf::from(format!("/proc/{pid}/root"));
-    let device = fs::metadata(&root).ok()?.dev();
-    let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-    // Its own `/proc` has only its processes.
-    let open = list(root.join("proc")).flat_map(|process| list(process.path().join("fd")));
-    let files = open.filter_map(|link| fs::metadata(link.path()).ok());
-    let deleted = files.filter(|file| file.nlink() == 0 && file.dev() == device);
-    let by_inode: BTreeMap<u64, u64> = deleted.map(|file| (file.ino(), file.blocks())).collect();
-    Some(by_inode.values().sum::<u64>() * 512)
+/// `None` for a task that has no container.
+fn written_files(bundle: &Path, is_running: bool) -> Option<Usage> {
+    let image: TaskImage = read_record(&bundle.join(RECORD_FILE)).ok()?;
+    // Without an overlay, the bundle has a copy of the image, which a restart would need again.
+    let initial = image
+        .initial_usage
+        .unwrap_or_else(|| tree::usage(&bundle.join(ROOTFS)));
+    let mut files = tree::usage(bundle).saturating_sub(initial);
+    if is_running {
+        files = files + deleted_files(bundle).unwrap_or_default();
+    }
+    Some(files)
 }
 
-/// Bytes on the disk of everything below `dir` that can be read. It follows no links.
-fn size(dir: &Path) -> u64 {
-    let (mut bytes, mut open) = (0, vec![dir.to_owned()]);
-    while let Some(dir) = open.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else {
-                continue;
-            };
-            bytes += metadata.blocks() * 512 / metadata.nlink().max(1);
-            open.extend(metadata.is_dir().then(|| entry.path()));
+/// The deleted files on the worker's disk that a container still has open or mapped.
+fn deleted_files(bundle: &Path) -> Option<Usage> {
+    let list = |dir: PathBuf| {
+        fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    // A container can hide its own `/proc` with `chroot`, but cannot leave its mount namespace.
+    let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
+    let first = format!("/proc/{}/task", container_pid(bundle)?);
+    let own = Some(list(first.into()).find_map(|thread| namespace(&thread))?);
+    if own == namespace("/proc/self".as_ref()) {
+        return None;
+    }
+    // An overlay has a device number of its own, but reports the size of the disk below it.
+    let disk_size = |path: &Path| rustix::fs::statvfs(path).ok().map(|disk| disk.f_blocks);
+    let (disk, mut seen, mut usage) = (disk_size(bundle), BTreeSet::new(), Usage::default());
+    for process in list("/proc".into()) {
+        // The main thread may have exited, and each other one can have its own descriptor table.
+        let threads =
+            Vec::from_iter(list(process.join("task")).filter(|thread| namespace(thread) == own));
+        let Some(id) = threads.first().and_then(|thread| thread.file_name()) else {
+            continue;
+        };
+        let open = threads.iter().flat_map(|thread| list(thread.join("fd")));
+        for link in open.chain(list(Path::new("/proc").join(id).join("map_files"))) {
+            if let Ok(file) = fs::metadata(&link)
+                && file.nlink() == 0
+                && seen.insert((file.dev(), file.ino()))
+                && disk_size(&link) == disk
+            {
+                usage.bytes += file.blocks() * 512;
+                usage.inodes += 1;
+            }
         }
     }
-    bytes
+    Some(usage)
 }

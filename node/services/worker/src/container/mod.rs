@@ -146,6 +146,7 @@ pub struct ContainerExecutor {
     early: Arc<Mutex<BTreeMap<ProcessId, ExitInfo>>>,
     /// Attempts that were killed for their files, until they have ended.
     evicted: Arc<Mutex<BTreeSet<Key>>>,
+    bundle_locks: eviction::BundleLocks,
     /// See [`Executor::take_warning`].
     warnings: Arc<Mutex<BTreeMap<TaskId, String>>>,
     /// The worker's directory.
@@ -183,6 +184,7 @@ impl ContainerExecutor {
             tasks: env.tasks(),
             early: Arc::default(),
             evicted: Arc::default(),
+            bundle_locks: Default::default(),
             warnings: Arc::default(),
             shim: None,
         }
@@ -361,7 +363,7 @@ impl ContainerExecutor {
     ) -> Result<T, ExecutorError> {
         let dir = self.bundle(assignment.task);
         // Read nothing from the root file system: a running container may have put anything there.
-        let TaskImage { config, user } = store::read_record(&dir.join(RECORD_FILE))?;
+        let TaskImage { config, user, .. } = store::read_record(&dir.join(RECORD_FILE))?;
         let shared = network::files(&dir, assignment);
         build(&Bundle {
             assignment,

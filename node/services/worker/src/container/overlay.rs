@@ -36,14 +36,21 @@ use std::{fs, io};
 /// As a slave, the namespace does not keep file systems that the machine unmounts.
 pub(super) const UNSHARE: [&str; 4] = ["unshare", "--mount", "--propagation", "slave"];
 const LOWER: &str = "lower";
-pub(super) const LIMITED: &str = "limited";
-pub(super) const UPPER: &str = "upper";
+const LIMITED: &str = "limited";
+const UPPER: &str = "upper";
 /// Mounts the overlay of the bundle `$0`, and becomes the program in its arguments. Relative paths
 /// need no escaping in the options. Without an index, the mount of the previous attempt may still
 /// be ending.
+///
+/// With a size limit, the writable files in `/etc` must not be on the worker's disk either. They
+/// get a small tmpfs, because the limited file system may be full when they are written.
 const MOUNT: &str = r#"(cd "$0" && top=. && if [ -e limited.img ]; then
     top=limited && mount -n -t ext4 -o loop,discard limited.img limited &&
-    { [ -d limited/work ] || cp -a upper work limited; }
+    { [ -d limited/work ] || cp -a upper work limited; } &&
+    mkdir -p etc && mount -n -t tmpfs -o size=4m tmpfs etc &&
+    for file in hosts hostname resolv.conf; do
+        [ ! -e $file ] || { cp -p $file etc && mount -n --bind etc/$file $file; } || exit
+    done
 fi && exec mount -n -t overlay overlay \
     -o lowerdir=lower,upperdir=$top/upper,workdir=$top/work,index=off rootfs
 ) 2>"$0/runtime.log" && exec "$@""#;

@@ -148,6 +148,9 @@ pub(super) struct CachedImage {
 /// The record of a task's own copy of an image, written before its first container starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TaskImage {
+    /// What the bundle took before its first container. Version 0.1 did not record it.
+    #[serde(default)]
+    pub(super) initial_usage: Option<crate::tree::Usage>,
     pub(super) config: ImageConfig,
     /// The user of the container's first process.
     pub(super) user: User,
@@ -537,6 +540,7 @@ fn fill_bundle(
     }
     let user_name = options.user.as_deref().or(kept.config.user.as_deref());
     let own = TaskImage {
+        initial_usage: Some(crate::tree::usage(tmp)),
         config: kept.config.clone(),
         user: user(
             image,

@@ -115,12 +115,28 @@ pub(crate) fn rotate_all(
 /// the contents of the longest current file. Returns a description, or `None` if no log is long
 /// enough.
 pub(crate) fn free_space(tasks: &Path) -> io::Result<Option<String>> {
+    free_space_of(&entries(tasks)?)
+}
+
+/// The length of all logs in a task's directory, with their timestamps.
+pub(crate) fn bytes_of(dir: &Path) -> u64 {
+    let length = |file: &Path| fs::metadata(file).ok().map(|metadata| metadata.len());
+    let with_stamps = |file: &Path| Some(length(file)? + length(&stamps_path(file)).unwrap_or(0));
+    let with_parts = |output: PathBuf| {
+        let older = (1..).map_while(|number| with_stamps(&part(&output, number)));
+        older.chain(with_stamps(&output)).sum::<u64>()
+    };
+    outputs(dir).map(with_parts).sum()
+}
+
+/// Like [`free_space`], for these task directories.
+pub(crate) fn free_space_of(dirs: &[PathBuf]) -> io::Result<Option<String>> {
     let (mut older, mut present) = (Vec::new(), Vec::new());
     // A file that was removed meanwhile is ignored.
     let with_length = |file: PathBuf| Some((fs::metadata(&file).ok()?.len(), file));
-    for dir in entries(tasks)? {
-        present.extend(outputs(&dir).filter_map(with_length));
-        for output in outputs(&dir) {
+    for dir in dirs {
+        present.extend(outputs(dir).filter_map(with_length));
+        for output in outputs(dir) {
             let numbers = (1..).map(|number| part(&output, number));
             older.extend(numbers.map_while(with_length));
         }

@@ -3,12 +3,16 @@
 
 use crate::files::size_limit::image;
 use crate::files::volumes::FILES;
+use crate::tree::Usage;
+use std::fmt;
 use std::path::Path;
 
 /// The space that should stay free is this share of a disk, percent,
 const RESERVE_PERCENT: u64 = 5;
 /// and at most this, bytes.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// The same for inodes. ext4 has this many per GiB.
+const RESERVE_INODES_MAX: u64 = 1 << 16;
 /// A disk is full if less than this fraction of its reserve is free.
 const FULL_DIVISOR: u64 = 8;
 
@@ -19,13 +23,67 @@ pub(crate) fn free_and_reserve(path: &Path) -> Option<(u64, u64)> {
     Some((stat.f_bavail * stat.f_frsize, reserve))
 }
 
+/// What a file system can run out of.
+#[derive(Clone, Copy)]
+pub(crate) enum Resource {
+    Bytes,
+    Inodes,
+}
+
+impl Resource {
+    pub(crate) fn of(self, usage: Usage) -> u64 {
+        match self {
+            Resource::Bytes => usage.bytes,
+            Resource::Inodes => usage.inodes,
+        }
+    }
+}
+
+/// Less than the reserve is free. It is displayed as the free amount.
+#[derive(Clone, Copy)]
+pub(crate) struct Shortage {
+    pub(crate) resource: Resource,
+    pub(crate) free: u64,
+    pub(crate) reserve: u64,
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.resource {
+            Resource::Bytes => write!(out, "{} MiB", self.free >> 20),
+            Resource::Inodes => write!(out, "{} inodes", self.free),
+        }
+    }
+}
+
+/// What the file system of `path` is short of. One without a limit for inodes reports a total of
+/// zero, and so has no reserve.
+pub(crate) fn shortages(path: &Path) -> Vec<Shortage> {
+    let inodes = rustix::fs::statvfs(path).ok().map(|stat| {
+        let reserve = stat.f_files / 100 * RESERVE_PERCENT;
+        (stat.f_favail, reserve.min(RESERVE_INODES_MAX))
+    });
+    let all = [
+        (Resource::Bytes, free_and_reserve(path)),
+        (Resource::Inodes, inodes),
+    ];
+    let short = all.into_iter().filter_map(|(resource, amounts)| {
+        let (free, reserve) = amounts?;
+        (free < reserve).then_some(Shortage {
+            resource,
+            free,
+            reserve,
+        })
+    });
+    short.collect()
+}
+
 /// Says so if the disk of the worker's directory is full, or else that of one of its volumes.
 pub(crate) fn full_disk(dir: &Path) -> Option<String> {
     let full = |path: &Path| {
-        let (free, reserve) = free_and_reserve(path)?;
-        let (path, free_mib) = (path.display(), free >> 20);
-        (free < reserve / FULL_DIVISOR)
-            .then(|| format!("the disk of {path} is full: {free_mib} MiB are free"))
+        let is_full = |shortage: &Shortage| shortage.free < shortage.reserve / FULL_DIVISOR;
+        let (free, path) = (shortages(path).into_iter().find(is_full)?, path.display());
+        Some(format!("the disk of {path} is full: {free} are free"))
     };
     let all = dir.join("volumes");
     full(dir).or_else(|| full(&all)).or_else(|| {

@@ -23,7 +23,7 @@ mod tests;
 mod unpack;
 
 use crate::files::size_limit::{SizeLimits, image};
-use crate::files::space::free_and_reserve;
+use crate::files::space::shortages;
 use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED};
 use crate::tree;
 use base::error::{Code, Error};
@@ -237,12 +237,11 @@ impl Copies {
 
     /// A new copy must not take the last space of running tasks.
     fn check_space(&self) -> io::Result<()> {
-        match free_and_reserve(&self.dir.join("volumes")) {
-            Some((free, reserve)) if free < reserve => Err(io::Error::other(format!(
-                "the worker's disk has only {} MiB left",
-                free >> 20
+        match shortages(&self.dir.join("volumes")).first() {
+            Some(free) => Err(io::Error::other(format!(
+                "the worker's disk has only {free} left"
             ))),
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 

@@ -21,6 +21,7 @@ pub(crate) use walker::{Entry, Event, Walker};
 
 use rustix::fs::{self, AtFlags, CWD, Mode, SeekFrom, Stat};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io;
 use std::ops::{Add, Range};
@@ -117,11 +118,20 @@ fn make_writable(parent: BorrowedFd<'_>, name: &Path, stat: &Stat) {
 }
 
 /// What files take from a file system.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Usage {
     /// Allocated bytes: holes do not count.
     pub(crate) bytes: u64,
     pub(crate) inodes: u64,
+}
+
+impl Usage {
+    pub(crate) fn saturating_sub(self, other: Usage) -> Usage {
+        Usage {
+            bytes: self.bytes.saturating_sub(other.bytes),
+            inodes: self.inodes.saturating_sub(other.inodes),
+        }
+    }
 }
 
 impl Add for Usage {

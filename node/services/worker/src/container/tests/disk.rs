@@ -1,6 +1,7 @@
 //! The files of containers and their worker.
 
 use super::*;
+use crate::files::space::{Resource, Shortage};
 use std::os::unix::fs::MetadataExt;
 
 #[tokio::test]
@@ -94,9 +95,16 @@ async fn the_container_with_most_files_is_evicted_and_starts_again() {
         fs::create_dir_all(&upper).unwrap();
         fs::write(upper.join("file"), vec![1; (task as usize) << 20]).unwrap();
     }
-    worker.executor.evict_above(3 << 20).await;
+    worker
+        .executor
+        .relieve(shortage(Resource::Bytes, 4 << 20))
+        .await;
     assert_eq!(worker.executor.list_running().await.unwrap().len(), 2);
-    worker.executor.evict_above(1 << 19).await;
+    // Neither exceeds the reserve alone.
+    worker
+        .executor
+        .relieve(shortage(Resource::Bytes, 5 << 19))
+        .await;
     assert!(worker.wait(2, &handles[1]).await.evicted);
     assert!(!worker.path("tasks/2/bundle").exists());
     let again = worker
@@ -106,6 +114,42 @@ async fn the_container_with_most_files_is_evicted_and_starts_again() {
     assert!(worker.executor.wait(TaskId(2), 2, again).await.is_success());
     worker.executor.signal(&handles[0], Signal::Kill);
     assert!(!worker.wait(1, &handles[0]).await.evicted);
+}
+
+fn shortage(resource: Resource, reserve: u64) -> Shortage {
+    Shortage {
+        resource,
+        free: 0,
+        reserve,
+    }
+}
+
+#[tokio::test]
+async fn eviction_counts_all_files_of_a_container_that_has_exited() {
+    let worker = TestWorker::new();
+    for (task, file) in [
+        (1, "bundle/hosts"),
+        (2, "bundle/rootfs/big"),
+        (3, "stdout.log.1"),
+    ] {
+        let handle = worker.start(worker.script(task, "exit 0")).await;
+        worker.wait(task, &handle).await;
+        let file = worker.path(&format!("tasks/{task}/{file}"));
+        fs::write(&file, vec![1; 2 << 20]).unwrap();
+        worker
+            .executor
+            .relieve(shortage(Resource::Bytes, 1 << 20))
+            .await;
+        assert!(!file.exists(), "{file:?}");
+    }
+    for number in 0..200 {
+        fs::write(worker.path(&format!("tasks/3/bundle/rootfs/{number}")), "").unwrap();
+    }
+    worker
+        .executor
+        .relieve(shortage(Resource::Inodes, 100))
+        .await;
+    assert!(!worker.path("tasks/3/bundle").exists());
 }
 
 #[tokio::test]
