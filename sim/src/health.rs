@@ -7,7 +7,7 @@
 use crate::cluster::Cluster;
 use crate::operator::{HOST, NoJournal};
 use api_types::cluster::{HealthStatus, ManagersHealthAnswer};
-use api_types::conditions::{HealthCondition, Severity, Subject};
+use api_types::conditions::{ConditionKind, HealthCondition, Severity, Subject};
 use client::Client;
 use madsim::time;
 use rt::TaskGroup;
@@ -195,6 +195,14 @@ fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
     };
     let (members, state) = (state.status().members, state.cluster());
     match condition.kind.info().subject {
+        // These outlast the repair by design.
+        _ if matches!(
+            condition.kind,
+            ConditionKind::TaskCrashLoop | ConditionKind::WorkerCrashLoop
+        ) =>
+        {
+            true
+        }
         // Most replicas of a partition were lost with their managers.
         Subject::Topics => state.streams.partitions.values().any(|partition| {
             let is_member = |id: &&_| {

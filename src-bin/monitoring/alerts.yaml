@@ -313,7 +313,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "A disk or a port of worker {{ $labels.instance }} does not work"
+          summary: "Worker {{ $labels.instance }} keeps crashing, or has a problem with a disk or a port"
           description: "`seaworthy cluster health` says which."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthyworkerdegraded
       - alert: SeaworthyTaskWaits

@@ -88,6 +88,9 @@ pub struct ResourceUsage {
     pub threads: Option<fn() -> Vec<ThreadUsage>>,
     /// Set by the program, which owns the allocator and the signals.
     pub profiler: Option<Profiler>,
+    /// When the node was restarted after its latest consecutive crashes, in milliseconds since the
+    /// Unix epoch. Unless it is empty, the last one is the start of this process.
+    pub crashes_ms: Vec<u64>,
 }
 
 impl ResourceUsage {

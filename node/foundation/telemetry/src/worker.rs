@@ -17,7 +17,7 @@ crate::page::table! {
     EFFECTS_HELD: Gauge "seaworthy_worker_effects_held";
     /// 1 if this worker's state cannot be written, else 0.
     IS_UNSAVED: Gauge "seaworthy_worker_is_unsaved";
-    /// Disks that are full or fail, and ports, routes and networks that do not work.
+    /// Disks that are full or fail; ports, routes and networks that do not work; a crash loop.
     PROBLEMS: Gauge "seaworthy_worker_problems";
     /// Processor time of the task's current attempt.
     TASK_CPU_SECONDS: Counter "seaworthy_task_cpu_seconds_total";

@@ -120,6 +120,9 @@ kinds! {
     /// The manager has failed, was removed, or is stopping.
     ManagerFailed "manager_failed": Failure Raft "ManagerDown", MANAGER,
         "on its machine: journalctl -u seaworthy-manager";
+    /// The manager has crashed repeatedly, and has not run for long since.
+    ManagerCrashLoop "manager_crash_loop": Failure Raft "Degraded", MANAGER,
+        "on its machine: journalctl -u seaworthy-manager";
     /// The manager is starting or rejoining, or may belong to another cluster.
     ManagerNotReady "manager_not_ready": Failure Raft "Degraded", MANAGER, DIAGNOSE;
     /// The manager and the leader cannot call each other.
@@ -161,6 +164,9 @@ kinds! {
     /// More than 5 % of the calls to the service fail.
     CallsFail "calls_fail": Failure Services "ServiceFails",
         ["service fails calls", "services fail calls"], EXPLAIN;
+    /// A task of the service has exited repeatedly, and has not run for long since.
+    TaskCrashLoop "task_crash_loop": Failure Services "Degraded",
+        ["service keeps crashing", "services keep crashing"], "seaworthy service logs NAME";
     /// An order has failed, and a route has no certificate, or one that expires within a week.
     CertificateMissing "certificate_missing": Failure Services "Degraded",
         ["service needs a certificate", "services need certificates"], EXPLAIN;
@@ -168,6 +174,10 @@ kinds! {
     WorkerDiskFull "worker_disk_full": Failure Workers "WorkerDegraded",
         ["worker has a full disk or volume", "workers have full disks or volumes"],
         "free space; if its own disk is full, until then: seaworthy node drain NAME";
+    /// The worker has crashed repeatedly, and has not run for long since.
+    WorkerCrashLoop "worker_crash_loop": Failure Workers "WorkerDegraded",
+        ["worker keeps crashing", "workers keep crashing"],
+        "on its machine: journalctl -u seaworthy-worker";
     /// The worker was marked down.
     WorkerDown "worker_down": Warning Workers "WorkerDown",
         ["worker is down", "workers are down"], INSPECT_NODE;

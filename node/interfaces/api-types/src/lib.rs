@@ -23,6 +23,7 @@ pub mod call;
 pub mod changes;
 pub mod cluster;
 pub mod conditions;
+pub mod crash_loop;
 pub mod diagnostics;
 pub mod etag;
 pub mod events;

@@ -343,6 +343,7 @@ fn begin(
         peers,
         budgets: Arc::clone(&budgets),
         started_at: env.clock.now(),
+        crashes_ms: env.process.crashes_ms.clone(),
         restart: Arc::clone(&restart),
     };
     tasks.spawn(http_server::serve(&tasks, opening.listener, server));

@@ -78,7 +78,7 @@ pub(crate) async fn start(
             task_ports: ::worker::config::TASK_PORTS,
             reserved_ports: Vec::new(),
         };
-        let worker = worker::start(config, &means).await?;
+        let (worker, _) = worker::start(config, &means).await?;
         real::raise_open_files();
         workers.push(worker);
     }

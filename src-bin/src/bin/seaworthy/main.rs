@@ -13,6 +13,7 @@
     reason = "only the program uses the operating system directly: runtime, files, environment"
 )]
 
+mod crashes;
 mod dev;
 mod dev_workers;
 mod drill;

@@ -5,6 +5,7 @@
 //! immediately with exit code 1. Acknowledged writes survive that, too. USR1 takes a snapshot. A
 //! client can request a restart: the process stops gracefully, and then runs the installed program.
 
+use crate::crashes::Crashes;
 use crate::os::{self, StopSignals};
 use crate::start::{Ended, start};
 use crate::{logs, restart};
@@ -59,6 +60,8 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
     let mut env = os::env(&config.name)?;
     env.process.profiler = Some(crate::profiles::PROFILER);
     let clock = env.clock.clone();
+    let crashes = Crashes::read(&config.data_dir, clock.wall_ms());
+    env.process.crashes_ms.clone_from(&crashes.times_ms);
     let running = start(Env { recent_log, ..env }, config)
         .await
         .map_err(|error| Error::local(format!("the node cannot start: {error}"), ""))?;
@@ -70,8 +73,15 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
     let handle = running.handle.clone();
     handle.allow_restart();
     let tasks = TaskGroup::default();
-    let ended = running.ended();
-    tokio::pin!(ended);
+    let ended = async {
+        let ended = running.ended().await;
+        if !ended.poisoned {
+            crashes.clear();
+        }
+        ended
+    };
+    let arming = crashes.arm_when_created(&clock);
+    tokio::pin!(ended, arming);
     loop {
         tokio::select! {
             biased; // A node that has ended needs no signal.
@@ -84,10 +94,12 @@ pub(crate) async fn run(mut config: Config) -> Result<Exit, Error> {
             },
             reason = stop.next() => {
                 tracing::info!(reason, "stopping");
+                crashes.clear();
                 handle.stop(reason).await;
                 break;
             }
             _ = snapshot_requests.recv() => snapshot(&tasks, handle.clone()),
+            () = &mut arming => {}
         }
     }
     tokio::select! {

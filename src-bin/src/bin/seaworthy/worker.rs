@@ -6,6 +6,7 @@
 //! request a restart: the worker stops gracefully without its tasks, and then runs the installed
 //! program. A signal cancels a restart that still waits for tasks with a lease.
 
+use crate::crashes::Crashes;
 use crate::os::{self, StopSignals};
 use crate::{logs, restart};
 use base::config::LogFormat;
@@ -43,7 +44,8 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     // awaits only the tasks that it takes over.
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
     let files_at_start = getrlimit(Resource::Nofile);
-    let worker = start(run.config, &means).await?;
+    let (worker, crashes) = start(run.config, &means).await?;
+    crashes.arm();
     // After the start, which has recorded the original limit for the tasks. A task uses up to three
     // file descriptors of its worker.
     let open_files = real::raise_open_files();
@@ -61,6 +63,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         () = ready_to_restart => (false, true),
     };
     tracing::info!(stop_tasks, restarts, "stopping");
+    crashes.clear();
     let stopping = async {
         if stop_tasks {
             worker.stop_with_tasks(Duration::MAX).await
@@ -133,13 +136,15 @@ impl Default for ExecutorOptions {
 pub(crate) async fn start(
     mut config: WorkerConfig,
     means: &ExecutorOptions,
-) -> Result<RunningWorker, Error> {
+) -> Result<(RunningWorker, Crashes), Error> {
     let knobs = Knobs::default();
     let called = config.machine.name.clone();
     let wrong = |error: &dyn std::fmt::Display| {
         Error::local(format!("worker {called} cannot start: {error}"), "")
     };
-    let env = real::env_with_keeper(&config.machine.name).map_err(|error| wrong(&error))?;
+    let mut env = real::env_with_keeper(&config.machine.name).map_err(|error| wrong(&error))?;
+    let crashes = Crashes::read(&config.data_dir, env.clock.wall_ms());
+    env.process.crashes_ms.clone_from(&crashes.times_ms);
     let host = real::host();
     let dir = std::path::absolute(&config.data_dir).map_err(|error| wrong(&error))?;
     let (machine, name) = (&mut config.machine, config.data_dir.display().to_string());
@@ -179,7 +184,9 @@ pub(crate) async fn start(
     };
     let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);
     let started = worker::start(env, config, knobs, executor, Some(proxy)).await;
-    started.map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
+    started
+        .map(|worker| (worker, crashes))
+        .map_err(|error| Error::local(format!("the worker in {name} cannot start: {error}"), ""))
 }
 
 /// Finds the container runtime.

@@ -71,6 +71,7 @@ fn env_of(name: &str, has_keeper: bool) -> io::Result<Env> {
             process: Some(usage),
             threads: Some(threads),
             profiler: None,
+            crashes_ms: Vec::new(),
         },
         processes: Arc::new(OsProcesses::new(origin, has_keeper)),
         spawner: Spawner::with_consensus_thread(),

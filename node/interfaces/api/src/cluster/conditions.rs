@@ -5,6 +5,7 @@
 //! nothing that grows with the cluster.
 
 use crate::Api;
+use crate::cluster::crash_loops;
 use crate::topics::topic_info;
 use crate::traffic::certificates;
 use api_types::cluster::DiskSpace;
@@ -83,8 +84,10 @@ pub(crate) async fn observe(api: Arc<Api>) {
             requests: RequestKind::ALL.map(|kind| api.metrics.outcomes(kind)),
             shortages: usage.iter().map(|usage| usage.shortages).sum(),
         };
-        let (mut found, mut without_tasks) =
-            (of_all_but_services(&api, &cluster, &none), BTreeMap::new());
+        let (mut found, mut without_tasks) = (
+            of_all_but_task_counts(&api, &cluster, &none),
+            BTreeMap::new(),
+        );
         for service in cluster.fleet.view.services.values() {
             let since = observed(&api).without_tasks.get(&service.id).copied();
             let since = since.unwrap_or(now);
@@ -145,6 +148,9 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     let (status, cluster) = (api.handle.status(), api.handle.cluster());
     let mut found = of_status(&status);
     let mut add = |kind: Kind, message: String| found.push(kind.of(&status.name, message));
+    if let Some(found) = crash_loops::of_manager(api) {
+        add(Kind::ManagerCrashLoop, format!("it is {found}"));
+    }
     if let Some(broker) = cluster.streams.brokers.get(&status.id) {
         if broker.is_full {
             let message = "it refuses records, because its disk is nearly full";
@@ -301,7 +307,7 @@ pub(crate) fn of_cluster(
     cluster: &ClusterState,
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
-    let mut found = of_all_but_services(api, cluster, silent);
+    let mut found = of_all_but_task_counts(api, cluster, silent);
     let (without_tasks, now) = (observed(api).without_tasks.clone(), api.clock.now());
     let is_silent = |worker| silent.get(&worker).is_some_and(|time| *time >= DOWN_AFTER);
     found.extend(cluster.fleet.view.services.values().filter_map(|service| {
@@ -311,13 +317,16 @@ pub(crate) fn of_cluster(
     found
 }
 
-fn of_all_but_services(
+fn of_all_but_task_counts(
     api: &Api,
     cluster: &ClusterState,
     silent: &BTreeMap<WorkerId, Duration>,
 ) -> Vec<HealthCondition> {
     let mut found = of_topics(api);
     found.extend(of_archive(cluster, api.handle.log_time_ms()));
+    if crash_loops::are_reported(api) {
+        found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
+    }
     found.extend(certificates::conditions(
         &cluster.fleet,
         api.clock.wall_ms(),

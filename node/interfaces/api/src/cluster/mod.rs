@@ -2,6 +2,7 @@
 //! (docs/reference/runbooks.md).
 
 pub(crate) mod conditions;
+pub(crate) mod crash_loops;
 pub(crate) mod diagnostics;
 pub(crate) mod disk_forecast;
 pub(crate) mod health;

@@ -7,6 +7,7 @@ pub(crate) mod switches;
 
 use crate::Api;
 use crate::access::caller_grants;
+use crate::cluster::crash_loops;
 use crate::server::request::ApiRequest;
 use crate::services::find;
 use crate::services::logs::ask_json;
@@ -196,28 +197,44 @@ pub(crate) async fn seen_calls(
         .collect()
 }
 
-/// What only the workers themselves know: their disks, and their ports.
+/// What only the workers themselves know: their disks, their ports, and their crashes.
 pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<HealthCondition> {
     #[derive(Default, serde::Deserialize)]
     struct Health {
         disk: Option<String>,
         unpublished: Vec<String>,
+        crash_loop: Option<String>,
     }
     let asking = requests::<Health>(api, &cluster.fleet, "/health".to_owned());
     let answers = stream::iter(asking).buffer_unordered(ASKED_MAX);
     let (mut answers, mut found) = (answers.take_until(api.clock.sleep(HEALTH_STEP)), Vec::new());
+    let mut responsive = BTreeSet::new();
     while let Some((name, health)) = answers.next().await {
-        let Health { disk, unpublished } = health.unwrap_or_default();
+        responsive.extend(health.iter().map(|_| name.clone()));
+        let Health {
+            disk,
+            unpublished,
+            crash_loop,
+        } = health.unwrap_or_default();
         let disk = disk.map(|why| (ConditionKind::WorkerDiskFull, why));
         let port = unpublished.into_iter().next();
         for (kind, why) in disk
             .into_iter()
             .chain(port.map(|why| (ConditionKind::WorkerDegraded, why)))
+            .chain(crash_loop.map(|why| (ConditionKind::WorkerCrashLoop, why)))
         {
             let why = why.chars().filter(|character| !character.is_control());
             let why: String = why.take(PROBLEM_CHARS_MAX).collect();
             found.push(kind.of(&name, format!("worker {name}: {why}")));
         }
+    }
+    found.extend(crash_loops::of_unresponsive_workers(
+        cluster,
+        &responsive,
+        api.handle.log_time_ms(),
+    ));
+    if !crash_loops::are_reported(api) {
+        found.retain(|condition| condition.kind != ConditionKind::WorkerCrashLoop);
     }
     found.sort_by(|a, b| a.object.cmp(&b.object));
     found

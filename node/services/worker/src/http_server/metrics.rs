@@ -12,11 +12,12 @@ use telemetry::{Page, worker as metric};
 pub(crate) fn page(
     status: &Status,
     is_disk_full: bool,
+    is_crash_looping: bool,
     tasks: &[TaskUsage],
     services: &[ServiceTraffic],
 ) -> String {
     let mut page = Page::new(metric::TABLE);
-    add_status(&mut page, status, is_disk_full);
+    add_status(&mut page, status, is_disk_full, is_crash_looping);
     for task in tasks {
         let labels: [(_, &dyn Display); 3] = [
             ("service", &task.service),
@@ -33,7 +34,7 @@ pub(crate) fn page(
     page.render()
 }
 
-fn add_status(page: &mut Page, status: &Status, is_disk_full: bool) {
+fn add_status(page: &mut Page, status: &Status, is_disk_full: bool, is_crash_looping: bool) {
     let observations = || status.tasks.iter().map(|task| &task.observation);
     for state in State::ALL {
         let count = observations().filter(|task| task.state == state).count();
@@ -41,7 +42,9 @@ fn add_status(page: &mut Page, status: &Status, is_disk_full: bool) {
     }
     let attempts: u64 = observations().map(|task| u64::from(task.attempts)).sum();
     let is_unsaved = status.unsaved.is_some();
-    let problems = usize::from(is_disk_full || is_unsaved) + status.unpublished.len();
+    let problems = usize::from(is_disk_full || is_unsaved)
+        + usize::from(is_crash_looping)
+        + status.unpublished.len();
     let is_registered = status.connection.registered;
     page.set(metric::ATTEMPTS, &[], attempts);
     page.set(metric::REGISTERED, &[], u8::from(is_registered));

@@ -21,6 +21,7 @@ use crate::running::WorkerHandle;
 use crate::task::types::millis;
 use crate::traffic::budgets::Budgets;
 use crate::traffic::peers::{Responder, SERVING_PATH};
+use api_types::crash_loop::CrashLoop;
 use api_types::exec::INCARNATION_HEADER;
 use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
@@ -80,6 +81,8 @@ pub(crate) struct Server {
     /// Counts the connections to published ports.
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) started_at: Instant,
+    /// See [`rt::process::ResourceUsage::crashes_ms`].
+    pub(crate) crashes_ms: Vec<u64>,
     pub(crate) restart: Arc<RestartRequest>,
 }
 
@@ -242,13 +245,14 @@ async fn restart(
 async fn health(server: &Server) -> Result<HttpResponse, Error> {
     let status = worker_status(server).await?;
     let (mut problems, full) = (status.problems(), full_disk(server).await);
-    problems.extend(full.clone());
+    let crash_loop = crash_loop(server).map(|found| format!("it is {found}"));
+    problems.extend(full.iter().chain(&crash_loop).cloned());
     let word = if problems.is_empty() {
         "healthy"
     } else {
         "degraded"
     };
-    Ok(json_answer(&json!({
+    let mut answer = json!({
         "status": word,
         "worker": status.name,
         "id": status.identity.worker,
@@ -262,7 +266,16 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
         "problems": problems,
         "disk": full.or(status.unsaved),
         "unpublished": status.unpublished,
-    })))
+    });
+    if let Some(message) = crash_loop {
+        answer["crash_loop"] = json!(message);
+    }
+    Ok(json_answer(&answer))
+}
+
+fn crash_loop(server: &Server) -> Option<CrashLoop> {
+    let uptime = server.clock.now().since(server.started_at);
+    CrashLoop::detect(&server.crashes_ms, millis(uptime))
 }
 
 /// None also if the disk does not answer at once.
@@ -298,7 +311,13 @@ async fn metrics(server: &Server) -> Result<HttpResponse, Error> {
     let is_disk_full = full_disk(server).await.is_some();
     let usage = usage::measure(server).await.unwrap_or_default();
     let traffic = server.budgets.traffic().await.unwrap_or_default();
-    let page = metrics::page(&status, is_disk_full, &usage.tasks, &traffic.services);
+    let page = metrics::page(
+        &status,
+        is_disk_full,
+        crash_loop(server).is_some(),
+        &usage.tasks,
+        &traffic.services,
+    );
     Ok(response(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",
