@@ -235,11 +235,11 @@ impl Table {
     }
 
     /// Removes the published ports and routes that use one of `reserved`, and notes each problem.
-    pub fn remove_ports(&mut self, reserved: &[u16]) {
+    pub fn remove_ports(&mut self, reserved: &[u16], why: &str) {
         for service in self.services.values_mut() {
             let name = &service.name;
             let mut is_free = |port: u16| {
-                let problem = || format!("port {port} of service {name} is reserved here");
+                let problem = || format!("port {port} of service {name} is {why}");
                 let is_reserved = reserved.contains(&port);
                 self.problems.extend(is_reserved.then(problem));
                 !is_reserved
@@ -357,7 +357,7 @@ mod tests {
         let mut table = table(&[("web", "")]);
         let web = table.services.get_mut(&ServiceId(0)).unwrap();
         (web.ports, web.udp_ports) = (vec![(5432, 1), (8080, 2)], vec![(5432, 1)]);
-        table.remove_ports(&[5432]);
+        table.remove_ports(&[5432], "reserved here");
         assert_eq!(table.addresses("h"), ["h:8080"]);
         assert!(table.services[&ServiceId(0)].udp_ports.is_empty());
         assert_eq!(table.problems.len(), 1);

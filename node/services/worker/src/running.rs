@@ -257,7 +257,7 @@ fn begin(
     tasks.spawn(Arc::clone(&budgets).save_repeatedly());
     let certificates = Certificates::new(Arc::clone(&opening.pair));
     tasks.spawn(traffic::make_tables(
-        known,
+        known.clone(),
         healthy,
         taken_out,
         certificates,
@@ -289,7 +289,7 @@ fn begin(
         outbox: Arc::clone(&outbox),
         results,
         pair: opening.pair,
-        ports: ports.without(config.reserved_ports),
+        ports: ports.without(config.reserved_ports, known),
         serving,
         proxy: Arc::clone(&proxy),
         stop: stop.clone(),

@@ -5,9 +5,11 @@
 
 use crate::Api;
 use base::error::{Code, Error};
+use fleet::Fleet;
 use service::Spec;
 use service::spec::{PortMode, Protocol};
 use state::ClusterState;
+use std::collections::BTreeSet;
 
 /// Only root may listen below this port.
 const PRIVILEGED_END: u16 = 1_024;
@@ -22,9 +24,8 @@ pub(crate) fn find(spec: &Spec, cluster: &ClusterState, api: &Api) -> Option<u16
         .map(|(address, _)| address)
         .chain(&api.options.listen);
     let of_nodes = Vec::from_iter(of_nodes.filter_map(|address| Some(split(address)?.1)));
-    let routed = spec.routes.iter().flat_map(service::routes::Route::ports);
-    let mut wanted = spec.ports.iter().map(|port| port.host).chain(routed);
-    wanted.find(|port| (*port < PRIVILEGED_END && !WEB.contains(port)) || of_nodes.contains(port))
+    published(spec)
+        .find(|port| (*port < PRIVILEGED_END && !WEB.contains(port)) || of_nodes.contains(port))
 }
 
 /// Refuses a port that a node has on the machine of a worker: that node could not start again.
@@ -50,7 +51,45 @@ pub(crate) fn check_free(spec: &Spec, api: &Api) -> Result<(), Error> {
             )));
         }
     }
+    check_task_ports(spec, &cluster.fleet)
+}
+
+/// Refuses a new published port that a worker has given to a task. Workers in turn give no
+/// published port to a task. If both happen at once, the task keeps the port on its worker.
+fn check_task_ports(spec: &Spec, fleet: &Fleet) -> Result<(), Error> {
+    let mut added = BTreeSet::from_iter(published(spec));
+    if let Some(service) = fleet.service(&spec.name) {
+        for port in published(&service.current.spec) {
+            added.remove(&port);
+        }
+    }
+    if added.is_empty() {
+        return Ok(());
+    }
+    for task in fleet
+        .view
+        .tasks
+        .values()
+        .filter(|task| !task.state.is_end())
+    {
+        if let Some(details) = fleet.task_details.get(&task.id)
+    && let Some(port) = details.ports.iter().find(|port| added.contains(port))
+    // A container in the machine's network reports its own ports, which the scheduler knows.
+    && (details.container.is_some() || !(task.container_ports.contains(port) || task.ports.contains(port)))
+        {
+            let message = format!(
+                "service {} cannot publish port {port}: a worker has given it to task {}",
+                spec.name, task.id
+            );
+            return Err(Error::new(Code::InvalidArgument, message).hint("publish a port outside of the workers' --task-ports (by default 20000-29999), or replace that task first"));
+        }
+    }
     Ok(())
+}
+
+fn published(spec: &Spec) -> impl Iterator<Item = u16> {
+    let routed = spec.routes.iter().flat_map(service::routes::Route::ports);
+    spec.ports.iter().map(|port| port.host).chain(routed)
 }
 
 /// The addresses of all nodes, each with its setting.

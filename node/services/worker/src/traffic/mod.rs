@@ -48,6 +48,9 @@ pub(crate) struct Local {
     classes: BTreeMap<ServiceId, service::class::Class>,
     /// Ports on which containers listen in the network of the worker. The proxy cannot have them.
     occupied: BTreeSet<(ServiceId, u16)>,
+    /// Ports that this worker has given to its tasks. A published port must not take one while the
+    /// task or the machine restarts.
+    task_ports: Vec<u16>,
 }
 
 impl Local {
@@ -99,6 +102,8 @@ impl Local {
         if own.container.is_none() && own.spec.image.is_some() {
             self.occupied
                 .extend(own.ports.iter().map(|port| (own.service, *port)));
+        } else {
+            self.task_ports.extend(&own.ports);
         }
     }
 }
@@ -134,6 +139,18 @@ impl Catalog {
     pub(crate) fn remote_tasks(&self) -> impl Iterator<Item = &Endpoint> {
         let tasks = self.services.values().flat_map(|service| &service.tasks);
         tasks.filter(|endpoint| endpoint.worker != self.worker)
+    }
+
+    /// The ports that services publish, with those of routes.
+    fn published_ports(&self) -> impl Iterator<Item = u16> {
+        self.services.values().flat_map(|service| {
+            let ports = service
+                .ports
+                .iter()
+                .chain(&service.udp_ports)
+                .map(|(port, _)| *port);
+            ports.chain(service.routes.iter().flat_map(|route| route.ports()))
+        })
     }
 
     /// The worker is registered. What another cluster has told is dropped.
@@ -209,7 +226,7 @@ impl Catalog {
             };
             (*id, service)
         };
-        Table {
+        let mut table = Table {
             worker: local.worker,
             services: self.services.iter().map(service).collect(),
             upstreams: local.upstreams.clone(),
@@ -217,7 +234,9 @@ impl Catalog {
             classes: local.classes.clone(),
             peers: self.workers.clone(),
             ..Table::default()
-        }
+        };
+        table.remove_ports(&local.task_ports, "used by a task of this worker");
+        table
     }
 }
 
@@ -265,7 +284,7 @@ pub(crate) async fn make_tables(
             let mut table = catalog.table(&local.borrow_and_update());
             peer_health::take_out(&mut table, &down.borrow_and_update());
             certificates.fill(&mut table, catalog.worker, catalog.services.values());
-            table.remove_ports(&reserved_ports);
+            table.remove_ports(&reserved_ports, "reserved here");
             table
         };
         tables.send_if_modified(|known| {
@@ -342,6 +361,18 @@ mod tests {
         let hosts = tasks.iter().map(|(task, backend)| (task.0, &*backend.host));
         assert!(hosts.eq([(8, "h3"), (9, LOCAL)]), "{tasks:?}");
         assert_eq!(table.classes[&ServiceId(1)], service::class::Class::Low);
+    }
+
+    #[test]
+    fn published_port_does_not_take_the_port_of_a_task() {
+        let (mut catalog, mut local) = (Catalog::default(), Local::default());
+        catalog.apply(0, answer(5, &[(8, 3)]));
+        let mut task = crate::tests::assignment(9, service::Spec::new("db", &["db"]));
+        task.ports = vec![8080];
+        local.add_ports(&task);
+        let table = catalog.table(&local);
+        assert!(table.addresses("h").is_empty());
+        assert_eq!(table.problems.len(), 1);
     }
 
     #[test]

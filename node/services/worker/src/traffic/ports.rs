@@ -8,12 +8,14 @@ use crate::executor::Executor;
 use crate::network::{Network, Networking};
 use crate::process::temporary_error;
 use crate::task::types::{ExecutorError, Listening};
+use crate::traffic::Catalog;
 use base::sync::lock;
 use base::types::TaskId;
 use rt::Net;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
 use worker_protocol::assignment::{Assignment, ContainerAddress};
 
 /// Ports that are tried for a task, one after the other.
@@ -33,6 +35,8 @@ pub(crate) struct TaskPorts {
     range: RangeInclusive<u16>,
     /// Ports of other programs.
     reserved: Vec<u16>,
+    /// Has the published ports. One may look free because the proxy is not listening yet.
+    catalog: watch::Receiver<Catalog>,
     taken: Arc<Mutex<BTreeMap<u16, TaskId>>>,
 }
 
@@ -50,12 +54,17 @@ impl TaskPorts {
             host,
             range,
             reserved: Vec::new(),
+            catalog: watch::channel(Catalog::default()).1,
             taken: Arc::default(),
         }
     }
 
-    pub(crate) fn without(self, reserved: Vec<u16>) -> Self {
-        TaskPorts { reserved, ..self }
+    pub(crate) fn without(self, reserved: Vec<u16>, catalog: watch::Receiver<Catalog>) -> Self {
+        TaskPorts {
+            reserved,
+            catalog,
+            ..self
+        }
     }
 
     /// Records the ports and addresses of tasks from an earlier run of the worker.
@@ -120,7 +129,7 @@ impl TaskPorts {
             (None, _) => {
                 let mut ports = Vec::new();
                 for _ in 0..spec.port_targets().len() + spec.upstreams.len() {
-                    ports.push(self.choose_one(task, None).await?);
+                    ports.push(self.choose_one(assignment, None).await?);
                 }
                 Ok(Listening {
                     ports,
@@ -141,7 +150,7 @@ impl TaskPorts {
             (Some(_), Networking::Own(network)) => {
                 let address = network.allocate(task).await.map_err(temporary_error)?;
                 Ok(Listening {
-                    ports: vec![self.choose_one(task, Some(&**network)).await?],
+                    ports: vec![self.choose_one(assignment, Some(&**network)).await?],
                     container: Some(ContainerAddress { address }),
                 })
             }
@@ -192,16 +201,24 @@ impl TaskPorts {
     /// machine.
     async fn choose_one(
         &self,
-        task: TaskId,
+        assignment: &Assignment,
         network: Option<&dyn Network>,
     ) -> Result<u16, ExecutorError> {
+        let (task, spec) = (assignment.task, &assignment.spec);
+        let mut published = BTreeSet::from_iter(self.catalog.borrow().published_ports());
+        // The assignment may arrive before the catalog has its service.
+        published.extend(spec.ports.iter().map(|port| port.host));
+        published.extend(spec.routes.iter().flat_map(|route| route.ports()));
         let (first, last) = (*self.range.start(), *self.range.end());
         let count = usize::from(last.saturating_sub(first)) + 1;
         // Further ports of a task begin elsewhere: the next ones are those of the next tasks.
         let own = lock(&self.taken).values().filter(|by| **by == task).count();
         let start = (task.0 as usize + own * PORT_STRIDE) % count;
-        let order = (0..count.min(TRIES_MAX)).map(|step| (start + step) % count);
-        for port in order.map(|offset| first + offset as u16) {
+        let order = (0..count).map(|step| first + ((start + step) % count) as u16);
+        for port in order
+            .filter(|port| !published.contains(port))
+            .take(TRIES_MAX)
+        {
             if lock(&self.taken).contains_key(&port) || self.reserved.contains(&port) {
                 continue;
             }
@@ -250,7 +267,36 @@ mod tests {
             crate::process::ProcessExecutor::new(&env, "/none".into(), &Default::default());
         let host = "127.0.0.1".to_owned();
         let ports = TaskPorts::new(env.net.clone(), Arc::new(executor), host, used..=used);
-        assert!(ports.choose_one(TaskId(1), None).await.is_err());
+        let task = assignment(1, Spec::new("web", &["web"]));
+        assert!(ports.choose_one(&task, None).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn task_gets_no_published_port() {
+        let env = real::env("test").unwrap();
+        let executor =
+            crate::process::ProcessExecutor::new(&env, "/none".into(), &Default::default());
+        let mut catalog = Catalog::default();
+        let other = catalog
+            .services
+            .entry(base::types::ServiceId(2))
+            .or_default();
+        other.ports = (20_000..22_000).map(|port| (port, 80)).collect();
+        let host = "127.0.0.1".to_owned();
+        let ports = TaskPorts::new(
+            env.net.clone(),
+            Arc::new(executor),
+            host,
+            crate::config::TASK_PORTS,
+        );
+        let ports = ports.without(Vec::new(), watch::channel(catalog).1);
+        let mut spec = Spec::new("web", &["web"]);
+        spec.ports.push(Port {
+            host: 22_000,
+            target: 80,
+            ..Port::default()
+        });
+        assert!(ports.choose(&assignment(1, spec)).await.unwrap().ports[0] > 22_000);
     }
 
     #[tokio::test]
