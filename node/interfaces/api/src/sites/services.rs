@@ -7,7 +7,7 @@ use api_types::site::{SiteServicesAnswer, StandbyService};
 use base::error::Error;
 use base::types::WorkerId;
 use fleet::Fleet;
-use fleet::pulls::may_run_on;
+use fleet::pulls::{ImageHolders, may_run_on};
 use futures::{StreamExt, stream};
 use scheduler::model::{Service, Status, Worker};
 use service::spec::Standby;
@@ -41,23 +41,29 @@ pub(crate) async fn list(call: ApiRequest) -> Result<SiteServicesAnswer, Error> 
         }
     }
     let reports: Reports = stream::iter(asking).buffered(ASKED_MAX).collect().await;
+    let holders = ImageHolders::new(&fleet.view);
     let described = services().map(|service| StandbyService {
         name: service.current.spec.name.clone(),
         standby: service.current.spec.standby,
-        problem: problem(fleet, service, &reports),
+        problem: problem(fleet, &holders, service, &reports),
     });
     Ok(SiteServicesAnswer {
         services: described.collect(),
     })
 }
 
-fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String> {
+fn problem(
+    fleet: &Fleet,
+    holders: &ImageHolders<'_>,
+    service: &Service,
+    reports: &Reports,
+) -> Option<String> {
     let spec = &service.current.spec;
     if spec.standby == Standby::Cold {
         return None;
     }
     let (matches, workers) = (may_run_on(service), fleet.view.workers.values());
-    let workers: Vec<&Worker> = workers
+    let mut workers: Vec<&Worker> = workers
         .filter(|worker| worker.status != Status::Down && matches(worker))
         .collect();
     if workers.is_empty() {
@@ -69,6 +75,12 @@ fn problem(fleet: &Fleet, service: &Service, reports: &Reports) -> Option<String
         return (running < desired).then(|| format!("{running} of {desired} tasks run"));
     }
     let image = spec.image.as_ref()?;
+    workers.retain(|worker| holders.contains(service, worker));
+    if workers.is_empty() && spec.replicas > 0 {
+        return Some(
+            "a failover would start no task now, so no worker gets its registry secret".to_owned(),
+        );
+    }
     let mut lacking = workers.iter().filter_map(|worker| {
         let report = reports.get(&worker.id).map(Result::as_ref);
         let why = match report.map(|report| report.map(|results| results.get(image))) {
@@ -100,7 +112,13 @@ mod tests {
         );
         let mut reports = Reports::new();
         assert_eq!(
-            problem(&cluster.fleet, &service, &reports).unwrap(),
+            problem(
+                &cluster.fleet,
+                &ImageHolders::new(&cluster.fleet.view),
+                &service,
+                &reports
+            )
+            .unwrap(),
             "no worker can run it"
         );
         for (id, containers) in [(1, true), (2, true), (3, false)] {
@@ -115,7 +133,12 @@ mod tests {
         let problems =
             [(1, Ok(())), (2, Err("denied".to_owned())), (2, Ok(()))].map(|(id, result)| {
                 reports.insert(WorkerId(id), Ok([("web:1".to_owned(), result)].into()));
-                problem(&cluster.fleet, &service, &reports)
+                problem(
+                    &cluster.fleet,
+                    &ImageHolders::new(&cluster.fleet.view),
+                    &service,
+                    &reports,
+                )
             });
         let lacks = |why| Some(format!("1 of 2 workers lack the image; w2: {why}"));
         assert_eq!(problems, [lacks("not pulled yet"), lacks("denied"), None]);
