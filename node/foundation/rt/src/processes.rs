@@ -13,6 +13,7 @@ use std::io;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A process id that is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -166,6 +167,16 @@ pub struct Usage {
     pub processes: u64,
 }
 
+/// Processes that [`ProcessesDriver::freeze`] has suspended. Dropping this thaws them.
+pub trait Frozen: Send {
+    /// The time until they thaw by themselves.
+    fn time_left(&self) -> Duration;
+    /// Thaws them. An error means that they may have run before; `TimedOut` if due to the limit.
+    fn thaw(self: Box<Self>) -> io::Result<()>;
+}
+
+pub type Freezing = BoxFuture<'static, io::Result<Box<dyn Frozen>>>;
+
 /// Implementation of the processes.
 pub trait ProcessesDriver: Send + Sync {
     /// Starts a process in its own process group. After an error there is no process.
@@ -187,6 +198,16 @@ pub trait ProcessesDriver: Send + Sync {
     /// Kills the descendants of a process, whichever cgroups and variables they have.
     fn kill_descendants(&self, _root: ProcessId) -> BoxFuture<'static, io::Result<()>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+    /// Suspends the processes whose markers begin with one of `prefixes`, and their descendants.
+    /// They thaw after `limit` at the latest, even if this program hangs or dies. The caller must
+    /// not start such processes meanwhile.
+    fn freeze(&self, _prefixes: Vec<String>, _limit: Duration) -> Freezing {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+    /// Thaws the cgroups with such markers that an earlier run of this program has left frozen.
+    fn thaw_all(&self, _prefix: String) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async { Ok(()) })
     }
     /// The usage of those of `roots` that can be measured.
     fn usage(

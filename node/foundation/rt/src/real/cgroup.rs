@@ -60,6 +60,8 @@ const QUOTA_US_MIN: u64 = 1_000;
 pub(super) struct Groups {
     /// Parent of the groups that track processes.
     track: PathBuf,
+    /// Parent of the groups that freeze processes, if those that track them cannot (version 1).
+    freezer: Option<PathBuf>,
     limits: LimitScope,
 }
 
@@ -107,6 +109,9 @@ impl Groups {
         let name = Groups::name(mark);
         let track = make_dir(self.track.join(&name))?;
         let mut cgroup = Cgroup(vec![track.clone()]);
+        if let Some(freezer) = &self.freezer {
+            cgroup.0.extend(make_dir(freezer.join(&name))); // Without it, a freeze uses signals.
+        }
         let limited = match &self.limits {
             _ if *limits == Limits::default() => Ok(()),
             LimitScope::Nowhere(why) => return Ok((cgroup, Some(why.clone()))),
@@ -159,12 +164,14 @@ impl Groups {
             LimitScope::Apart { memory, cpu } => vec![memory, cpu],
             LimitScope::Same | LimitScope::Nowhere(_) => Vec::new(),
         };
-        std::iter::once(&self.track).chain(apart)
+        std::iter::once(&self.track)
+            .chain(&self.freezer)
+            .chain(apart)
     }
 }
 
 /// The groups of one attempt. The first tracks the processes; with version 1, others may limit
-/// them.
+/// or freeze them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cgroup(Vec<PathBuf>);
 
@@ -192,13 +199,7 @@ impl Cgroup {
 
     /// All processes in the groups, including those that have moved into subgroups.
     pub(super) fn pids(&self) -> BTreeSet<u32> {
-        let mut pids = BTreeSet::new();
-        for dir in self.0.iter().flat_map(|dir| tree(dir)) {
-            let listed = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-            pids.extend(listed.lines().filter_map(|pid| pid.parse::<u32>().ok()));
-        }
-        pids.remove(&0); // Process 0 stands for a process outside of this PID namespace.
-        pids
+        self.0.iter().flat_map(|dir| pids_below(dir)).collect()
     }
 
     /// Kills all processes.
@@ -232,6 +233,17 @@ impl Cgroup {
         }
         !self.0.iter().any(|dir| dir.exists())
     }
+}
+
+/// The processes in a group and its subgroups.
+pub(super) fn pids_below(dir: &Path) -> BTreeSet<u32> {
+    let mut pids = BTreeSet::new();
+    for dir in tree(dir) {
+        let listed = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+        pids.extend(listed.lines().filter_map(|pid| pid.parse::<u32>().ok()));
+    }
+    pids.remove(&0); // Process 0 stands for a process outside of this PID namespace.
+    pids
 }
 
 /// A group and all its subgroups, deepest first.
@@ -335,7 +347,11 @@ fn find_v2(mount: &Path, own: &str) -> Result<Groups, String> {
         Err(why) if enabled(&track).is_empty() => LimitScope::Nowhere(why),
         _ => LimitScope::Same,
     };
-    Ok(Groups { track, limits })
+    Ok(Groups {
+        track,
+        freezer: None,
+        limits,
+    })
 }
 
 /// Enables the controllers for the groups below `parent`, as far as possible. Returns the first
@@ -406,8 +422,12 @@ fn find_v1(mount: &Path, own: &str) -> Result<Groups, String> {
         memory: own("memory"),
         cpu: own("cpu"),
     };
+    let (track, root) = (track?, mount.join("freezer"));
+    let can_freeze = track.starts_with(&root) || track.join("cgroup.freeze").exists();
+    let freezer = Some(root).filter(|root| !can_freeze && root.join("cgroup.procs").exists());
     Ok(Groups {
-        track: track?,
+        track,
+        freezer: freezer.and_then(|root| make_base(&root).ok()),
         limits,
     })
 }

@@ -11,6 +11,7 @@
 
 mod cgroup;
 mod dial;
+mod freezer;
 mod keeper;
 mod proc;
 mod processes;

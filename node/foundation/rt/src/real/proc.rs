@@ -11,7 +11,7 @@
 use crate::processes::{ProcessId, Usage};
 use crate::real::labelled;
 use rustix::process::{Pid, Signal, kill_process};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -132,8 +132,12 @@ pub(super) fn has_ended(pid: u32) -> bool {
 
 /// Ids of all processes.
 pub(super) fn all() -> io::Result<Vec<u32>> {
+    ids_in("/proc")
+}
+
+fn ids_in(dir: &str) -> io::Result<Vec<u32>> {
     let mut pids = Vec::new();
-    for entry in fs::read_dir("/proc")? {
+    for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         pids.extend(name.to_str().and_then(|name| name.parse::<u32>().ok()));
     }
@@ -153,6 +157,30 @@ fn children() -> io::Result<BTreeMap<u32, Vec<(u32, u64)>>> {
         }
     }
     Ok(children)
+}
+
+pub(super) fn with_descendants(mut open: Vec<u32>) -> io::Result<BTreeSet<u32>> {
+    let (mut children, mut found) = (children()?, BTreeSet::new());
+    while let Some(parent) = open.pop() {
+        found.insert(parent);
+        let below = children.remove(&parent).unwrap_or_default();
+        open.extend(below.into_iter().map(|(pid, _)| pid));
+    }
+    Ok(found)
+}
+
+/// Whether each thread of a process is stopped or has ended.
+pub(super) fn is_stopped(pid: u32) -> io::Result<bool> {
+    let threads = match ids_in(&format!("/proc/{pid}/task")) {
+        Err(error) if is_gone(&error) => return Ok(true),
+        threads => threads?,
+    };
+    for thread in threads {
+        if Stat::of(thread)?.is_some_and(|stat| !matches!(stat.state, 'T' | 't' | 'Z' | 'X')) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 pub(super) fn pid_of(number: u32) -> Option<Pid> {
@@ -240,7 +268,7 @@ pub(super) async fn on_thread<T: Send + 'static>(
     result.await.map_err(io::Error::other)?
 }
 
-fn marked_processes() -> io::Result<Vec<MarkedPid>> {
+pub(super) fn marked_processes() -> io::Result<Vec<MarkedPid>> {
     let mut found = Vec::new();
     for pid in all()? {
         // `None`: a process of another user, or one that has ended meanwhile.

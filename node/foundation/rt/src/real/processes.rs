@@ -21,12 +21,13 @@
 use crate::clock::Instant;
 use crate::net::BoxFuture;
 use crate::processes::{
-    Command, ExitInfo, KillWith, Limits, MarkedProcess, ProcessId, ProcessesDriver, Signal, Usage,
+    Command, ExitInfo, Freezing, Frozen, KillWith, Limits, MarkedProcess, ProcessId,
+    ProcessesDriver, Signal, Usage,
 };
 use crate::real::cgroup::{Cgroup, Groups};
 use crate::real::proc::{MARK, ProcessScanner, Stat, pid_of};
 use crate::real::watchdog::LeasePage;
-use crate::real::{cgroup, keeper, proc, watchdog};
+use crate::real::{cgroup, freezer, keeper, proc, watchdog};
 use base::sync::lock;
 use rustix::io::Errno;
 use rustix::process::{
@@ -142,6 +143,19 @@ impl ProcessesDriver for OsProcesses {
 
     fn kill_descendants(&self, root: ProcessId) -> BoxFuture<'static, io::Result<()>> {
         Box::pin(proc::on_thread(move || proc::kill_descendants(root)))
+    }
+
+    fn freeze(&self, prefixes: Vec<String>, limit: Duration) -> Freezing {
+        let this = Arc::clone(&self.0);
+        Box::pin(proc::on_thread(move || {
+            let freeze = freezer::Freeze::begin(this.groups().as_deref(), &prefixes, limit)?;
+            Ok(Box::new(freeze) as Box<dyn Frozen>)
+        }))
+    }
+
+    fn thaw_all(&self, prefix: String) -> BoxFuture<'static, io::Result<()>> {
+        let this = Arc::clone(&self.0);
+        Box::pin(async move { freezer::thaw_all(this.groups().as_deref(), prefix) })
     }
 
     fn usage(

@@ -76,7 +76,8 @@ echo; read -r _; finish "$@""#;
 const GATE: &str =
     r#"page=/proc/self/fd/0; left; [ $left -gt 0 ] || exit 125; exec "$@" </dev/null"#;
 /// `PATH` of the watchdogs.
-const WATCHDOG_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const WATCHDOG_PATH: &str =
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Length of a page's text, characters.
 const PAGE_LEN: usize = 48;
 
