@@ -299,9 +299,10 @@ operations! {
     /// Begins to move a volume, and those joined with it. Their tasks stop meanwhile.
     MoveVolume: POST "/v1/volumes/{name}/move" (Json<MoveRequest>) -> Json<MoveStarted>,
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
-    /// Begins to read the files of a volume as a tar archive.
+    /// Begins a crash-consistent export of a volume as a tar archive.
     StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
-        Read, Operate(Volume), [VOLUME], [NotFound, Conflict, Unreachable];
+        Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS],
+        [NotFound, Conflict, Unreachable];
     /// Returns the next part of that archive, or the last one again.
     ReadExport: GET "/v1/volumes/{name}/exports/{id}" -> Json<ArchivePart>,
         Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET], [NotFound, Conflict, Unreachable];

@@ -331,6 +331,10 @@ params! {
     VOLUME: String = Path "name", example("data");
     /// Id of the export, import or move.
     ARCHIVE: u64 = Path "id", example("1");
+    /// Id of an unread export on the same worker. Both archives are then of one point in time.
+    WITH_EXPORT: u64 = Query "with";
+    /// How long the volume's writers may be frozen, milliseconds. Default: 20 s; at most one hour.
+    MAX_PAUSE_MS: u64 = Query "max_pause_ms";
     /// Whether the archive ends with this part.
     LAST_PART: bool = Query "last";
     /// Name of the secret.

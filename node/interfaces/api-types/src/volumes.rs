@@ -129,11 +129,14 @@ pub struct ArchiveStarted {
 /// A part of the tar archive of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchivePart {
+    /// The first request starts a snapshot. This is empty until that is ready: ask again.
     pub data_base64: String,
     pub last: bool,
-    /// Files that tasks have changed during the export so far. If there are none at the end, the
-    /// archive has the files of one moment.
+    /// Files that have changed during the export so far. Zero for a snapshot.
     pub changed_files: u64,
+    /// How long the volume's writers were frozen. Data without it is not from a snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
 }
 
 /// How much of an archive a worker has.

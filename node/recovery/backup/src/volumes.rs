@@ -17,8 +17,11 @@ pub struct StoredVolume {
     pub name: String,
     pub bytes: u64,
     pub crc32c: u32,
-    /// Files that tasks have changed during the copy.
+    /// Files that tasks have changed during the copy. Only 0.1 stored such copies.
     pub changed_files: u64,
+    /// How long its writers were frozen. Absent in backups of 0.1, which froze nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
     /// Why the backup lacks it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -61,9 +64,20 @@ impl<'a> VolumeObjects<'a> {
         Ok(())
     }
 
-    pub async fn finish(mut self) -> Result<StoredVolume, Error> {
+    pub async fn finish(&mut self) -> Result<StoredVolume, Error> {
         self.store(self.buffer.len()).await?;
-        Ok(self.done)
+        Ok(self.done.clone())
+    }
+
+    /// Deletes the objects of an archive that has failed, including one that was being stored.
+    pub async fn discard(self) -> Result<(), Error> {
+        for number in 0..=self.done.bytes / OBJECT_BYTES as u64 {
+            match self.storage.delete(&self.name(number)).await {
+                Err(rt::storage::Error::NotFound(_)) => {}
+                deleted => deleted?,
+            }
+        }
+        Ok(())
     }
 
     /// The next object of `whole`. None after the last one, and only if all were intact.
@@ -102,8 +116,11 @@ impl<'a> VolumeObjects<'a> {
     }
 
     fn next_name(&self) -> String {
+        self.name(self.done.bytes / OBJECT_BYTES as u64)
+    }
+
+    fn name(&self, number: u64) -> String {
         let stem = self.backup.trim_end_matches(BACKUP_SUFFIX);
-        let number = self.done.bytes / OBJECT_BYTES as u64;
         format!("{stem}.{}_{number:06}{SUFFIX}", self.done.name)
     }
 

@@ -4,7 +4,7 @@ use crate::local;
 use api_types::operations::{
     CancelTransfer, ReadExport, ShowVolume, StartExport, StartImport, WriteImport,
 };
-use api_types::params::{ARCHIVE, FROM_OFFSET, LAST_PART, VOLUME};
+use api_types::params::{ARCHIVE, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, VOLUME, WITH_EXPORT};
 use api_types::volumes::{ImportRequest, VolumeInfo};
 use api_types::{Call, Operation};
 use base::error::{self, Code};
@@ -41,23 +41,35 @@ impl Cursor {
     }
 }
 
+/// A crash-consistent archive of a volume. The worker takes the snapshot at the first read.
 pub struct Export {
     at: Cursor,
     has_ended: bool,
-    /// Files that tasks have changed meanwhile.
-    pub changed_files: u64,
+    /// How long the writers were frozen.
+    pub pause_ms: u64,
 }
 
 impl Export {
-    pub async fn start(remote: &Remote, name: &str) -> Result<Self, Error> {
-        let (started, _) = remote.call(of::<StartExport>(name)).await?;
+    /// The archive is of the same point in time as that of `with`, which must still be unread.
+    pub async fn start(
+        remote: &Remote,
+        name: &str,
+        pause_max: Option<Duration>,
+        with: Option<&Export>,
+    ) -> Result<Self, Error> {
+        let pause_max_ms = pause_max.map(|max| u64::try_from(max.as_millis()).unwrap_or(u64::MAX));
+        let call = of::<StartExport>(name)
+            .with_some(&MAX_PAUSE_MS, pause_max_ms)
+            .with_some(&WITH_EXPORT, with.map(|other| other.at.id));
+        let (started, _) = remote.call(call).await?;
         Ok(Export {
             at: Cursor::new(remote, name, started.id),
             has_ended: false,
-            changed_files: 0,
+            pause_ms: 0,
         })
     }
 
+    /// Parts are empty while the worker takes the snapshot; it delays those responses.
     pub async fn next_part(&mut self) -> Result<Option<Vec<u8>>, Error> {
         if self.has_ended {
             return Ok(None);
@@ -69,7 +81,11 @@ impl Export {
         let (part, _) = self.at.remote.call(call).await?;
         let bytes = STANDARD.decode(part.data_base64).map_err(local)?;
         self.at.offset += bytes.len() as u64;
-        (self.has_ended, self.changed_files) = (part.last, part.changed_files);
+        self.has_ended = part.last;
+        if !bytes.is_empty() {
+            let why = "a manager is too old for a consistent copy: finish the upgrade";
+            self.pause_ms = part.pause_ms.ok_or_else(|| local(why))?;
+        }
         Ok(Some(bytes))
     }
 }

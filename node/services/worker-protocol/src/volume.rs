@@ -26,6 +26,20 @@ pub enum Action {
     Write(Write),
     /// Deletes the copy for good, when no task has it.
     Delete,
+    Snapshot(Snapshot),
+}
+
+/// Adds the copy to a session whose archives are all of one point in time. The first [`Read`] of
+/// the session takes the snapshot; parts are empty until it is ready. Workers of 0.1 refuse this.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Snapshot {
+    pub session: u64,
+    /// Whether the session must exist already.
+    pub joins: bool,
+    /// How long the writers may be frozen.
+    pub pause_max_ms: u64,
+    /// See [`Read::is_lost`].
+    pub is_lost: bool,
 }
 
 /// Returns the next part of an archive of the copy, or the last part again.
@@ -62,6 +76,9 @@ pub struct Progress {
     pub is_complete: bool,
     /// Files and directories that have changed between the first read and their own.
     pub changed_files: u64,
+    /// How long the writers were frozen. Only a part of a snapshot has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
 }
 
 impl Progress {
@@ -69,6 +86,7 @@ impl Progress {
         offset: 0,
         is_complete: true,
         changed_files: 0,
+        pause_ms: None,
     };
 }
 

@@ -26,6 +26,7 @@ use crate::http_server::status::{ConnectionStatus, Status, TaskStatus};
 use crate::manager_client::ManagerEvent;
 use crate::manager_client::outbox::Outbox;
 use crate::process::temporary_error;
+use crate::snapshot::gate::Gate;
 use crate::task::types as task_types;
 use crate::task::types::{NO_LEASE_NEEDED, millis};
 use crate::traffic::Local;
@@ -113,6 +114,7 @@ pub(crate) struct Context {
     /// Runs the executor's futures.
     pub(crate) tasks: TaskGroup,
     pub(crate) executor: Arc<dyn Executor>,
+    pub(crate) gate: Gate,
     pub(crate) disk: Disk,
     /// Messages for managers.
     pub(crate) outbox: Arc<Outbox>,
@@ -526,8 +528,10 @@ impl Agent {
                 self.start(assignment, attempt, may_start);
             }
             task_types::Effect::Check { attempt, number } => {
+                let entering = around.gate.enter(&assignment);
                 let checked = around.executor.check(assignment, attempt);
                 around.spawn_input(async move {
+                    let _pass = entering.await;
                     let result = checked.await;
                     let checked = task_types::Input::Checked {
                         attempt,
@@ -557,7 +561,9 @@ impl Agent {
         let (time, id) = (self.time.clone(), assignment.task);
         let worker = self.worker.saved().identity.worker;
         let secrets = crate::files::secret_files::open(&self.context.pair, worker, &assignment);
+        let entering = self.context.gate.enter(&assignment);
         self.context.tasks.spawn(async move {
+            let pass = entering.await;
             let may_start = may_start.and_then(|until_ms| {
                 let in_time = until_ms == NO_LEASE_NEEDED || time.now_ms() < until_ms;
                 in_time
@@ -580,6 +586,7 @@ impl Agent {
             if results.send(Input::Task(id, started)).await.is_err() {
                 return; // The loop has ended: the next run of the worker finds the process.
             }
+            drop(pass);
             let Some(handle) = handle else { return };
             let exit = executor.wait(id, attempt, handle).await;
             let exited = Input::Task(id, task_types::Input::Exited { attempt, exit });

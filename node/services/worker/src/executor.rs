@@ -16,10 +16,11 @@ use base::error::{Code, Error};
 use base::types::TaskId;
 use rt::Instant;
 use rt::net::BoxFuture;
-use rt::processes::Usage;
+use rt::processes::{Freezing, Usage};
 use secrets::Plaintext;
 use service::spec::Health;
 use std::sync::Arc;
+use std::time::Duration;
 use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 
@@ -116,6 +117,11 @@ pub trait Executor: Send + Sync {
     /// Kills all processes of an attempt that the worker does not know, and waits until they have
     /// ended.
     fn end_orphan(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, ()>;
+
+    /// Suspends all processes of these tasks and of their exec sessions, for at most `limit`.
+    fn freeze(&self, _tasks: &[TaskId], _limit: Duration) -> Freezing {
+        Box::pin(async { Err(std::io::ErrorKind::Unsupported.into()) })
+    }
 
     /// Tasks that have data on the disk.
     fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {

@@ -79,7 +79,8 @@
 //! `manager_client`, the connections to managers; `traffic`, the tasks behind published ports, for
 //! the proxy (crate `proxy`); [`network`], the interface to the network of containers;
 //! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes;
-//! [`tree`], the traversal of files that tasks control.
+//! [`tree`], the traversal of files that tasks control;
+//! `snapshot`, archives of one point in time.
 //!
 //! # Caveats
 //!
@@ -115,6 +116,7 @@ mod manager_client;
 pub mod network;
 pub mod process;
 mod running;
+mod snapshot;
 pub mod task;
 mod traffic;
 mod transfer;

@@ -17,6 +17,9 @@ use crate::manager_client::managers::Managers;
 use crate::manager_client::outbox::Outbox;
 use crate::manager_client::security::Security;
 use crate::network::Networking;
+use crate::snapshot::Snapshots;
+use crate::snapshot::gate::Gate;
+use crate::snapshot::writers::Writers;
 use crate::task::types::{Timing, millis};
 use crate::traffic::budgets::{Budgets, Histories};
 use crate::traffic::certificates::Certificates;
@@ -281,7 +284,16 @@ fn begin(
         host,
         config.task_ports,
     );
+    let gate = Gate::new(env.clock.clone());
+    let writers = Writers {
+        clock: env.clock.clone(),
+        gate: gate.clone(),
+        worker: view.clone(),
+        inputs: results.clone(),
+        executor: Arc::clone(&executor),
+    };
     let around = Context {
+        gate: gate.clone(),
         clock: env.clock.clone(),
         tasks: tasks.clone(),
         executor: Arc::clone(&executor),
@@ -333,6 +345,8 @@ fn begin(
         dir: config.data_dir,
     };
     let server = http_server::Server {
+        snapshots: Snapshots::new(env, &tasks, size_limits.clone(), writers),
+        gate,
         transfers: Transfers::start(&tasks, env.clock.clone(), size_limits.clone()),
         worker: view.clone(),
         executor: Arc::clone(&executor),

@@ -24,7 +24,14 @@ pub(crate) async fn start(call: ApiRequest, body: ExecRequest) -> Result<ExecSta
     tracing::info!(user = user(&call), %task, ?program, "starting a program in a task");
     let request = Call::<StartExec>::new().with(&TASK, task).body(&body);
     let started = forward(&call, &cluster.fleet, request.into_parts()).await;
-    started.map_err(once_only)
+    started.map_err(|error| match error.code {
+        // The worker has started nothing: the task is frozen, or there are too many programs.
+        Code::Overloaded => Error {
+            retryable: true,
+            ..error
+        },
+        _ => once_only(error),
+    })
 }
 
 pub(crate) async fn input(call: ApiRequest, body: ExecInput) -> Result<ExecInputWritten, Error> {

@@ -12,12 +12,36 @@ use rand_core::RngCore;
 use scheduler::model::{Status, Transfer, Volume};
 use worker_protocol::assignment::volume_dir;
 use worker_protocol::volume::{
-    ARCHIVE_END, Action, PATH, Progress, Read, Request, Write, decode, encode,
+    ARCHIVE_END, Action, PATH, Progress, Read, Request, Snapshot, Write, decode, encode,
 };
 
 /// A random id that is exact in JSON.
 pub(super) fn new_session(api: &Api) -> u64 {
     lock(&api.token_rng).next_u64() >> 11
+}
+
+pub(super) async fn add_to_snapshot(
+    api: &Api,
+    fleet: &Fleet,
+    volume: &Volume,
+    snapshot: Snapshot,
+) -> Result<(), Error> {
+    let Some(worker) = volume.worker.filter(|_| volume.copy.is_some()) else {
+        return Ok(());
+    };
+    let request = Request {
+        dir: volume_dir(&volume.name, volume.copy),
+        action: Action::Snapshot(snapshot),
+    };
+    match ask(api, fleet, worker, &request, b"").await {
+        // The worker cannot decode the action.
+        Err(error) if error.code == Code::InvalidArgument => {
+            let name = fleet.view.worker_name(worker);
+            let message = format!("worker {name} is too old for a consistent copy: upgrade it");
+            Err(Error::new(Code::Conflict, message))
+        }
+        asked => asked.map(drop),
+    }
 }
 
 pub(super) async fn read(
@@ -30,7 +54,11 @@ pub(super) async fn read(
         if read.offset > 0 {
             return Err(Error::new(Code::NotFound, "the export has ended"));
         }
-        return Ok((Progress::COMPLETE, ARCHIVE_END.into()));
+        let progress = Progress {
+            pause_ms: Some(0),
+            ..Progress::COMPLETE
+        };
+        return Ok((progress, ARCHIVE_END.into()));
     };
     let request = Request {
         dir: volume_dir(&volume.name, volume.copy),

@@ -5,10 +5,12 @@ mod files;
 pub(crate) mod transfers;
 
 use crate::server::lists::{is_called, page};
-use crate::server::request::{ApiRequest, not_found};
+use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::services::responses::{VolumeUsers, volume_info};
 use api_types::header::WriteHeader;
-use api_types::params::{ARCHIVE, FROM_OFFSET, LAST_PART, NAME_PREFIX, ON_NODE, VOLUME};
+use api_types::params::{
+    ARCHIVE, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, NAME_PREFIX, ON_NODE, VOLUME, WITH_EXPORT,
+};
 use api_types::volumes::{
     ArchivePart, ArchiveStarted, ArchiveWritten, ImportRequest, MoveRequest, MoveStarted,
     VolumeAnswer, VolumeInfo, VolumeRequest, VolumesAnswer,
@@ -19,7 +21,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::{Command, Fleet};
 use scheduler::model::{Transfer, Volume};
-use worker_protocol::volume::{PART_BYTES_MAX, Read, Write};
+use worker_protocol::volume::{PART_BYTES_MAX, Read, Snapshot, Write};
+
+/// The default and the highest value of [`MAX_PAUSE_MS`].
+const PAUSE_MS_DEFAULT: u64 = 20_000;
+const PAUSE_MS_MAX: u64 = 3_600_000;
 
 pub(crate) async fn list(call: ApiRequest) -> Result<VolumesAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
@@ -77,22 +83,23 @@ pub(crate) async fn start_move(call: ApiRequest, body: MoveRequest) -> Result<Mo
 
 pub(crate) async fn start_export(call: ApiRequest) -> Result<ArchiveStarted, Error> {
     let (cluster, _) = call.cluster().await?;
-    find(&call, &cluster.fleet)?
+    let volume = find(&call, &cluster.fleet)?;
+    volume
         .check_has_files()
         .map_err(|why| Error::new(Code::Conflict, why))?;
-    let session = files::new_session(&call.api);
-    let read = Read {
+    let pause_max_ms = call.get(&MAX_PAUSE_MS).unwrap_or(PAUSE_MS_DEFAULT);
+    if pause_max_ms > PAUSE_MS_MAX {
+        return Err(invalid("the maximum pause must not exceed one hour"));
+    }
+    let other = call.get(&WITH_EXPORT);
+    let session = other.unwrap_or_else(|| files::new_session(&call.api));
+    let snapshot = Snapshot {
         session,
-        may_begin: true,
-        ..Read::default()
+        joins: other.is_some(),
+        pause_max_ms,
+        is_lost: volume.is_lost,
     };
-    files::read(
-        &call.api,
-        &cluster.fleet,
-        find(&call, &cluster.fleet)?,
-        read,
-    )
-    .await?;
+    files::add_to_snapshot(&call.api, &cluster.fleet, volume, snapshot).await?;
     Ok(ArchiveStarted { id: session })
 }
 
@@ -110,6 +117,7 @@ pub(crate) async fn read_export(call: ApiRequest) -> Result<ArchivePart, Error> 
         data_base64: STANDARD.encode(part),
         last: progress.is_complete,
         changed_files: progress.changed_files,
+        pause_ms: progress.pause_ms,
     })
 }
 

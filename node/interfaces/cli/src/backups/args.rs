@@ -256,6 +256,9 @@ pub struct VolumeFlags {
     /// Leave out the files of all volumes
     #[arg(long, conflicts_with_all = ["volumes", "all_volumes"])]
     pub without_volumes: bool,
+    /// Longest time for which a volume's writers may be frozen [default: 20s]
+    #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
+    pub max_pause: Option<Duration>,
 }
 
 /// Where the recovery key comes from.

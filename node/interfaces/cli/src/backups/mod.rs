@@ -68,6 +68,7 @@ pub async fn run(
                     volumes: volumes.volumes,
                     all_volumes: volumes.all_volumes,
                     without_volumes: volumes.without_volumes,
+                    pause_max: volumes.max_pause,
                 },
             };
             let remote = remote()?;

@@ -1,6 +1,5 @@
 //! What the commands of `backup` say about volumes.
 
-use crate::workers::volume::changed_warning;
 use crate::{CommandOutput, Exit, printable, table};
 use backup::Manifest;
 use serde_json::json;
@@ -17,12 +16,19 @@ pub fn describe(answer: &mut CommandOutput, manifest: &Manifest, all: &[String])
             continue;
         }
         left_out.retain(|other| other != name);
+        let pause = match stored.pause_ms {
+            None | Some(0) => String::new(),
+            Some(ms) => format!(", writers paused for {ms} ms"),
+        };
         answer.text += &format!(
-            "in the backup: volume {name} ({})\n",
+            "in the backup: volume {name} ({}){pause}\n",
             table::size(stored.bytes)
         );
         if stored.changed_files > 0 {
-            answer.text += &changed_warning(name, stored.changed_files);
+            answer.text += &format!(
+                "WARNING: {} files of volume {name} changed during the copy: a database in it may be corrupt\n",
+                stored.changed_files
+            );
         }
     }
     if !left_out.is_empty() {

@@ -1,7 +1,9 @@
 //! The command line of nodes and volumes.
 
+use crate::args::nonzero_duration;
 use crate::services::args::Wait;
 use clap::Subcommand;
+use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Node {
@@ -85,6 +87,9 @@ pub enum Volume {
     Export {
         /// The volume
         name: String,
+        /// Longest time for which a volume's writers may be frozen [default: 20s]
+        #[arg(long, value_name = "TIME", value_parser = nonzero_duration)]
+        max_pause: Option<Duration>,
     },
     /// Give a volume the files of a tar archive from standard input
     #[command(after_help = "Example:\n  tar -c -C ./files . | seaworthy volume import data")]

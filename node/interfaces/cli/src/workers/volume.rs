@@ -11,6 +11,7 @@ use api_types::volumes::{ImportRequest, MoveRequest, VolumeInfo, VolumeRequest};
 use client::remote::Remote;
 use operator::volumes::{Export, Import, of, wait_for_transfer};
 use serde_json::json;
+use std::time::Duration;
 use worker_protocol::volume::ARCHIVE_END;
 
 pub async fn run(
@@ -46,7 +47,9 @@ pub async fn run(
             let json = remote.send(call).await?;
             CommandOutput::new(json, text)
         }
-        Volume::Export { name } => return export(&name, remote, context).await,
+        Volume::Export { name, max_pause } => {
+            return export(&name, max_pause, remote, context).await;
+        }
         Volume::Import {
             name,
             node,
@@ -102,27 +105,26 @@ pub async fn run(
     context.print(output, &answer)
 }
 
-async fn export(name: &str, remote: &Remote, context: &Context) -> Result<Exit, Error> {
+async fn export(
+    name: &str,
+    pause_max: Option<Duration>,
+    remote: &Remote,
+    context: &Context,
+) -> Result<Exit, Error> {
     if context.prints_to_terminal {
         return Err(Error::usage(
             "an archive is not for a terminal",
             format!("add: > {name}.tar"),
         ));
     }
-    let mut export = Export::start(remote, name).await?;
+    let mut export = Export::start(remote, name, pause_max, None).await?;
     while let Some(part) = export.next_part().await? {
         context.out_bytes(&part)?;
     }
-    if export.changed_files > 0 {
-        context.err(&changed_warning(name, export.changed_files));
+    if export.pause_ms > 0 {
+        context.err(&format!("writers paused for {} ms\n", export.pause_ms));
     }
     Ok(Exit::Ok)
-}
-
-pub(crate) fn changed_warning(name: &str, count: u64) -> String {
-    format!(
-        "WARNING: {count} files of volume {name} changed during the copy: a database may not start from it, and needs a dump\n"
-    )
 }
 
 async fn import(

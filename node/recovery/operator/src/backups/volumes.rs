@@ -27,9 +27,6 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_hours(4);
 /// How much of a failed command's last errors is shown.
 const OUTPUT_BYTES_MAX: usize = 300;
-/// A volume that changes during its copy is copied again so often, if it is no larger than this.
-const REPEATS_MAX: u32 = 2;
-const REPEATED_BYTES_MAX: u64 = 256 << 20;
 
 /// The volumes in a backup, besides those that their services want there.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +35,8 @@ pub struct VolumeChoice {
     pub all_volumes: bool,
     /// None, whatever the services want.
     pub without_volumes: bool,
+    /// How long the writers of a volume may be frozen; the managers have a default.
+    pub pause_max: Option<Duration>,
 }
 
 /// Stores the chosen volumes and adds them to the manifest. One that fails does not cost the rest
@@ -73,19 +72,59 @@ pub(super) async fn store(
         .map(|volume| StoredVolume::new(&volume.name))
         .collect();
     let (backup, mut results) = (manifest.object_name(), BTreeMap::new());
-    for (volume, stored) in volumes.iter().zip(&mut manifest.volumes) {
-        let copying = async {
-            for spec in &specs {
-                prepare(remote, spec, volume, &mut results).await?;
+    for group in groups(&volumes) {
+        // All commands come before the snapshot, because each may write to any of these volumes.
+        let mut prepared = Vec::new();
+        for at in group {
+            let preparing = async {
+                for spec in &specs {
+                    prepare(remote, spec, &volumes[at], &mut results).await?;
+                }
+                Ok(())
+            };
+            match preparing.await {
+                Ok(()) => prepared.push(at),
+                Err(error) => manifest.volumes[at].error = Some(reason(&error)),
             }
-            copy(remote, storage, &backup, &volume.name).await
-        };
-        match copying.await {
-            Ok(copied) => *stored = copied,
-            Err(error) => stored.error = Some(reason(&error)),
+        }
+        let mut exports = Vec::new();
+        for at in prepared {
+            let first = exports.first().map(|(_, export)| export);
+            match Export::start(remote, &volumes[at].name, choice.pause_max, first).await {
+                Ok(export) => exports.push((at, export)),
+                Err(error) => manifest.volumes[at].error = Some(reason(&error)),
+            }
+        }
+        for (at, export) in exports {
+            let objects = VolumeObjects::new(storage, &backup, &volumes[at].name);
+            match upload(export, objects).await {
+                Ok(stored) => manifest.volumes[at] = stored,
+                Err(why) => manifest.volumes[at].error = Some(why),
+            }
         }
     }
     Ok(names)
+}
+
+/// The indexes of the volumes that need a common snapshot: those on one worker that a service
+/// connects, directly or through other volumes.
+fn groups(volumes: &[VolumeInfo]) -> Vec<Vec<usize>> {
+    let mut groups: Vec<Vec<usize>> = Vec::new();
+    for (at, volume) in volumes.iter().enumerate() {
+        let is_connected = |other: &usize| {
+            let other = &volumes[*other];
+            volume.copy.and(other.copy).is_some()
+                && volume.node_id == other.node_id
+                && volume
+                    .services
+                    .iter()
+                    .any(|name| other.services.contains(name))
+        };
+        let connected = groups.extract_if(.., |group| group.iter().any(is_connected));
+        let merged = connected.flatten().chain([at]).collect();
+        groups.push(merged);
+    }
+    groups
 }
 
 /// An error for each damaged volume.
@@ -180,7 +219,8 @@ impl Restore<'_> {
         let flags = format!("--volume {} --replace", stored.name);
         let kept = now.filter(|now| now.copy.is_some() && !is_lost(now) && !replace);
         if let Some(node) = kept.and_then(|now| now.node.as_ref()) {
-            return match Export::start(self.remote, name).await {
+            // An export that is never read only checks that the files exist.
+            return match Export::start(self.remote, name, None, None).await {
                 Ok(_) => Ok(format!("kept as it is on {node}; to overwrite it: {flags}")),
                 Err(error) => Err(local(format!(
                     "{}; if its files are gone for good, use {flags}",
@@ -270,26 +310,26 @@ fn reason(error: &Error) -> String {
         .to_owned()
 }
 
-async fn copy(
-    remote: &Remote,
-    storage: &Storage,
-    backup: &str,
-    name: &str,
-) -> Result<StoredVolume, Error> {
-    let mut repeats = 0;
-    loop {
-        let mut export = Export::start(remote, name).await?;
-        let mut objects = VolumeObjects::new(storage, backup, name);
+/// Stores an archive completely, or not at all.
+async fn upload(
+    mut export: Export,
+    mut objects: VolumeObjects<'_>,
+) -> Result<StoredVolume, String> {
+    let uploading = async {
         while let Some(part) = export.next_part().await? {
             objects.write(&part).await.map_err(local)?;
         }
-        let mut stored = objects.finish().await.map_err(local)?;
-        stored.changed_files = export.changed_files;
-        if stored.changed_files == 0 || stored.bytes > REPEATED_BYTES_MAX || repeats == REPEATS_MAX
-        {
-            return Ok(stored);
-        }
-        repeats += 1;
+        objects.finish().await.map_err(local)
+    };
+    match uploading.await {
+        Ok(stored) => Ok(StoredVolume {
+            pause_ms: Some(export.pause_ms),
+            ..stored
+        }),
+        Err(error) => Err(match objects.discard().await {
+            Ok(()) => reason(&error),
+            Err(left) => format!("{}; cannot delete its parts: {left}", reason(&error)),
+        }),
     }
 }
 

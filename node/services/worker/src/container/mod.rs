@@ -91,7 +91,7 @@ use key::{Key, handle, parse_handle};
 use locks::{ImageLocks, Preparing};
 use rt::net::BoxFuture;
 use rt::process::ContainerRuntime;
-use rt::processes::{Command, ExitInfo, ProcessId, Usage};
+use rt::processes::{Command, ExitInfo, Freezing, ProcessId, Usage};
 use rt::{Clock, Env, Images, Instant, IoThread, Processes, TaskGroup, processes};
 use service::spec::{Health, HealthCheck};
 use std::collections::{BTreeMap, BTreeSet};
@@ -607,6 +607,8 @@ impl Executor for ContainerExecutor {
     fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {
         let this = self.clone();
         Box::pin(async move {
+            this.process.thaw_all(this.process.mark_prefix()).await;
+            this.process.thaw_all(this.mark_prefix()).await;
             let mut found = this.process.running_processes().await?;
             found.extend(this.running_containers().await?);
             let running = found.iter().map(|attempt| attempt.task).collect();
@@ -621,6 +623,12 @@ impl Executor for ContainerExecutor {
             this.process.end_orphan(task, attempt).await;
             this.clear(Key { task, attempt }).await;
         })
+    }
+
+    fn freeze(&self, tasks: &[TaskId], limit: Duration) -> Freezing {
+        let prefixes = [self.process.mark_prefix(), self.mark_prefix()];
+        let marks = prefixes.map(|prefix| crate::process::task_marks(&prefix, tasks));
+        self.processes.freeze(marks.concat(), limit)
     }
 
     fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {

@@ -1,5 +1,6 @@
 //! The worker's routes for programs in tasks. Only managers may use them.
 
+use crate::http_server::status::TaskStatus;
 use crate::http_server::{Server, check_manager, worker_status};
 use api_types::exec::ExecStarted;
 use base::error::{Code, Error};
@@ -11,9 +12,12 @@ use identity::Peer;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum size of the request with a command or with input.
 const BODY_BYTES_MAX: usize = 128 << 10;
+/// How long a new program waits for a frozen task. A manager waits a little longer.
+const THAW_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The task in `/v1/tasks/{id}/exec`, and the program in `/v1/tasks/{id}/exec/{exec}`.
 pub(crate) fn route(request: &Request<Incoming>) -> Option<(TaskId, Option<u64>)> {
@@ -54,20 +58,30 @@ pub(crate) async fn serve(
         ));
     }
     let command = read_body(request, "the command").await?;
-    // The task may have ended while the body was read.
-    let mut tasks = worker_status(server).await?.tasks.into_iter();
-    let Some(found) = tasks.find(|status| {
-        status.task == task && status.process.is_some() && status.desired == service::Desired::Run
-    }) else {
-        let error = Error::new(Code::Conflict, format!("task {task} is not running"));
-        return Err(error.hint("`seaworthy service ps` lists the running tasks"));
+    let entering = server.gate.enter(&running(server, task).await?.assignment);
+    let Ok(_pass) = server.clock.timeout(THAW_WAIT_MAX, entering).await else {
+        let message = format!("task {task} is frozen for a snapshot of its volumes");
+        return Err(Error::new(Code::Overloaded, message).hint("retry in a few seconds"));
     };
+    // The task may have ended meanwhile.
+    let found = running(server, task).await?;
     let (assignment, attempt) = (Arc::new(found.assignment), found.observation.attempts);
     let exec = server
         .executor
         .start_exec(assignment, attempt, command)
         .await?;
     Ok(json!(ExecStarted { exec }))
+}
+
+async fn running(server: &Server, task: TaskId) -> Result<TaskStatus, Error> {
+    let mut tasks = worker_status(server).await?.tasks.into_iter();
+    let found = tasks.find(|status| {
+        status.task == task && status.process.is_some() && status.desired == service::Desired::Run
+    });
+    found.ok_or_else(|| {
+        let error = Error::new(Code::Conflict, format!("task {task} is not running"));
+        error.hint("`seaworthy service ps` lists the running tasks")
+    })
 }
 
 async fn read_body<T: DeserializeOwned>(

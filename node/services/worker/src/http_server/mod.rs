@@ -77,6 +77,8 @@ pub(crate) struct Server {
     pub(crate) pulled: tokio::sync::watch::Receiver<worker_protocol::assignment::PullResults>,
     pub(crate) security: Security,
     pub(crate) peers: Responder,
+    pub(crate) snapshots: Arc<crate::snapshot::Snapshots>,
+    pub(crate) gate: crate::snapshot::gate::Gate,
     pub(crate) transfers: crate::transfer::Transfers,
     /// Counts the connections to published ports.
     pub(crate) budgets: Arc<Budgets>,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use identity::Peer;
-use worker_protocol::volume::{Action, PART_BYTES_MAX, Request, decode, encode};
+use worker_protocol::volume::{Action, PART_BYTES_MAX, Progress, Request, decode, encode};
 
 const BODY_BYTES_MAX: usize = PART_BYTES_MAX + 1024;
 
@@ -23,6 +23,14 @@ pub(super) async fn serve(
     let decoded = decode::<Request>(&body).filter(|(request, _)| is_plain(&request.dir));
     let (request, part) = decoded.ok_or_else(invalid)?;
     let is_exclusive = match request.action {
+        Action::Snapshot(snapshot) => {
+            server.snapshots.add(request.dir, snapshot).await?;
+            return Ok(encode(&Progress::default(), b"").into());
+        }
+        Action::Read(read) if server.snapshots.has(read.session) => {
+            let (progress, part) = server.snapshots.read(request.dir, read).await?;
+            return Ok(encode(&progress, &part).into());
+        }
         Action::Read(read) => read.is_exclusive && read.may_begin,
         Action::Write(_) => false,
         Action::Delete => true,

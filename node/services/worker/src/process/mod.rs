@@ -36,7 +36,7 @@ use base::error::{Code, Error};
 use base::knobs::Knobs;
 use base::types::TaskId;
 use rt::net::BoxFuture;
-use rt::processes::{Command, KillWith, ProcessId, Usage};
+use rt::processes::{Command, Freezing, KillWith, ProcessId, Usage};
 use rt::{Clock, Env, Instant, IoThread, Net, Processes, processes};
 use service::ports::{PORT_VARIABLE, PORT_VARIABLE_PREFIX};
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,6 +170,13 @@ impl ProcessExecutor {
             .unwrap_or(())
     }
 
+    /// Ends a freeze that has outlived both its worker and its guard.
+    pub(crate) async fn thaw_all(&self, prefix: String) {
+        if let Err(error) = self.processes.thaw_all(prefix).await {
+            tracing::warn!(%error, "cannot thaw tasks");
+        }
+    }
+
     /// All running attempts of tasks without an image.
     pub(crate) async fn running_processes(&self) -> Result<Vec<RunningAttempt>, String> {
         let handle = |_, process: ProcessId| ProcessHandle(process.to_string());
@@ -203,7 +210,7 @@ impl ProcessExecutor {
     }
 
     /// Common prefix of this worker's markers.
-    fn mark_prefix(&self) -> String {
+    pub(crate) fn mark_prefix(&self) -> String {
         format!("{}#", self.dir.display())
     }
 
@@ -346,6 +353,12 @@ impl ProcessExecutor {
     pub(crate) fn next_check(&self) -> u64 {
         self.checks.fetch_add(1, Ordering::Relaxed)
     }
+}
+
+/// The beginnings of the markers of the attempts and exec sessions of `tasks`.
+pub(crate) fn task_marks(prefix: &str, tasks: &[TaskId]) -> Vec<String> {
+    let marks = |task| [format!("{prefix}{task}."), format!("{prefix}exec.{task}.")];
+    tasks.iter().flat_map(marks).collect()
 }
 
 /// The environment variables that tell a task what it is.
@@ -527,6 +540,7 @@ impl Executor for ProcessExecutor {
     fn list_running(&self) -> BoxFuture<'static, Result<Vec<RunningAttempt>, String>> {
         let this = self.clone();
         Box::pin(async move {
+            this.thaw_all(this.mark_prefix()).await;
             let found = this.running_processes().await?;
             this.clear_other_secrets(found.iter().map(|attempt| attempt.task).collect())
                 .await;
@@ -540,6 +554,11 @@ impl Executor for ProcessExecutor {
             this.kill_marked(&this.mark(task, attempt)).await;
             this.clear_secrets(task).await;
         })
+    }
+
+    fn freeze(&self, tasks: &[TaskId], limit: Duration) -> Freezing {
+        self.processes
+            .freeze(task_marks(&self.mark_prefix(), tasks), limit)
     }
 
     fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {

@@ -38,6 +38,7 @@ pub(crate) struct Probe {
     is_healthy: bool,
     /// Whether the first success was reported.
     is_reported: bool,
+    suspended_since_ms: Option<u64>,
 }
 
 impl Probe {
@@ -50,8 +51,21 @@ impl Probe {
         }
     }
 
+    /// A suspension discards the running check, and does not count towards the start period.
+    pub(crate) fn set_suspended(&mut self, is_suspended: bool, now_ms: u64) {
+        if is_suspended {
+            self.suspended_since_ms.get_or_insert(now_ms);
+            self.overdue_ms = None;
+        } else if let Some(since_ms) = self.suspended_since_ms.take() {
+            self.since_ms += now_ms.saturating_sub(since_ms);
+        }
+    }
+
     /// Returns what is due.
     pub(crate) fn step(&mut self, now_ms: u64, health: &Health, probe_ms: u64) -> HealthAction {
+        if self.suspended_since_ms.is_some() {
+            return HealthAction::Nothing;
+        }
         if self.overdue_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             self.checked(self.number, false, now_ms, health, probe_ms);
         }
@@ -115,6 +129,7 @@ impl Probe {
 
     /// When `step` must be called next.
     pub(crate) fn wake_ms(&self, health: Option<&Health>) -> Option<u64> {
+        let health = health.filter(|_| self.suspended_since_ms.is_none());
         health.map(|_| self.overdue_ms.unwrap_or(self.next_ms))
     }
 }
@@ -151,6 +166,20 @@ mod tests {
             }
         }
         (0, HealthAction::Nothing)
+    }
+
+    #[test]
+    fn a_suspension_fails_no_check_and_extends_the_start_period() {
+        let (mut probe, health) = (Probe::new(0), health());
+        assert_eq!(probe.step(0, &health, 1_000), HealthAction::Check(1));
+        probe.set_suspended(true, 100);
+        probe.checked(1, false, 2_000, &health, 1_000);
+        assert_eq!(probe.step(90_000, &health, 1_000), HealthAction::Nothing);
+        assert_eq!((probe.failures, probe.wake_ms(Some(&health))), (0, None));
+        probe.set_suspended(false, 90_000);
+        assert_eq!(probe.step(90_000, &health, 1_000), HealthAction::Check(2));
+        probe.checked(2, false, 90_000, &health, 1_000);
+        assert!(!probe.is_given_up(90_000, &health));
     }
 
     #[test]

@@ -443,6 +443,11 @@ impl Task {
                 number,
                 result,
             } if attempt == self.attempts => self.checked(number, result, now_ms, timing),
+            Input::ChecksSuspended(is_suspended) => {
+                if let Phase::Running { probe, .. } = &mut self.phase {
+                    probe.set_suspended(is_suspended, now_ms);
+                }
+            }
             Input::Shutdown { grace_max_ms } => {
                 self.shut_down(grace_max_ms, now_ms, timing, effects)
             }

@@ -107,6 +107,8 @@ pub enum Input {
         /// The error is the reason; it may be empty.
         result: Result<(), String>,
     },
+    /// Whether a snapshot suspends the health checks, because they would fail on frozen tasks.
+    ChecksSuspended(bool),
     /// The worker is shutting down: the task's process must end, and no attempt begins until the
     /// worker restarts.
     Shutdown {

@@ -28,7 +28,7 @@ use crate::files::volumes::{self, CLOSED_MODE, FILES, IMPORTED};
 use crate::tree;
 use base::error::{Code, Error};
 use bytes::Bytes;
-use pack::Packer;
+pub(crate) use pack::{Packer, Piece};
 use rt::{Clock, TaskGroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, Permissions};
@@ -73,14 +73,36 @@ impl Transfers {
         let Ok(Ok(result)) = self.clock.timeout(WAIT_MAX, answer).await else {
             return Err(busy());
         };
-        result.map_err(|error| {
-            let code = match error.kind() {
-                ErrorKind::InvalidData => Code::InvalidArgument,
-                ErrorKind::ConnectionReset => Code::NotFound,
-                _ => Code::Conflict,
-            };
-            Error::new(code, error.to_string())
-        })
+        result.map_err(|error| api_error(&error))
+    }
+}
+
+pub(crate) fn api_error(error: &io::Error) -> Error {
+    let code = match error.kind() {
+        ErrorKind::InvalidData => Code::InvalidArgument,
+        ErrorKind::ConnectionReset => Code::NotFound,
+        _ => Code::Conflict,
+    };
+    Error::new(code, error.to_string())
+}
+
+/// Begins an archive of the copy `name` of the worker in `dir`.
+pub(crate) fn open_packer(
+    dir: &Path,
+    name: &str,
+    is_lost: bool,
+    now_ms: u64,
+) -> io::Result<Packer> {
+    let volume = dir.join("volumes").join(name);
+    if volumes::exists(dir, name)? {
+        let imported = unless_missing(fs::read(volume.join(IMPORTED)))?;
+        Packer::new(&volume.join(FILES), &imported, now_ms)
+    } else if is_lost {
+        Err(io::Error::other(
+            "the files were lost with the worker's disk",
+        ))
+    } else {
+        Ok(Packer::empty()) // No task has started with it yet.
     }
 }
 
@@ -101,13 +123,14 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
                 limits.mount_volume(&name, write.size_bytes).await
             }
             Action::Delete => limits.unmount_volume(&name).await,
-            Action::Read(_) | Action::Write(_) => Ok(()),
+            Action::Read(_) | Action::Write(_) | Action::Snapshot(_) => Ok(()),
         };
         let now_ms = clock.wall_ms();
         let working = limits.io_thread.run(move || {
             let result = prepared.and_then(|()| match action {
                 Action::Read(read) => copies.read(&name, read, now_ms),
                 Action::Write(write) => Ok((copies.write(&name, write, &part)?, Bytes::new())),
+                Action::Snapshot(_) => Err(ErrorKind::Unsupported.into()), // See `snapshot`.
                 Action::Delete => copies
                     .delete(&name)
                     .map(|()| (Progress::COMPLETE, Bytes::new())),
@@ -175,17 +198,7 @@ impl Copies {
     }
 
     fn begin_export(&self, name: &str, read: Read, now_ms: u64) -> io::Result<Export> {
-        let volume = self.volume(name);
-        let packer = if volumes::exists(&self.dir, name)? {
-            let imported = unless_missing(fs::read(volume.join(IMPORTED)))?;
-            Packer::new(&volume.join(FILES), &imported, now_ms)?
-        } else if read.is_lost {
-            return Err(io::Error::other(
-                "the files were lost with the worker's disk",
-            ));
-        } else {
-            Packer::empty() // No task has started with it yet.
-        };
+        let packer = open_packer(&self.dir, name, read.is_lost, now_ms)?;
         Ok(Export {
             name: name.to_owned(),
             session: read.session,
@@ -283,7 +296,7 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     }
 }
 
-fn interrupted() -> io::Error {
+pub(crate) fn interrupted() -> io::Error {
     let message = "the export has ended, perhaps by a restart of the worker: begin it again";
     io::Error::new(ErrorKind::ConnectionReset, message)
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use tar::{EntryType, Header};
@@ -26,7 +27,7 @@ const PATH_BYTES_MAX: usize = 4096;
 const LINK_PATHS_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Default)]
-pub(super) struct Packer {
+pub(crate) struct Packer {
     /// `None` after the last entry.
     walker: Option<Walker>,
     /// The file that is being read.
@@ -41,6 +42,12 @@ pub(super) struct Packer {
     began_ms: i64,
     /// If none has changed, the archive has the files of one moment.
     pub(super) changed_files: u64,
+}
+
+/// A stretch of an archive.
+pub(crate) enum Piece<'a> {
+    Bytes(Vec<u8>),
+    Contents(&'a File, Range<u64>),
 }
 
 struct Contents {
@@ -72,7 +79,7 @@ impl Packer {
         }
     }
 
-    pub(super) fn new(top: &Path, imported: &[u8], now_ms: u64) -> io::Result<Self> {
+    pub(crate) fn new(top: &Path, imported: &[u8], now_ms: u64) -> io::Result<Self> {
         Ok(Packer {
             walker: Some(Walker::open(top)?),
             imported: imported.to_vec(),
@@ -81,12 +88,12 @@ impl Packer {
         })
     }
 
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.walker.is_none() && self.out.is_empty()
     }
 
     /// The packer must not be used after an error.
-    pub(super) fn next_part(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn next_part(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         while self.out.len() < bytes_max
             && let Some(mut walker) = self.walker.take()
         {
@@ -109,6 +116,24 @@ impl Packer {
         }
         let rest = self.out.split_off(bytes_max.min(self.out.len()));
         Ok(std::mem::replace(&mut self.out, rest))
+    }
+
+    /// Like [`Packer::next_part`], but leaves it to the caller to read the contents of files.
+    pub(crate) fn next_piece(&mut self) -> io::Result<Option<Piece<'_>>> {
+        if let Some(extent) = self
+            .contents
+            .as_mut()
+            .and_then(|open| open.left.pop_front())
+        {
+            return Ok(self
+                .contents
+                .as_ref()
+                .map(|open| Piece::Contents(&open.file, extent)));
+        }
+        // Asking for one byte stops after the next header, before any contents.
+        let mut bytes = self.next_part(1)?;
+        bytes.append(&mut self.out);
+        Ok((!bytes.is_empty()).then_some(Piece::Bytes(bytes)))
     }
 
     fn add(&mut self, entry: &Entry<'_>) -> io::Result<()> {
