@@ -68,6 +68,18 @@ pub enum AuthMode {
     Required,
 }
 
+impl AuthMode {
+    /// The mode that applies to one caller. `off` and `warn` trust the operator's network, but not
+    /// the images that run in it.
+    pub fn for_caller(self, is_container: bool) -> Self {
+        if is_container {
+            AuthMode::Required
+        } else {
+            self
+        }
+    }
+}
+
 /// The certificate authority of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredAuthority {

@@ -43,6 +43,11 @@ pub type IpFilter = fn(IpAddr) -> bool;
 pub trait Listener: Send {
     /// Accepts the next connection; returns it with the peer's address.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>>;
+    /// Whether the connection accepted last comes from a container with its own network namespace.
+    /// The default is for simulated networks, which have none.
+    fn last_was_container(&self) -> bool {
+        false
+    }
     /// The listen address, with the selected port.
     fn local_address(&self) -> String;
 }

@@ -90,7 +90,7 @@ impl Port {
                     continue;
                 }
             };
-            let (connection, has_evicted) = self.admit(address);
+            let (connection, has_evicted) = self.admit_from(address, listener.last_was_container());
             let work = Box::pin(serve(stream, connection.clone()));
             tasks.spawn(async move {
                 let Open { port, evicted, .. } = &*connection.0;
@@ -119,6 +119,10 @@ impl Port {
 
     /// Counts a stranger's connection. Also returns whether it has evicted another one.
     pub fn admit(&self, address: String) -> (Connection, bool) {
+        self.admit_from(address, false)
+    }
+
+    fn admit_from(&self, address: String, is_container: bool) -> (Connection, bool) {
         let (mut table, host) = (lock(&self.0.table), host_of(&address));
         let open = table.known_len + table.strangers_len;
         let free = self.0.connections_max.saturating_sub(open);
@@ -149,6 +153,7 @@ impl Port {
             port: Arc::clone(&self.0),
             id,
             address,
+            is_container,
             evicted,
             caller: Mutex::new((Stage::Stranger, self.0.strangers.clone())),
         }));
@@ -203,6 +208,7 @@ struct Open {
     port: Arc<Shared>,
     id: u64,
     address: String,
+    is_container: bool,
     evicted: CancellationToken,
     /// Locked after the table.
     caller: Mutex<(Stage, Account)>,
@@ -219,6 +225,11 @@ impl Connection {
     /// Where it comes from, `host:port`.
     pub fn address(&self) -> &str {
         &self.0.address
+    }
+
+    /// Whether it comes from a container with its own network namespace, on any machine.
+    pub fn is_container(&self) -> bool {
+        self.0.is_container
     }
 
     pub fn host(&self) -> &str {

@@ -38,9 +38,17 @@ impl Credential {
 }
 
 impl Node {
+    pub(crate) fn requires_auth(&self, client: &Connection) -> bool {
+        self.handle.auth_mode().for_caller(client.is_container()) == AuthMode::Required
+    }
+
     /// What the caller with this credential may do. A wrong one is an error.
-    pub(crate) fn grants(&self, credential: &Credential) -> Result<Grants, Status> {
-        if self.handle.auth_mode() != AuthMode::Required {
+    pub(crate) fn grants(
+        &self,
+        client: &Connection,
+        credential: &Credential,
+    ) -> Result<Grants, Status> {
+        if !self.requires_auth(client) {
             return Ok(Grants::all());
         }
         match credential {
@@ -63,7 +71,7 @@ impl Node {
         client: &Connection,
         credential: &Credential,
     ) -> Result<Account, Status> {
-        let is_required = self.handle.auth_mode() == AuthMode::Required;
+        let is_required = self.requires_auth(client);
         let owner = match credential {
             Credential::Key(key) if is_required => api_key::owner(api_key::id_of(key)),
             Credential::Certificate(certificate) if is_required => {
@@ -78,7 +86,11 @@ impl Node {
 
     /// A key that this node does not accept may be new. Waits for the newest state before it is
     /// refused; without a leader, the client may try again.
-    pub(crate) async fn catch_up_for(&self, credential: &Credential) -> Result<(), Status> {
+    pub(crate) async fn catch_up_for(
+        &self,
+        client: &Connection,
+        credential: &Credential,
+    ) -> Result<(), Status> {
         let may_be_new = match credential {
             Credential::None => false,
             Credential::Key(key) => {
@@ -86,7 +98,7 @@ impl Node {
             }
             Credential::Certificate(_) => true,
         };
-        if !may_be_new || self.grants(credential).is_ok() {
+        if !may_be_new || self.grants(client, credential).is_ok() {
             return Ok(());
         }
         let reading = self.handle.read_cluster(Consistency::Linearizable, None);
@@ -122,7 +134,7 @@ impl Call {
     /// Finds out again what the caller may do: streams live longer than keys.
     pub(crate) fn check_again(&mut self) -> Result<(), Status> {
         self.checked = Checked::now(&self.node.handle);
-        self.grants = self.node.grants(&self.credential)?;
+        self.grants = self.node.grants(&self.client, &self.credential)?;
         Ok(())
     }
 

@@ -6,8 +6,8 @@ use crate::messages::{
 };
 use crate::status::{AUTH_FAILED, AUTH_NOT_ENABLED, Status, USER_EMPTY};
 use crate::{Call, Node};
-use access::AuthMode;
 use identity::{admin_key, api_key};
+use rt::serve::Connection;
 
 /// The user name for admin keys (`seaworthy key admin`).
 const ADMIN: &str = "root";
@@ -19,9 +19,10 @@ const SWITCH: &str = "etcdserver: use `seaworthy cluster auth`";
 /// manager, until the key ends.
 pub(crate) fn authenticate(
     node: &Node,
+    client: &Connection,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    if node.handle.auth_mode() != AuthMode::Required {
+    if !node.requires_auth(client) {
         return Err(AUTH_NOT_ENABLED);
     }
     if request.name.is_empty() {
@@ -45,7 +46,7 @@ pub(crate) fn authenticate(
 pub(crate) fn status(call: &Call, _: AnyRequest) -> Result<AuthStatusResponse, Status> {
     Ok(AuthStatusResponse {
         header: call.current_header(),
-        enabled: call.node.handle.auth_mode() == AuthMode::Required,
+        enabled: call.node.requires_auth(&call.client),
     })
 }
 

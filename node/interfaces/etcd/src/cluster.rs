@@ -114,7 +114,7 @@ async fn audit(call: &Call, kind: &str, text: &str) {
     if handle.auth_mode() == AuthMode::Off {
         return;
     }
-    let (from, manager) = (&call.address, handle.status().id);
+    let (from, manager) = (call.client.address(), handle.status().id);
     let entry = AuditEntry {
         time_ms: call.node.clock.wall_ms(),
         kind: kind.to_owned(),

@@ -49,7 +49,7 @@ pub(crate) async fn metrics(
 ) -> Result<Bytes, Status> {
     node.handle.wait_until_loaded(None).await?;
     let needed = Needed::Role(Role::Read, Object::Cluster);
-    node.grants(credential)?
+    node.grants(client, credential)?
         .check(&needed)
         .map_err(|_| PERMISSION_DENIED)?;
     let account = node.identify(client, credential)?;

@@ -61,6 +61,7 @@ use handle::{Checked, Handle};
 use identity::Grants;
 use rt::budget::{Account, Budget, Reservation};
 use rt::pool::Pool;
+use rt::serve::Connection;
 use rt::{Clock, Instant};
 use state::ClusterState;
 use state::command::{Command, Done, Op};
@@ -99,8 +100,7 @@ struct Call {
     node: Arc<Node>,
     /// The time that the client gives it.
     timeout: Option<Duration>,
-    /// Where it comes from, `host:port`.
-    address: String,
+    client: Connection,
     credential: Credential,
     is_encrypted: bool,
     /// What the caller may do.

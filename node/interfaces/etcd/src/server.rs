@@ -233,7 +233,7 @@ async fn serve_calls(
         let (request, respond) = call.map_err(|error| error.to_string())?;
         // Before a call starts: that would keep the memory of all streams.
         let credential = || Credential::of(request.headers(), handshake);
-        if client.is_stranger() && node.grants(&credential()).is_err() {
+        if client.is_stranger() && node.grants(client, &credential()).is_err() {
             stranger_calls += 1;
             if connection.num_wired_streams().max(stranger_calls) > STRANGER_CALLS_MAX {
                 return Err("too many calls without a valid key".to_owned());

@@ -89,7 +89,7 @@ pub(crate) fn start(
     let (name, began) = (method_name(&metadata.method), node.clock.now());
     let credential = &metadata.credential;
     let grants = node
-        .grants(credential)
+        .grants(client, credential)
         .ok()
         .filter(|_| node.handle.is_loaded());
     let account = match grants {
@@ -161,8 +161,8 @@ async fn dispatch(
         let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;
         let request: AuthenticateRequest = request.decode()?;
         let credential = Credential::Key(request.password.clone());
-        anonymous(&node, node.catch_up_for(&credential)).await?;
-        let response = auth::authenticate(&node, request)?;
+        anonymous(&node, node.catch_up_for(client, &credential)).await?;
+        let response = auth::authenticate(&node, client, request)?;
         node.identify(client, &credential)?;
         return answer.send(&response).await;
     }
@@ -178,7 +178,7 @@ async fn dispatch(
     let grants = match grants {
         Some(grants) => grants,
         None => {
-            let grants = anonymous(&node, current_grants(&node, &metadata)).await?;
+            let grants = anonymous(&node, current_grants(&node, client, &metadata)).await?;
             place = CallMemory::new(node.identify(client, &metadata.credential)?)?;
             grants
         }
@@ -196,7 +196,7 @@ async fn dispatch(
     let mut call = Call {
         checked: Checked::now(&node.handle),
         grants,
-        address: client.address().to_owned(),
+        client: client.clone(),
         credential: metadata.credential,
         is_encrypted: metadata.is_encrypted,
         requires_leader: metadata.requires_leader,
@@ -261,13 +261,17 @@ async fn receive_login(
 }
 
 /// What the caller may do, for a key that this node may not know yet.
-async fn current_grants(node: &Node, metadata: &Metadata) -> Result<Grants, Status> {
+async fn current_grants(
+    node: &Node,
+    client: &Connection,
+    metadata: &Metadata,
+) -> Result<Grants, Status> {
     node.handle.wait_until_loaded(metadata.timeout).await?;
     if !READS.contains(&metadata.method.as_str()) {
         node.handle.confirm_rights(metadata.timeout).await?;
     }
-    node.catch_up_for(&metadata.credential).await?;
-    node.grants(&metadata.credential)
+    node.catch_up_for(client, &metadata.credential).await?;
+    node.grants(client, &metadata.credential)
 }
 
 /// The only request of a call. The rights that count are those after it has arrived: the client

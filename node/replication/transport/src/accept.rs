@@ -64,6 +64,10 @@ pub(super) async fn run(shared: Arc<Shared>, listener: Box<dyn Listener>) {
     let serve = move |stream, accepted: Counted| {
         let (shared, pacer) = (Arc::clone(&shared), Arc::clone(&pacer));
         async move {
+            // Unless auth is `required`, this port accepts members without a certificate.
+            if accepted.is_container() {
+                return;
+            }
             let (clock, longest) = (&shared.env.clock, shared.knobs.connect_timeout);
             let Some(delay) = pacer.charge(accepted.host(), clock.now(), longest) else {
                 return;

@@ -3,6 +3,7 @@
 
 use crate::sockets::{DNS_PORT, PROXY_PORT};
 use crate::subnet::{Subnet, mac, veth};
+use rt::real::container_mark::CONTAINER_TTL;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -79,6 +80,7 @@ table bridge {table} {{
     }
 
     /// Networks are checked here, too: a container can send to a neighbour through the gateway.
+    /// The TTL tells the nodes of all machines that a connection comes from a container.
     fn ip_table(&self) -> String {
         let subnet = self.subnet;
         let (table, bridge, gateway) = (subnet.table(), subnet.bridge(), subnet.gateway());
@@ -114,6 +116,7 @@ table ip {table} {{
     iifname "{bridge}" ip daddr 127.0.0.0/8 drop
     iifname "{bridge}" ip saddr != {own} drop
     iifname != {{ "{bridge}", "lo" }} ip daddr {own} drop
+    iifname "{bridge}" ip protocol tcp ip ttl set {CONTAINER_TTL}
   }}
   chain names {{
     ip daddr {gateway} {both} dport 53 dnat to {gateway}:{DNS_PORT}

@@ -93,6 +93,10 @@ impl TunnelServer {
 
     /// The handshakes of one address get at most half of the places.
     async fn accept(&self, stream: TcpStream, from: IpAddr) -> io::Result<(Stream, Request)> {
+        // Masquerading gives it the address of a worker.
+        if rt::real::container_mark::is_from_container(&stream) {
+            return Err(io::Error::other("the caller is a container"));
+        }
         let proxy = &self.context.proxy;
         let counted = self
             .strangers

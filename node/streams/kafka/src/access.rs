@@ -144,10 +144,11 @@ impl Caller {
     /// The rights of a connection now. An error says why it must be closed.
     pub(crate) fn new(
         accounts: &dyn Accounts,
+        is_container: bool,
         credential: Option<&Credential>,
         log: &Arc<RefusalLog>,
     ) -> Result<Caller, String> {
-        let mode = accounts.mode();
+        let mode = accounts.mode().for_caller(is_container);
         let (user, grants) = match credential.map(|credential| credential.check(accounts)) {
             Some(Ok(principal)) => (principal.user, principal.grants),
             _ if mode != AuthMode::Required => Default::default(),

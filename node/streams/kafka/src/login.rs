@@ -60,6 +60,7 @@ pub(crate) async fn open(
 ) -> Result<Opened, Failure> {
     let peer = connection.address();
     let mut session = ConnectionState::new(context, peer, connection.account());
+    session.is_container = connection.is_container();
     let (stream, handshake) = open_tls(context, stream).await?;
     let mut login = Login {
         context,
@@ -72,7 +73,7 @@ pub(crate) async fn open(
     let known = if login.negotiate().await? == SASL_HANDSHAKE {
         Some(login.authenticate().await?)
     } else {
-        identify(context, handshake.certificate).await?
+        identify(context, connection, handshake.certificate).await?
     };
     if let Some((credential, user)) = known {
         (session.credential, session.user) = (Some(credential), user);
@@ -90,9 +91,16 @@ pub(crate) async fn open(
 /// The credential and the user of a client that does not use SASL; none if it needs none.
 async fn identify(
     context: &Context,
+    connection: &Connection,
     certificate: Option<Arc<ClientCertificate>>,
 ) -> Result<Option<(Credential, String)>, Failure> {
-    let anonymous = |why: String| match context.accounts.mode() {
+    let mode = || {
+        context
+            .accounts
+            .mode()
+            .for_caller(connection.is_container())
+    };
+    let anonymous = |why: String| match mode() {
         AuthMode::Required => Err(Failure::Closed(why)),
         AuthMode::Off | AuthMode::Warn => Ok(None),
     };

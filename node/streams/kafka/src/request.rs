@@ -66,6 +66,7 @@ pub enum Reply {
 pub(crate) struct ConnectionState {
     /// Address of the client.
     pub(crate) peer: String,
+    pub(crate) is_container: bool,
     /// Name of the listener through which the client came; none for the main one.
     pub(crate) listener: Option<String>,
     pub(crate) credential: Option<Credential>,
@@ -85,6 +86,7 @@ impl ConnectionState {
     pub(crate) fn new(context: &Context, peer: &str, account: Account) -> ConnectionState {
         ConnectionState {
             peer: peer.to_owned(),
+            is_container: false,
             listener: None,
             credential: None,
             user: String::new(),

@@ -133,7 +133,12 @@ impl Context {
 
     /// The rights of a connection now. An error says why it must be closed.
     pub(crate) fn caller(&self, session: &ConnectionState) -> Result<Caller, String> {
-        Caller::new(&*self.accounts, session.credential.as_ref(), &self.refusals)
+        Caller::new(
+            &*self.accounts,
+            session.is_container,
+            session.credential.as_ref(),
+            &self.refusals,
+        )
     }
 
     /// The rights for a change. This node may have missed a revocation.
@@ -141,7 +146,7 @@ impl Context {
         &self,
         session: &ConnectionState,
     ) -> Result<Caller, String> {
-        if self.accounts.mode() == AuthMode::Required {
+        if self.accounts.mode().for_caller(session.is_container) == AuthMode::Required {
             self.accounts.confirm().await?;
         }
         self.caller(session)
@@ -186,7 +191,7 @@ async fn serve(
     counted: &rt::serve::Connection,
     listener: Option<String>,
 ) -> Result<(), String> {
-    let timeout = match context.accounts.mode() {
+    let timeout = match context.accounts.mode().for_caller(counted.is_container()) {
         AuthMode::Required => context.limits.login_max,
         AuthMode::Off | AuthMode::Warn => context.limits.idle_max,
     };

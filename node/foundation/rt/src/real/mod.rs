@@ -1,8 +1,8 @@
 //! The production implementation of the runtime interface: the operating system's clock, TCP,
 //! threads, entropy, logs and resource usage.
 //!
-//! Only `src-bin`, and tests against the operating system, use this module; the simulator never
-//! does.
+//! Only `src-bin`, `bridge`, and tests against the operating system use this module; the simulator
+//! never does.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -10,6 +10,7 @@
 )]
 
 mod cgroup;
+pub mod container_mark;
 mod dial;
 mod freezer;
 mod keeper;
@@ -248,7 +249,11 @@ impl NetDriver for Tcp {
                 io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
             })?;
             let local = inner.local_addr()?.to_string();
-            Ok(Box::new(TcpServer { inner, local }) as Box<dyn Listener>)
+            Ok(Box::new(TcpServer {
+                inner,
+                local,
+                last_was_container: false,
+            }) as Box<dyn Listener>)
         })
     }
 
@@ -298,16 +303,22 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 struct TcpServer {
     inner: TcpListener,
     local: String,
+    last_was_container: bool,
 }
 
 impl Listener for TcpServer {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
         Box::pin(async move {
             let (stream, from) = self.inner.accept().await?;
+            self.last_was_container = container_mark::is_from_container(&stream);
             stream.set_nodelay(true)?;
             socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
             Ok((Box::new(stream) as Stream, from.to_string()))
         })
+    }
+
+    fn last_was_container(&self) -> bool {
+        self.last_was_container
     }
 
     fn local_address(&self) -> String {

@@ -87,7 +87,7 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
     }
     wait_for_current_rights(call).await?;
     let cluster = call.api.handle.cluster();
-    match call.api.handle.auth_mode() {
+    match mode_for(call) {
         AuthMode::Off => Ok(Scope::Everything),
         AuthMode::Required => match authorize(&cluster, call) {
             // `check_caller` lets everybody pass while this node has not applied the mode.
@@ -101,6 +101,12 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
             Ok(Scope::Everything)
         }
     }
+}
+
+/// The auth mode that applies to the caller.
+fn mode_for(call: &ApiRequest) -> AuthMode {
+    let is_container = call.connected.connection.is_container();
+    call.api.handle.auth_mode().for_caller(is_container)
 }
 
 /// See the comment of the module.
@@ -119,7 +125,7 @@ async fn wait_for_current_rights(call: &ApiRequest) -> Result<(), Error> {
 /// Checks the rights for a stream again.
 pub(crate) fn check_again(call: &ApiRequest) -> Result<(), Error> {
     let cluster = call.api.handle.cluster();
-    match call.api.handle.auth_mode() {
+    match mode_for(call) {
         AuthMode::Off | AuthMode::Warn => Ok(()),
         AuthMode::Required => authorize(&cluster, call).map(|_| ()),
     }
@@ -139,7 +145,10 @@ pub(crate) async fn check_caller(call: &ApiRequest) -> Result<Option<String>, Er
     };
     let by_address = || Some(call.connected.connection.address_as_owner());
     let mut cluster = handle.cluster();
-    let is_required = |cluster: &ClusterState| cluster.access.settings.mode == AuthMode::Required;
+    let is_container = call.connected.connection.is_container();
+    let is_required = |cluster: &ClusterState| {
+        cluster.access.settings.mode.for_caller(is_container) == AuthMode::Required
+    };
     if !is_required(&cluster) {
         return Ok(by_address());
     }
@@ -173,7 +182,7 @@ fn role_of(call: &ApiRequest) -> Option<rights::Role> {
 /// What the caller may give to others: everything until requests need rights.
 pub(crate) fn caller_grants(call: &ApiRequest) -> Result<Grants, Error> {
     let cluster = call.api.handle.cluster();
-    match call.api.handle.auth_mode() {
+    match mode_for(call) {
         AuthMode::Off | AuthMode::Warn => Ok(Grants::all()),
         AuthMode::Required => Ok(identify(&cluster, call)?.grants.into_owned()),
     }

@@ -46,6 +46,10 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
 /// registrations. Returns the owner of the request. Workers never share one with clients: a worker
 /// that reaches no manager is marked down.
 pub(crate) fn check_caller(call: &ApiRequest) -> Result<Option<String>, Error> {
+    if call.connected.connection.is_container() {
+        let error = Error::new(Code::Forbidden, "a task's container cannot act as a worker");
+        return Err(error.hint("start the worker on the machine itself"));
+    }
     let peer = call.connected.peer.as_ref();
     let node = peer.map(|peer| &peer.identity.subject);
     let is_required = || call.api.handle.cluster().access.settings.mode == AuthMode::Required;

@@ -132,9 +132,16 @@ async fn connection(server: Arc<Server>, stream: Stream, turn: Arc<Turn>) {
         return;
     };
     let peer = peer.map(Arc::new);
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
         let (server, peer, turn) = (Arc::clone(&server), peer.clone(), Arc::clone(&turn));
         async move {
+            let is_public = matches!(request.uri().path(), "/health" | "/metrics");
+            if turn.counted.is_container() && !is_public {
+                let message = "a container may only read /health and /metrics from a worker";
+                return Ok(refused(
+                    &Error::new(Code::Forbidden, message).hint("ask a manager"),
+                ));
+            }
             turn.wait().await;
             Ok::<_, Infallible>(answer(&server, peer.as_deref(), request).await)
         }
