@@ -13,6 +13,7 @@ use http::header::HOST;
 use proxy::allowed_ips;
 use rt::connection::{Connection, Outgoing};
 use serde_json::Value;
+use service::constraint::ROLE_LABEL;
 use std::net::IpAddr;
 use std::time::Duration;
 use worker_protocol::RegisterCall;
@@ -32,14 +33,12 @@ pub(crate) fn check_address(
     fleet: &Fleet,
 ) -> Result<bool, Error> {
     let (machine, identity) = (&call.machine, call.worker_state.identity);
-    let is_manager = |from| managers.iter().any(|manager| ip(manager) == Some(from));
-    let is_remote = ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from));
     // A worker that has joined over loopback learns the other addresses of the managers.
     let details = fleet.worker_details.get(&identity.worker);
     let is_known = details.is_some_and(|details| {
         details.incarnation == identity.incarnation && details.address == machine.address
     });
-    if !is_remote || is_known {
+    if !is_remote(caller, managers) || is_known {
         return Ok(false);
     }
     if !reaches_loopback(&machine.address) {
@@ -53,6 +52,50 @@ pub(crate) fn check_address(
         "start it with an address that managers can reach (--listen, --advertise); \
          on the machine of a manager, it can also join through 127.0.0.1",
     ))
+}
+
+/// Keeps a worker on another machine from passing for one beside a manager, which would attract the
+/// tasks and secrets of services with `node.role == manager`. Operators can still set the label.
+pub(crate) fn check_role_label(
+    call: &mut RegisterCall,
+    caller: &str,
+    managers: &[String],
+    fleet: &Fleet,
+) -> Result<(), Error> {
+    let (machine, identity) = (&mut call.machine, call.worker_state.identity);
+    // If that is not the caller's host, `confirm_address` checks that the worker responds there.
+    let shares_host = |manager: &String| host(manager) == host(&machine.address);
+    if !is_remote(caller, managers) || managers.iter().any(shares_host) {
+        return Ok(());
+    }
+    let name = machine.name.escape_debug();
+    let is_manager = |role: &String| role == "manager";
+    let known = fleet.view.workers.get(&identity.worker);
+    if let Some(known) = known.or_else(|| fleet.worker(&machine.name)) {
+        // A worker with a new disk inherits the labels of the one that it replaces.
+        let details = fleet.worker_details.get(&known.id);
+        let is_other_machine = details.is_some_and(|details| {
+            details.incarnation != identity.incarnation && details.address != machine.address
+        });
+        if is_other_machine && known.labels.get(ROLE_LABEL).is_some_and(is_manager) {
+            let message = format!(
+                "worker {name} has the role manager, but no manager runs at {}",
+                host(caller)
+            );
+            return Err(invalid(message).hint("use another name, or first run `seaworthy node rm`"));
+        }
+    }
+    if machine.labels.get(ROLE_LABEL).is_some_and(is_manager) {
+        machine.labels.remove(ROLE_LABEL);
+        tracing::warn!(%name, caller, "a worker's own {ROLE_LABEL} is ignored: no manager runs there");
+    }
+    Ok(())
+}
+
+/// Whether `caller` is on a machine without a manager.
+fn is_remote(caller: &str, managers: &[String]) -> bool {
+    let is_manager = |from| managers.iter().any(|manager| ip(manager) == Some(from));
+    ip(caller).is_some_and(|from| !from.is_loopback() && !is_manager(from))
 }
 
 /// Checks that the worker itself answers at its address. Other workers forward calls to that host,
@@ -107,6 +150,40 @@ mod tests {
     use super::*;
     use api_types::operations::Id;
     use state::ClusterState;
+
+    #[test]
+    fn only_a_worker_beside_a_manager_gets_the_role_label() {
+        let (_, body) = crate::server::contract_tests::sample(Id::RegisterWorker);
+        let mut call: RegisterCall = serde_json::from_str(&body).unwrap();
+        call.machine
+            .labels
+            .insert(ROLE_LABEL.to_owned(), "manager".to_owned());
+        let keeps_label = |address: &str, fleet: &Fleet| {
+            let mut call = call.clone();
+            call.machine.address = address.to_owned();
+            check_role_label(&mut call, address, &["10.0.0.1:8001".to_owned()], fleet).ok()?;
+            Some(call.machine.labels.contains_key(ROLE_LABEL))
+        };
+        let mut fleet = ClusterState::default().fleet;
+        assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
+        assert_eq!(keeps_label("10.0.0.9:8201", &fleet), Some(false));
+
+        let (id, labels) = (
+            call.worker_state.identity.worker,
+            call.machine.labels.clone(),
+        );
+        let replaced = scheduler::model::Worker {
+            id,
+            labels,
+            ..Default::default()
+        };
+        fleet.view.workers.insert(id, replaced);
+        fleet
+            .worker_details
+            .insert(id, fleet::WorkerDetails::default());
+        assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
+        assert_eq!(keeps_label("10.0.0.9:8201", &fleet), None);
+    }
 
     #[test]
     fn a_worker_on_another_machine_cannot_advertise_loopback() {

@@ -7,7 +7,7 @@ pub(crate) mod nodes;
 
 use crate::server::request::{ApiRequest, invalid};
 use crate::workers::access::{check_incarnation, proven_authority};
-use crate::workers::address::{check_address, confirm_address};
+use crate::workers::address::{check_address, check_role_label, confirm_address};
 use ::access::AuthMode;
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
@@ -34,18 +34,15 @@ const ENDPOINTS_DELAY: Duration = Duration::from_millis(20);
 
 pub(crate) async fn register(
     call: ApiRequest,
-    body: RegisterCall,
+    mut body: RegisterCall,
 ) -> Result<worker_protocol::Reply, Error> {
     check_limits(body.worker_state.tasks.values())?;
     let request = body.signing_request.clone();
     let handle = call.api.handle.clone();
     let managers = manager_addresses(&handle.status());
-    let is_unproven = check_address(
-        &body,
-        call.connected.connection.address(),
-        &managers,
-        &handle.cluster().fleet,
-    )?;
+    let (caller, cluster) = (call.connected.connection.address(), handle.cluster());
+    let is_unproven = check_address(&body, caller, &managers, &cluster.fleet)?;
+    check_role_label(&mut body, caller, &managers, &cluster.fleet)?;
     // Otherwise anybody can run anything on the workers.
     if is_unproven && handle.auth_mode() == AuthMode::Required {
         confirm_address(&call.api, &body.machine).await?;
