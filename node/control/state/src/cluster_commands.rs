@@ -7,6 +7,7 @@
 use super::apply::{Batch, CommandContext};
 use super::command::{ClusterDone, ClusterOp, Command, Done, Op, WRITER};
 use crate::{ClusterCommand, ClusterState};
+use base::error::Refusal;
 use base::records::{Changed, EntryContext, JsonCommand};
 use base::types::Term;
 use base::view::{Error, View};
@@ -42,6 +43,15 @@ impl Batch<'_> {
         let command = read(&command.json, context.writer)
             .map_err(|why| context.unreadable(format!("cannot read the command: {why}")))?;
         self.check_worker_level(&command)?;
+        if let ClusterCommand::Access(access::Command::ApiKeyCreate { key }) = &command
+            && let Some(id) = key.member
+            && crate::member(&self.over, id)?.is_none()
+        {
+            return Err(refuse(
+                Refusal::Conflict,
+                format!("manager {id} is not a member"),
+            ));
+        }
         if command.changes_data() {
             self.check_writable(context)?;
         }

@@ -7,6 +7,7 @@ use super::record::Meta;
 use base::error::Refusal;
 use base::feature_level;
 use base::member::Member;
+use base::records::EntryContext;
 use base::types::{ClusterId, Index, NodeId, Term};
 use base::view::{Applied, Error, FORMAT, View, Writes, record_hash};
 use bytes::Bytes;
@@ -126,6 +127,7 @@ impl Batch<'_> {
         }
         if let Some(gone) = gone {
             self.member_removed(&gone.name, entry.index)?;
+            self.revoke_machine_keys(NodeId(gone.id), entry)?;
         }
         self.meta.conf = entry.conf.clone();
         self.meta.conf_index = entry.index.0;
@@ -141,6 +143,18 @@ impl Batch<'_> {
             self.change_cluster(|cluster| cluster.manager_removed(name, index.0))?;
         }
         Ok(())
+    }
+
+    fn revoke_machine_keys(&mut self, member: NodeId, entry: &ConfEntry) -> Result<(), Error> {
+        self.change_cluster(|cluster| {
+            let at = EntryContext {
+                index: entry.index.0,
+                term: entry.term,
+                // A configuration change has no timestamp.
+                time_ms: cluster.newest_ms(),
+            };
+            cluster.change_access(at.index, |access| access.revoke_machine_keys(member, at));
+        })
     }
 
     pub(super) fn set_member(&mut self, id: u64, member: Option<&Member>) -> Result<(), Error> {

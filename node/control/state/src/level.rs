@@ -8,7 +8,7 @@
 //! - A worker that does not read the level cannot register.
 
 use super::apply::Batch;
-use super::command::{Command, Done, LevelDone, RaiseLevel};
+use super::command::{Command, Done, LevelDone, Op, RaiseLevel};
 use crate::{ClusterCommand, ClusterState};
 use base::error::Refusal;
 use base::feature_level;
@@ -19,9 +19,13 @@ use kv::{Abort, refuse};
 /// The feature level from which on leaders may propose `command`.
 pub fn needed(command: &Command) -> u32 {
     if command.next_level {
-        feature_level::MAX + 1
-    } else {
-        1
+        return feature_level::MAX + 1;
+    }
+    match &command.op {
+        // The parser stops at the type of another subject's command, which is the first field.
+        Some(Op::Cluster(op)) => serde_json::from_slice::<access::Command>(&op.json)
+            .map_or(1, |command| command.feature_level()),
+        _ => 1,
     }
 }
 
@@ -104,6 +108,12 @@ impl Batch<'_> {
         if !raise.dry_run && level > before {
             self.check_readable(self.applied.index, level)?;
             self.meta.feature_level = level;
+            if before < feature_level::V0_2 {
+                let (members, index) = (crate::members(&self.over)?, self.applied.index);
+                self.change_cluster(|cluster| {
+                    cluster.change_access(index, |access| access.bind_machine_keys(&members));
+                })?;
+            }
         }
         Ok(Done::Level(LevelDone { before, level }))
     }

@@ -131,6 +131,7 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
 
     batch.change_cluster(|state| {
         state.restart(restored, gaps.task, NodeId(first), new.data_key, at);
+        state.change_access(index, |access| access.restore_machine_keys(&members, at));
         if let Some(message) = new.recovery {
             state.record_recovery(message, at);
         }

@@ -1,7 +1,8 @@
 //! The effect of each command: `rights`, the settings, API keys and certificates; `tokens`;
-//! `keyring`, the data key and its rotation.
+//! `keyring`, the data key and its rotation; `machine_keys`.
 
 mod keyring;
+mod machine_keys;
 mod rights;
 mod tokens;
 

@@ -1,6 +1,7 @@
 //! Commands about access, as they are stored in the log.
 
 use crate::{AuthMode, KeyRotation, Quota, StoredAuthority, TokenRole};
+use base::feature_level;
 use base::records::{JsonCommand, write};
 use base::types::{Incarnation, NodeId};
 use bytes::Bytes;
@@ -103,6 +104,17 @@ pub enum Command {
     },
     /// Replaces a quota, or removes it if it has no rates.
     QuotaSet { quota: Quota },
+}
+
+impl Command {
+    /// The lowest feature level that allows the command.
+    pub fn feature_level(&self) -> u32 {
+        let is_new = match self {
+            Command::ApiKeyCreate { key } => key.member.is_some(),
+            _ => false,
+        };
+        if is_new { feature_level::V0_2 } else { 1 }
+    }
 }
 
 impl JsonCommand for Command {

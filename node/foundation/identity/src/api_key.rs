@@ -10,6 +10,7 @@
 use crate::name::{Subject, UserName};
 use crate::rights::{Grants, MissingRight};
 use crate::scram::{ITERATIONS, ScramHash, ScramVerifier};
+use base::types::NodeId;
 use base16ct::lower::{decode_vec, encode_string};
 use rand_core::RngCore;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ pub struct ApiKey {
     pub expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_ms: Option<u64>,
+    /// The manager whose machine stores the key. The key is revoked when that member is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<NodeId>,
     /// Salt of the SCRAM verifiers, hex. Both have the same, because a server sends it before it
     /// knows which of the two secrets a client has.
     pub salt: String,
@@ -102,6 +106,7 @@ impl ApiKey {
             created_ms: now_ms,
             expires_ms,
             revoked_ms: None,
+            member: None,
             salt: salt.to_string(),
             iterations: ITERATIONS,
             secret,

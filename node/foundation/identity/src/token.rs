@@ -88,6 +88,54 @@ impl FromStr for JoinToken {
     }
 }
 
+/// The join tokens for a whole machine: `WORKER_TOKEN`, or `WORKER_TOKEN.SECRET` with the secret of
+/// a manager token. They are separate so that a worker never holds a manager's credential.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invitation {
+    pub authority: Fingerprint,
+    pub worker: JoinToken,
+    pub manager: Option<JoinToken>,
+}
+
+impl Invitation {
+    /// Refuses tokens that do not name the same CA.
+    pub fn new(worker: &str, manager: Option<&str>) -> Result<Self, InvalidToken> {
+        let worker: JoinToken = worker.parse()?;
+        let manager: Option<JoinToken> = manager.map(str::parse).transpose()?;
+        if manager
+            .iter()
+            .any(|manager| manager.authority != worker.authority)
+        {
+            return Err(InvalidToken);
+        }
+        Ok(Invitation {
+            authority: worker.authority.ok_or(InvalidToken)?,
+            worker,
+            manager,
+        })
+    }
+
+    pub fn reveal(&self) -> Zeroizing<String> {
+        let worker = self.worker.reveal();
+        match &self.manager {
+            Some(manager) => Zeroizing::new(format!("{}.{}", *worker, *manager.secret)),
+            None => worker,
+        }
+    }
+}
+
+impl FromStr for Invitation {
+    type Err = InvalidToken;
+
+    fn from_str(text: &str) -> Result<Self, InvalidToken> {
+        let Some((worker, secret)) = text.split_once('.') else {
+            return Invitation::new(text, None);
+        };
+        let (public, _) = worker.rsplit_once('-').ok_or(InvalidToken)?;
+        Invitation::new(worker, Some(&Zeroizing::new(format!("{public}-{secret}"))))
+    }
+}
+
 impl fmt::Debug for JoinToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "JoinToken({:?})", self.authority)

@@ -2,6 +2,7 @@
 
 use crate::header::{ReadHeader, WriteHeader};
 use access::AuthMode;
+use base::types::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -80,6 +81,10 @@ pub struct ApiKeyRequest {
     /// Time to live, milliseconds. By default the key does not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    /// Makes it the key of this manager's machine. It replaces the previous one, and is revoked
+    /// when the member is removed. Needs all permissions, and feature level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<NodeId>,
 }
 
 impl ApiKeyRequest {
@@ -88,6 +93,7 @@ impl ApiKeyRequest {
             user: "shop".to_owned(),
             grants: vec!["operate:service/web-".to_owned()],
             ttl_ms: None,
+            member: None,
         }
     }
 }
@@ -129,6 +135,9 @@ pub struct ApiKeyInfo {
     /// Absent if the key was not revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_ms: Option<u64>,
+    /// The manager whose removal revokes the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<NodeId>,
 }
 
 /// Response with all API keys.

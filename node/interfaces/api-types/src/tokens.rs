@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Every token starts with this, so that people and secret scanners recognize it.
 pub const TOKEN_PREFIX: &str = "swt-";
 
+/// `join` adds managers until the cluster has this many.
+pub const JOIN_MANAGERS_MAX: usize = 3;
+
 /// Creates a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]

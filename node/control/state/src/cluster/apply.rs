@@ -43,6 +43,12 @@ impl ClusterState {
         self.end_command(index);
     }
 
+    /// Changes access as a side effect of the entry `index`.
+    pub(crate) fn change_access(&mut self, index: u64, change: impl FnOnce(&mut access::Access)) {
+        change(&mut self.access);
+        self.end_command(index);
+    }
+
     fn apply_control(
         &mut self,
         command: &ControlCommand,

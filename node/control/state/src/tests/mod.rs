@@ -7,6 +7,7 @@ mod etcd;
 #[path = "fleet/mod.rs"]
 mod fleet_tests;
 mod levels;
+mod machine_keys;
 mod memory_use;
 mod model;
 mod site;

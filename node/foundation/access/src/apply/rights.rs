@@ -154,6 +154,10 @@ impl Access {
             self.api_keys.remove(&oldest);
             self.mark_dirty(Key::ApiKey(oldest));
         }
+        if let Some(member) = key.member {
+            // An earlier key is left from an interrupted setup, or from before a restore.
+            self.revoke_machine_keys(member, at);
+        }
         let key = key.with_creation_time(at.time_ms);
         let (user, grants) = (&key.user, in_words(&key.grants));
         let message = format!("API key {id} created for {user}: {grants}");

@@ -134,6 +134,12 @@ impl Access {
         refuse(Refusal::Forbidden, message)
     }
 
+    /// The token with this text, which may have expired.
+    pub fn token_by_text(&self, text: &str) -> Option<&Token> {
+        let hash = crate::token_hash(text);
+        self.tokens.values().find(|token| token.hash == hash)
+    }
+
     /// Id of the token with which a new worker may join at that time.
     pub fn may_join_worker(&self, hash: &str, time_ms: u64) -> Result<u64, Refused> {
         self.valid_token(hash, TokenRole::Worker, time_ms)

@@ -97,11 +97,17 @@ pub(crate) async fn create(call: ApiRequest, body: ApiKeyRequest) -> Result<ApiK
     let grants = Grants::parse(body.grants.iter().map(String::as_str));
     let grants = grants.map_err(|error| invalid(error.to_string()))?;
     let creator = caller_grants(&call)?;
+    if body.member.is_some() {
+        creator
+            .check_includes(&Grants::all())
+            .map_err(|missing| forbidden(&missing))?;
+    }
     let now_ms = call.api.clock.wall_ms();
     let expires_ms = body.ttl_ms.map(|ttl| now_ms.saturating_add(ttl));
-    let (text, key) = generate(&call, |rng| {
+    let (text, mut key) = generate(&call, |rng| {
         ApiKey::create(user, grants, &creator, expires_ms, now_ms, rng)
     })?;
+    key.member = body.member;
     let (id, user) = (key.id.clone(), key.user.to_string());
     let place = call.commit(Command::ApiKeyCreate { key }).await?;
     Ok(ApiKeyCreated {
@@ -172,6 +178,7 @@ fn key_info(key: &ApiKey) -> ApiKeyInfo {
         created_ms: key.created_ms,
         expires_ms: key.expires_ms,
         revoked_ms: key.revoked_ms,
+        member: key.member,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Finds out who sends a request: the holder of an API key, of a signed token or a certificate for
-//! one, or of an admin key. The header `Authorization` counts before a certificate.
+//! one, of an admin key, or of a join token. The header `Authorization` counts before a
+//! certificate.
 //!
 //! A credential that this manager does not know may be newer than its state. It is refused only
 //! after a leader has confirmed that the state is current.
@@ -39,6 +40,8 @@ pub(crate) enum Credential<'a> {
     },
     /// An admin key that was made with the data directory of this manager.
     AdminKey(Subject),
+    /// Has no grants: see [`crate::access::joining`].
+    JoinToken(&'a access::Token),
 }
 
 /// A credential that is not accepted.
@@ -69,11 +72,14 @@ pub(crate) fn identify<'a>(
     let credential = match call.bearer() {
         Some(text) if text.starts_with(admin_key::PREFIX) => check_admin_key(call, &text)?,
         Some(text) if text.starts_with(signed_token::PREFIX) => check_token(cluster, call, &text)?,
+        Some(text) if text.starts_with(identity::token::PREFIX) => {
+            check_join_token(cluster, call, &text)?
+        }
         Some(text) => check_api_key(cluster, call, &text)?,
         None => check_certificate(cluster, call)?,
     };
     let grants = match credential {
-        Credential::None => Cow::Owned(Grants::default()),
+        Credential::None | Credential::JoinToken(_) => Cow::Owned(Grants::default()),
         Credential::ApiKey(key) | Credential::Derived { key, .. } => Cow::Borrowed(&key.grants),
         Credential::AdminKey(_) => Cow::Owned(Grants::all()),
     };
@@ -86,6 +92,7 @@ pub(crate) fn user(call: &ApiRequest) -> String {
     match identify(&cluster, call).map(|caller| caller.credential) {
         Ok(Credential::ApiKey(key) | Credential::Derived { key, .. }) => key.user.to_string(),
         Ok(Credential::AdminKey(manager)) => format!("admin of {manager}"),
+        Ok(Credential::JoinToken(token)) => format!("{} token", token.role),
         Ok(Credential::None) | Err(_) => String::new(),
     }
 }
@@ -129,6 +136,23 @@ fn check_api_key<'a>(
     // A known key may have a new secret.
     let refused = |why| Refused::new(format!("{why} (id {id})"), why == ApiKeyRefused::Wrong);
     checked.map(Credential::ApiKey).map_err(refused)
+}
+
+fn check_join_token<'a>(
+    cluster: &'a ClusterState,
+    call: &ApiRequest,
+    text: &str,
+) -> Result<Credential<'a>, Refused> {
+    match cluster.access.token_by_text(text) {
+        Some(token) if call.api.handle.log_time_ms() < token.expires_ms => {
+            Ok(Credential::JoinToken(token))
+        }
+        Some(_) => Err(Refused::new("the join token has expired", false)),
+        None => Err(Refused::new(
+            "the join token is unknown, expired or revoked",
+            true,
+        )),
+    }
 }
 
 fn check_admin_key<'a>(call: &ApiRequest, text: &str) -> Result<Credential<'a>, Refused> {

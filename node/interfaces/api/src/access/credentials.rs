@@ -120,7 +120,7 @@ impl Terms {
                 secret,
                 end_ms,
             } => (key, secret, end_ms),
-            Credential::None | Credential::AdminKey(_) => {
+            Credential::None | Credential::AdminKey(_) | Credential::JoinToken(_) => {
                 let message =
                     "tokens and certificates belong to an API key, and the request has none";
                 let hint =

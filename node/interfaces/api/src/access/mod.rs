@@ -21,6 +21,7 @@ pub(crate) mod audit;
 pub(crate) mod caller;
 pub(crate) mod credentials;
 pub(crate) mod exposure;
+pub(crate) mod joining;
 pub(crate) mod reserved_ports;
 pub(crate) mod tokens;
 
@@ -203,6 +204,9 @@ fn authorize(cluster: &ClusterState, call: &ApiRequest) -> Result<Scope, Error> 
     let Some(role) = role_of(call) else {
         return Ok(Scope::Everything);
     };
+    if let Credential::JoinToken(token) = caller.credential {
+        return joining::authorize(token, call).map(|()| Scope::Limited);
+    }
     let scope = check_role(&cluster.fleet, call, &caller, role)?;
     check_extra_right(cluster, call, &caller)?;
     if gives_lasting_access(call.route) && matches!(caller.credential, Credential::Derived { .. }) {
@@ -544,6 +548,7 @@ impl Caller<'_> {
             Credential::ApiKey(key) | Credential::Derived { key, .. } => {
                 Some(identity::api_key::owner(Some(&key.id)))
             }
+            Credential::JoinToken(_) => Some("joining machines".to_owned()),
             Credential::AdminKey(_) => Some(identity::api_key::owner(None)),
         }
     }
@@ -555,7 +560,7 @@ impl Caller<'_> {
 
     fn refusal(&self, missing: &MissingRight) -> Error {
         let hint = match &self.credential {
-            Credential::None => "the request has no API key: set SEAWORTHY_API_KEY, or send the header `Authorization: Bearer KEY`".to_owned(),
+            Credential::None | Credential::JoinToken(_) => "the request has no API key: set SEAWORTHY_API_KEY, or send the header `Authorization: Bearer KEY`".to_owned(),
             Credential::ApiKey(key) | Credential::Derived { key, .. } => format!("API key {} of {} lacks it", key.id, key.user),
             Credential::AdminKey(_) => "this version of the manager does not give it to admin keys".to_owned(),
         };

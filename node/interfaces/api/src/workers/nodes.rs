@@ -1,5 +1,6 @@
 //! Node routes: list managers and workers; drain, label and remove workers.
 
+use crate::access::joining::has_join_token;
 use crate::server::lists::{has_label, page};
 use crate::server::request::{ApiRequest, not_found};
 use crate::services::responses::{manager_info, task_info, worker_info};
@@ -55,7 +56,8 @@ pub(crate) async fn show(call: ApiRequest) -> Result<NodeAnswer, Error> {
     let (node, tasks) = match cluster.fleet.worker(&name) {
         Some(worker) => {
             let here = cluster.fleet.view.tasks.of_worker(worker.id);
-            let here = here.filter(|task| !task.state.is_end());
+            let shows_tasks = !has_join_token(&call);
+            let here = here.filter(|task| shows_tasks && !task.state.is_end());
             let tasks = here.map(|task| silences.of_task(task_info(&cluster.fleet, task)));
             let node = silences.of_node(worker_info(&cluster.fleet, worker));
             (node, tasks.collect())

@@ -24,8 +24,9 @@ pub enum Token {
     /// Revoke a token; nodes that joined with it stay
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// Token id
-        id: u64,
+        /// Token ids
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<u64>,
     },
 }
 

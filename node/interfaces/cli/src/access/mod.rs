@@ -51,6 +51,7 @@ pub(crate) async fn run(
                 user,
                 grants,
                 ttl_ms: ttl.map(to_millis),
+                member: None,
             };
             let call = Call::<CreateApiKey>::new().body(&request);
             let (made, json) = remote()?.call(call).await?;
@@ -206,8 +207,11 @@ async fn list(remote: &Remote, context: &Context) -> Result<CommandOutput, Error
             key.id.clone(),
             key.user.clone(),
             state(key).to_owned(),
-            key.expires_ms
-                .map_or_else(|| "never".to_owned(), table::time),
+            match (key.expires_ms, key.member) {
+                (Some(expires_ms), _) => table::time(expires_ms),
+                (None, Some(member)) => format!("with manager {member}"),
+                (None, None) => "never".to_owned(),
+            },
             key.grants.join(", "),
         ]
     });

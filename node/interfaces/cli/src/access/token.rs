@@ -25,12 +25,15 @@ pub(crate) async fn run(
         None => (TokenRole::Worker, TTL_MS),
         Some(Token::Create { role, ttl }) => (role, to_millis(ttl)),
         Some(Token::Ls) => return context.print(output, &list(remote, context).await?),
-        Some(Token::Rm { id }) => {
-            let json = remote
-                .send(Call::<RevokeToken>::new().with(&TOKEN, id))
-                .await?;
-            let text = format!("token {id} revoked; nodes that joined with it stay\n");
-            return context.print(output, &CommandOutput::new(json, text));
+        Some(Token::Rm { ids }) => {
+            for id in ids {
+                let json = remote
+                    .send(Call::<RevokeToken>::new().with(&TOKEN, id))
+                    .await?;
+                let text = format!("token {id} revoked; nodes that joined with it stay\n");
+                context.print(output, &CommandOutput::new(json, text))?;
+            }
+            return Ok(Exit::Ok);
         }
     };
     let (token, advice) = create(role, ttl_ms, remote).await?;

@@ -179,6 +179,15 @@ as many tasks as before.")]
     Snapshot,
     /// Print the command that adds a machine to the cluster
     Invite {
+        /// Highest role of the machines that join: worker or manager
+        #[arg(
+            long,
+            value_name = "ROLE",
+            default_value = "manager",
+            hide_possible_values = true
+        )]
+        #[arg(value_parser = crate::args::one_of::<access::TokenRole>(&["worker", "manager"]))]
+        role: access::TokenRole,
         /// How long the command works
         #[arg(long, value_name = "TIME", value_parser = crate::args::nonzero_duration, default_value = "24h")]
         ttl: Duration,

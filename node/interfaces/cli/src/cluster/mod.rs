@@ -59,7 +59,7 @@ pub async fn run(
         Cluster::Upgrade(command) => restart::upgrade(command, remote, context).await?,
         Cluster::Restart(command) => restart::restart(command, remote, context).await?,
         Cluster::Snapshot => snapshot(remote).await?,
-        Cluster::Invite { ttl } => daemons::machine::invite(ttl, "", remote).await?,
+        Cluster::Invite { role, ttl } => daemons::machine::invite(role, ttl, "", remote).await?,
         Cluster::Token { verb } => {
             return crate::access::token::run(verb, remote, output, context).await;
         }

@@ -2,13 +2,13 @@
 
 use crate::args::{DEV_PORT_BASE, to_millis};
 use crate::{CommandOutput, Error, table};
+use access::TokenRole;
 use api_types::Call;
-use api_types::access::{ApiKeyCreated, ApiKeyRequest};
-use api_types::operations::{CreateApiKey, ShowAuth, ShowCluster};
-use base::config::TokenText;
+use api_types::operations::{CreateToken, ShowAuth, ShowCluster};
+use api_types::tokens::TokenRequest;
 use clap::Args;
 use client::remote::Remote;
-use identity::{Fingerprint, Grants};
+use identity::token::Invitation;
 use serde_json::json;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -55,29 +55,13 @@ pub struct Join {
     pub machine: Machine,
 }
 
-/// Lets a machine join: `KEY@AUTHORITY`. The API key expires. It has all rights, because a manager
-/// has them. It is sent only to a manager with a certificate of the authority.
-pub struct Invitation {
-    pub key: TokenText,
-    pub authority: Fingerprint,
-}
-
-impl Invitation {
-    pub fn parse(text: &str) -> Result<Self, Error> {
-        let parts = text.trim().split_once('@');
-        let parsed = parts.and_then(|(key, authority)| {
-            Some(Invitation {
-                key: TokenText(key.to_owned()),
-                authority: authority.parse().ok()?,
-            })
-        });
-        let hint = "copy the whole command that `seaworthy cluster invite` prints on a manager";
-        parsed.ok_or_else(|| Error::usage("this is not a complete invitation", hint))
-    }
-}
-
 /// Creates an invitation, and returns the command that uses it. `flags` are added to the command.
-pub async fn invite(ttl: Duration, flags: &str, remote: &Remote) -> Result<CommandOutput, Error> {
+pub async fn invite(
+    role: TokenRole,
+    ttl: Duration,
+    flags: &str,
+    remote: &Remote,
+) -> Result<CommandOutput, Error> {
     let (cluster, _) = remote.call(Call::<ShowCluster>::new()).await?;
     let own = cluster
         .members
@@ -88,38 +72,45 @@ pub async fn invite(ttl: Duration, flags: &str, remote: &Remote) -> Result<Comma
         Error::local(message, "choose another one with --endpoints")
     })?;
     let (auth, _) = remote.call(Call::<ShowAuth>::new()).await?;
-    let authority = auth.authority.ok_or_else(|| {
+    auth.authority.ok_or_else(|| {
         let hint = "it gets one after `seaworthy cluster auth warn`";
         Error::local("the cluster has no certificate authority", hint)
     })?;
-    let made = create_full_key("invitation", Some(ttl), remote).await?;
-    let (id, invitation) = (made.id, format!("{}@{authority}", made.key));
-    let expires_ms = remote.clock.wall_ms().saturating_add(to_millis(ttl));
+    let ttl_ms = Some(to_millis(ttl));
+    let create =
+        |role| remote.call(Call::<CreateToken>::new().body(&TokenRequest { role, ttl_ms }));
+    // First, because it needs more permissions: a refusal leaves no token behind.
+    let for_manager = match role {
+        TokenRole::Manager => Some(create(role).await?.0),
+        TokenRole::Worker => None,
+    };
+    let (for_worker, _) = create(TokenRole::Worker).await?;
+    let manager_token = for_manager.as_ref().map(|made| made.token.as_str());
+    let invitation = Invitation::new(&for_worker.token, manager_token)
+        .map_err(|_| Error::local("the cluster's CA has just changed", "try again"))?
+        .reveal();
+    let ids = Vec::from_iter(for_manager.iter().chain([&for_worker]).map(|made| made.id));
+    let roles = match role {
+        TokenRole::Manager => "workers, and managers, which control the cluster",
+        TokenRole::Worker => "workers",
+    };
+    let (invitation, expires_ms) = (invitation.as_str(), for_worker.expires_ms);
     let text = format!(
         "To add a machine, run this on it as root:\n\n  \
          seaworthy join {manager} {invitation}{flags}\n\n\
-         Keep the command secret: it has all rights until {}.\n\
-         To end it earlier: seaworthy key revoke {id}\n",
-        table::time(expires_ms)
+         Keep the command secret: it adds {roles}.\n\
+         It expires {}. To revoke it: seaworthy cluster token rm {}\n",
+        table::time(expires_ms),
+        Vec::from_iter(ids.iter().map(u64::to_string)).join(" ")
     );
-    let json =
-        json!({ "id": id, "manager": manager, "invitation": invitation, "expires_ms": expires_ms });
+    let json = json!({
+        "tokens": ids,
+        "role": role,
+        "manager": manager,
+        "invitation": invitation,
+        "expires_ms": expires_ms,
+    });
     Ok(CommandOutput::new(json, text))
-}
-
-/// Creates an API key with all rights.
-pub async fn create_full_key(
-    user: &str,
-    ttl: Option<Duration>,
-    remote: &Remote,
-) -> Result<ApiKeyCreated, Error> {
-    let request = ApiKeyRequest {
-        user: user.to_owned(),
-        grants: Grants::all().iter().map(ToString::to_string).collect(),
-        ttl_ms: ttl.map(to_millis),
-    };
-    let call = Call::<CreateApiKey>::new().body(&request);
-    Ok(remote.call(call).await?.0)
 }
 
 /// Checks the words of `worker start` before anything is started with them.

@@ -109,6 +109,7 @@ impl Member {
                 user: user.clone(),
                 grants: vec!["replicate".to_owned()],
                 ttl_ms: None,
+                member: None,
             };
             let (key, _) = peer
                 .remote

@@ -6,13 +6,13 @@
 use super::record::Record;
 use api_types::Call;
 use api_types::cluster::{MemberInfo, MemberRequest};
-use api_types::operations::{AddMember, ListNodes, PromoteMember, RemoveMember, ShowCluster};
-use api_types::params::{LINEARIZABLE, MEMBER};
+use api_types::operations::{AddMember, PromoteMember, RemoveMember, ShowCluster, ShowNode};
+use api_types::params::{LINEARIZABLE, MEMBER, NODE};
+use api_types::tokens::JOIN_MANAGERS_MAX as MANAGERS;
+use base::error::Code;
 use base::types::Role;
 use cli::Error;
 use client::remote::{Remote, decode};
-
-const MANAGERS: usize = 3;
 
 /// The managers, oldest first.
 pub(super) async fn members(remote: &Remote) -> Result<Vec<MemberInfo>, Error> {
@@ -27,21 +27,26 @@ pub(super) async fn members(remote: &Remote) -> Result<Vec<MemberInfo>, Error> {
 pub(super) async fn choose_name(
     record: &mut Record,
     is_given: bool,
+    members: &[MemberInfo],
     remote: &Remote,
 ) -> Result<(), Error> {
-    let (answer, _) = remote.list(Call::<ListNodes>::new()).await?;
-    let own = [record.http(), record.worker()];
-    let mut others = answer
-        .nodes
-        .iter()
-        .filter(|node| !own.contains(&node.address));
-    match others.find(|node| node.name == record.name) {
-        Some(other) if is_given => return Err(name_taken(&other.name, &other.address)),
-        Some(other) => {
+    let node = match remote
+        .call(Call::<ShowNode>::new().with(&NODE, record.name.as_str()))
+        .await
+    {
+        Err(Error::Remote(error)) if error.code == Code::NotFound => None,
+        found => Some(found?.0.node.address),
+    };
+    let (name, own) = (record.name.clone(), [record.http(), record.worker()]);
+    let managers = members.iter().filter(|member| member.name == name);
+    let mut addresses = managers.map(|member| &member.http).chain(&node);
+    match addresses.find(|address| !own.contains(address)) {
+        Some(address) if is_given => return Err(name_taken(&name, address)),
+        Some(address) => {
             record.name += &format!("-{}", record.address).replace(['.', ':'], "-");
             super::say(&format!(
-                "This machine is called {}: the cluster has a node {} at {}.",
-                record.name, other.name, other.address
+                "This machine is called {}: the cluster has a node {name} at {address}.",
+                record.name
             ));
         }
         None => {}
@@ -67,7 +72,13 @@ pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool
     if all.len() < MANAGERS && !all.iter().any(is_similar) {
         let (name, peer) = (name.clone(), peer.clone());
         let call = Call::<AddMember>::new().body(&MemberRequest { name, peer, http });
-        remote.send(call).await?;
+        match remote.send(call).await {
+            Err(error) if error.code == Code::Forbidden && !error.retryable => {
+                let hint = "`seaworthy cluster invite` on a manager prints a new invitation";
+                return Err(Error::usage(error.message, hint));
+            }
+            sent => sent?,
+        };
         all = members(remote).await?;
     }
     let Some(rank) = all.iter().position(is_similar) else {

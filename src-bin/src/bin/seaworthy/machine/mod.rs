@@ -5,9 +5,10 @@
 //! starts the nodes, and needs no other machine for that.
 //!
 //! Reading order: this file, the steps; [`record`], what the machine remembers; [`network`], its
-//! address; [`membership`], who becomes a manager and a voter; [`processes`] and [`systemd`], the
-//! two ways to run the nodes.
+//! address; [`membership`], who becomes a manager and a voter; [`credentials`]; [`processes`] and
+//! [`systemd`], the two ways to run the nodes.
 
+mod credentials;
 mod membership;
 mod network;
 pub(crate) mod processes;
@@ -17,15 +18,14 @@ mod systemd;
 use crate::os::{self, StopSignals};
 use access::{AuthMode, TokenRole};
 use api_types::Call;
-use api_types::operations::{CreateToken, ShowAuth, ShowNode};
+use api_types::operations::{ShowAuth, ShowNode};
 use api_types::params::NODE;
-use api_types::tokens::TokenRequest;
-use base::config::TokenText;
-use cli::daemons::machine::{Invitation, Join, Machine, check_worker_flags};
-use cli::daemons::machine::{create_full_key, invite};
+use cli::daemons::machine::{Join, Machine, check_worker_flags, invite};
 use cli::{Context, Error, Exit, HostCommand};
 use client::remote::Remote;
-use identity::{Credentials, admin_key, credentials_file};
+use credentials::{Login, check_same_cluster};
+use identity::credentials_file;
+use identity::token::Invitation;
 use processes::Processes;
 use record::Record;
 use rt::{Env, TaskGroup};
@@ -39,10 +39,7 @@ use tokio::signal::unix::SignalKind;
 pub(crate) const MANAGER_LABEL: (&str, &str) = (service::constraint::ROLE_LABEL, "manager");
 
 const INVITATION_TTL: Duration = Duration::from_secs(24 * 3_600);
-/// Lifetime of the tokens and the admin key of one attempt, milliseconds.
-const SETUP_TTL_MS: u64 = 15 * 60_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// A step that takes longer says why.
 const STEP_SILENCE: Duration = Duration::from_secs(15);
@@ -50,6 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs `init`, or with `join` that command.
 pub(crate) async fn run(options: &Machine, join: Option<&Join>) -> Result<Exit, Error> {
+    let invitation = join.and_then(|join| join.invitation.as_deref());
+    let invitation = invitation.map(credentials::read_invitation).transpose()?;
     let (mut stop, mut quit) = (StopSignals::new()?, os::catch(SignalKind::quit())?);
     let (env, tasks) = (os::env("machine")?, TaskGroup::default());
     let processes = Processes::new(env.clock.clone(), &options.log);
@@ -57,6 +56,7 @@ pub(crate) async fn run(options: &Machine, join: Option<&Join>) -> Result<Exit, 
         env,
         tasks,
         processes,
+        invitation,
     };
     let (ended, worker_signal) = tokio::select! {
         biased; // A requested stop is a clean one, even if something fails now.
@@ -77,6 +77,7 @@ struct Setup {
     tasks: TaskGroup,
     /// Empty with systemd.
     processes: Processes,
+    invitation: Option<Invitation>,
 }
 
 impl Setup {
@@ -86,7 +87,7 @@ impl Setup {
         }
         let _lock = record::lock(&options.data_dir)?;
         let record = match (Record::load(options, join.is_none())?, join) {
-            (Some(record), _) if record.is_complete => self.resume(record, join).await?,
+            (Some(record), _) if record.is_complete => self.resume(record)?,
             (earlier, None) => self.init(earlier, options).await?,
             (earlier, Some(join)) => self.join(earlier, join).await?,
         };
@@ -99,19 +100,11 @@ impl Setup {
         self.processes.supervise().await
     }
 
-    async fn resume(&mut self, record: Record, join: Option<&Join>) -> Result<Record, Error> {
-        if let Some(Join {
-            manager: Some(manager),
-            invitation: Some(text),
-            ..
-        }) = join
-        {
-            let invitation = read_invitation(text)?;
-            check_same_cluster(&record, &invitation)?;
-            // A worker that was removed needs a new token. Any other starts without managers.
-            let remote = self.connect(vec![manager.clone()], &invitation);
-            let token = create_token(TokenRole::Worker, &record, &remote);
-            self.env.clock.timeout(RESUME_TIMEOUT, token).await.ok();
+    fn resume(&mut self, mut record: Record) -> Result<Record, Error> {
+        if let Some(invitation) = &self.invitation {
+            check_same_cluster(&record, invitation)?;
+            // A worker that was removed needs a new token.
+            credentials::offer_worker_token(&mut record, &invitation.worker)?;
         }
         check_worker_flags(&record.worker_arguments())?;
         record.save()?;
@@ -138,57 +131,76 @@ impl Setup {
         record.save()?;
         say(&format!("Creating a cluster at {} ...", record.address));
         self.start(TokenRole::Manager, &record)?;
-        let (clock, dir) = (self.env.clock.clone(), record.node_dir(TokenRole::Manager));
-        let made = || std::future::ready(admin(&dir, clock.wall_ms()));
-        let admin = self.wait("the manager's certificate", made).await?;
-        record.authority = admin.authority.to_string();
+        let admin = self.admin(&record).await?;
+        record.authority = admin.authority.iter().map(ToString::to_string).collect();
         let remote = self.connect(record.endpoints(), &admin);
         self.wait("authentication", || requires_auth(&remote))
             .await?;
+        let token = || credentials::create_worker_token(&record, &remote);
+        self.wait("a token", token).await?;
         self.finish(&mut record, &remote).await?;
         let flags = if record.uses_systemd {
             " --systemd"
         } else {
             ""
         };
-        let invited = || invite(INVITATION_TTL, flags, &remote);
+        let invited = || invite(TokenRole::Manager, INVITATION_TTL, flags, &remote);
         let invited = self.wait("an invitation", invited).await?;
         say(&format!("\n{}", invited.text.trim_end()));
         Ok(record)
     }
 
     async fn join(&mut self, earlier: Option<Record>, join: &Join) -> Result<Record, Error> {
-        let (Some(manager), Some(text)) = (&join.manager, &join.invitation) else {
+        let (Some(manager), Some(invitation)) = (&join.manager, self.invitation.take()) else {
             let hint = "run the command that `seaworthy cluster invite` prints on a manager";
             return Err(Error::usage("this machine has not joined a cluster", hint));
         };
-        let invitation = read_invitation(text)?;
         if let Some(record) = &earlier
             && record.has_data(TokenRole::Manager)
         {
             check_same_cluster(record, &invitation)?;
         }
-        let remote = self.connect(vec![manager.clone()], &invitation);
+        let is_worker_only = earlier
+            .as_ref()
+            .map_or(join.worker_only, |record| !record.is_manager);
+        let manager_token = invitation.manager.as_ref().filter(|_| !is_worker_only);
+        let login = Login::with_token(manager_token.unwrap_or(&invitation.worker));
+        let mut remote = self.connect(vec![manager.clone()], &login);
         let members = membership::members(&remote).await.map_err(refused)?;
         let mut record = match earlier {
             Some(record) => record,
             None => {
                 let address = network::address_towards(manager, join.machine.address)?;
                 let mut record = Record::new(&join.machine, address, members.clone())?;
-                membership::choose_name(&mut record, join.machine.name.is_some(), &remote).await?;
-                record.is_manager = !join.worker_only && membership::has_room(&record, &members);
+                membership::choose_name(
+                    &mut record,
+                    join.machine.name.is_some(),
+                    &members,
+                    &remote,
+                )
+                .await?;
+                record.is_manager =
+                    manager_token.is_some() && membership::has_room(&record, &members);
                 network::check_free(&self.env, &record).await?;
                 record
             }
         };
         check_worker_flags(&record.worker_arguments())?;
+        if record.is_manager && manager_token.is_none() {
+            let message = "this machine is a manager, but the invitation only adds workers";
+            return Err(Error::usage(
+                message,
+                "use `seaworthy cluster invite --role manager`",
+            ));
+        }
         say(&format!("Joining from {} ...", record.address));
         if record.is_manager {
             let added = || membership::add_learner(&record, &remote);
             record.is_manager = self.wait("a place among the managers", added).await?;
         }
         if let Some(absent) = members.iter().find(|member| member.incarnation.0 == 0)
-            && !(record.is_manager || join.worker_only)
+            && !record.is_manager
+            && manager_token.is_some()
         {
             let (name, dir) = (&absent.name, record.dir.display());
             say(&format!(
@@ -199,24 +211,30 @@ impl Setup {
         }
         record.authority = invitation.authority.to_string();
         record.save()?;
-        if record.is_manager {
-            let token = || create_token(TokenRole::Manager, &record, &remote);
-            self.wait("a token", token).await?;
+        if let Some(token) = manager_token.filter(|_| record.is_manager) {
+            record::write(&record.token_file(TokenRole::Manager), &token.reveal())?;
             self.start(TokenRole::Manager, &record)?;
-            let own = self.connect(vec![record.http()], &invitation);
+            let admin = self.admin(&record).await?;
+            remote = self.connect(vec![manager.clone()], &admin);
+            let own = self.connect(vec![record.http()], &admin);
             let what = format!("the manager, which the others call at {}", record.peer());
             self.wait(&what, || requires_auth(&own)).await?;
             let promoted = || membership::promote(&remote);
             say(&self.wait("the votes of the managers", promoted).await?);
         }
+        credentials::offer_worker_token(&mut record, &invitation.worker)?;
         self.finish(&mut record, &remote).await?;
         Ok(record)
     }
 
+    async fn admin(&mut self, record: &Record) -> Result<Login, Error> {
+        let clock = self.env.clock.clone();
+        let made = || std::future::ready(Login::as_admin(record, clock.wall_ms()));
+        self.wait("the manager's certificate", made).await
+    }
+
     /// Starts the worker, and sets up the command line.
     async fn finish(&mut self, record: &mut Record, remote: &Remote) -> Result<(), Error> {
-        let token = || create_token(TokenRole::Worker, record, remote);
-        self.wait("a token", token).await?;
         self.start(TokenRole::Worker, record)?;
         let joined = || runs_containers(record, remote);
         if !self.wait("the worker", joined).await? {
@@ -225,10 +243,11 @@ impl Setup {
         // The disk of a manager has the keys to everything anyway. That of a worker must not.
         let mut key = String::new();
         if record.is_manager {
-            let made = || create_full_key(&record.name, None, remote);
-            key = self.wait("an API key", made).await?.key;
+            let made = || credentials::create_machine_key(record, remote);
+            key = self.wait("an API key", made).await?;
         }
         let has_context = self.save_context(record, key).await;
+        credentials::erase_tokens(record)?;
         record.is_complete = true;
         record.save()?;
         let (name, http) = (&record.name, record.http());
@@ -294,12 +313,12 @@ impl Setup {
         }
     }
 
-    fn connect(&self, endpoints: Vec<String>, access: &Invitation) -> Remote {
+    fn connect(&self, endpoints: Vec<String>, login: &Login) -> Remote {
         let options = client::Options {
             timeout: REQUEST_TIMEOUT,
             silence_max: REQUEST_TIMEOUT / 3,
-            api_key: Some(access.key.clone()),
-            authority: Some(access.authority),
+            api_key: Some(login.key.clone()),
+            authority: login.authority,
             no_response_hint: Some("does that manager run, and do firewalls let this machine in?"),
             ..client::Options::default()
         };
@@ -331,26 +350,6 @@ impl Setup {
     }
 }
 
-fn check_same_cluster(record: &Record, invitation: &Invitation) -> Result<(), Error> {
-    if invitation.authority.to_string() == record.authority {
-        return Ok(());
-    }
-    let message = "this machine has joined another cluster, or this one before `rotate-keys`";
-    let hint = format!(
-        "`seaworthy join` alone starts it as it is; to begin anew, stop it and move {} away",
-        record.dir.display()
-    );
-    Err(Error::usage(message, hint))
-}
-
-fn read_invitation(text: &str) -> Result<Invitation, Error> {
-    if text != "-" {
-        return Invitation::parse(text);
-    }
-    let line = io::stdin().lines().next().and_then(Result::ok);
-    Invitation::parse(&line.unwrap_or_default())
-}
-
 /// The error of the first request with an invitation.
 fn refused(error: Error) -> Error {
     match error {
@@ -362,17 +361,6 @@ fn refused(error: Error) -> Error {
     }
 }
 
-/// An admin key from the data directory of a manager.
-fn admin(dir: &Path, now_ms: u64) -> Result<Invitation, Error> {
-    let path = dir.join(credentials_file::NAME);
-    let file = std::fs::read(&path).map_err(|error| record::file_error(&path, error))?;
-    let own = Credentials::from_pem(&file).map_err(|error| record::file_error(&path, error))?;
-    Ok(Invitation {
-        key: TokenText(admin_key::create(&own, now_ms + SETUP_TTL_MS).to_string()),
-        authority: own.trust().root.fingerprint(),
-    })
-}
-
 /// Succeeds when a manager serves reads, and its cluster is closed to strangers.
 async fn requires_auth(remote: &Remote) -> Result<(), Error> {
     let (auth, _) = remote.call(Call::<ShowAuth>::new()).await?;
@@ -380,13 +368,6 @@ async fn requires_auth(remote: &Remote) -> Result<(), Error> {
         return Err(Error::local("the cluster requires no authentication", ""));
     }
     Ok(())
-}
-
-async fn create_token(role: TokenRole, record: &Record, remote: &Remote) -> Result<(), Error> {
-    let ttl_ms = Some(SETUP_TTL_MS);
-    let call = Call::<CreateToken>::new().body(&TokenRequest { role, ttl_ms });
-    let (made, _) = remote.call(call).await?;
-    record::write(&record.token_file(role), &made.token)
 }
 
 /// Fails until the worker has joined. The cluster may still list an earlier worker of this name,

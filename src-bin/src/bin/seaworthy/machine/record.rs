@@ -32,6 +32,9 @@ pub(super) struct Record {
     managers: Vec<MemberConfig>,
     /// The cluster's certificate authority at that time.
     pub(super) authority: String,
+    /// Hash of the last join token that the worker was given.
+    #[serde(default)]
+    pub(super) token_hash: String,
     worker_flags: Vec<String>,
     /// Whether this command has brought `worker_flags`.
     #[serde(skip)]
@@ -61,6 +64,7 @@ impl Record {
             port_base: options.port_base.unwrap_or(DEV_PORT_BASE),
             managers: managers.into_iter().map(listed).collect(),
             authority: String::new(),
+            token_hash: String::new(),
             worker_flags: options.worker_flags.clone(),
             has_new_flags: true,
             is_manager: true,

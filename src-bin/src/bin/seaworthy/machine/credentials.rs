@@ -1,0 +1,159 @@
+//! The credentials of a machine. It joins with an invitation, and does not keep it. A manager then
+//! has its own certificate, with which it creates the API key for its context.
+
+use super::record::{self, Record};
+use access::{TokenRole, token_hash};
+use api_types::Call;
+use api_types::access::ApiKeyRequest;
+use api_types::operations::{CreateApiKey, CreateToken, ShowCluster};
+use api_types::params::LINEARIZABLE;
+use api_types::tokens::TokenRequest;
+use base::config::TokenText;
+use base::feature_level;
+use cli::Error;
+use client::remote::Remote;
+use identity::token::Invitation;
+use identity::{Credentials, Fingerprint, Grants, JoinToken, Subject, admin_key, credentials_file};
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+/// Lifetime of the token and the admin key of one attempt, milliseconds.
+const SETUP_TTL_MS: u64 = 15 * 60_000;
+/// Replaces a token after its use: the node's settings still name the file.
+const USED_TOKEN: &str = "swt-used";
+
+/// A bearer credential, and the CA of the managers that may see it.
+pub(super) struct Login {
+    pub(super) key: TokenText,
+    pub(super) authority: Option<Fingerprint>,
+}
+
+impl Login {
+    pub(super) fn with_token(token: &JoinToken) -> Self {
+        Login {
+            key: TokenText(token.reveal().to_string()),
+            authority: token.authority(),
+        }
+    }
+
+    /// An admin key from the data directory of this machine's manager.
+    pub(super) fn as_admin(record: &Record, now_ms: u64) -> Result<Self, Error> {
+        let own = load(TokenRole::Manager, record)?;
+        Ok(Login {
+            key: TokenText(admin_key::create(&own, now_ms + SETUP_TTL_MS).to_string()),
+            authority: Some(own.trust().root.fingerprint()),
+        })
+    }
+}
+
+/// Reads the invitation from standard input. One in the arguments is moved there first, by
+/// executing the command again: all users can read the arguments, and this process runs for long.
+pub(super) fn read_invitation(argument: &str) -> Result<Invitation, Error> {
+    let parse = |text: &str| {
+        let hint = "copy the whole command that `seaworthy cluster invite` prints on a manager";
+        let parsed = text.trim().parse::<Invitation>();
+        parsed.map_err(|_| Error::usage("this is not a complete invitation", hint))
+    };
+    if argument == "-" {
+        let line = io::stdin().lines().next().and_then(Result::ok);
+        return parse(&line.unwrap_or_default());
+    }
+    parse(argument)?;
+    let Err(error) = exec_without(argument);
+    let message = format!("cannot hide the invitation from the process list: {error}");
+    Err(Error::local(
+        message,
+        "pass -, and send the invitation to standard input",
+    ))
+}
+
+fn exec_without(secret: &str) -> io::Result<Infallible> {
+    let (reader, mut writer) = io::pipe()?;
+    writer.write_all(secret.trim().as_bytes())?;
+    drop(writer);
+    let mut args = std::env::args().map(|word| if word == secret { "-".to_owned() } else { word });
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg0(args.next().unwrap_or_default());
+    Err(command.args(args).stdin(reader).exec())
+}
+
+pub(super) fn check_same_cluster(record: &Record, invitation: &Invitation) -> Result<(), Error> {
+    // The nodes follow rotations of the CA.
+    let trusts = |role| {
+        load(role, record).is_ok_and(|own| own.trust().root.fingerprint() == invitation.authority)
+    };
+    if invitation.authority.to_string() == record.authority
+        || trusts(TokenRole::Worker)
+        || trusts(TokenRole::Manager)
+    {
+        return Ok(());
+    }
+    let message = "this machine has joined another cluster, or has missed `rotate-keys`";
+    let hint = format!(
+        "`seaworthy join` alone starts it as it is; to begin anew, stop it and move {} away",
+        record.dir.display()
+    );
+    Err(Error::usage(message, hint))
+}
+
+/// Gives the worker the token of an invitation, unless it has already joined with that one.
+pub(super) fn offer_worker_token(record: &mut Record, token: &JoinToken) -> Result<(), Error> {
+    let text = token.reveal();
+    let hash = token_hash(&text);
+    if record.is_complete && record.token_hash == hash {
+        return Ok(());
+    }
+    record.token_hash = hash;
+    record::write(&record.token_file(TokenRole::Worker), &text)
+}
+
+/// With a token on its disk, a removed machine could join again under another name.
+pub(super) fn erase_tokens(record: &Record) -> Result<(), Error> {
+    for role in [TokenRole::Manager, TokenRole::Worker] {
+        let path = record.token_file(role);
+        if let Ok(metadata) = path.metadata() {
+            record::write(&path, USED_TOKEN)?;
+            // With systemd, the manager has its own user.
+            chown(&path, Some(metadata.uid()), None)
+                .map_err(|error| record::file_error(&path, error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates the token for the worker of the first machine.
+pub(super) async fn create_worker_token(record: &Record, remote: &Remote) -> Result<(), Error> {
+    let (role, ttl_ms) = (TokenRole::Worker, Some(SETUP_TTL_MS));
+    let call = Call::<CreateToken>::new().body(&TokenRequest { role, ttl_ms });
+    let (made, _) = remote.call(call).await?;
+    record::write(&record.token_file(role), &made.token)
+}
+
+/// Creates an admin API key that is revoked when this machine's manager is removed.
+pub(super) async fn create_machine_key(record: &Record, remote: &Remote) -> Result<String, Error> {
+    let own = load(TokenRole::Manager, record)?;
+    let (cluster, _) = remote
+        .call(Call::<ShowCluster>::new().with(&LINEARIZABLE, true))
+        .await?;
+    let request = ApiKeyRequest {
+        user: record.name.clone(),
+        grants: Grants::all().iter().map(ToString::to_string).collect(),
+        ttl_ms: None,
+        member: match own.identity().subject {
+            Subject::Manager(id) if cluster.feature_level >= feature_level::V0_2 => Some(id),
+            // The upgrade to that level binds the key by its name.
+            _ => None,
+        },
+    };
+    let call = Call::<CreateApiKey>::new().body(&request);
+    Ok(remote.call(call).await?.0.key)
+}
+
+fn load(role: TokenRole, record: &Record) -> Result<Credentials, Error> {
+    let path = record.node_dir(role).join(credentials_file::NAME);
+    let file = std::fs::read(&path).map_err(|error| record::file_error(&path, error))?;
+    Credentials::from_pem(&file).map_err(|error| record::file_error(&path, error))
+}
