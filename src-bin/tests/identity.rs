@@ -265,7 +265,7 @@ fn cluster_moves_to_required_without_a_restart_of_a_task() {
         events.contains("authority.retired").then_some(())
     });
     operator.set("SEAWORTHY_AUTHORITY", &before);
-    operator.run("node ls").unwrap_err();
+    operator.eventually("node ls");
     operator.set("SEAWORTHY_AUTHORITY", &after);
     worker.kill();
     worker.child = start(&worker.home, &worker.line);

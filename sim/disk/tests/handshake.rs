@@ -44,6 +44,7 @@ fn managers() -> [Tls; 2] {
         root: authority.root().clone(),
         previous: None,
         cross_signed: None,
+        history: Vec::new(),
     };
     [1, 2].map(|id| {
         let key = PrivateKey::generate(&mut rng);

@@ -313,8 +313,10 @@ impl CertificateKeeper {
 
     /// Ends the acceptance of a replaced authority when all nodes have new certificates.
     async fn finish_rotation(&self, cluster: &ClusterState) -> Result<(), Error> {
-        // The other site knows only the replaced authority, until an operator pairs them again.
-        if cluster.site.is_some() {
+        // Feature level 1 keeps no history, so clients and other sites need the new CA first. Only
+        // the operator knows when they have it.
+        let record = cluster.access.usable_authority();
+        if record.is_none_or(|record| record.history.is_empty()) {
             return Ok(());
         }
         if is_rotating(cluster) && self.handle.nodes_before_rotation(None).await?.is_empty() {

@@ -9,6 +9,7 @@ use crate::certificates::is_rotating;
 use crate::{Handle, Status};
 use access::Command;
 use base::error::{Code, Error};
+use base::feature_level;
 use base::types::{Consistency, NodeId};
 use scheduler::model::Status as WorkerStatus;
 use state::ClusterState;
@@ -35,14 +36,20 @@ impl Handle {
             let hint = "`seaworthy cluster auth` names the nodes that still need a new certificate";
             Error::new(Code::Conflict, refused.to_string()).hint(hint)
         })?;
-        let rotation = Box::new(rotation);
+        let mut rotation = Box::new(rotation);
+        if let Some(record) = &mut rotation.authority
+            && status.feature_level < feature_level::V0_2
+        {
+            record.history.clear();
+        }
         let (command, left) = (Command::KeysRotate { rotation }, self.time_left(end)?);
         let (_, outcome) = self.command(&command, Some(left)).await?;
         Ok(outcome)
     }
 
     /// Names of the nodes that may still need the authority before the current one. Empty without a
-    /// rotation. A worker that is down may have missed it.
+    /// rotation. A worker that is down may have missed it. Clients count as one more node until
+    /// their certificates and tokens have expired.
     pub async fn nodes_before_rotation(
         &self,
         timeout: Option<Duration>,
@@ -57,6 +64,10 @@ impl Handle {
         nodes.extend(down.map(|worker| worker.name.clone()));
         nodes.sort();
         nodes.dedup();
+        if cluster.access.settings.previous_clients_until_ms > Some(self.clock().wall_ms()) {
+            nodes
+                .push("clients of `key certificate` or `key token` (then use --finish)".to_owned());
+        }
         Ok(nodes)
     }
 

@@ -35,6 +35,9 @@ impl Access {
             Command::KeyringLeave { node } => Ok(self.leave_keyring(*node)),
             Command::KeysRotate { rotation } => self.rotate_keys(rotation, at),
             Command::AuthorityRetire => Ok(self.retire_authority(at)),
+            Command::ClientCredentialIssue { until_ms } => {
+                Ok(self.note_client_credential(*until_ms))
+            }
             Command::CertificateSaved { node } => Ok(self.note_certificate(*node)),
             Command::ManagerJoin {
                 name,

@@ -57,6 +57,8 @@ pub enum Command {
     KeysRotate { rotation: Box<KeyRotation> },
     /// Ends the acceptance of the previous authority.
     AuthorityRetire,
+    /// A client gets a certificate or signed token that expires by this time.
+    ClientCredentialIssue { until_ms: u64 },
     /// A manager has a certificate on its disk.
     CertificateSaved { node: NodeId },
     /// Admits a new node with a manager token, so that the leader may add it as a member. Repeating
@@ -111,6 +113,11 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         let is_new = match self {
             Command::ApiKeyCreate { key } => key.member.is_some(),
+            Command::KeysRotate { rotation } => rotation
+                .authority
+                .iter()
+                .any(|record| !record.history.is_empty()),
+            Command::ClientCredentialIssue { .. } => true,
             _ => false,
         };
         if is_new { feature_level::V0_2 } else { 1 }

@@ -24,6 +24,12 @@ pub struct AccessSettings {
     /// None until a manager has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<StoredAuthority>,
+    /// All client certificates and signed tokens expire by this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients_until_ms: Option<u64>,
+    /// Its value at the last rotation. Until then, clients may need the previous CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_clients_until_ms: Option<u64>,
     /// None: the cluster accepts writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_only: Option<ReadOnly>,

@@ -8,7 +8,7 @@ use crate::certificate::Certificate;
 use crate::key::{Fingerprint, PrivateKey};
 use crate::name::{Identity, Subject};
 use crate::request::SigningRequest;
-use crate::trust::TrustBundle;
+use crate::trust::{HISTORY_MAX, TrustBundle};
 use base::types::ClusterId;
 use p256::ecdsa::DerSignature;
 use rand_core::RngCore;
@@ -66,6 +66,9 @@ pub struct AuthorityRecord {
     /// The authority that this one replaces, while certificates of both are accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<PreviousAuthority>,
+    /// See [`TrustBundle::history`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<Certificate>,
 }
 
 /// A replaced authority. Its private key is gone.
@@ -91,8 +94,6 @@ impl Authority {
         let profile = AuthorityProfile {
             issuer: subject.clone(),
             subject,
-            // Allows one intermediate certificate: that of the authority that replaces this one.
-            path_len: 1,
         };
         let root = sign(
             &key,
@@ -155,7 +156,6 @@ impl Authority {
         let profile = AuthorityProfile {
             issuer: authority_name(self.key.fingerprint()),
             subject: authority_name(next.fingerprint()),
-            path_len: 0,
         };
         sign(
             &self.key,
@@ -174,6 +174,7 @@ impl Authority {
             root: self.root.clone(),
             sealed_key: data_key.seal(&self.key.to_bytes(), context, rng),
             previous: None,
+            history: Vec::new(),
         }
     }
 }
@@ -206,11 +207,20 @@ impl AuthorityRecord {
         let current = self.open(old_key).ok_or(RotationRefused::KeyUnreadable)?;
         let cross_signed = current.cross_sign(&next);
         let record = Authority::new(next).seal(data_key, rng);
+        let mut history = vec![cross_signed.clone()];
+        if self.history.is_empty() {
+            history.push(current.root.clone());
+        }
+        history.extend(self.history.iter().take(HISTORY_MAX - 1).cloned());
         let previous = Some(PreviousAuthority {
             root: current.root,
             cross_signed,
         });
-        Ok(AuthorityRecord { previous, ..record })
+        Ok(AuthorityRecord {
+            previous,
+            history,
+            ..record
+        })
     }
 
     /// Ends the acceptance of the previous authority. Nodes whose certificates it issued need a new
@@ -231,6 +241,7 @@ impl AuthorityRecord {
             root: self.root.clone(),
             previous: previous.map(|previous| previous.root.clone()),
             cross_signed: previous.map(|previous| previous.cross_signed.clone()),
+            history: self.history.clone(),
         }
     }
 }
@@ -239,7 +250,6 @@ impl AuthorityRecord {
 struct AuthorityProfile {
     issuer: Name,
     subject: Name,
-    path_len: u8,
 }
 
 /// Extensions of a certificate for a node or person.
@@ -267,7 +277,8 @@ impl BuilderProfile for AuthorityProfile {
         let subject = body.subject();
         let constraints = BasicConstraints {
             ca: true,
-            path_len_constraint: Some(self.path_len),
+            // Each rotation adds a certificate to the path from this CA.
+            path_len_constraint: None,
         };
         let usage = KeyUsage(KeyUsages::KeyCertSign | KeyUsages::CRLSign);
         Ok(vec![
@@ -341,7 +352,7 @@ fn sign(
 }
 
 /// The name of an authority: unique, because webpki and OpenSSL find issuers by name.
-fn authority_name(fingerprint: Fingerprint) -> Name {
+pub(super) fn authority_name(fingerprint: Fingerprint) -> Name {
     let text = fingerprint.to_string();
     format!("CN=Seaworthy authority {}", &text[..16])
         .parse()

@@ -146,6 +146,12 @@ impl Certificate {
         self.0.issuer == authority.0.subject
     }
 
+    /// As [`Certificate::names_issuer`], for the CA with this fingerprint.
+    pub fn names_issuer_key(&self, authority: Fingerprint) -> bool {
+        let name = crate::authority::authority_name(authority).to_der();
+        name.is_ok_and(|name| name == self.0.issuer)
+    }
+
     /// Whether this is the certificate of an authority that issued it itself.
     pub fn is_root(&self) -> bool {
         self.is_authority() && self.names_issuer(self)

@@ -6,7 +6,9 @@
 use crate::certificate::{Certificate, Malformed};
 use crate::key::PrivateKey;
 use crate::name::Identity;
-use crate::trust::TrustBundle;
+use crate::trust::{HISTORY_PREFIX, TrustBundle};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rand_core::RngCore;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use std::time::Duration;
@@ -138,7 +140,14 @@ impl Credentials {
             .identity()
             .expect("it was found by its identity")
             .cluster;
-        let trust = TrustBundle::from_certificates(cluster, certificates)?;
+        let mut trust = TrustBundle::from_certificates(cluster, certificates)?;
+        let lines = text.split(|byte| *byte == b'\n');
+        for line in lines.filter_map(|line| line.strip_prefix(HISTORY_PREFIX.as_bytes())) {
+            let der = STANDARD
+                .decode(line.trim_ascii())
+                .map_err(|error| Malformed(error.to_string()))?;
+            trust.history.push(Certificate::from_der(&der)?);
+        }
         Credentials::new(key, own, trust)
     }
 }

@@ -6,6 +6,8 @@ use crate::credentials::pem;
 use crate::key::Fingerprint;
 use crate::name::{Identity, Subject};
 use base::types::ClusterId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -13,6 +15,10 @@ use webpki::{EndEntityCert, KeyUsage};
 
 /// Maximum number of certificates that a peer may send with its own.
 const CHAIN_MAX: usize = 8;
+/// Covers five rotations, and leaves room in the chain for two roots.
+pub(super) const HISTORY_MAX: usize = CHAIN_MAX - 2;
+/// Starts a line with a certificate of the history. Other programs would trust a PEM section.
+pub(super) const HISTORY_PREFIX: &str = "history: ";
 
 /// The authorities of a cluster. Public; every node and person has a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +32,11 @@ pub struct TrustBundle {
     /// The current authority's key, certified by the previous authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross_signed: Option<Certificate>,
+    /// The path from the current CA back to earlier ones: each CA, signed by its predecessor. It is
+    /// sent in handshakes, so that clients with an old CA file can verify this side. It is never
+    /// trusted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<Certificate>,
 }
 
 /// The verified holder of a certificate.
@@ -48,7 +59,7 @@ pub enum Rejection {
     #[error("the peer has no usable certificate: {0}")]
     Malformed(String),
     #[error(
-        "the peer's certificate was not issued by this cluster's authority; after `cluster rotate-keys`, people need the new SEAWORTHY_AUTHORITY, and nodes that missed it a new join token"
+        "the peer's certificate was not issued by this cluster's authority; set SEAWORTHY_AUTHORITY to what `key admin` prints on a manager; a node that missed `cluster rotate-keys` needs a new join token"
     )]
     UnknownAuthority,
     #[error("the peer belongs to another cluster, {0}")]
@@ -138,14 +149,17 @@ impl TrustBundle {
             root,
             previous: roots.next(),
             cross_signed,
+            history: Vec::new(),
         })
     }
 
     /// The certificates of the authorities, for files and for clients such as `curl`.
     pub fn to_pem(&self) -> String {
-        self.chain()
-            .map(|certificate| pem("CERTIFICATE", certificate.der()))
-            .collect()
+        let trusted = self.cross_signed.iter().chain(self.roots());
+        let sections = trusted.map(|certificate| pem("CERTIFICATE", certificate.der()));
+        let line =
+            |link: &Certificate| format!("{HISTORY_PREFIX}{}\n", STANDARD.encode(link.der()));
+        self.history.iter().map(line).chain(sections).collect()
     }
 
     /// The roots alone, as the CA file of a client that uses OpenSSL.
@@ -158,7 +172,9 @@ impl TrustBundle {
     /// newer bundle needs, and the roots for nodes that know only a fingerprint. The cross-signed
     /// certificate comes before the root with the same name, because OpenSSL tries only the first.
     pub fn chain(&self) -> impl Iterator<Item = &Certificate> {
-        self.cross_signed.iter().chain(self.roots())
+        let trusted = self.cross_signed.iter().chain(self.roots());
+        let others = trusted.filter(|certificate| !self.history.contains(certificate));
+        self.history.iter().chain(others)
     }
 
     /// Whether `certificate` names the current authority as its issuer. If not, it must be renewed
@@ -218,7 +234,7 @@ pub fn verify_by_fingerprint(
     let parsed = parsed.filter_map(|other| Certificate::from_der(other).ok());
     let root = parsed.into_iter().find(|other| {
         // The fingerprint covers the key, so any certificate of this key will do.
-        other.is_root() && other.fingerprint() == authority
+        other.is_authority() && other.fingerprint() == authority
     });
     let root = root.ok_or(Rejection::UnknownAuthority)?;
     verify_chain(

@@ -151,11 +151,21 @@ impl Access {
                 record: record.clone(),
             };
             message += &format!("; new certificate authority {}", record.root.fingerprint());
-            Arc::make_mut(&mut self.settings).authority = Some(authority);
+            let settings = Arc::make_mut(&mut self.settings);
+            settings.authority = Some(authority);
+            settings.previous_clients_until_ms = settings.clients_until_ms;
             self.mark_dirty(Key::Settings);
         }
         self.emit("keys.rotated", message, at);
         Ok(CommandResult::Nothing)
+    }
+
+    pub(super) fn note_client_credential(&mut self, until_ms: u64) -> CommandResult {
+        if self.settings.clients_until_ms < Some(until_ms) {
+            Arc::make_mut(&mut self.settings).clients_until_ms = Some(until_ms);
+            self.mark_dirty(Key::Settings);
+        }
+        CommandResult::Nothing
     }
 
     /// Forgets the previous data key. The caller has checked that no secret needs it.

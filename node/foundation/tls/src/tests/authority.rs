@@ -181,6 +181,30 @@ fn everybody_accepts_everybody_during_a_rotation() {
 }
 
 #[test]
+fn clients_of_five_earlier_cas_verify_managers_but_are_not_trusted() {
+    let (mut cluster, mut earlier) = (Cluster::new(1), Vec::new());
+    for _ in 0..8 {
+        earlier.push(cluster.issue("manager/1", NOW_MS));
+        cluster.rotate();
+        let during = cluster.issue("manager/2", NOW_MS);
+        cluster.record = cluster.record.finish_rotation();
+        let after = cluster.issue("manager/2", NOW_MS);
+        for new in [&during, &after] {
+            let loaded = Credentials::from_pem(new.to_pem().as_bytes()).unwrap();
+            assert_eq!(loaded.trust(), new.trust());
+            let chain = Vec::from_iter(new.trust().chain().map(|link| link.der().into()));
+            for known in earlier.iter().rev().take(5).chain([new]) {
+                let pinned = known.trust().root.fingerprint();
+                verify_by_fingerprint(pinned, new.certificate().der(), &chain, NOW_MS).unwrap();
+            }
+        }
+        for old in &earlier {
+            assert!(verify(after.trust(), old, NOW_MS).is_err());
+        }
+    }
+}
+
+#[test]
 fn renewal_is_spread_and_comes_in_time() {
     let mut cluster = Cluster::new(1);
     let old = cluster.issue("worker/1", NOW_MS);

@@ -1,7 +1,7 @@
 //! Routes that issue signed tokens and certificates for the caller's own API key.
 //!
-//! Nothing is stored about them, so nobody can list them. That is why there are none for other
-//! keys, also not while auth is off: they would be access that `key ls` does not show.
+//! Only their last expiry is stored, so nobody can list them. That is why there are none for
+//! other keys, also not while auth is off: they would be access that `key ls` does not show.
 
 use crate::access::caller::{Credential, identify};
 use crate::access::{audit, caller};
@@ -10,6 +10,7 @@ use api_types::access::{
     CertificateIssued, CertificateRequest, SignedTokenIssued, SignedTokenRequest,
 };
 use base::error::{Code, Error};
+use base::feature_level;
 use handle::certificates::Issuer;
 use identity::UserName;
 use identity::api_key::SecretId;
@@ -20,6 +21,8 @@ use zeroize::Zeroizing;
 
 /// Lifetime of a token with which a manager asks another one on behalf of a caller.
 const FORWARDING_LIFETIME: Duration = Duration::from_mins(5);
+/// The stored expiry is rounded up to this, so that most requests write nothing.
+const EXPIRY_STEP_MS: u64 = 10 * 60_000;
 /// Tokens and certificates count whole seconds.
 const LIFETIME_MIN: Duration = Duration::from_secs(1);
 
@@ -41,6 +44,7 @@ pub(crate) async fn token(
         signed_token::LIFETIME_MAX,
     )?;
     let terms = Terms::of(&call, lifetime).await?;
+    terms.note_expiry(&call).await?;
     let token = terms.sign(&call).await?;
     terms.record(&call, "access.token_issued", "token");
     Ok(SignedTokenIssued {
@@ -61,6 +65,7 @@ pub(crate) async fn certificate(
     let request =
         request.ok_or_else(|| invalid("`signing_request` is not a certificate request in PEM"))?;
     let issuer = issuer(&call)?;
+    terms.note_expiry(&call).await?;
     let issuing = issuer.issue_for_key(&terms.secret, &request, terms.end_ms());
     let certificate = issuing.await?;
     terms.record(&call, "access.certificate_issued", "certificate");
@@ -138,6 +143,18 @@ impl Terms {
 
     fn end_ms(&self) -> u64 {
         self.end_s.saturating_mul(1_000)
+    }
+
+    /// Keeps a CA rotation from finishing by itself while this credential is valid.
+    async fn note_expiry(&self, call: &ApiRequest) -> Result<(), Error> {
+        let handle = &call.api.handle;
+        let is_covered = handle.cluster().access.settings.clients_until_ms >= Some(self.end_ms());
+        if is_covered || handle.status().feature_level < feature_level::V0_2 {
+            return Ok(());
+        }
+        let until_ms = self.end_ms().next_multiple_of(EXPIRY_STEP_MS);
+        let command = access::Command::ClientCredentialIssue { until_ms };
+        handle.command(&command, call.timeout()).await.map(drop)
     }
 
     async fn sign(&self, call: &ApiRequest) -> Result<Zeroizing<String>, Error> {

@@ -17,8 +17,8 @@ use api_types::access::{
 };
 use api_types::operations::{
     CreateApiKey, IssueCertificate, IssueSignedToken, ListApiKeys, ListTokens, RevokeApiKey,
-    RotateApiKey, RotateKeys, SetAuth, SetReadOnly, ShowAuth, ShowBackupSettings, ShowReadOnly,
-    ShowSite,
+    RotateApiKey, RotateKeys, SetAuth, SetReadOnly, ShowAuth, ShowBackupSettings, ShowCluster,
+    ShowReadOnly,
 };
 use api_types::params::API_KEY;
 use client::remote::Remote;
@@ -304,14 +304,13 @@ pub(crate) async fn rotate_keys(finish: bool, remote: &Remote) -> Result<Command
         "certificates of the previous authority are refused\n".to_owned()
     } else {
         let (answer, _) = remote.call(Call::<ShowAuth>::new()).await?;
-        let site = remote.call(Call::<ShowSite>::new()).await;
-        let is_paired = site.is_ok_and(|(answer, _)| answer.site.is_some());
+        let (cluster, _) = remote.call(Call::<ShowCluster>::new()).await?;
         match answer.authority {
             None => "key replaced\n".to_owned(),
-            Some(authority) if is_paired => format!(
-                "keys replaced, but the old authority and its join tokens stay valid for the other site\n\
-                 1. save this in the context: export SEAWORTHY_AUTHORITY={authority}\n\
-                 2. run `seaworthy site pair` again\n\
+            Some(authority) if cluster.feature_level < base::feature_level::V0_2 => format!(
+                "keys replaced, but the old authority and its join tokens stay valid at feature level 1\n\
+                 1. update all clients and contexts: export SEAWORTHY_AUTHORITY={authority}\n\
+                 2. with another site, run `seaworthy site pair` again\n\
                  3. run `seaworthy cluster rotate-keys --finish`\n"
             ),
             Some(authority) => format!(

@@ -172,6 +172,12 @@ impl Security {
             let stream = net.connect(manager).await;
             let stream = stream.map_err(|error| error.to_string())?;
             match self.0.tls.connect(stream, expected).await {
+                // The history lets a worker that missed a rotation verify the manager, which may
+                // nevertheless refuse its certificate. The operator has given it a token for that.
+                Ok((_, peer))
+                    if expected == Expected::AnyManager
+                        && token.is_some_and(|token| self.is_for_missed_rotation(token, &peer)) => {
+                }
                 Ok((stream, peer)) => {
                     // Managers renew theirs without the help of workers.
                     let checked = peer.check_expiry(self.0.clock.wall_ms());
@@ -188,6 +194,14 @@ impl Security {
             Some(reason) => Err(reason),
             None => Connection::open(net, tasks, manager).await,
         }
+    }
+
+    /// Whether the token names the CA of `manager`, of which this worker has no certificate.
+    fn is_for_missed_rotation(&self, token: &TokenAuthority, manager: &Peer) -> bool {
+        let state = lock(&self.0.state);
+        let mut roots = state.trust.iter().flat_map(TrustBundle::roots);
+        roots.all(|root| root.fingerprint() != token.authority)
+            && manager.certificate.names_issuer_key(token.authority)
     }
 
     /// Checks that `worker` is at the other end. A worker with a certificate accepts no other
