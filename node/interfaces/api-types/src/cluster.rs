@@ -7,6 +7,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+/// How clients reach the cluster now.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Discovery {
+    pub cluster_id: ClusterId,
+    /// HTTP addresses of the managers, `host:port`.
+    pub endpoints: Vec<String>,
+    /// Fingerprint of the CA. Absent while some managers may still use the previous one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
+}
+
 /// Adds a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -465,6 +465,9 @@ operations! {
     /// Returns the leader and the members with their replication state.
     ShowCluster: GET "/v1/cluster" -> Json<ClusterAnswer>,
         Node, Read, [LINEARIZABLE], [NoLeader, NotLeader, Timeout];
+    /// Returns the addresses of the managers, and the CA. Every API key may do this.
+    Discover: GET "/v1/cluster/discovery" -> Json<Discovery>,
+        Read, Read, [], [];
     /// Returns what needs attention in the cluster. This manager asks the others and the workers,
     /// at most for three seconds.
     ShowManagersHealth: GET "/v1/cluster/health" -> Json<ManagersHealthAnswer>,

@@ -1,16 +1,37 @@
 //! Selects the cluster of a command, and its credentials.
 
-use crate::access::contexts;
+use crate::access::contexts::{self, Cluster};
+use crate::access::discovery::Cache;
 use crate::args::{self, Global};
 use crate::{Context, Error};
+use base::sync::lock;
 use client::Options;
 use client::remote::{Remote, address};
 use identity::{Credentials, Fingerprint};
 use zeroize::Zeroizing;
 
-/// The cluster that flags and environment variables select.
+/// The cluster that flags and environment variables select. Endpoints that are given without a
+/// context may mean these very nodes, so no others are tried.
 pub(crate) fn connect(global: &Global, context: &Context) -> Result<Remote, Error> {
-    let cluster = contexts::select(global, context)?;
+    let (cluster, cache) = contexts::select_with_cache(global, context)?;
+    open(cluster, cache, global, context)
+}
+
+/// As [`connect`], for unattended jobs: `SEAWORTHY_ENDPOINTS` also stands for the whole cluster.
+pub(crate) fn connect_to_any_member(global: &Global, context: &Context) -> Result<Remote, Error> {
+    let (cluster, mut cache) = contexts::select_with_cache(global, context)?;
+    if cache.is_none() && global.endpoints.is_empty() {
+        cache = Cache::of(&cluster, context);
+    }
+    open(cluster, cache, global, context)
+}
+
+fn open(
+    cluster: Cluster,
+    cache: Option<Cache>,
+    global: &Global,
+    context: &Context,
+) -> Result<Remote, Error> {
     let variable = |name: &str| context.variables.get(name).map(String::as_str);
     let timeout = match (global.timeout, variable("SEAWORTHY_TIMEOUT")) {
         (Some(timeout), _) => timeout,
@@ -49,12 +70,12 @@ pub(crate) fn connect(global: &Global, context: &Context) -> Result<Remote, Erro
         certificate,
         ..Options::default()
     };
-    Ok(Remote::new(
-        &context.env,
-        &context.tasks,
-        endpoints,
-        options,
-    ))
+    let remote = Remote::new(&context.env, &context.tasks, endpoints, options);
+    if let Some(cache) = cache {
+        remote.set_fallbacks(&cache.load(context).endpoints);
+        lock(&context.clusters).push((cache, remote.clone()));
+    }
+    Ok(remote)
 }
 
 /// Reads a file that `key certificate` has written.

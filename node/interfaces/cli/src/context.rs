@@ -1,11 +1,13 @@
 //! The context of a command: runtime, output streams, environment variables, files, and the host.
 
 use crate::Error;
+use crate::access::discovery::Cache;
 use crate::args::Output;
 use crate::exit::Exit;
 use backup::fetched::FetchedBackup;
 use base::config::{Config, TokenText};
 use base::sync::lock;
+use client::remote::Remote;
 pub use compose::project::{Access, Entry};
 use compose::project::{Files, Project};
 use rt::net::BoxFuture;
@@ -108,6 +110,10 @@ pub struct Context {
     pub variables: BTreeMap<String, String>,
     /// Whether standard output is a terminal.
     pub(crate) prints_to_terminal: bool,
+    /// Whether commands remember the members of their clusters.
+    pub(crate) discovers: bool,
+    /// The clusters for which this command does so.
+    pub(crate) clusters: Mutex<Vec<(Cache, Remote)>>,
     out: Mutex<OutputStream>,
     err: Mutex<OutputStream>,
     input: Mutex<InputStream>,
@@ -150,6 +156,8 @@ impl Context {
             tasks,
             variables: BTreeMap::new(),
             prints_to_terminal: false,
+            discovers: false,
+            clusters: Mutex::default(),
             out: Mutex::new(out),
             err: Mutex::new(err),
             input: Mutex::new(Box::new(io::empty())),
@@ -165,6 +173,12 @@ impl Context {
     /// Sets the environment variables.
     pub fn variables(mut self, variables: BTreeMap<String, String>) -> Self {
         self.variables = variables;
+        self
+    }
+
+    /// Turns on [`crate::access::discovery`], which needs a reader and a host that saves files.
+    pub fn with_discovery(mut self) -> Self {
+        self.discovers = true;
         self
     }
 

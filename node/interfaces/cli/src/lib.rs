@@ -79,7 +79,8 @@ async fn parse_and_run(args: Vec<String>, context: &Context) -> u8 {
         Ok(output) => output,
         Err(error) => return print_error(&error, Output::Table, context).code(),
     };
-    match dispatch(cli, output, context).await {
+    let command = Box::pin(dispatch(cli, output, context));
+    match access::discovery::during(command, context).await {
         Ok(exit) => exit.code(),
         Err(error) => print_error(&error, output, context).code(),
     }
@@ -153,7 +154,10 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         }
         Command::Stack(verb) => return stacks::run(verb, &remote()?, output, context).await,
         Command::Topic(verb) => return topics::run(verb, &remote()?, output, context).await,
-        Command::Backup(verb) => return backups::run(verb, remote, output, context).await,
+        Command::Backup(verb) => {
+            let remote = || connect::connect_to_any_member(&cli.global, context);
+            return backups::run(verb, remote, output, context).await;
+        }
         Command::Site(verb) => {
             return Box::pin(sites::run(verb, &cli.global, output, context)).await;
         }

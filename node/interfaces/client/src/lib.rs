@@ -155,6 +155,8 @@ struct State {
     turn: usize,
     /// Address of the last known leader.
     leader: Option<String>,
+    /// The node that has sent the last successful response.
+    responder: Option<String>,
     /// Leader discovery while a node does not respond.
     leader_discovery: LeaderDiscovery,
     /// Number of attempts that were abandoned for another leader.
@@ -265,6 +267,7 @@ impl Client {
             endpoints,
             turn: 0,
             leader: None,
+            responder: None,
             leader_discovery: LeaderDiscovery::default(),
             failovers: 0,
             sessions: Vec::new(),
@@ -456,7 +459,10 @@ impl Client {
                 self.attempt_timeout(request, time_left())
             };
             let error = match attempt(endpoint.clone(), limit).await {
-                Ok(Ok(done)) => return Ok(done),
+                Ok(Ok(done)) => {
+                    self.state().responder = Some(endpoint);
+                    return Ok(done);
+                }
                 Ok(Err(error)) => {
                     silent.clear();
                     answered = Some(error.clone());

@@ -114,6 +114,7 @@ fn run(args: Vec<String>) -> io::Result<u8> {
     .variables(variables())
     .input(Box::new(io::stdin()))
     .reader(Box::new(read))
+    .with_discovery()
     .inspector(inspect)
     .with_terminal(terminal::raw)
     .printing_to_terminal(io::IsTerminal::is_terminal(&io::stdout()))

@@ -67,7 +67,12 @@ async fn check_every_operation_in(
             Role::Operate => Some(rights::Role::Operate),
             Role::Admin => Some(rights::Role::Admin),
         };
-        let of_every_key = [Id::ShowCluster, Id::IssueSignedToken, Id::IssueCertificate];
+        let of_every_key = [
+            Id::ShowCluster,
+            Id::Discover,
+            Id::IssueSignedToken,
+            Id::IssueCertificate,
+        ];
         let may = role <= has || grants.is_some() && of_every_key.contains(&route.id);
         if may && route.class == Class::Stream {
             continue; // It would never end.

@@ -256,7 +256,7 @@ fn check_role(
         }
         _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
         // Every key permits what clients need to find the leader.
-        Id::ShowCluster if caller.is_known() => {}
+        Id::ShowCluster | Id::Discover if caller.is_known() => {}
         // They give nothing that the caller does not have.
         Id::IssueSignedToken | Id::IssueCertificate if caller.is_known() => {}
         // A producer needs the partitions of its topic.

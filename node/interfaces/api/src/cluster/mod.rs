@@ -17,7 +17,7 @@ use crate::access::handle_for;
 use crate::keys::responses::cluster_answer;
 use crate::server::request::{ApiRequest, invalid};
 use api_types::cluster::{
-    ClusterAnswer, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookLeave,
+    ClusterAnswer, Discovery, MemberAnswer, MemberRequest, RaftState, RunbookLeader, RunbookLeave,
     RunbookNode, RunbookNodes, SnapshotAnswer, Suffrage, TransferRequest,
 };
 use api_types::params::{LINEARIZABLE, LOSE_RECORDS, MEMBER};
@@ -40,6 +40,18 @@ pub(crate) async fn show(call: ApiRequest) -> Result<ClusterAnswer, Error> {
         call.newest_cluster().await?;
     }
     Ok(cluster_answer(&call.api.handle.status()))
+}
+
+pub(crate) async fn discover(call: ApiRequest) -> Result<Discovery, Error> {
+    let (cluster, _) = call.cluster().await?;
+    let status = call.api.handle.status();
+    let authority = cluster.access.usable_authority();
+    let settled = authority.filter(|record| record.previous.is_none());
+    Ok(Discovery {
+        cluster_id: status.cluster_id,
+        endpoints: handle::manager_addresses(&status),
+        authority: settled.map(|record| record.root.fingerprint().to_string()),
+    })
 }
 
 pub(crate) async fn add(call: ApiRequest, body: MemberRequest) -> Result<MemberAnswer, Error> {

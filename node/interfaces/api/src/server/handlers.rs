@@ -215,6 +215,7 @@ handlers! {
     DeleteGroup => groups::delete,
 
     ShowCluster => cluster::show,
+    Discover => cluster::discover,
     ShowManagersHealth => managers::health,
     PredictFaults => cluster::what_if::predict,
     ShowRisks => cluster::what_if::risks,

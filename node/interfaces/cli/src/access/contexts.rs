@@ -4,9 +4,11 @@
 //! The contexts are in one file, which only the user can read because it has API keys.
 
 use crate::access::args::Contexts as Verb;
+use crate::access::discovery::Cache;
 use crate::args::{ENDPOINTS, Global};
 use crate::{CommandOutput, Context, Error, table};
 use base::config::TokenText;
+use client::remote::address;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -41,6 +43,14 @@ pub(crate) struct Cluster {
 /// current context. The credentials of a context are never sent to other endpoints, and those in
 /// variables never to the cluster of `--context`.
 pub(crate) fn select(global: &Global, context: &Context) -> Result<Cluster, Error> {
+    Ok(select_with_cache(global, context)?.0)
+}
+
+/// As [`select`]. A context also has a cache, whose CA replaces the saved one.
+pub(crate) fn select_with_cache(
+    global: &Global,
+    context: &Context,
+) -> Result<(Cluster, Option<Cache>), Error> {
     let variable = |name: &str| variable(context, name);
     let api_key = variable("SEAWORTHY_API_KEY").map(|key| TokenText(key.to_owned()));
     // A context is also used in other directories.
@@ -60,7 +70,7 @@ pub(crate) fn select(global: &Global, context: &Context) -> Result<Cluster, Erro
         authority: variable("SEAWORTHY_AUTHORITY").map(str::to_owned),
     };
     if global.context.is_none() && !given.endpoints.is_empty() {
-        return Ok(given);
+        return Ok((given, None));
     }
     if global.context.is_some() && !global.endpoints.is_empty() {
         let message = "--context and --endpoints both select a cluster";
@@ -69,20 +79,26 @@ pub(crate) fn select(global: &Global, context: &Context) -> Result<Cluster, Erro
     let contexts = load(context)?;
     let Some(name) = global.context.as_ref().or(contexts.current.as_ref()) else {
         let endpoints = split(ENDPOINTS);
-        return Ok(Cluster { endpoints, ..given });
+        return Ok((Cluster { endpoints, ..given }, None));
     };
-    let named = contexts.find(name)?.clone();
-    if global.context.is_some() {
-        return Ok(named);
+    let mut named = contexts.find(name)?.clone();
+    let cache = Cache::of(&named, context);
+    // Only a CA that was learned over TLS can be trusted.
+    if let Some(cache) = cache.as_ref().filter(|_| named.authority.is_some()) {
+        named.authority = cache.load(context).authority.or(named.authority);
     }
-    Ok(Cluster {
+    if global.context.is_some() {
+        return Ok((named, cache));
+    }
+    let cluster = Cluster {
         endpoints: named.endpoints,
         api_key: given
             .api_key
             .or(named.api_key.filter(|_| given.certificate.is_none())),
         certificate: given.certificate.or(named.certificate),
         authority: given.authority.or(named.authority),
-    })
+    };
+    Ok((cluster, cache))
 }
 
 pub(crate) async fn run(
@@ -93,7 +109,13 @@ pub(crate) async fn run(
     let mut contexts = load(context)?;
     let text = match verb {
         Verb::Set { name } => {
-            let cluster = select(global, context)?;
+            let (cluster, copied) = select_with_cache(global, context)?;
+            if let Some(cache) = Cache::of(&cluster, context) {
+                // A restore may have brought back an older CA than the learned one.
+                let mut known = copied.map(|cache| cache.load(context)).unwrap_or_default();
+                known.authority = None;
+                cache.store(&known, context).await?;
+            }
             let text = format!("context {name} saved and selected\n");
             contexts.clusters.insert(name.clone(), cluster);
             contexts.current = Some(name);
@@ -111,11 +133,28 @@ pub(crate) async fn run(
             contexts.current = contexts.current.filter(|current| *current != name);
             format!("context {name} removed\n")
         }
-        Verb::Ls => return Ok(contexts.list()),
+        Verb::Ls => {
+            for cluster in contexts.clusters.values_mut() {
+                add_learned(cluster, context);
+            }
+            return Ok(contexts.list());
+        }
     };
     save(&contexts, context).await?;
     let json = json!({ "current": contexts.current });
     Ok(CommandOutput::new(json, text))
+}
+
+fn add_learned(cluster: &mut Cluster, context: &Context) {
+    let Some(mut learned) = Cache::of(cluster, context).map(|cache| cache.load(context)) else {
+        return;
+    };
+    let saved = Vec::from_iter(cluster.endpoints.iter().flat_map(|url| address(url)));
+    learned.endpoints.retain(|member| !saved.contains(member));
+    cluster.endpoints.extend(learned.endpoints);
+    if let (Some(saved), Some(learned)) = (&mut cluster.authority, learned.authority) {
+        *saved = learned;
+    }
 }
 
 impl Contexts {
@@ -155,7 +194,7 @@ impl Contexts {
 }
 
 /// A variable that is set and not empty.
-fn variable<'a>(context: &'a Context, name: &str) -> Option<&'a str> {
+pub(crate) fn variable<'a>(context: &'a Context, name: &str) -> Option<&'a str> {
     let text = context.variables.get(name)?.trim();
     (!text.is_empty()).then_some(text)
 }

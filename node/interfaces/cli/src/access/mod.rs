@@ -4,6 +4,7 @@
 pub mod args;
 
 pub(crate) mod contexts;
+pub mod discovery;
 pub(crate) mod token;
 
 use crate::access::args::Key;

@@ -135,6 +135,28 @@ impl Remote {
         }
     }
 
+    /// Sets the members that requests try after the configured endpoints, also for all clones.
+    pub fn set_fallbacks(&self, members: &[String]) {
+        let others = members
+            .iter()
+            .filter(|member| !self.endpoints.contains(member));
+        self.client.state().endpoints = self.endpoints.iter().chain(others).cloned().collect();
+    }
+
+    /// The node that has sent the last successful response.
+    pub fn responder(&self) -> Option<String> {
+        self.client.state().responder.clone()
+    }
+
+    /// The configured endpoints, and the fallback that responds in their place.
+    pub fn working_endpoints(&self) -> Vec<String> {
+        let state = self.client.state();
+        let works = |known: &&String| {
+            self.endpoints.contains(known) || state.responder.as_ref() == Some(known)
+        };
+        state.endpoints.iter().filter(works).cloned().collect()
+    }
+
     /// Calls an operation. Returns the response, and its JSON with all fields.
     pub async fn call<O: Operation>(&self, call: Call<O>) -> Result<(ResponseOf<O>, Value), Error>
     where

@@ -86,7 +86,7 @@ impl Member {
         let address = SitePeer {
             cluster_id: status.cluster_id,
             name: name.to_owned(),
-            endpoints: remote.endpoints.clone(),
+            endpoints: remote.working_endpoints(),
             authority,
         };
         Ok(Member {

@@ -20,6 +20,7 @@ use access::{AuthMode, TokenRole};
 use api_types::Call;
 use api_types::operations::{ShowAuth, ShowNode};
 use api_types::params::NODE;
+use cli::access::discovery::follow_context;
 use cli::daemons::machine::{Join, Machine, check_worker_flags, invite};
 use cli::{Context, Error, Exit, HostCommand};
 use client::remote::Remote;
@@ -97,7 +98,12 @@ impl Setup {
         }
         say("\nCtrl-C stops Seaworthy on this machine, and Ctrl-\\ also its tasks.");
         say("The same command starts it again; with --systemd, in the background.");
-        self.processes.supervise().await
+        let context = self.cli_context();
+        tokio::select! {
+            biased; // Neither ends.
+            never = self.processes.supervise() => never,
+            never = follow_context(&record.name, &context), if record.is_manager => never,
+        }
     }
 
     fn resume(&mut self, mut record: Record) -> Result<Record, Error> {
@@ -168,7 +174,7 @@ impl Setup {
         let mut remote = self.connect(vec![manager.clone()], &login);
         let members = membership::members(&remote).await.map_err(refused)?;
         let mut record = match earlier {
-            Some(record) => record,
+            Some(record) => record.with_managers(members.clone()),
             None => {
                 let address = network::address_towards(manager, join.machine.address)?;
                 let mut record = Record::new(&join.machine, address, members.clone())?;
@@ -327,26 +333,31 @@ impl Setup {
 
     /// Runs `context set`. A failure, such as a missing home directory, is only printed.
     async fn save_context(&self, record: &Record, key: String) -> bool {
-        let mut variables = crate::variables();
-        variables.retain(|name, _| !name.starts_with("SEAWORTHY_"));
-        variables.extend([
+        let mut context = self.cli_context();
+        context.variables.extend([
             ("SEAWORTHY_ENDPOINTS".into(), record.endpoints().join(",")),
             ("SEAWORTHY_AUTHORITY".into(), record.authority.clone()),
             ("SEAWORTHY_API_KEY".into(), key),
         ]);
+        let words = ["seaworthy", "context", "set", &record.name].map(str::to_owned);
+        cli::run(words.to_vec(), &context).await == Exit::Ok.code()
+    }
+
+    fn cli_context(&self) -> Context {
+        let mut variables = crate::variables();
+        variables.retain(|name, _| !name.starts_with("SEAWORTHY_"));
         let save = |command| match command {
             HostCommand::SavePrivate { path, text } => record::write(Path::new(&path), &text.0),
-            _ => unreachable!("`context set` only saves a file"),
+            _ => unreachable!("contexts only save files"),
         };
         let (out, err) = (Box::new(io::sink()), Box::new(io::stderr()));
-        let context = Context::new(self.env.clone(), self.tasks.clone(), out, err)
+        Context::new(self.env.clone(), self.tasks.clone(), out, err)
+            .with_discovery()
             .variables(variables)
             .reader(Box::new(crate::read))
             .with_host(Box::new(move |command| {
                 Box::pin(async move { save(command).map(|()| Exit::Ok) })
-            }));
-        let words = ["seaworthy", "context", "set", &record.name].map(str::to_owned);
-        cli::run(words.to_vec(), &context).await == Exit::Ok.code()
+            }))
     }
 }
 

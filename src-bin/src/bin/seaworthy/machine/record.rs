@@ -54,15 +54,12 @@ impl Record {
         if address.is_unspecified() {
             return Err(super::network::unknown_address());
         }
-        let listed = |MemberInfo {
-                          name, peer, http, ..
-                      }| MemberConfig { name, peer, http };
         let record = Record {
             dir: absolute(&options.data_dir)?,
             name: checked_name(options.name.clone().unwrap_or_else(host_name))?,
             address,
             port_base: options.port_base.unwrap_or(DEV_PORT_BASE),
-            managers: managers.into_iter().map(listed).collect(),
+            managers: Vec::new(),
             authority: String::new(),
             token_hash: String::new(),
             worker_flags: options.worker_flags.clone(),
@@ -79,7 +76,17 @@ impl Record {
                 return Err(Error::usage(message, hint));
             }
         }
-        Ok(record)
+        Ok(record.with_managers(managers))
+    }
+
+    pub(super) fn with_managers(mut self, managers: Vec<MemberInfo>) -> Self {
+        let listed = |member: MemberInfo| MemberConfig {
+            name: member.name,
+            peer: member.peer,
+            http: member.http,
+        };
+        self.managers = managers.into_iter().map(listed).collect();
+        self
     }
 
     /// The record of an earlier run, with the flags that may change.
