@@ -25,6 +25,7 @@ pub fn needed(command: &Command) -> u32 {
         // The parser stops at the type of another subject's command, which is the first field.
         Some(Op::Cluster(op)) => serde_json::from_slice::<access::Command>(&op.json)
             .map_or(1, |command| command.feature_level()),
+        Some(Op::Site(command)) => command.feature_level(),
         _ => 1,
     }
 }

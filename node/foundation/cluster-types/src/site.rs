@@ -31,6 +31,9 @@ pub const FOLLOWER_USER_PREFIX: &str = "peer-site.";
 /// at 100,000 writes per second.
 pub const REVISION_GAP: u64 = 1_000_000_000_000;
 
+/// Maximum number of [`SitePeer::endpoints`].
+pub const ENDPOINTS_MAX: usize = 16;
+
 /// The role of a site in its pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]

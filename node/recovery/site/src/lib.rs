@@ -3,7 +3,7 @@
 //!
 //! Reading order: [`cluster_types::site`], the roles; [`run`], here; `peer`, requests to the other
 //! site; `primary`; `standby` with `catalog`, `leases` and `failover`; `topics` with `rate`; `age`;
-//! `chain`, a third site; [`witness`]; [`hook`]. [`state::site`] applies what arrives.
+//! `chain`, a third site; `discovery`; [`witness`]; [`hook`]. [`state::site`] applies what arrives.
 //! `docs/operate/sites.md` is the contract.
 //!
 //! The task keeps nothing that it cannot read again. It starts anew whenever the role of the site
@@ -12,6 +12,7 @@
 mod age;
 mod catalog;
 mod chain;
+mod discovery;
 mod failover;
 pub mod hook;
 mod leases;
@@ -110,6 +111,7 @@ pub async fn run(
             biased; // The work never ends by itself.
             () = changed => {}
             () = Box::pin(context.work(&mut catalog)) => {}
+            () = Box::pin(discovery::run(&context)) => {}
         }
     }
 }

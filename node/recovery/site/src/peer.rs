@@ -117,7 +117,7 @@ impl<'a> Peer<'a> {
         Ok((state, Feed::from_bytes(answer.into_data()?)?))
     }
 
-    async fn client(&mut self) -> Result<Client, Error> {
+    pub(crate) async fn client(&mut self) -> Result<Client, Error> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }

@@ -81,6 +81,12 @@ impl ClusterState {
                 self.observe_source(&mut site, source, keys.revision, at);
             }
             SiteChange::Observe(peer) => observe(&mut site, peer, wall_ms),
+            SiteChange::UpdatePeer { from, to } => {
+                if site.peer == **from && !to.endpoints.is_empty() {
+                    site.peer.endpoints.clone_from(&to.endpoints);
+                    site.peer.authority.clone_from(&to.authority);
+                }
+            }
             SiteChange::Problem(problem) => site.problem.clone_from(problem),
             SiteChange::WitnessProblem(problem) => site.witness_problem.clone_from(problem),
             SiteChange::HookEnded {

@@ -33,6 +33,11 @@ pub enum SiteChange {
     Pair(Box<Pairing>),
     /// Ends the pairing.
     Remove,
+    /// The peer has other managers, or another CA. Ignored if `from` is outdated.
+    UpdatePeer {
+        from: Box<SitePeer>,
+        to: Box<SitePeer>,
+    },
     /// The peer had this state.
     Observe(SiteState),
     StartPromotion(Promotion),

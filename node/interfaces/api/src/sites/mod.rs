@@ -12,7 +12,7 @@ use api_types::site::{
     PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SeedRequest, SiteAnswer, SiteInfo,
 };
 use base::error::{Code, Error};
-use cluster_types::site::PEER_KEY_SECRET;
+use cluster_types::site::{ENDPOINTS_MAX, PEER_KEY_SECRET};
 use identity::Fingerprint;
 use kv::site::{Feed, FeedQuery, Phase};
 use state::cluster::{Pairing, SiteChange};
@@ -25,7 +25,6 @@ const LEASE_MS: RangeInclusive<u64> = 3_000..=600_000;
 /// The normal lag of a standby, and the time that it needs to ask the witness.
 const LAG_NORMAL_MS: u64 = 5_000;
 const WAIT_MS_MAX: u64 = 600_000;
-const ENDPOINTS_MAX: usize = 16;
 /// Longest endpoint or API key, bytes.
 const TEXT_LEN_MAX: usize = 260;
 
