@@ -80,18 +80,24 @@ fn exec_without(secret: &str) -> io::Result<Infallible> {
     Err(command.args(args).stdin(reader).exec())
 }
 
-pub(super) fn check_same_cluster(record: &Record, invitation: &Invitation) -> Result<(), Error> {
-    // The nodes follow rotations of the CA.
-    let trusts = |role| {
-        load(role, record).is_ok_and(|own| own.trust().root.fingerprint() == invitation.authority)
-    };
+/// Asks `remote` only about a new invitation of an unknown CA, which may follow a rotation.
+pub(super) async fn check_same_cluster(
+    record: &Record,
+    invitation: &Invitation,
+    remote: &Remote,
+) -> Result<(), Error> {
     if invitation.authority.to_string() == record.authority
-        || trusts(TokenRole::Worker)
-        || trusts(TokenRole::Manager)
+        || token_hash(&invitation.worker.reveal()) == record.token_hash
     {
         return Ok(());
     }
-    let message = "this machine has joined another cluster, or has missed `rotate-keys`";
+    let (cluster, _) = remote.call(Call::<ShowCluster>::new()).await?;
+    let belongs =
+        |role| load(role, record).is_ok_and(|own| own.identity().cluster == cluster.cluster_id);
+    if belongs(TokenRole::Worker) || belongs(TokenRole::Manager) {
+        return Ok(());
+    }
+    let message = "this machine has joined another cluster";
     let hint = format!(
         "`seaworthy join` alone starts it as it is; to begin anew, stop it and move {} away",
         record.dir.display()

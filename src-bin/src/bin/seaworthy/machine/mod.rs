@@ -88,7 +88,7 @@ impl Setup {
         }
         let _lock = record::lock(&options.data_dir)?;
         let record = match (Record::load(options, join.is_none())?, join) {
-            (Some(record), _) if record.is_complete => self.resume(record)?,
+            (Some(record), _) if record.is_complete => self.resume(record, join).await?,
             (earlier, None) => self.init(earlier, options).await?,
             (earlier, Some(join)) => self.join(earlier, join).await?,
         };
@@ -106,9 +106,11 @@ impl Setup {
         }
     }
 
-    fn resume(&mut self, mut record: Record) -> Result<Record, Error> {
-        if let Some(invitation) = &self.invitation {
-            check_same_cluster(&record, invitation)?;
+    async fn resume(&mut self, mut record: Record, join: Option<&Join>) -> Result<Record, Error> {
+        let manager = join.and_then(|join| join.manager.clone());
+        if let Some((manager, invitation)) = manager.zip(self.invitation.take()) {
+            let remote = self.connect(vec![manager], &Login::with_token(&invitation.worker));
+            check_same_cluster(&record, &invitation, &remote).await?;
             // A worker that was removed needs a new token.
             credentials::offer_worker_token(&mut record, &invitation.worker)?;
         }
@@ -161,11 +163,6 @@ impl Setup {
             let hint = "run the command that `seaworthy cluster invite` prints on a manager";
             return Err(Error::usage("this machine has not joined a cluster", hint));
         };
-        if let Some(record) = &earlier
-            && record.has_data(TokenRole::Manager)
-        {
-            check_same_cluster(record, &invitation)?;
-        }
         let is_worker_only = earlier
             .as_ref()
             .map_or(join.worker_only, |record| !record.is_manager);
@@ -173,6 +170,11 @@ impl Setup {
         let login = Login::with_token(manager_token.unwrap_or(&invitation.worker));
         let mut remote = self.connect(vec![manager.clone()], &login);
         let members = membership::members(&remote).await.map_err(refused)?;
+        if let Some(record) = &earlier
+            && record.has_data(TokenRole::Manager)
+        {
+            check_same_cluster(record, &invitation, &remote).await?;
+        }
         let mut record = match earlier {
             Some(record) => record.with_managers(members.clone()),
             None => {
