@@ -3,6 +3,7 @@
 mod coordinators;
 mod listeners;
 mod members;
+mod outages;
 mod placement;
 mod quota;
 mod remote;

@@ -14,7 +14,7 @@ use crate::reconcile::Reconciler;
 use crate::shared::{Led, Shared, broker_id, leader_of, settings_of};
 use crate::shares::{self, Coordinators};
 use crate::topics::{PARTITIONS_DEFAULT, info};
-use crate::{remote, retention, rolling, scrub, space};
+use crate::{liveness, remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use host::Groups;
@@ -200,7 +200,9 @@ impl Broker for ClusterBroker {
                 rack: broker.zone.clone(),
             })
         });
-        let brokers: Vec<BrokerInfo> = brokers.collect();
+        let down = liveness::fenced(&self.shared, view.streams());
+        let is_down = |broker: &BrokerInfo| down.iter().any(|node| broker_id(*node) == broker.id);
+        let (fenced, brokers): (Vec<_>, Vec<_>) = brokers.partition(is_down);
         let leader = broker_id(status.leader);
         let has_leader = brokers.iter().any(|broker| broker.id == leader);
         Cluster {
@@ -212,6 +214,7 @@ impl Broker for ClusterBroker {
                 broker_id(status.id)
             },
             brokers,
+            fenced,
         }
     }
 

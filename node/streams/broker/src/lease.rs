@@ -44,6 +44,7 @@ pub(crate) async fn renew(shared: &Shared) -> Result<Arc<dyn StreamsView>, Error
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         shared.clock.sleep(RENEWAL_INTERVAL).await;
+        crate::liveness::probe_idle_connections(&shared);
         let (mut has_warned, mut transfers, mut transfer_at) = (false, 0, Instant::default());
         while let Err(error) = renew(&shared).await {
             let now = shared.clock.now();

@@ -41,6 +41,7 @@ mod fences;
 mod files;
 mod follow;
 mod lease;
+mod liveness;
 mod local;
 mod machine;
 mod markers;

@@ -53,7 +53,10 @@ pub trait TopicArchive: Send + Sync {
 pub struct Cluster {
     pub id: String,
     pub controller: i32,
+    /// The live brokers. Admin clients send a request to each, and fail if one does not respond.
     pub brokers: Vec<BrokerInfo>,
+    /// Registered brokers that are down.
+    pub fenced: Vec<BrokerInfo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

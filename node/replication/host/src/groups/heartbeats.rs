@@ -53,16 +53,10 @@ impl NodeHeartbeats {
 
     /// The heartbeat of the node `from` for the node `to`.
     pub(crate) fn message(&self, from: NodeId, to: NodeId) -> Message {
-        let mut message = Message {
-            from: from.0,
-            to: to.0,
-            // Every Raft message except a read request has a term.
-            term: 1,
+        Message {
             context: self.start.to_be_bytes().to_vec().into(),
-            ..Message::default()
-        };
-        message.set_msg_type(MessageType::MsgHeartbeat);
-        message
+            ..ping(from, to)
+        }
     }
 
     /// Handles a heartbeat. True if the node was restarted since the last one.
@@ -90,6 +84,19 @@ impl NodeHeartbeats {
         }
         silent
     }
+}
+
+/// A heartbeat without a start number. It does not mean that its sender runs any groups.
+pub(crate) fn ping(from: NodeId, to: NodeId) -> Message {
+    let mut message = Message {
+        from: from.0,
+        to: to.0,
+        // Every Raft message except a read request has a term.
+        term: 1,
+        ..Message::default()
+    };
+    message.set_msg_type(MessageType::MsgHeartbeat);
+    message
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::groups::hosted::{HostedGroup, TypedGroup};
 use crate::groups::restore::{NotRestored, StoredGroup, VerifiedFiles, restore};
 use base::error::{Code, Error};
 use base::knobs::Knobs;
-use base::types::{Consistency, GroupId, Index, NodeId, Role, Term};
+use base::types::{Consistency, GroupId, Index, NODE_GROUP, NodeId, Role, Term};
 use bytes::Bytes;
 use raft::eraftpb::ConfChange;
 use rand_core::RngCore;
@@ -331,6 +331,13 @@ impl Groups {
     /// The other managers whose heartbeats arrive at this one. Empty while it runs no groups.
     pub fn live_peers(&self) -> BTreeSet<NodeId> {
         self.live_peers.borrow().clone()
+    }
+
+    /// Sends `peer` a message without effect. The transport closes the connection unless the peer
+    /// acknowledges it.
+    pub fn ping(&self, me: NodeId, peer: NodeId) {
+        self.transport
+            .send(peer, NODE_GROUP, vec![heartbeats::ping(me, peer)]);
     }
 
     /// Free disk space that the control group needs for copies of its state, bytes.

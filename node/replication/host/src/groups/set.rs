@@ -377,6 +377,9 @@ impl GroupSet {
     /// Heartbeats of the node `from`. If it was restarted, the groups that it has led need a new
     /// leader.
     fn on_heartbeats(&mut self, host: &mut Host, from: NodeId, messages: &[Message]) {
+        if messages.iter().all(|message| message.context.is_empty()) {
+            return; // Only pings.
+        }
         let now = host.now();
         for message in messages {
             if self.heartbeats.on_message(from, message, now) {

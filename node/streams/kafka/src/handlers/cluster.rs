@@ -67,14 +67,14 @@ pub(crate) async fn metadata(
         });
     }
     let cluster = context.broker.cluster(header.session.listener.as_deref());
-    if header.session.listener.is_some() {
-        // The client cannot reach a leader that lacks its listener.
-        for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            partition
-                .leader
-                .take_if(|id| cluster.brokers.iter().all(|broker| broker.id != *id));
-        }
+    let live: BTreeSet<i32> = cluster.brokers.iter().map(|broker| broker.id).collect();
+    let fenced: BTreeSet<i32> = cluster.fenced.iter().map(|broker| broker.id).collect();
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        // The client cannot reach a leader that is down, or that lacks its listener.
+        partition.leader.take_if(|id| !live.contains(id));
+        partition.in_sync.retain(|id| !fenced.contains(id));
     }
+    let topics = topics.iter().map(|info| topic(info, &live));
     let brokers = cluster.brokers.into_iter().map(|broker| MetadataBroker {
         node_id: broker.id,
         host: broker.host,
@@ -85,7 +85,7 @@ pub(crate) async fn metadata(
         brokers: brokers.collect(),
         cluster_id: Some(cluster.id),
         controller_id: cluster.controller,
-        topics: topics.iter().map(topic).chain(failed).collect(),
+        topics: topics.chain(failed).collect(),
         ..MetadataResponse::default()
     }
 }
@@ -144,7 +144,8 @@ async fn create(
     created.map_err(|refusal| refusal.code)
 }
 
-fn topic(topic: &TopicInfo) -> MetadataTopic {
+fn topic(topic: &TopicInfo, live: &BTreeSet<i32>) -> MetadataTopic {
+    let is_offline = |id: &i32| !live.contains(id);
     let partition = |(index, partition): (i32, &PartitionInfo)| MetadataPartition {
         error_code: match partition.leader {
             Some(_) => 0,
@@ -155,7 +156,12 @@ fn topic(topic: &TopicInfo) -> MetadataTopic {
         leader_epoch: partition.leader_epoch,
         replica_nodes: partition.replicas.clone(),
         isr_nodes: partition.in_sync.clone(),
-        offline_replicas: Vec::new(),
+        offline_replicas: partition
+            .replicas
+            .iter()
+            .copied()
+            .filter(is_offline)
+            .collect(),
     };
     MetadataTopic {
         error_code: 0,
@@ -180,13 +186,19 @@ pub(crate) async fn describe(
         };
     }
     let cluster = context.broker.cluster(header.session.listener.as_deref());
-    let brokers = cluster.brokers.into_iter().map(|broker| DescribedBroker {
-        broker_id: broker.id,
-        is_fenced: false,
-        host: broker.host,
-        port: i32::from(broker.port),
-        rack: broker.rack,
-    });
+    let mut brokers = Vec::from_iter(cluster.brokers.into_iter().map(|broker| (broker, false)));
+    if request.include_fenced_brokers {
+        brokers.extend(cluster.fenced.into_iter().map(|broker| (broker, true)));
+    }
+    let brokers = brokers
+        .into_iter()
+        .map(|(broker, is_fenced)| DescribedBroker {
+            broker_id: broker.id,
+            is_fenced,
+            host: broker.host,
+            port: i32::from(broker.port),
+            rack: broker.rack,
+        });
     DescribeClusterResponse {
         brokers: brokers.collect(),
         cluster_id: cluster.id,
@@ -215,6 +227,7 @@ pub(crate) async fn find_coordinator(
         }
         _ => Ok(()),
     };
+    let cluster = context.broker.cluster(header.session.listener.as_deref());
     let find = |key: String| {
         let found = check(&key)
             .and(prepared)
@@ -222,17 +235,13 @@ pub(crate) async fn find_coordinator(
                 TRANSACTION => context.broker.offsets_leader(),
                 _ => context.broker.coordinator(&key),
             });
-        let brokers = context
-            .broker
-            .cluster(header.session.listener.as_deref())
-            .brokers;
-        let broker = |id| brokers.into_iter().find(|broker| broker.id == id);
+        let broker = |id| cluster.brokers.iter().find(|broker| broker.id == id);
         let found = found.and_then(|id| broker(id).ok_or(ErrorCode::CoordinatorNotAvailable));
         match found {
             Ok(broker) => Coordinator {
                 key,
                 node_id: broker.id,
-                host: broker.host,
+                host: broker.host.clone(),
                 port: i32::from(broker.port),
                 ..Coordinator::default()
             },

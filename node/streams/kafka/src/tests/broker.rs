@@ -61,6 +61,7 @@ impl ReplicaAdmin for OneTopic {
 impl Broker for OneTopic {
     fn cluster(&self, _: Option<&str>) -> Cluster {
         Cluster {
+            fenced: Vec::new(),
             id: "1".to_owned(),
             controller: 1,
             brokers: Vec::new(),

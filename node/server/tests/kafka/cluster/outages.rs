@@ -1,0 +1,54 @@
+//! What clients see while a manager is down or removed, and right after a topic is created.
+
+use super::*;
+
+impl Cluster<'_> {
+    /// Stops the third manager, and waits until the first one no longer lists it.
+    async fn lose_third(&mut self) {
+        self.stop(2).await;
+        let is_fenced = async || self.listed(false).await == [(1, false), (2, false)];
+        self.eventually("the broker is fenced", is_fenced).await;
+    }
+
+    /// The id of each broker in `DescribeCluster`, and whether it is fenced.
+    async fn listed(&self, include_fenced_brokers: bool) -> Vec<(i32, bool)> {
+        let request = DescribeClusterRequest {
+            include_fenced_brokers,
+            ..DescribeClusterRequest::default()
+        };
+        let mut client = self.any().connect().await;
+        let response: DescribeClusterResponse = client.call(DESCRIBE_CLUSTER, 2, &request).await;
+        let brokers = response.brokers.iter();
+        brokers
+            .map(|broker| (broker.broker_id, broker.is_fenced))
+            .collect()
+    }
+}
+
+async fn all_metadata(node: &Node) -> MetadataResponse {
+    let request = MetadataRequest {
+        topics: None,
+        ..MetadataRequest::default()
+    };
+    node.connect().await.call(METADATA, 9, &request).await
+}
+
+#[tokio::test]
+async fn a_dead_broker_is_not_listed_until_it_returns() {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
+    cluster.create("a", 3).await;
+    cluster.lose_third().await;
+    assert_eq!(cluster.listed(true).await[2], (3, true));
+    let metadata = all_metadata(cluster.any()).await;
+    assert_eq!(metadata.brokers.len(), 2);
+    assert_ne!(metadata.controller_id, 3);
+    for partition in &metadata.topics[0].partitions {
+        assert_eq!(partition.offline_replicas, [3]);
+        assert!(partition.leader_id != 3 && !partition.isr_nodes.contains(&3));
+    }
+    cluster.restart(2).await;
+    let is_back = async || cluster.listed(false).await.len() == 3;
+    cluster.eventually("the broker is listed", is_back).await;
+    cluster.stop_all().await;
+}
