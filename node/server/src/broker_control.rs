@@ -65,6 +65,7 @@ impl ControlGroup for BrokerControl {
             id: status.id,
             is_running: is_running(&status),
             is_leader: status.role == Role::Leader,
+            feature_level: status.feature_level,
             leader: status.leader,
             connected: members
                 .clone()

@@ -191,6 +191,7 @@ async fn create_topics(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
                 partitions,
                 replicas,
                 settings: BTreeMap::new(),
+                offline: Default::default(),
             },
         )
         .await?;

@@ -22,12 +22,18 @@ pub fn needed(command: &Command) -> u32 {
         return feature_level::MAX + 1;
     }
     match &command.op {
-        // The parser stops at the type of another subject's command, which is the first field.
-        Some(Op::Cluster(op)) => serde_json::from_slice::<access::Command>(&op.json)
-            .map_or(1, |command| command.feature_level()),
+        Some(Op::Cluster(op)) => needed_by_json(&op.json),
         Some(Op::Site(command)) => command.feature_level(),
         _ => 1,
     }
+}
+
+/// Each parser stops at the type of another subject's command, which is the first field.
+fn needed_by_json(json: &[u8]) -> u32 {
+    if let Ok(command) = serde_json::from_slice::<access::Command>(json) {
+        return command.feature_level();
+    }
+    serde_json::from_slice::<topics::Command>(json).map_or(1, |command| command.feature_level())
 }
 
 /// Why `command` must not be proposed at `level`; none if it may.

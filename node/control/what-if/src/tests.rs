@@ -63,6 +63,7 @@ impl Input {
             partitions,
             replicas,
             settings: [].into(),
+            offline: Default::default(),
         });
     }
 

@@ -252,6 +252,7 @@ impl TestServer {
             partitions: 3,
             replicas: 1,
             settings: BTreeMap::new(),
+            offline: Default::default(),
         };
         for command in [register(1, Some("north")), create, register(2, None)] {
             self.cluster(|cluster| {

@@ -57,6 +57,7 @@ pub struct Status {
     /// Whether it takes part in the cluster. Before, it may know neither of the two ids.
     pub is_running: bool,
     pub is_leader: bool,
+    pub feature_level: u32,
     /// Zero if unknown.
     pub leader: NodeId,
     pub members: Vec<NodeId>,

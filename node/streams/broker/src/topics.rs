@@ -89,6 +89,7 @@ impl ClusterBroker {
             partitions,
             replicas,
             settings,
+            offline: self.offline(streams),
         };
         self.administrate(user, create).await?;
         self.wait_for_leaders(name).await;
@@ -114,9 +115,20 @@ impl ClusterBroker {
         if check_only {
             return Ok(());
         }
-        let name = name.to_owned();
-        self.administrate(user, Command::TopicGrow { name, partitions })
-            .await
+        let grow = Command::TopicGrow {
+            name: name.to_owned(),
+            partitions,
+            offline: self.offline(view.streams()),
+        };
+        self.administrate(user, grow).await
+    }
+
+    /// The brokers that new partitions should avoid.
+    fn offline(&self, streams: &Streams) -> BTreeSet<NodeId> {
+        if self.shared.control.status().feature_level < base::feature_level::V0_2 {
+            return BTreeSet::new();
+        }
+        crate::liveness::unreachable(&self.shared, streams)
     }
 
     /// Edits the settings of a topic, or only checks the request.

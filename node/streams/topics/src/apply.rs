@@ -12,6 +12,7 @@ mod topics;
 use crate::records::Key;
 use crate::{Command, Streams};
 use base::records::{CommandResult, EntryContext, Event, Refused};
+use std::collections::BTreeSet;
 
 /// With debug assertions, the effect of the command in one entry of so many is checked.
 const CHECK_INTERVAL: u64 = 4;
@@ -52,8 +53,13 @@ impl Streams {
                 partitions,
                 replicas,
                 settings,
-            } => self.create_topic(name, *partitions, *replicas, settings, at)?,
-            Command::TopicGrow { name, partitions } => self.grow_topic(name, *partitions, at)?,
+                offline,
+            } => self.create_topic(name, *partitions, *replicas, settings, offline, at)?,
+            Command::TopicGrow {
+                name,
+                partitions,
+                offline,
+            } => self.grow_topic(name, *partitions, offline, at)?,
             Command::TopicSet {
                 name,
                 settings,
@@ -83,7 +89,7 @@ impl Streams {
             } => self.set_voters(*group, *term, *index, voters, absent, at),
             Command::PartitionsBehind { node, partitions } => self.set_behind(*node, partitions),
             Command::ReplicasRemoved { node, groups } => self.confirm_removed(*node, groups),
-            Command::OffsetsCreate => self.create_offsets(),
+            Command::OffsetsCreate => self.create_offsets(&BTreeSet::new()),
             Command::ShareHold {
                 group,
                 share,

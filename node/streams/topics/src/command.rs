@@ -2,11 +2,12 @@
 
 use crate::BrokerDetails;
 use crate::placement::Assignments;
+use base::feature_level;
 use base::records::{JsonCommand, write};
 use base::types::{GroupId, Index, NodeId, Term};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns [`CommandResult::Nothing`], unless its documentation names another result. A command
 /// that no longer applies is refused, or ignored where its documentation says so.
@@ -61,9 +62,18 @@ pub enum Command {
         replicas: u32,
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         settings: BTreeMap<String, String>,
+        /// Brokers that are down. They get replicas only if there are too few others.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        offline: BTreeSet<NodeId>,
     },
     /// Adds partitions to a topic until it has this number.
-    TopicGrow { name: String, partitions: u32 },
+    TopicGrow {
+        name: String,
+        partitions: u32,
+        /// Brokers that are down. They get replicas only if there are too few others.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        offline: BTreeSet<NodeId>,
+    },
     /// Replaces the settings of a topic.
     TopicSet {
         name: String,
@@ -156,6 +166,18 @@ impl JsonCommand for Command {
 }
 
 impl Command {
+    /// The lowest feature level at which every manager applies it alike.
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            Command::TopicCreate { offline, .. } | Command::TopicGrow { offline, .. }
+                if !offline.is_empty() =>
+            {
+                feature_level::V0_2
+            }
+            _ => 1,
+        }
+    }
+
     /// The topic that it creates, changes or removes.
     pub fn topic(&self) -> Option<&str> {
         match self {

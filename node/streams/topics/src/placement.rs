@@ -8,7 +8,7 @@
 use crate::{Broker, Partition, REPLICAS_MAX, Streams};
 use base::types::{GroupId, NodeId};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use stream::ErrorCode;
 use stream::topics::{Refusal, refuse};
 
@@ -97,8 +97,8 @@ impl Streams {
     }
 
     /// Chooses the replicas of a new partition: the brokers with the fewest replicas, first the one
-    /// that should lead the fewest partitions.
-    pub(crate) fn place(&self, count: u32) -> Vec<NodeId> {
+    /// that should lead the fewest partitions. Those that are `offline` come last.
+    pub(crate) fn place(&self, count: u32, offline: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let loads = Loads::new(self);
         // Rather fewer replicas than one on a broker that is drained or leaves. Others get them
         // later.
@@ -108,10 +108,13 @@ impl Streams {
         for _ in 0..count {
             let brokers = self.brokers.iter();
             let nodes = brokers.filter(|(_, broker)| Some(rank(broker)) == best);
-            let next = self.choose(nodes.map(|(node, _)| *node), &replicas, &loads);
-            replicas.extend(next);
+            let (down, up): (Vec<_>, Vec<_>) = nodes
+                .map(|(node, _)| *node)
+                .partition(|node| offline.contains(node));
+            let best = |nodes: Vec<NodeId>| self.choose(nodes.into_iter(), &replicas, &loads);
+            replicas.extend(best(up).or_else(|| best(down)));
         }
-        replicas.sort_by_key(|node| (loads.of(*node).leads, *node));
+        replicas.sort_by_key(|node| (offline.contains(node), loads.of(*node).leads, *node));
         replicas
     }
 

@@ -35,6 +35,7 @@ fn create(name: &str, partitions: u32, replicas: u32) -> Command {
         partitions,
         replicas,
         settings: BTreeMap::new(),
+        offline: Default::default(),
     }
 }
 
@@ -299,6 +300,7 @@ fn a_refused_command_about_topics_changes_nothing() {
     let grow = |partitions| Command::TopicGrow {
         name: "a".into(),
         partitions,
+        offline: Default::default(),
     };
     let set = |name: &str, value: &str| Command::TopicSet {
         before: None,

@@ -91,6 +91,7 @@ impl ClusterState {
                 topic.partitions,
                 topic.replicas.min(brokers).max(1),
                 settings,
+                &Default::default(),
                 at,
             )?;
             self.with_site_topics(|topics| {
@@ -102,7 +103,8 @@ impl ClusterState {
             .check_set(name, settings)
             .map_err(topics::refused)?;
         if own.partitions.len() != topic.partitions as usize {
-            self.streams.grow_topic(name, topic.partitions, at)?;
+            self.streams
+                .grow_topic(name, topic.partitions, &Default::default(), at)?;
         }
         if own.settings != *settings {
             self.streams.set_topic(name, settings, at)?;

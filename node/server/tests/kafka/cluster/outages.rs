@@ -52,3 +52,18 @@ async fn a_dead_broker_is_not_listed_until_it_returns() {
     cluster.eventually("the broker is listed", is_back).await;
     cluster.stop_all().await;
 }
+
+#[tokio::test]
+async fn new_partitions_avoid_a_dead_broker() {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
+    cluster.lose_third().await;
+    for (topic, replicas) in [("single", 1), ("replicated", 3)] {
+        cluster.create_with_replicas(topic, 3, replicas).await;
+        for partition in cluster.metadata(topic).await.partitions {
+            assert_eq!(partition.replica_nodes.len(), replicas as usize);
+            assert_ne!(partition.replica_nodes[0], 3);
+        }
+    }
+    cluster.stop_all().await;
+}

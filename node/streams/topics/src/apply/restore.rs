@@ -5,6 +5,7 @@ use crate::{ArchiveStatus, Streams, TopicRestore, refused};
 use base::error::Refusal;
 use base::records::{EntryContext, Refused, refuse};
 use base::types::GroupId;
+use std::collections::BTreeSet;
 
 impl Streams {
     /// Whether a restore is filling this partition.
@@ -49,11 +50,19 @@ impl Streams {
                 "no broker accepts replicas: see `seaworthy broker ls`",
             );
         }
+        let offline = &BTreeSet::new();
         if old.is_empty() {
             let replicas = restore.replicas.min(brokers);
-            self.create_topic(name, restore.partitions, replicas, &restore.settings, at)?;
+            self.create_topic(
+                name,
+                restore.partitions,
+                replicas,
+                &restore.settings,
+                offline,
+                at,
+            )?;
         } else if old.len() < restore.partitions as usize {
-            self.grow_topic(name, restore.partitions, at)?;
+            self.grow_topic(name, restore.partitions, offline, at)?;
         }
         let mut topic = self.topic(name).map_err(refused)?.clone();
         // Above those of the restored records, also if they come from another topic.
@@ -63,7 +72,7 @@ impl Streams {
             if (number as usize) < old.len() {
                 self.await_removal(*group);
                 self.remove_partition(*group);
-                *group = self.add_partition(name, number, topic.replicas.min(brokers));
+                *group = self.add_partition(name, number, topic.replicas.min(brokers), offline);
             }
             if let Some(partition) = self.partitions.get_mut(group) {
                 (partition.restore, partition.epoch) = (Some(restore.id), epoch);
@@ -151,7 +160,7 @@ mod tests {
         streams.brokers.insert(NodeId(1), Broker::default());
         assert!(
             streams
-                .create_topic("a", 2, 1, &Default::default(), at)
+                .create_topic("a", 2, 1, &Default::default(), &BTreeSet::new(), at)
                 .is_ok()
         );
         let groups = |streams: &Streams| streams.topics.get("a").unwrap().partitions.clone();

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use stream::group::shares::SHARES;
 
 impl Streams {
-    pub(super) fn create_offsets(&mut self) {
+    pub(super) fn create_offsets(&mut self, offline: &BTreeSet<NodeId>) {
         if self.offsets().is_none() && !self.brokers.is_empty() {
             let replicas = self.default_replicas();
-            self.add_partition(OFFSETS, 0, replicas);
+            self.add_partition(OFFSETS, 0, replicas, offline);
         }
     }
 
@@ -25,7 +25,7 @@ impl Streams {
         let Some((group, _)) = lost else { return };
         self.remove_partition(group);
         let replicas = self.default_replicas();
-        self.add_partition(OFFSETS, 0, replicas);
+        self.add_partition(OFFSETS, 0, replicas, &BTreeSet::new());
         let message = "the committed offsets of all consumer groups are lost: most managers that had them were removed";
         self.emit("offsets.lost", message.to_owned(), at);
     }
@@ -36,13 +36,14 @@ impl Streams {
         partitions: u32,
         replicas: u32,
         settings: &BTreeMap<String, String>,
+        offline: &BTreeSet<NodeId>,
         at: EntryContext,
     ) -> Result<(), Refused> {
         self.check_create(name, partitions, replicas, settings)
             .map_err(refused)?;
-        self.create_offsets();
+        self.create_offsets(offline);
         let numbers = 0..partitions;
-        let groups = numbers.map(|number| self.add_partition(name, number, replicas));
+        let groups = numbers.map(|number| self.add_partition(name, number, replicas, offline));
         let topic = Topic {
             id: at.index,
             replicas,
@@ -58,8 +59,14 @@ impl Streams {
         Ok(())
     }
 
-    pub(super) fn add_partition(&mut self, topic: &str, number: u32, replicas: u32) -> GroupId {
-        let replicas = self.place(replicas);
+    pub(super) fn add_partition(
+        &mut self,
+        topic: &str,
+        number: u32,
+        replicas: u32,
+        offline: &BTreeSet<NodeId>,
+    ) -> GroupId {
+        let replicas = self.place(replicas, offline);
         let partition = Partition {
             topic: topic.to_owned(),
             number,
@@ -77,12 +84,18 @@ impl Streams {
         group
     }
 
-    pub fn grow_topic(&mut self, name: &str, total: u32, at: EntryContext) -> Result<(), Refused> {
+    pub fn grow_topic(
+        &mut self,
+        name: &str,
+        total: u32,
+        offline: &BTreeSet<NodeId>,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
         self.check_grow(name, total).map_err(refused)?;
         let mut topic = self.topic(name).map_err(refused)?.clone();
         let now = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         for number in now..total {
-            let group = self.add_partition(name, number, topic.replicas);
+            let group = self.add_partition(name, number, topic.replicas, offline);
             topic.partitions.push(group);
         }
         self.topics.insert(name.to_owned(), topic);
@@ -266,7 +279,8 @@ mod tests {
         let (mut streams, at) = (Streams::default(), EntryContext::default());
         streams.brokers.insert(NodeId(1), Broker::default());
         let create = |streams: &mut Streams, name: &str| {
-            let created = streams.create_topic(name, 100, 1, &BTreeMap::new(), at);
+            let created =
+                streams.create_topic(name, 100, 1, &BTreeMap::new(), &BTreeSet::new(), at);
             created.map_err(|refused| refused.message)
         };
         for name in (0..=PARTITIONS_MAX / 100).map(|round| round.to_string()) {

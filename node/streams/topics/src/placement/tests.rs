@@ -40,6 +40,7 @@ fn create(name: &str, partitions: u32, replicas: u32) -> Command {
         partitions,
         replicas,
         settings: BTreeMap::new(),
+        offline: Default::default(),
     }
 }
 

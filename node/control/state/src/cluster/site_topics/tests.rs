@@ -51,6 +51,7 @@ fn with_topics(names: &[&str]) -> ClusterState {
             partitions: 1,
             replicas: 1,
             settings: BTreeMap::new(),
+            offline: Default::default(),
         };
         cluster.apply(&create.into(), next(&cluster)).unwrap();
     }
