@@ -182,7 +182,8 @@ async fn create_topics(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
     };
     wait_until(cluster, STEP_MAX, is_settled).await;
     for topic in &stage.topics {
-        let (name, partitions, replicas) = (topic.name.clone(), topic.partitions, topic.replicas);
+        let (name, partitions) = (topic.name.clone(), topic.partitions);
+        let replicas = newest(cluster).streams.effective_replicas(topic.replicas);
         create(
             cluster,
             &topic.name,

@@ -248,6 +248,7 @@ impl Reconciler {
             self.shared.control.propose("", &command).await?;
         }
         self.confirm_deletions(streams, me).await?;
+        crate::replicas::add_third_replicas(&self.shared, streams).await;
         let is_busy = has_reported || self.is_beginning || is_moving || !self.removals.is_empty();
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {
             self.settled.streams = Some(streams.clone());

@@ -2,14 +2,15 @@
 
 use crate::ClusterBroker;
 use crate::local::lock;
-use crate::shared::{broker_id, find_group};
+use crate::shared::{Shared, broker_id, find_group};
 use base::types::{GroupId, NodeId};
 use kafka::broker::{LogDir, Move, Pending, ReplicaAdmin, Replicas};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
 use stream::topics::{Refusal, refuse};
+use topics::placement::Assignments;
 use topics::{Command, Partition, Streams};
 
 impl ReplicaAdmin for ClusterBroker {
@@ -54,7 +55,7 @@ impl ReplicaAdmin for ClusterBroker {
             let status = self.shared.control.status();
             // Brokers that share no partition send each other no heartbeats.
             let live: BTreeSet<NodeId> = live.into_iter().chain(status.connected).collect();
-            let assignments = match wanted {
+            let mut assignments = match wanted {
                 Replicas::Count(count) => {
                     streams.plan_replicas(topic, count, |node| live.contains(node))?
                 }
@@ -71,11 +72,40 @@ impl ReplicaAdmin for ClusterBroker {
                     each.collect::<Result<_, _>>()?
                 }
             };
+            streams.add_third_replicas(&mut assignments, |node| live.contains(node));
             streams.check_assign(topic, &assignments)?;
             let name = topic.to_owned();
             self.administrate(user, Command::TopicAssign { name, assignments })
                 .await
         })
+    }
+}
+
+/// Gives a third replica to the partitions with two that this node leads. They come from version
+/// 0.1, from a backup or another site, or from a time with only two brokers.
+pub(crate) async fn add_third_replicas(shared: &Shared, streams: &Streams) {
+    let mut topics: BTreeMap<&String, Assignments> = BTreeMap::new();
+    for (group, partition) in streams.partitions.iter() {
+        let is_pair = partition.replicas.len() == 2 && streams.wanted_replicas(partition) == 2;
+        if is_pair && shared.leads(*group).is_some() {
+            let plan = topics.entry(&partition.topic).or_default();
+            plan.push((*group, partition.replicas.clone()));
+        }
+    }
+    for (topic, mut assignments) in topics {
+        streams.add_third_replicas(&mut assignments, |node| shared.control.is_connected(*node));
+        assignments.retain(|(_, replicas)| replicas.len() == 3);
+        if assignments.is_empty() || streams.check_assign(topic, &assignments).is_err() {
+            continue;
+        }
+        let name = topic.clone();
+        let command = Command::TopicAssign { name, assignments };
+        // It fails while the cluster is read-only, for example. A later comparison repeats it.
+        if shared.control.propose("", &command).await.is_ok() {
+            tracing::info!("topic {topic} gets a third replica: two would tolerate no failure");
+        }
+        // The next topic is placed with the new loads.
+        return;
     }
 }
 

@@ -64,8 +64,8 @@ impl ClusterBroker {
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let partitions = number(shape.partitions.unwrap_or(PARTITIONS_DEFAULT));
         let replicas = shape.replicas.map(number);
-        let replicas = replicas.unwrap_or_else(|| view.streams().default_replicas());
         let streams = view.streams();
+        let replicas = streams.effective_replicas(replicas.unwrap_or(streams.default_replicas()));
         streams.check_create(name, partitions, replicas, &settings)?;
         Settings::read(&settings)?.check_replicas(replicas as usize)?;
         self.check_remote(&settings)?;

@@ -96,6 +96,42 @@ impl Streams {
         Ok(plan)
     }
 
+    /// The number of replicas for a requested replication factor. A quorum of two replicas is both,
+    /// so it takes three to tolerate one failure, as a factor of 2 does in Kafka.
+    pub fn effective_replicas(&self, factor: u32) -> u32 {
+        if factor == 2 && self.active().count() >= 3 {
+            3
+        } else {
+            factor
+        }
+    }
+
+    /// Adds a third replica to each assignment of two, if a broker can take it: preferably one that
+    /// has it already. See [`Streams::effective_replicas`].
+    pub fn add_third_replicas(&self, plan: &mut Assignments, is_live: impl Fn(&NodeId) -> bool) {
+        let mut loads = Loads::new(self);
+        for (group, replicas) in plan.iter_mut().filter(|(_, replicas)| replicas.len() == 2) {
+            let Some(partition) = self.partitions.get(group) else {
+                continue;
+            };
+            if partition.is_moving() {
+                continue; // It accepts only the cancellation of its move.
+            }
+            let holders = self
+                .active()
+                .filter(|node| partition.replicas.contains(node));
+            let free = self
+                .active()
+                .filter(|node| is_live(node) && !partition.former.contains(node));
+            if let Some(holder) = self.choose(holders, replicas, &loads) {
+                replicas.push(holder);
+            } else if let Some(node) = self.choose(free, replicas, &loads) {
+                replicas.push(node);
+                loads.add(node, false);
+            }
+        }
+    }
+
     /// Chooses the replicas of a new partition: the brokers with the fewest replicas, first the one
     /// that should lead the fewest partitions. Those that are `offline` come last.
     pub(crate) fn place(&self, count: u32, offline: &BTreeSet<NodeId>) -> Vec<NodeId> {

@@ -87,9 +87,21 @@ async fn create(request: &TopicRequest, remote: &Remote) -> Result<CommandOutput
         "topic {} created: {}, {}\n",
         made.name,
         count(made.partitions, "partition"),
-        count(made.replicas, "replica")
+        replica_count(request.replicas, made.replicas)
     );
     Ok(CommandOutput::new(json, text))
+}
+
+/// The number of replicas, with an explanation if replication factor 2 was `requested`.
+fn replica_count(requested: Option<u32>, actual: u32) -> String {
+    let note = match (requested, actual) {
+        (Some(2), 2) => " (they tolerate no failure; a third is added when a broker can take it)",
+        (Some(2), 3) => {
+            " (instead of 2: writes need a majority, so it takes 3 to tolerate a failure)"
+        }
+        _ => "",
+    };
+    count(actual, "replica") + note
 }
 
 /// `1 replica`, `3 replicas`.
@@ -141,12 +153,19 @@ async fn set(
             .await?;
         text += &format!("settings of topic {name} changed\n");
     }
-    if let Some(number) = replicas {
+    if let Some(mut number) = replicas {
         let (call, settings) = (Call::<SetTopic>::new().with(&TOPIC, name), BTreeMap::new());
         json = remote
             .send(call.body(&SettingsRequest { settings, replicas }))
             .await?;
-        text += &format!("topic {name} gets {}\n", count(number, "replica"));
+        if number == 2 {
+            // The change is made, so a failed read must not fail the command.
+            let shown = remote
+                .call(Call::<ShowTopic>::new().with(&TOPIC, name))
+                .await;
+            number = shown.map_or(number, |(topic, _)| topic.replicas);
+        }
+        text += &format!("topic {name} gets {}\n", replica_count(replicas, number));
     }
     if let Some(partitions) = partitions {
         let call = Call::<AddPartitions>::new().with(&TOPIC, name);

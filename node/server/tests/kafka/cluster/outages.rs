@@ -67,3 +67,54 @@ async fn new_partitions_avoid_a_dead_broker() {
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test]
+async fn replication_factor_two_tolerates_a_failure() {
+    use kafka::broker::{ReplicaAdmin, Replicas};
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
+    cluster.create_with_replicas("created", 3, 2).await;
+    assert_eq!(
+        cluster.metadata("created").await.partitions[0]
+            .replica_nodes
+            .len(),
+        3
+    );
+    let running = &cluster.any().running;
+    let broker = running.broker.as_ref().unwrap();
+    let chosen = Replicas::Brokers([(0, Some(vec![3, 1]))].into());
+    for (topic, replicas) in [("resized", Replicas::Count(2)), ("assigned", chosen)] {
+        cluster.create_with_replicas(topic, 1, 1).await;
+        broker.assign("", topic, replicas).await.unwrap();
+    }
+    // As version 0.1 created it.
+    let create = topics::Command::TopicCreate {
+        name: "existing".to_owned(),
+        partitions: 3,
+        replicas: 2,
+        settings: Default::default(),
+        offline: Default::default(),
+    };
+    running.handle.command(&create, None).await.unwrap();
+    let have_three = async || {
+        let streams = &running.handle.cluster().streams;
+        streams
+            .topics
+            .values()
+            .filter(|topic| topic.replicas == 3)
+            .count()
+            == 4
+            && streams
+                .partitions
+                .values()
+                .all(|partition| partition.voters.len() == 3)
+    };
+    cluster
+        .eventually("all have three replicas", have_three)
+        .await;
+    cluster.stop(2).await;
+    for topic in ["created", "resized", "assigned", "existing"] {
+        cluster.produce(topic, "x", NONE).await;
+    }
+    cluster.stop_all().await;
+}
