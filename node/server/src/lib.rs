@@ -169,6 +169,7 @@ pub async fn start_with_remote(
     let zone = config.cluster.zone.clone();
     let connections_max = config.limits.connections_max;
     let create_on_use = config.topics.create_on_use;
+    let num_partitions = config.topics.num_partitions;
     let transaction_ms_max = config.limits.transaction_ms_max;
     let bytes_max = config.storage.stream_bytes_max;
     let advertise_kafka = config.listen.advertise_kafka.clone();
@@ -218,6 +219,7 @@ pub async fn start_with_remote(
                 listeners: named_addresses,
                 bytes_max,
                 create_on_use,
+                num_partitions,
                 zone,
                 address,
                 remote,

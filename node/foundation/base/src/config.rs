@@ -166,6 +166,8 @@ settings! {
     topics: Topics {
         /// create a topic when a Kafka client asks for one that does not exist
         create_on_use: bool = true;
+        /// partitions of a topic that is created without a number (Kafka's `num.partitions`)
+        num_partitions: usize = 1;
     }
     /// Detection of failed workers. The leader's settings apply, so all managers should have the
     /// same.

@@ -204,3 +204,14 @@ async fn creation_by_use_can_be_turned_off() {
     assert_eq!(describe_error(client, "a", true).await, 3);
     create_all(client, &[new_topic("a", &[])]).await;
 }
+
+#[tokio::test]
+async fn the_default_number_of_partitions_is_a_setting() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::single_node(dir.path());
+    config.topics.num_partitions = 4;
+    let node = Node::start_with(config, Knobs::default()).await;
+    node.wait_for_brokers(1).await;
+    let client = &mut node.connect().await;
+    assert_eq!(create(client, "a").await.partitions.len(), 4);
+}

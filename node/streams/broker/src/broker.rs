@@ -13,7 +13,7 @@ use crate::reads::Reads;
 use crate::reconcile::Reconciler;
 use crate::shared::{Led, Shared, broker_id, leader_of, settings_of};
 use crate::shares::{self, Coordinators};
-use crate::topics::{PARTITIONS_DEFAULT, info};
+use crate::topics::info;
 use crate::{liveness, remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
@@ -51,6 +51,7 @@ pub struct ClusterBroker {
     pub(crate) reads: Reads,
     appender: Arc<Appender>,
     create_on_use: bool,
+    pub(crate) num_partitions: usize,
     pub(crate) coordinators: Coordinators,
     pub(crate) markers: Arc<Markers>,
     /// Reserved ids of producers, and the version of the site's role in which they were reserved.
@@ -149,6 +150,7 @@ impl ClusterBroker {
         ClusterBroker {
             appender: Appender::start(Arc::clone(&shared), tasks),
             create_on_use: options.create_on_use,
+            num_partitions: options.num_partitions,
             shared,
             reads,
             coordinators,
@@ -241,7 +243,7 @@ impl Broker for ClusterBroker {
 
     fn defaults(&self) -> Defaults {
         Defaults {
-            partitions: PARTITIONS_DEFAULT,
+            partitions: self.num_partitions,
             replicas: self.shared.control.view().streams().default_replicas() as usize,
             create_on_use: self.create_on_use,
         }

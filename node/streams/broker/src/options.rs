@@ -11,6 +11,8 @@ pub struct Options {
     pub listeners: BTreeMap<String, String>,
     /// Whether a client that asks for an unknown topic creates it.
     pub create_on_use: bool,
+    /// Partitions of a topic that is created without a number.
+    pub num_partitions: usize,
     /// The failure domain of this broker.
     pub zone: Option<String>,
     /// The remote storage of topics.

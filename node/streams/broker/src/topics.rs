@@ -14,8 +14,6 @@ use stream::ErrorCode;
 use stream::topics::{Refusal, Settings, TopicId, check_name, is_remote, refuse};
 use topics::{Command, Partition, Streams, StreamsView};
 
-/// Partitions of a topic that names no number.
-pub(crate) const PARTITIONS_DEFAULT: usize = 1;
 /// A new topic is returned after this time, even if not all of its partitions have a leader yet.
 const LEADERS_WAIT: Duration = Duration::from_secs(5);
 /// A new topic waits this long for the brokers to stop an earlier one of its name.
@@ -62,7 +60,7 @@ impl ClusterBroker {
             view = self.current_view().await?;
         }
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let partitions = number(shape.partitions.unwrap_or(PARTITIONS_DEFAULT));
+        let partitions = number(shape.partitions.unwrap_or(self.num_partitions));
         let replicas = shape.replicas.map(number);
         let streams = view.streams();
         let replicas = streams.effective_replicas(replicas.unwrap_or(streams.default_replicas()));

@@ -97,6 +97,7 @@ impl Config {
         self.check_limits(&mut found);
         self.limits.check_requests(&mut found);
         self.check_storage(&mut found);
+        self.check_topics(&mut found);
         self.check_workers(&mut found);
         self.site.check(&mut found);
         found.sort_by_key(|finding| finding.level);
@@ -442,6 +443,17 @@ impl Config {
                 "storage.disk_low_bytes",
                 "this may be too little space to write the snapshot that lets the log shrink",
                 "use at least 64 MiB (67108864)",
+            ));
+        }
+    }
+
+    fn check_topics(&self, found: &mut Vec<Finding>) {
+        let count = self.topics.num_partitions;
+        if !(1..=1_000).contains(&count) {
+            found.push(Finding::error(
+                "topics.num_partitions",
+                format!("{count} partitions cannot be the default for new topics"),
+                "set 1 to 1000",
             ));
         }
     }

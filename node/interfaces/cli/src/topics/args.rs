@@ -19,7 +19,7 @@ Examples:
     Create {
         /// Name of the topic
         name: String,
-        /// Number of partitions [default: 1]
+        /// Number of partitions [default: the managers' `topics.num_partitions`, or 1]
         #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
         /// Replication factor [default: 3; 1 if there are fewer than 3 managers]
