@@ -385,6 +385,9 @@ impl Reconciler {
             Ok(()) => {
                 lock(&self.shared.locals).insert(group, local);
                 self.closed.remove(&group);
+                if partition.term == Term(0) && partition.founders.first() == Some(&status.id) {
+                    drop(self.shared.groups.campaign(group).await); // The node is stopping.
+                }
             }
             Err(error) => {
                 // A short failure, such as a lack of file descriptors, costs a short wait.

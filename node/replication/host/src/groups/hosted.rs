@@ -311,6 +311,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             },
             GroupCall::Transfer(to) => Input::Transfer(to),
             GroupCall::PeerLost(peer) => Input::PeerLost(peer),
+            GroupCall::Campaign => Input::Campaign,
             GroupCall::Save => return self.save(),
             GroupCall::Damaged(found) => {
                 self.group.on_damage(host, &found);

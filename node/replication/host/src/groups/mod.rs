@@ -80,6 +80,8 @@ pub enum GroupCall {
     Transfer(NodeId),
     /// This node is silent: if it led the group, the group needs another leader.
     PeerLost(NodeId),
+    /// Starts an election now, unless this node knows a leader.
+    Campaign,
     /// Lets the state machine save its state.
     Save,
     /// A read has found the state damaged.
@@ -97,6 +99,7 @@ impl GroupCall {
             }
             GroupCall::Transfer(_)
             | GroupCall::PeerLost(_)
+            | GroupCall::Campaign
             | GroupCall::Save
             | GroupCall::Damaged(_) => {}
             GroupCall::Status(reply) => drop(reply.send(Err(error))),
@@ -440,6 +443,12 @@ impl Groups {
     /// just then would wait for its former leader until the next request.
     pub async fn report_lost(&self, group: GroupId, node: NodeId) -> Result<(), Error> {
         self.tell(group, GroupCall::PeerLost(node)).await
+    }
+
+    /// Starts an election without waiting for the timeout. Only one member of a new group should
+    /// call it, or their votes would split.
+    pub async fn campaign(&self, group: GroupId) -> Result<(), Error> {
+        self.tell(group, GroupCall::Campaign).await
     }
 
     /// Transfers the leadership of a group that this node leads to another member, if it is up to

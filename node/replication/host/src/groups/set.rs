@@ -3,7 +3,6 @@
 //! Only groups that got an input are looked at in an iteration of the event loop, and quiet groups
 //! get no ticks, so that a node can have many groups.
 
-use crate::Host;
 use crate::datadir::{Dirs, remove_group_files};
 use crate::groups::heartbeats::NodeHeartbeats;
 use crate::groups::hosted::{GroupEvent, HostedGroup};
@@ -13,10 +12,11 @@ use crate::groups::{GroupCall, GroupRequest, Opening, StartingGroup};
 use crate::limits::backlog::Backlogs;
 use crate::limits::stall::{Pace, STALLED};
 use crate::log_writer::{Persisted, REMOVAL};
+use crate::{BOOTSTRAP_POSITION, Host};
 use base::error::{Code, Error};
 use base::types::{CONTROL_GROUP, GroupId, Index, NODE_GROUP, NodeId};
 use bytes::Bytes;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use rt::{Instant, IoThread, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -24,6 +24,9 @@ use tokio::sync::oneshot;
 use transport::SnapshotSource;
 use transport::wire::SnapshotRequest;
 use wal::GroupLog;
+
+/// Bound of [`GroupSet::early_pre_votes`]. A dropped request costs an election timeout.
+const EARLY_PRE_VOTES_MAX: usize = 2_048;
 
 #[derive(Default)]
 pub struct GroupSet {
@@ -34,6 +37,8 @@ pub struct GroupSet {
     stored: BTreeMap<GroupId, GroupLog>,
     /// Groups that are being restored.
     opening: BTreeSet<GroupId>,
+    /// The first pre-vote requests of new groups, from members that have opened them sooner.
+    early_pre_votes: BTreeMap<GroupId, Message>,
     /// Groups whose removal is not complete, with those who wait for it.
     removing: BTreeMap<GroupId, Vec<Reply<()>>>,
     /// Groups that were removed since the start of the node. Only a replica that knows of its
@@ -200,9 +205,48 @@ impl GroupSet {
         {
             log.found_group(id);
         }
+        if starting.is_new && self.running.is_empty() {
+            // The group can have a leader before the next tick, and peers must know by then that
+            // this node is alive.
+            let me = host.identity.id;
+            let peers = host.shared.transport.releases(me).into_keys();
+            self.send_heartbeats(host, peers.filter(|peer| *peer != me).collect());
+        }
         self.running.insert(id, starting.group);
         self.deliver(host, id, GroupEvent::Started(starting.snapshots));
+        if let Some(request) = self.early_pre_votes.remove(&id).filter(|_| starting.is_new) {
+            self.on_messages(
+                host,
+                id,
+                NodeId(request.from),
+                vec![request],
+                false,
+                Pace::Normal,
+            );
+        }
         Ok(())
+    }
+
+    /// Keeps the request that starts the first election of a group until this node opens the group.
+    /// To Raft, that is only a delay in the network.
+    fn keep_early_pre_vote(&mut self, group: GroupId, messages: Vec<Message>) {
+        let request = messages.into_iter().find(|message| {
+            message.get_msg_type() == MessageType::MsgRequestPreVote
+                && message.index == BOOTSTRAP_POSITION.0.0
+        });
+        self.early_pre_votes
+            .extend(request.map(|request| (group, request)));
+        if self.early_pre_votes.len() > EARLY_PRE_VOTES_MAX {
+            self.early_pre_votes.pop_first();
+        }
+    }
+
+    fn send_heartbeats(&self, host: &mut Host, peers: Vec<NodeId>) {
+        let me = host.identity.id;
+        let messages = peers
+            .into_iter()
+            .map(|peer| self.heartbeats.message(me, peer));
+        host.send(NODE_GROUP, messages.collect());
     }
 
     /// Removes a group: first its records, then its files. An unknown group may have left files.
@@ -311,6 +355,7 @@ impl GroupSet {
             return self.on_heartbeats(host, from, &messages);
         }
         let Some(running) = self.running.get(&group) else {
+            self.keep_early_pre_vote(group, messages);
             return tracing::debug!(%group, %from, "refused messages of an unknown group");
         };
         let pace = running
@@ -400,10 +445,7 @@ impl GroupSet {
         let timing = profile.timing();
         let interval = timing.tick * u32::try_from(timing.heartbeat_ticks).unwrap_or(u32::MAX);
         if self.heartbeats.take_due(now, interval) {
-            let me = host.identity.id;
-            let messages = peers().into_iter();
-            let messages = messages.map(|peer| self.heartbeats.message(me, peer));
-            host.send(NODE_GROUP, messages.collect());
+            self.send_heartbeats(host, peers());
         }
         for peer in self.heartbeats.newly_silent(now, profile.election_max()) {
             let live_peers = &host.shared.live_peers;

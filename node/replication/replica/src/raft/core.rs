@@ -194,6 +194,15 @@ impl Core {
         self.reset_election_timeout();
     }
 
+    /// Ends the election timeout of a follower that knows no leader. The election starts with a
+    /// pre-vote as usual, so it cannot disturb a leader that the others follow.
+    pub fn campaign(&mut self) {
+        if self.role() == Role::Follower && self.leader() == NodeId(0) {
+            self.raw.raft.election_elapsed = self.timeout_ticks;
+            self.tick();
+        }
+    }
+
     /// Lets this member, which has no log, accept nothing but a snapshot at `index` or later.
     pub fn require_snapshot(&mut self, index: Index) {
         self.raw.raft.pending_request_snapshot = index.0;

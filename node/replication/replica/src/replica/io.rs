@@ -42,6 +42,8 @@ pub enum Input<M: StateMachine> {
     Unreachable(NodeId),
     /// The node of this peer was restarted, or is silent. Only groups that may be quiet need it.
     PeerLost(NodeId),
+    /// Starts an election now, unless this member knows a leader.
+    Campaign,
     /// Proposes a command.
     Propose {
         /// None if nobody waits for the answer.

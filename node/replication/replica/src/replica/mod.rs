@@ -190,6 +190,7 @@ impl<M: StateMachine> Replica<M> {
                 read_only,
             } => self.on_messages(from, messages, read_only, now),
             Input::Unreachable(peer) => self.core.unreachable(peer),
+            Input::Campaign => self.core.campaign(),
             Input::PeerLost(peer) => self.on_peer_lost(peer, now),
             Input::Propose {
                 request,
