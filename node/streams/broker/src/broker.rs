@@ -14,7 +14,7 @@ use crate::reconcile::Reconciler;
 use crate::shared::{Led, Shared, broker_id, leader_of, settings_of};
 use crate::shares::{self, Coordinators};
 use crate::topics::info;
-use crate::{liveness, remote, retention, rolling, scrub, space};
+use crate::{liveness, readiness, remote, retention, rolling, scrub, space};
 use base::knobs::Knobs;
 use base::types::Consistency;
 use host::Groups;
@@ -76,6 +76,7 @@ impl ClusterBroker {
             groups,
             clock: env.clock.clone(),
             lease: Default::default(),
+            catch_up_at: Mutex::default(),
             metrics,
             knobs: knobs.clone(),
             locals: Mutex::default(),
@@ -257,6 +258,14 @@ impl Broker for ClusterBroker {
         Box::pin(self.create_missing(user, name))
     }
 
+    fn catch_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(readiness::catch_up(&self.shared))
+    }
+
+    fn leader_ready(&self, place: &TopicPartition) -> Option<BoxFuture<'_, ()>> {
+        readiness::leader_ready(&self.shared, place)
+    }
+
     fn position(&self, place: &TopicPartition) -> Result<Position, ErrorCode> {
         let led = self.shared.find(place)?;
         let position = lock(&led.local.state).position();
@@ -408,6 +417,7 @@ impl Broker for ClusterBroker {
         offset: Option<i64>,
     ) -> Pending<'a, i64> {
         Box::pin(async move {
+            wait_for_leader(self, place).await;
             self.shared.check_writable()?;
             let led = self.shared.find(place)?;
             let settings = settings_of(self.shared.control.view().streams(), &place.topic);

@@ -17,7 +17,7 @@
 //! consumer groups; `broker`, the implementation of the trait, with `reads`, `produce`, `topics`,
 //! `bundle`, `replicas`, `epochs`; `members`; `transactions` with `markers`; `backup`, `archive` and
 //! [`restore`]; `verify`; `no_listener`, a former broker; `site_feed`, `follow` and `fences`,
-//! topics that two sites share.
+//! topics that two sites share; `liveness` and `readiness`, what metadata promises.
 //!
 //! # Safety
 //!
@@ -50,6 +50,7 @@ mod moves;
 mod no_listener;
 mod options;
 mod produce;
+mod readiness;
 mod reads;
 mod reconcile;
 mod remote;

@@ -34,6 +34,8 @@ pub(crate) struct LocalPartition {
     pub(crate) handover: Mutex<Option<Handover>>,
     /// Each snapshot that is being written has a clone.
     pub(crate) readers: Arc<()>,
+    /// The last term in which this node held requests as a new leader, and until when.
+    pub(crate) hold: Mutex<(base::types::Term, rt::Instant)>,
     /// When a backup has last read from this replica.
     pub(crate) backup_read: Mutex<Option<rt::Instant>>,
     /// How often this node has proposed to add a remote segment.

@@ -35,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) groups: Groups,
     pub(crate) clock: Clock,
     pub(crate) lease: Lease,
+    /// Before this time, metadata requests do not wait for the control group.
+    pub(crate) catch_up_at: Mutex<rt::Instant>,
     pub(crate) metrics: Metrics,
     pub(crate) knobs: Knobs,
     /// The partitions of which this node has a replica.

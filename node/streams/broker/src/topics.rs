@@ -2,6 +2,7 @@
 
 use crate::ClusterBroker;
 use crate::control::IsReady;
+use crate::readiness::held_until;
 use crate::remote::NOT_CONFIGURED;
 use crate::shared::{Shared, broker_id, leader_of};
 use base::error::{Code, Error};
@@ -118,7 +119,9 @@ impl ClusterBroker {
             partitions,
             offline: self.offline(view.streams()),
         };
-        self.administrate(user, grow).await
+        self.administrate(user, grow).await?;
+        self.wait_for_leaders(name).await;
+        Ok(())
     }
 
     /// The brokers that new partitions should avoid.
@@ -232,7 +235,7 @@ impl ClusterBroker {
     }
 }
 
-/// A topic as clients see it. This node is not named as a leader before it can serve the partition,
+/// A topic as clients see it. This node is named as a leader only if it serves or holds requests,
 /// and nobody is if the partition lacks a majority. `live` are the managers that respond.
 pub(crate) fn info(
     shared: &Shared,
@@ -248,7 +251,9 @@ pub(crate) fn info(
         let is_in_sync = |node: &&NodeId| live.contains(node) && is_current(node);
         let replicas = partition.current_replicas(|node| live.contains(node));
         let in_sync = replicas.iter().filter(is_in_sync);
-        let is_ready = partition.leader != me || shared.led(*group).is_ok();
+        let is_starting =
+            || shared.leads(*group) == Some(partition.term) && held_until(shared, *group).is_some();
+        let is_ready = partition.leader != me || is_starting() || shared.led(*group).is_ok();
         let votes = partition
             .voters
             .iter()

@@ -227,6 +227,17 @@ pub trait Broker: Send + Sync {
     /// Creates a topic with default settings because a client has asked for it.
     fn create_on_demand<'a>(&'a self, user: &'a str, name: &'a str) -> Pending<'a, (), Refusal>;
 
+    /// Waits until this broker knows all acknowledged changes of topics, but only briefly: clients
+    /// need metadata without a quorum, too.
+    fn catch_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+    /// If this broker was just elected for the partition: completes when it serves it, has lost it,
+    /// or has taken too long.
+    fn leader_ready(&self, _place: &TopicPartition) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
+
     fn position(&self, place: &TopicPartition) -> Result<Position, ErrorCode>;
     /// The position as this node knows it, also if it does not lead the partition: then perhaps a
     /// little old. `None` if it has no replica.
@@ -367,6 +378,13 @@ pub trait Broker: Send + Sync {
         edit: SettingsEdit<'a>,
         check_only: bool,
     ) -> Pending<'a, (), Refusal>;
+}
+
+/// Holds a request for one partition: see [`Broker::leader_ready`].
+pub async fn wait_for_leader(broker: &dyn Broker, place: &TopicPartition) {
+    if let Some(ready) = broker.leader_ready(place) {
+        ready.await;
+    }
 }
 
 /// What a topic gets that asks for nothing else.

@@ -184,6 +184,7 @@ async fn show_here(
     place: &TopicPartition,
     time_ms: Option<u64>,
 ) -> Result<PartitionAnswer, ErrorCode> {
+    broker::wait_for_leader(broker, place).await;
     let position = broker.position(place)?;
     let found_offset = match time_ms {
         None => None,

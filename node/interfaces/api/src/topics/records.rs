@@ -15,7 +15,7 @@ use base::error::{Code, Error};
 use base::json_text::ITEM_BYTES;
 use bytes::Bytes;
 use kafka::Broker;
-use kafka::broker::{At, Fetched, Position, TopicInfo};
+use kafka::broker::{At, Fetched, Position, TopicInfo, wait_for_leader};
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::isolation::{Aborted, Isolation::ReadCommitted};
@@ -59,6 +59,7 @@ pub(crate) async fn produce(
         topic: topic.name,
         partition: i32::try_from(partition).unwrap_or(i32::MAX),
     };
+    wait_for_leader(&*broker, &place).await;
     // If this manager does not lead the partition, nothing was written.
     let position = broker.position(&place);
     position.map_err(|code| partition_error(&call, &*broker, &place, code))?;
@@ -138,6 +139,7 @@ fn choose_partition(
 pub(crate) async fn read(call: ApiRequest) -> Result<RecordsAnswer, Error> {
     let (broker, place) = (broker(&call)?, place(&call)?);
     let failed = |code| partition_error(&call, &*broker, &place, code);
+    wait_for_leader(&*broker, &place).await;
     let (offset, since_ms) = first_offset(&call, &*broker, &place).await?;
     wait(&call, &*broker, &place, offset).await?;
     call.reserve(stream::topics::BATCH_BYTES_MAX).await?;

@@ -118,3 +118,25 @@ async fn replication_factor_two_tolerates_a_failure() {
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test]
+async fn every_broker_names_a_new_leader_that_accepts_the_first_write() {
+    let home = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(home.path(), Knobs::default()).await;
+    let node = |at: usize| cluster.nodes[at].as_ref().unwrap();
+    let mut preferred = 0;
+    for number in 0..18 {
+        let topic = format!("t{number:02}");
+        cluster.create(&topic, 1).await;
+        let metadata = all_metadata(node(number / 6)).await;
+        let partition = &metadata.topics[number].partitions[0];
+        preferred += usize::from(partition.leader_id == partition.replica_nodes[0]);
+        let leader = node(cluster.with_id(partition.leader_id).unwrap());
+        let request = produce(&topic, batch(&["x"], NONE));
+        let response = leader.connect().await.call(PRODUCE, 9, &request).await;
+        assert_eq!(produced(&response).0, 0);
+    }
+    // After an election timeout, the first replica would win only one election in three.
+    assert!(preferred >= 15, "{preferred}");
+    cluster.stop_all().await;
+}

@@ -251,6 +251,7 @@ pub(crate) async fn describe_configs(
     header: &Header,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
+    context.broker.catch_up().await;
     let (synonyms, texts) = (request.include_synonyms, request.include_documentation);
     let key = |resource: &DescribeConfigsResource| {
         (resource.resource_type, resource.resource_name.clone())

@@ -33,6 +33,7 @@ pub(crate) async fn metadata(
     header: &Header,
     request: MetadataRequest,
 ) -> MetadataResponse {
+    context.broker.catch_up().await;
     // A topic that was found by its id may be deleted meanwhile.
     let has_ids = request
         .topics

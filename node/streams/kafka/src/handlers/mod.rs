@@ -15,6 +15,8 @@ pub(crate) mod replicas;
 pub(crate) mod transactions;
 
 use crate::server::Context;
+use futures::future::{JoinAll, join_all};
+use rt::net::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::ErrorCode;
 use stream::offsets::TopicPartition;
@@ -64,6 +66,28 @@ pub(crate) fn place(topic: &str, partition: i32) -> TopicPartition {
         topic: topic.to_owned(),
         partition,
     }
+}
+
+/// Holds a request until this broker serves those of its partitions for which it was just elected.
+/// `fields` returns the name and the partitions of a topic.
+pub(crate) fn wait_for_leaders<'c, 't, T, P: 't>(
+    context: &'c Context,
+    topics: &'t [T],
+    fields: impl Fn(&'t T) -> (&'t String, &'t Vec<P>),
+    index: impl Fn(&P) -> i32,
+) -> JoinAll<BoxFuture<'c, ()>> {
+    // By partition, because a request may repeat one any number of times.
+    let mut waits = BTreeMap::new();
+    for (name, partitions) in topics.iter().map(fields) {
+        let mut place = place(name, 0);
+        for partition in partitions {
+            place.partition = index(partition);
+            if let Some(ready) = context.broker.leader_ready(&place) {
+                waits.insert((name, place.partition), ready);
+            }
+        }
+    }
+    join_all(waits.into_values())
 }
 
 /// The number of partitions of each topic, or why the caller may not use it; 0 for an unknown one.

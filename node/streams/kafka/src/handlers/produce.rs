@@ -1,6 +1,6 @@
 //! Writing records.
 
-use super::{names_of, place};
+use super::{names_of, place, wait_for_leaders};
 use crate::broker::Produced;
 use crate::messages::records::*;
 use crate::request::{Header, Reply, closed, refusal};
@@ -51,6 +51,17 @@ pub(crate) async fn begin(
         context,
         request.topic_data.iter().map(|topic| topic.topic_id),
     );
+    // The connection reads no further request meanwhile, so batches keep their order.
+    wait_for_leaders(
+        context,
+        &request.topic_data,
+        |topic| {
+            let name = names.get(&topic.topic_id).unwrap_or(&topic.name);
+            (name, &topic.partition_data)
+        },
+        |partition| partition.index,
+    )
+    .await;
     let mut topics = Vec::with_capacity(request.topic_data.len());
     for mut topic in request.topic_data {
         let name = match topic.topic_id {

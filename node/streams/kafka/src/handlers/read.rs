@@ -1,6 +1,6 @@
 //! Reading records, and finding offsets.
 
-use super::{distinct_partitions, names_of, place};
+use super::{distinct_partitions, names_of, place, wait_for_leaders};
 use crate::broker::{At, Fetched, Found, Position};
 use crate::messages::records::*;
 use crate::quotas::{Client, Resource::FetchedBytes};
@@ -51,6 +51,13 @@ pub(crate) async fn fetch(
             |partition| partition.partition,
         );
     }
+    wait_for_leaders(
+        context,
+        &request.topics,
+        |topic| (&topic.topic, &topic.partitions),
+        |partition| partition.partition,
+    )
+    .await;
     let positive = |number: i32| usize::try_from(number).unwrap_or(0);
     let wanted = positive(request.max_bytes).min(context.limits.fetch_bytes_max);
     // Longer answers would mean long pauses.
@@ -317,6 +324,13 @@ pub(crate) async fn list_offsets(
         |topic| (&topic.name, &mut topic.partitions),
         |partition| partition.partition_index,
     );
+    wait_for_leaders(
+        context,
+        &request.topics,
+        |topic| (&topic.name, &topic.partitions),
+        |partition| partition.partition_index,
+    )
+    .await;
     let mut response = ListOffsetsResponse::default();
     for topic in request.topics {
         let allowed = header.caller.may_read(Topic, &topic.name);
@@ -378,6 +392,13 @@ pub(crate) async fn ends_of_epochs(
     header: &Header,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
+    wait_for_leaders(
+        context,
+        &request.topics,
+        |topic| (&topic.topic, &topic.partitions),
+        |partition| partition.partition,
+    )
+    .await;
     let end = |topic: &str, wanted: &EpochPartition| {
         let place = place(topic, wanted.partition);
         let position = context.broker.position(&place)?;
