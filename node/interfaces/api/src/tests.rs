@@ -364,6 +364,7 @@ async fn a_removed_manager_responds_only_to_requests_about_itself() {
         ("PUT", "/v1/kv/a"),
         ("GET", "/v1/watch"),
         ("GET", "/cluster/leader"),
+        ("GET", "/admin/partitions"),
     ] {
         let (status, error) = world.json(method, path, "").await;
         assert_eq!(

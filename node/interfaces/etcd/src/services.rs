@@ -156,6 +156,12 @@ async fn dispatch(
     (requests, answer): (&mut Requests, &mut Answer),
 ) -> Result<(), Status> {
     let method = metadata.method.as_str();
+    // A removed manager has outdated members and API keys. Its health says that it does not serve.
+    if !matches!(method, health::CHECK | health::WATCH)
+        && let Some(error) = node.handle.removed_error()
+    {
+        return Err(error.into());
+    }
     if method == "Auth/Authenticate" {
         requests.limit(LOGIN_BYTES_MAX, &place.account);
         let request = anonymous(&node, receive_login(&node, metadata.timeout, requests)).await?;

@@ -186,6 +186,10 @@ fn to_commits(group: &str, commits: Vec<Commit>) -> Commits {
 }
 
 impl Broker for ClusterBroker {
+    fn is_removed(&self) -> bool {
+        self.shared.control.is_removed()
+    }
+
     fn cluster(&self, listener: Option<&str>) -> Cluster {
         let status = self.shared.control.status();
         let view = self.shared.control.view();

@@ -1,4 +1,4 @@
-//! A broker accepts records only for a while after it has last read the current list of topics.
+//! A broker serves clients only for a while after it has last read the current list of topics.
 //!
 //! A manager that is cut off learns neither that it was removed, nor that a topic was. Without the
 //! lease, it could acknowledge records for ever that a new topic of the same name never gets.

@@ -22,7 +22,7 @@
 //! # Safety
 //!
 //! - An answer to a producer means: durable on a majority, in the logs of the group.
-//! - A broker accepts records only with a `lease`, so a removed one stops by itself.
+//! - A broker accepts and serves records only with a `lease`, so a removed one stops by itself.
 //! - A leader serves a partition after its own first command was applied. Then it has everything
 //!   that earlier leaders have acknowledged.
 //! - A partition whose files are damaged stops on this node, and gets a new copy from its leader.

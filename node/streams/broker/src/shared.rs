@@ -104,6 +104,11 @@ impl Shared {
 
     /// The partition of a topic, if this node leads it.
     pub(crate) fn find(&self, place: &TopicPartition) -> Result<Led, ErrorCode> {
+        // Removed managers can keep a quorum among themselves, for a topic that was deleted since.
+        // The lease stops those that are cut off, and do not know of their removal.
+        if self.control.is_removed() || !self.lease.is_valid(self.clock.now()) {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
         self.led(find_group(self.control.view().streams(), place)?)
     }
 

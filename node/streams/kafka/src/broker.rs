@@ -212,6 +212,10 @@ impl Setting {
 }
 
 pub trait Broker: Send + Sync {
+    /// Whether this broker was removed from the cluster. Its topics and API keys are outdated then.
+    fn is_removed(&self) -> bool {
+        false
+    }
     /// The brokers that have the listener with this name, or their main listeners.
     fn cluster(&self, listener: Option<&str>) -> Cluster;
     /// The topics with these names that exist; all of them for `None`.

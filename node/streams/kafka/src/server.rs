@@ -133,6 +133,9 @@ impl Context {
 
     /// The rights of a connection now. An error says why it must be closed.
     pub(crate) fn caller(&self, session: &ConnectionState) -> Result<Caller, String> {
+        if self.broker.is_removed() {
+            return Err("this manager was removed from the cluster".to_owned());
+        }
         Caller::new(
             &*self.accounts,
             session.is_container,
@@ -191,6 +194,9 @@ async fn serve(
     counted: &rt::serve::Connection,
     listener: Option<String>,
 ) -> Result<(), String> {
+    if context.broker.is_removed() {
+        return Ok(()); // The client tries its next broker.
+    }
     let timeout = match context.accounts.mode().for_caller(counted.is_container()) {
         AuthMode::Required => context.limits.login_max,
         AuthMode::Off | AuthMode::Warn => context.limits.idle_max,

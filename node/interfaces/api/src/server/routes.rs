@@ -233,7 +233,9 @@ fn removed_error(api: &Api, route: &Route) -> Option<Error> {
 
 /// Whether a removed manager refuses this operation.
 pub(crate) fn is_about_cluster(route: &Route) -> bool {
-    route.path.starts_with("/v1/") || route.path.starts_with("/cluster/")
+    let is_below = |prefix| route.path.starts_with(prefix);
+    let is_diagnostic = matches!(route.path, "/admin/raft/status" | "/admin/slow-queries");
+    ["/v1/", "/cluster/", "/admin/"].into_iter().any(is_below) && !is_diagnostic
 }
 
 /// Responds to a request without a matching route: unknown path (404) or method not allowed (405).

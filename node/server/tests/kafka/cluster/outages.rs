@@ -140,3 +140,44 @@ async fn every_broker_names_a_new_leader_that_accepts_the_first_write() {
     assert!(preferred >= 15, "{preferred}");
     cluster.stop_all().await;
 }
+
+/// It still leads the partition of which it has the only replica.
+#[tokio::test]
+async fn a_removed_manager_serves_nothing() {
+    use api_types::params::LOSE_RECORDS;
+    use kafka::Broker;
+    use tokio::io::AsyncReadExt;
+    let home = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(home.path(), Knobs::default()).await;
+    cluster.create_with_replicas("a", 3, 1).await;
+    let controller = cluster.any().running.handle.status().leader.0 as i32;
+    let mut partitions = cluster.metadata("a").await.partitions.into_iter();
+    let partition = partitions
+        .find(|partition| partition.leader_id != controller)
+        .unwrap();
+    let node = cluster.nodes[cluster.with_id(partition.leader_id).unwrap()]
+        .as_ref()
+        .unwrap();
+    let (mut connected, request) = (node.connect().await, MetadataRequest::default());
+    let _: MetadataResponse = connected.call(METADATA, 9, &request).await;
+
+    let (tasks, id) = (TaskGroup::default(), NodeId(partition.leader_id as u64));
+    let remove = Call::<RemoveMember>::new()
+        .with(&MEMBER, id)
+        .with(&LOSE_RECORDS, true);
+    cluster.client(&tasks).call(remove).await.unwrap();
+    let knows = async || node.running.handle.status().condition == Condition::Removed;
+    cluster.eventually("it learns of its removal", knows).await;
+
+    connected.send(METADATA, 9, &request).await;
+    assert!(connected.stream.read_u8().await.is_err());
+    assert!(node.connect().await.stream.read_u8().await.is_err());
+    let place = stream::offsets::TopicPartition {
+        topic: "a".to_owned(),
+        partition: partition.partition_index,
+    };
+    let position = node.running.broker.as_ref().unwrap().position(&place);
+    assert_eq!(position, Err(ErrorCode::NotLeaderOrFollower));
+    tasks.stop().await;
+    cluster.stop_all().await;
+}
