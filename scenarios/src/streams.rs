@@ -19,6 +19,9 @@ pub struct Streams {
     pub replay: Vec<Topic>,
     /// Topics whose first partition has a consumer that pauses for seconds after each answer.
     pub slow: Vec<Topic>,
+    /// At the end, an operator rebuilds the partitions that have only one replica left.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rebuild: bool,
 }
 
 impl Streams {

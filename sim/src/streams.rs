@@ -13,6 +13,7 @@
 mod files;
 mod further;
 mod observer;
+mod rebuild;
 mod restored;
 
 pub use observer::StreamObserver;
@@ -311,6 +312,14 @@ impl StreamClients {
     pub async fn check(&mut self, report: &mut Report) {
         let partitions = self.read_partitions(report).await;
         self.judge(&partitions, report).await;
+        if self.cluster.plan.scenario.streams.rebuild
+            && let Err(why) = self.rebuild().await
+        {
+            self.fail(failure!(
+                Partitions,
+                "partition_unavailable: rebuild: {why}"
+            ));
+        }
     }
 
     /// Writes to each partition, reads it, and compares its copies.

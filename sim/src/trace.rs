@@ -261,6 +261,11 @@ impl Recorder {
         self.lock().oracle.restored(index, voter);
     }
 
+    /// See [`RaftChecker::rebuilt`].
+    pub fn rebuilt(&self, group: base::types::GroupId, last: NodeId, lost: Vec<NodeId>) {
+        self.lock().oracle.rebuilt(group, last, lost);
+    }
+
     /// The journal of `name`. Events are checked once the id of the node is known.
     pub fn journal(&self, name: &str) -> NodeJournal {
         NodeJournal {

@@ -52,6 +52,8 @@ pub struct RaftChecker {
     votes: BTreeMap<(GroupId, NodeId, Term), NodeId>,
     /// Applied entries, by index.
     applied: BTreeMap<(GroupId, Index), AppliedEntry>,
+    /// The replicas that a rebuild has given up. They may go on with the old log.
+    abandoned: BTreeMap<GroupId, Vec<NodeId>>,
     nodes: BTreeMap<(NodeId, GroupId), NodeState>,
     configurations: BTreeMap<GroupId, Configurations>,
     /// Checks messages against the nodes' disks.
@@ -75,6 +77,21 @@ impl RaftChecker {
         self.applied.retain(|(group, _), _| *group == CONTROL_GROUP);
         let known = self.configurations.entry(CONTROL_GROUP).or_default();
         known.insert(index, vec![voter]);
+    }
+
+    /// A partition continues with the log of `last`, which may lack entries of the `lost` replicas.
+    pub fn rebuilt(&mut self, group: GroupId, last: NodeId, lost: Vec<NodeId>) {
+        let kept = self.node(last, group).applied.unwrap_or_default();
+        self.applied
+            .retain(|(other, index), _| *other != group || *index <= kept);
+        self.leaders.retain(|(other, _), _| *other != group);
+        self.abandoned.insert(group, lost);
+    }
+
+    fn is_abandoned(&self, group: GroupId, node: NodeId) -> bool {
+        self.abandoned
+            .get(&group)
+            .is_some_and(|lost| lost.contains(&node))
     }
 
     /// All violations so far.
@@ -199,6 +216,9 @@ impl RaftChecker {
 
     /// Election safety.
     fn check_leader(&mut self, group: GroupId, term: Term, node: NodeId) {
+        if self.is_abandoned(group, node) {
+            return;
+        }
         let first = *self.leaders.entry((group, term)).or_insert(node);
         if first != node {
             self.fail(failure!(
@@ -245,6 +265,9 @@ impl RaftChecker {
 
     /// State machine safety, order, and durability.
     fn check_applied(&mut self, node: NodeId, group: GroupId, index: Index, what: AppliedEntry) {
+        if self.is_abandoned(group, node) {
+            return;
+        }
         let before = self.node(node, group).applied.replace(index);
         if let Some(before) = before.filter(|before| index.0 != before.0 + 1) {
             self.fail(failure!(
@@ -323,6 +346,9 @@ impl RaftChecker {
         index: Index,
         state_hash: u64,
     ) {
+        if self.is_abandoned(group, node) {
+            return;
+        }
         let seen = self.node(node, group);
         seen.applied = Some(index);
         let Some(known) = self.applied.get(&(group, index)) else {

@@ -409,6 +409,10 @@ operations! {
     /// ones before.
     AddPartitions: POST "/v1/topics/{name}/partitions" (Json<PartitionsRequest>) -> Json<TopicInfo>,
         Write, Operate(Topic), [TOPIC], [NotFound, Conflict];
+    /// Starts to rebuild the partitions of a topic that have only one replica left, because the
+    /// managers with the others were removed. Acknowledged records that it lacks are lost.
+    RebuildTopic: POST "/v1/topics/{name}/rebuild" -> Json<WriteHeader>,
+        Write, Operate(Topic), [TOPIC, LOSE_RECORDS], [NotFound, Conflict];
     /// Deletes a topic with its records, and the offsets that consumer groups have in it.
     DeleteTopic: DELETE "/v1/topics/{name}" -> Json<RemovedAnswer>,
         Write, Operate(Topic), [TOPIC], [NotFound, Conflict];

@@ -444,7 +444,7 @@ params! {
     /// machine is dead: otherwise they run twice.
     FORCE: bool = Query "force";
 
-    /// Remove the manager although it has the only copies of records, which are lost then.
+    /// Accept the loss of the records whose only copies are on removed managers.
     LOSE_RECORDS: bool = Query "lose_records";
     /// Answer only with all changes that are committed by now. That needs a majority.
     LINEARIZABLE: bool = Query "linearizable";

@@ -52,6 +52,7 @@ mod options;
 mod produce;
 mod readiness;
 mod reads;
+mod rebuild;
 mod reconcile;
 mod remote;
 mod removals;

@@ -296,6 +296,7 @@ mod tests {
             applied_index: Index(9),
             last_index: Index(9),
             first_index: Index(2),
+            has_state: true,
             state_hash: 0,
             voters: voters.to_vec(),
             is_confirmed: true,

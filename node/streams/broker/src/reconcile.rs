@@ -237,7 +237,7 @@ impl Reconciler {
         let mut has_reported = self.report_leaderships(streams, me).await?;
         has_reported |= self.report_behind(streams, me).await?;
         self.is_beginning = self.begin_epochs(streams, me);
-        let is_moving = self.move_replicas(streams, me);
+        let mut is_moving = self.move_replicas(streams, me);
         self.coordinators.check_now();
         has_reported |= self.report_lost_leaders(streams, status).await?;
         let pause = self.return_leaderships(streams, status).await;
@@ -248,6 +248,7 @@ impl Reconciler {
             self.shared.control.propose("", &command).await?;
         }
         self.confirm_deletions(streams, me).await?;
+        is_moving |= crate::rebuild::advance(&self.shared, streams).await?;
         crate::replicas::add_third_replicas(&self.shared, streams).await;
         let is_busy = has_reported || self.is_beginning || is_moving || !self.removals.is_empty();
         if are_connected && !is_busy && self.closed.is_empty() && self.returns.is_empty() {

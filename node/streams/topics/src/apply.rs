@@ -1,10 +1,11 @@
 //! The effect of each command: `topics`; `brokers`; `moves`, drains and rebalances; `assign`;
-//! `restart`; `restore`. `invariants` says what no command may do.
+//! `rebuild`; `restart`; `restore`. `invariants` says what no command may do.
 
 mod assign;
 mod brokers;
 mod invariants;
 mod moves;
+mod rebuild;
 mod restart;
 mod restore;
 mod topics;
@@ -69,6 +70,8 @@ impl Streams {
                 self.set_topic(name, settings, at)?
             }
             Command::TopicAssign { name, assignments } => self.assign(name, assignments, at)?,
+            Command::TopicRebuild { name } => self.request_rebuild(name, at)?,
+            Command::PartitionRebuildStart { group, node } => self.start_rebuild(*group, *node),
             Command::TopicRemove { name, id } => {
                 self.check_id(name, *id)?;
                 self.remove_topic(name, at)?

@@ -88,6 +88,11 @@ pub enum Command {
         name: String,
         assignments: Assignments,
     },
+    /// Lets each partition that has lost all voters but one continue with the log of that one,
+    /// which may lack acknowledged records.
+    TopicRebuild { name: String },
+    /// The last replica of a partition is ready for the requested rebuild. Otherwise ignored.
+    PartitionRebuildStart { group: GroupId, node: NodeId },
     /// Removes a topic with its records. With `id`, not a later one of its name.
     TopicRemove {
         name: String,
@@ -174,6 +179,9 @@ impl Command {
             {
                 feature_level::V0_2
             }
+            Command::TopicRebuild { .. } | Command::PartitionRebuildStart { .. } => {
+                feature_level::V0_2
+            }
             _ => 1,
         }
     }
@@ -185,6 +193,7 @@ impl Command {
             | Command::TopicGrow { name, .. }
             | Command::TopicSet { name, .. }
             | Command::TopicAssign { name, .. }
+            | Command::TopicRebuild { name }
             | Command::TopicRestore { name, .. }
             | Command::TopicRestoreEnd { name, .. }
             | Command::TopicRemove { name, .. } => Some(name),

@@ -175,9 +175,22 @@ pub struct Partition {
     /// The id of the restore that fills it. Until that ends, clients cannot use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<u64>,
+    /// Set while it is rebuilt from its last replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<RebuildPhase>,
     /// Only for [`OFFSETS`]: see [`Partition::holder`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<ShareHolder>,
+}
+
+/// Progress of [`Command::TopicRebuild`] for one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RebuildPhase {
+    /// Nothing is discarded before the last replica confirms that it is usable.
+    Requested,
+    /// Other brokers delete their incomplete copies. Then the last replica becomes the only voter.
+    Started,
 }
 
 /// The broker that coordinates a share of the consumer groups: see [`stream::group::shares`].

@@ -5,7 +5,7 @@
 //! replicas, and of partitions that they should lead. Brokers without a zone count as one zone.
 //! Sizes and traffic of partitions are not known here.
 
-use crate::{Broker, Partition, REPLICAS_MAX, Streams};
+use crate::{Broker, Partition, REPLICAS_MAX, RebuildPhase, Streams};
 use base::types::{GroupId, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -165,6 +165,9 @@ impl Streams {
         let mut loads = Loads::new(self);
         let mut changed = Vec::new();
         for (group, partition) in self.partitions.iter() {
+            if partition.rebuild == Some(RebuildPhase::Started) {
+                continue;
+            }
             let old = &partition.replicas;
             let mut replicas = old.clone();
             replicas.retain(stays);

@@ -452,3 +452,45 @@ fn committed_offsets_get_more_replicas_when_the_cluster_grows() {
     }
     assert_eq!(streams.offsets().unwrap().1.replicas.len(), 3);
 }
+
+#[test]
+fn a_rebuild_waits_for_fencing_and_discards_the_copies_of_unfinished_moves() {
+    let streams = &mut with_brokers(5);
+    run(streams, &create("a", 1, 3)).unwrap();
+    let group = streams.topic("a").unwrap().partitions[0];
+    let partition = |streams: &Streams| streams.partitions.get(&group).unwrap().clone();
+    let report = |term, index, voters: &[NodeId]| Command::PartitionVoters {
+        group,
+        term: Term(term),
+        index: Index(index),
+        voters: voters.to_vec(),
+        absent: Vec::new(),
+    };
+    let voters = partition(streams).voters;
+    run(streams, &lead(group, voters[1].0, 2)).unwrap();
+    run(streams, &report(2, 900, &voters)).unwrap();
+    let rebuild = Command::TopicRebuild { name: "a".into() };
+    for &node in &voters[1..] {
+        assert!(run(streams, &rebuild).unwrap_err().contains("no partition"));
+        run(streams, &Command::BrokerRemove { node }).unwrap();
+    }
+    for &node in &voters[1..] {
+        assert!(run(streams, &rebuild).unwrap_err().contains("not fenced"));
+        run(streams, &Command::BrokerForget { node }).unwrap();
+    }
+    run(streams, &rebuild).unwrap();
+    let (node, mut targets) = (voters[0], partition(streams).replicas);
+    targets.retain(|target| *target != node);
+    assert_eq!(targets.len(), 2);
+    run(streams, &Command::PartitionRebuildStart { group, node }).unwrap();
+    for node in targets {
+        assert!(partition(streams).awaits_deletion(node));
+        let groups = vec![(group, Index(0))];
+        run(streams, &Command::ReplicasDeleted { node, groups }).unwrap();
+    }
+    run(streams, &report(2, 901, &voters[1..2])).unwrap();
+    assert_eq!(partition(streams).replicas, [node]);
+    run(streams, &report(5, 20, &[node])).unwrap();
+    let rebuilt = partition(streams);
+    assert_eq!((rebuilt.rebuild, rebuilt.replicas.len()), (None, 3));
+}

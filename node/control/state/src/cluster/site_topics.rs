@@ -126,6 +126,13 @@ impl ClusterState {
                 );
                 return refuse(Refusal::Invalid, message);
             }
+            Command::TopicRebuild { name } if matches(&site.topics.patterns, name) => {
+                let message = format!(
+                    "the sites share topic {name}, and their copies would diverge: use the copy of \
+                     the other site, or stop following the topic first"
+                );
+                return refuse(Refusal::Invalid, message);
+            }
             Command::TopicRemove { name, .. } if role != SiteRole::Standby => name,
             Command::TopicCreate { name, .. }
             | Command::TopicGrow { name, .. }

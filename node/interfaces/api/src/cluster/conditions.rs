@@ -432,9 +432,15 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
         let topic = topic_info(&cluster, &topic);
         let stored = cluster.streams.topics.get(&topic.name);
         let mut groups = stored.iter().flat_map(|stored| &stored.partitions);
+        let (rebuildable, advice) = (
+            cluster.streams.rebuildable(&topic.name).len() as u32,
+            rebuild_advice(&topic.name),
+        );
         let (kind, count, what) = if groups.any(|group| cluster.streams.is_restoring(*group)) {
             let what = "wait for `backup restore-topic`; if it was interrupted, run it again";
             (Kind::TopicUnavailable, topic.without_leader, what)
+        } else if unavailable > 0 && rebuildable > 0 {
+            (Kind::TopicUnavailable, rebuildable, advice.as_str())
         } else if unavailable > 0 {
             let what = "cannot be used: they have no leader";
             (Kind::TopicUnavailable, unavailable, what)
@@ -458,6 +464,10 @@ fn of_topics(api: &Api) -> Vec<HealthCondition> {
     }
     observed(api).without_leader = without_leader;
     found
+}
+
+fn rebuild_advice(topic: &str) -> String {
+    format!("have lost all replicas but one: run `seaworthy topic rebuild {topic} --lose-records`")
 }
 
 /// Whether it is more than a change of leader that a partition has had none for `waited`.

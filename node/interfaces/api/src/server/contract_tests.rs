@@ -141,6 +141,9 @@ pub(crate) fn sample(id: Id) -> (String, String) {
             }
         }
     }
+    if id == Id::RebuildTopic {
+        target = "/v1/topics/placed/rebuild?lose_records=true".to_owned();
+    }
     if id == Id::DeleteRange {
         target += "?prefix=zz";
     }
@@ -149,6 +152,19 @@ pub(crate) fn sample(id: Id) -> (String, String) {
 
 /// Adds to the sample fleet what only this operation needs.
 pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
+    if id == Id::RebuildTopic {
+        world.cluster(|cluster| {
+            let streams = &mut cluster.streams;
+            let group = streams.topic("placed").unwrap().partitions[0];
+            let removed = base::types::NodeId(9);
+            streams
+                .partitions
+                .get_mut(&group)
+                .unwrap()
+                .voters
+                .push(removed);
+        });
+    }
     let is_importing = matches!(id, Id::WriteImport | Id::CancelTransfer);
     if is_importing || matches!(id, Id::MoveVolume | Id::StartImport) {
         world.cluster(|cluster| {

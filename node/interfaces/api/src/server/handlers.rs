@@ -197,6 +197,7 @@ handlers! {
     ShowTopic => topics::show,
     SetTopic => topics::set,
     AddPartitions => topics::add_partitions,
+    RebuildTopic => topics::rebuild,
     DeleteTopic => topics::delete,
     ProduceRecords => records::produce,
     ShowPartition => topics::show_partition,

@@ -21,8 +21,9 @@ use crate::topics::streams::{
     broker, find_topic, manager, partition_error, place, refused, within,
 };
 use api_types::Call;
+use api_types::header::WriteHeader;
 use api_types::operations::ShowPartition;
-use api_types::params::{AT_TIME, MEMBER, NAME_PREFIX, PARTITION, TOPIC};
+use api_types::params::{AT_TIME, LOSE_RECORDS, MEMBER, NAME_PREFIX, PARTITION, TOPIC};
 use api_types::streams::{
     PartitionAnswer, PartitionInfo, PartitionsRequest, RemoteInfo, RemovedAnswer, RunbookBroker,
     RunbookMetadata, RunbookPartition, RunbookPartitionHealth, RunbookPartitions, RunbookTopic,
@@ -135,6 +136,17 @@ pub(crate) async fn add_partitions(
     within(&call, growing).await?.map_err(refused)?;
     let topic = find_topic(&*broker, &name).map_err(Error::with_unknown_outcome)?;
     Ok(topic_info(&call.api.handle.cluster(), &topic))
+}
+
+pub(crate) async fn rebuild(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let name = call.required(&TOPIC);
+    if !call.flag(&LOSE_RECORDS) {
+        let message =
+            format!("a rebuild of topic {name} loses the records that its last replicas lack");
+        let hint = "accept that with `--lose-records` (API: `lose_records=true`)";
+        return Err(Error::new(Code::Conflict, message).hint(hint));
+    }
+    call.commit(topics::Command::TopicRebuild { name }).await
 }
 
 pub(crate) async fn delete(call: ApiRequest) -> Result<RemovedAnswer, Error> {

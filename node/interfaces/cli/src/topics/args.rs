@@ -59,6 +59,14 @@ Examples:
         #[arg(value_name = "SETTING=VALUE|SETTING-")]
         settings: Vec<String>,
     },
+    /// Rebuild partitions from their last replica, after the other managers were removed
+    Rebuild {
+        /// The topic
+        name: String,
+        /// Accept the loss of acknowledged records that the last replica lacks
+        #[arg(long)]
+        lose_records: bool,
+    },
     /// Delete topics with all their records
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {

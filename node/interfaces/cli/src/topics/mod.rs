@@ -15,9 +15,9 @@ use crate::topics::args::Topic;
 use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::operations::{
-    AddPartitions, CreateTopic, DeleteTopic, ListTopics, SetTopic, ShowTopic,
+    AddPartitions, CreateTopic, DeleteTopic, ListTopics, RebuildTopic, SetTopic, ShowTopic,
 };
-use api_types::params::TOPIC;
+use api_types::params::{LOSE_RECORDS, TOPIC};
 use api_types::streams::{
     PartitionInfo, PartitionsRequest, SettingsRequest, TopicAnswer, TopicInfo, TopicRequest,
 };
@@ -63,6 +63,13 @@ pub async fn run(
             replicas,
             settings,
         } => set(&name, partitions, replicas, &settings, remote).await?,
+        Topic::Rebuild { name, lose_records } => {
+            let text =
+                format!("rebuild started; `seaworthy topic inspect {name}` shows its progress\n");
+            let call = Call::<RebuildTopic>::new().with(&TOPIC, name);
+            let json = remote.send(call.with(&LOSE_RECORDS, lose_records)).await?;
+            CommandOutput::new(json, text)
+        }
         Topic::Rm { names } => {
             let (mut json, mut text) = (Vec::new(), String::new());
             for name in names {

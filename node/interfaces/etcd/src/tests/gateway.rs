@@ -354,8 +354,10 @@ async fn a_removed_manager_refuses_calls_that_need_no_leader() {
     let server = TestServer::new().await;
     (server.status).send_modify(|status| status.condition = handle::Condition::Removed);
     for path in ["cluster/member/list", "maintenance/status", "auth/status"] {
-        let mut response = send(&server, &format!("POST /v3/{path} HTTP/1.1"), "{}").await;
-        assert_eq!(response.next().await["message"], "etcdserver: no leader");
+        assert_eq!(
+            post(&server, path, "{}").await["message"],
+            "etcdserver: no leader"
+        );
     }
     server.stop().await;
 }

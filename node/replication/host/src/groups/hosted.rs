@@ -312,6 +312,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             GroupCall::Transfer(to) => Input::Transfer(to),
             GroupCall::PeerLost(peer) => Input::PeerLost(peer),
             GroupCall::Campaign => Input::Campaign,
+            GroupCall::ForceSoleVoter(after) => Input::ForceSoleVoter(after),
             GroupCall::Save => return self.save(),
             GroupCall::Damaged(found) => {
                 self.group.on_damage(host, &found);
@@ -368,6 +369,7 @@ impl<M: StateMachine<Outcome = Bytes, Changes = (), Question = ()>> TypedGroup<M
             applied_index: replica.applied().0,
             last_index: last,
             first_index: Index(raft.log().base().0.0 + 1),
+            has_state: raft.has_installed_state(),
             state_hash: replica.state_hash(),
             voters: voters.into_iter().map(NodeId).collect(),
             is_confirmed: raft.is_change_confirmed() && !raft.has_pending_change(),

@@ -82,6 +82,8 @@ pub enum GroupCall {
     PeerLost(NodeId),
     /// Starts an election now, unless this node knows a leader.
     Campaign,
+    /// See [`Groups::force_sole_voter`].
+    ForceSoleVoter(Term),
     /// Lets the state machine save its state.
     Save,
     /// A read has found the state damaged.
@@ -100,6 +102,7 @@ impl GroupCall {
             GroupCall::Transfer(_)
             | GroupCall::PeerLost(_)
             | GroupCall::Campaign
+            | GroupCall::ForceSoleVoter(_)
             | GroupCall::Save
             | GroupCall::Damaged(_) => {}
             GroupCall::Status(reply) => drop(reply.send(Err(error))),
@@ -170,6 +173,8 @@ pub struct GroupStatus {
     pub last_index: Index,
     /// First entry in memory.
     pub first_index: Index,
+    /// False while the state is lost, or a snapshot replaces it.
+    pub has_state: bool,
     /// Digest of the applied state.
     pub state_hash: u64,
     pub voters: Vec<NodeId>,
@@ -449,6 +454,12 @@ impl Groups {
     /// call it, or their votes would split.
     pub async fn campaign(&self, group: GroupId) -> Result<(), Error> {
         self.tell(group, GroupCall::Campaign).await
+    }
+
+    /// Makes this node the only member of a group without asking a quorum, in a term above `after`.
+    /// It can lose committed entries. All other replicas must be gone for good.
+    pub async fn force_sole_voter(&self, group: GroupId, after: Term) -> Result<(), Error> {
+        self.tell(group, GroupCall::ForceSoleVoter(after)).await
     }
 
     /// Transfers the leadership of a group that this node leads to another member, if it is up to

@@ -1,5 +1,6 @@
 //! The pure core: raft-rs with our own election timeouts, and its `Ready` converted to plain data.
 
+mod force;
 mod invariants;
 mod slow_log;
 mod stateless;

@@ -44,6 +44,8 @@ pub enum Input<M: StateMachine> {
     PeerLost(NodeId),
     /// Starts an election now, unless this member knows a leader.
     Campaign,
+    /// See [`Core::force_sole_voter`](crate::raft::core::Core::force_sole_voter).
+    ForceSoleVoter(Term),
     /// Proposes a command.
     Propose {
         /// None if nobody waits for the answer.

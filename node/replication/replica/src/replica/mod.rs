@@ -191,6 +191,10 @@ impl<M: StateMachine> Replica<M> {
             } => self.on_messages(from, messages, read_only, now),
             Input::Unreachable(peer) => self.core.unreachable(peer),
             Input::Campaign => self.core.campaign(),
+            Input::ForceSoleVoter(after) => {
+                self.wake(now);
+                self.core.force_sole_voter(after);
+            }
             Input::PeerLost(peer) => self.on_peer_lost(peer, now),
             Input::Propose {
                 request,

@@ -181,3 +181,64 @@ async fn a_removed_manager_serves_nothing() {
     tasks.stop().await;
     cluster.stop_all().await;
 }
+
+#[tokio::test]
+async fn a_partition_is_rebuilt_from_its_last_replica() {
+    use api_types::operations::RebuildTopic;
+    use api_types::params::{LOSE_RECORDS, TOPIC};
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(home.path(), Knobs::default()).await;
+    let tasks = TaskGroup::default();
+    let client = cluster.client(&tasks);
+    // Creates the partition of the committed offsets, so that `a` goes to the new managers.
+    cluster.create("other", 1).await;
+    cluster.add_learner(&client).await;
+    cluster.add_learner(&client).await;
+    let are_live = async || cluster.listed(false).await.len() == 5;
+    cluster.eventually("all are connected", are_live).await;
+    cluster.create("a", 1).await;
+    cluster.produce("a", "before", NONE).await;
+    let replicas = cluster
+        .metadata("a")
+        .await
+        .partitions
+        .remove(0)
+        .replica_nodes;
+    let last = cluster.with_id(*replicas.iter().min().unwrap()).unwrap();
+    cluster.wait_for_state(last).await;
+    cluster.stop(3).await;
+    cluster.stop(4).await;
+    let rebuild = |accepts_loss| {
+        let call = Call::<RebuildTopic>::new().with(&TOPIC, "a");
+        client.call(call.with(&LOSE_RECORDS, accepts_loss))
+    };
+    for node in [NodeId(4), NodeId(5)] {
+        assert!(rebuild(true).await.is_err());
+        let remove = Call::<RemoveMember>::new().with(&MEMBER, node);
+        client.call(remove.with(&LOSE_RECORDS, true)).await.unwrap();
+    }
+    cluster.any().wait_for_brokers(3).await;
+    for node in [NodeId(4), NodeId(5)] {
+        // Instead of waiting for the lease to expire.
+        let forget = topics::Command::BrokerForget { node };
+        cluster
+            .any()
+            .running
+            .handle
+            .command(&forget, None)
+            .await
+            .unwrap();
+    }
+    assert!(rebuild(false).await.is_err());
+    rebuild(true).await.unwrap();
+    assert_eq!(cluster.produce("a", "after", NONE).await, 1);
+    // It replays the forced entries.
+    cluster.stop(last).await;
+    cluster.restart(last).await;
+    let is_whole = async || cluster.metadata("a").await.partitions[0].isr_nodes.len() == 3;
+    cluster.eventually("it has new replicas", is_whole).await;
+    cluster.stop(last).await;
+    assert_eq!(cluster.read("a").await, ["before", "after"]);
+    tasks.stop().await;
+    cluster.stop_all().await;
+}

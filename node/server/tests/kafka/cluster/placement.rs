@@ -7,7 +7,7 @@ use api_types::operations::{ActivateBroker, AddMember, DrainBroker, ListBrokers,
 
 impl Cluster<'_> {
     /// Adds a manager that does not vote in the control group.
-    async fn add_learner(&mut self, client: &HttpClient) {
+    pub(super) async fn add_learner(&mut self, client: &HttpClient) {
         let env = &self.any().env;
         let name = format!("n{}", self.members.len() + 1);
         let peer = listen(env).await.local_address();

@@ -59,7 +59,7 @@ impl Streams {
 /// Panics if a partition has gone back to an earlier report, or has lost track of a replica.
 fn check_partition(old: &Partition, new: &Partition) {
     assert!(old.epoch <= new.epoch && old.term <= new.term);
-    assert!(old.voters_index <= new.voters_index);
+    assert!(old.voters_index <= new.voters_index || old.rebuild != new.rebuild);
     assert!(
         old.leader == new.leader || old.term < new.term,
         "a term has two leaders"

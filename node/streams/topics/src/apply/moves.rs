@@ -5,7 +5,7 @@
 //! report starts the next moves of a rebalance, so no manager has to drive it.
 
 use crate::records::Key;
-use crate::{Partition, Rebalance, Streams};
+use crate::{Partition, Rebalance, RebuildPhase, Streams};
 use base::error::Refusal;
 use base::records::{EntryContext, Refused, refuse};
 use base::types::{GroupId, Index, NodeId, Term};
@@ -183,10 +183,17 @@ impl Streams {
         at: EntryContext,
     ) {
         let partition = self.partitions.get(&group);
+        let is_rebuilt =
+            partition.and_then(|partition| partition.rebuild) == Some(RebuildPhase::Started);
+        if is_rebuilt && voters.len() > 1 {
+            return; // The other voters are deleting their replicas.
+        }
         if partition
             .is_some_and(|partition| term >= partition.term && index >= partition.voters_index)
         {
             self.change_partition(group, |partition| {
+                // A partition with a working leader needs no rebuild, or has completed it.
+                partition.rebuild = None;
                 partition.voters_index = index;
                 let old = std::mem::replace(&mut partition.voters, voters.to_vec());
                 partition.former.extend(old);
@@ -197,6 +204,9 @@ impl Streams {
                 partition.former.retain(|node| !voters.contains(node));
                 partition.cancelled.retain(|node| !voters.contains(node));
             });
+            if is_rebuilt {
+                self.replace_missing_replicas(at);
+            }
             self.advance_rebalance(at);
         }
     }

@@ -1,0 +1,47 @@
+//! The part of the last replica in [`Command::TopicRebuild`]. As soon as it leads, `moves` reports
+//! the new voters and adds replicas as usual.
+
+use crate::shared::Shared;
+use base::error::Error;
+use topics::{Command, RebuildPhase, Streams};
+
+/// Takes the next step of each rebuild from this node's replicas. Returns whether there are any.
+pub(crate) async fn advance(shared: &Shared, streams: &Streams) -> Result<bool, Error> {
+    let (node, mut is_rebuilding) = (shared.control.id(), false);
+    for (&group, partition) in streams.partitions.iter() {
+        let Some(phase) = partition
+            .rebuild
+            .filter(|_| streams.last_replica(partition) == Some(node))
+        else {
+            continue;
+        };
+        is_rebuilding = true;
+        let is_broker = |node| streams.brokers.contains_key(&node);
+        let status = shared.groups.status(group).await;
+        let Some(status) = status
+            .ok()
+            .filter(|status| status.has_state && status.applied_index.0 > 0)
+        else {
+            continue;
+        };
+        match phase {
+            // A voter that is not reported yet can give the group a quorum after all.
+            RebuildPhase::Requested if !is_broker(status.leader) => {
+                let start = Command::PartitionRebuildStart { group, node };
+                shared.control.propose("", &start).await?;
+            }
+            RebuildPhase::Started if !partition.former.iter().copied().any(is_broker) => {
+                // Never act on outdated state: the rebuild may be over.
+                let view = shared.control.current_view().await?;
+                if view.streams().partitions.get(&group) == Some(partition) {
+                    shared
+                        .groups
+                        .force_sole_voter(group, partition.term)
+                        .await?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(is_rebuilding)
+}
