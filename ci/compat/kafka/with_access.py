@@ -107,9 +107,7 @@ class KafkaPython:
         if self.producer is None:
             limits = {"max_block_ms", "bootstrap_timeout_ms"} & set(KafkaProducer.DEFAULT_CONFIG)
             limits = dict.fromkeys(limits, self.seconds * 1000)
-            # Version 2 does not retry by default, and a new topic may change its leader.
-            ordered = {"retries": 50, "max_in_flight_requests_per_connection": 1}
-            self.producer = KafkaProducer(**self.config, **limits, **ordered)
+            self.producer = KafkaProducer(**self.config, **limits)
         try:
             for sent in [self.producer.send(topic, value.encode()) for value in values]:
                 sent.get(self.seconds)
@@ -194,9 +192,6 @@ def quotas():
     key, topic = key_with(*SHOP), new_topic()
     seaworthy("quota", "set", "--user", key["user"], "--produce", "100000", "--fetch", "50000")
     client, values = Client(key), [f"{at:01000}" for at in range(600)]
-    if Client is not KafkaPython:
-        # Otherwise later batches overtake one that is sent again, as in Kafka.
-        client.config["enable.idempotence"] = "true"
     began = time.time()
     client.send(topic, values)
     sent = time.time()

@@ -187,9 +187,8 @@ def topics():
     topic, client = name("admin"), admin()
     create(topic, 2, **{"retention.ms": "5000000", "min.insync.replicas": "2"})
     client.create_partitions([NewPartitions(topic, 5)])[topic].result(20)
-    # As in Kafka, the other brokers learn of a change a moment later.
     partitions = lambda: client.list_topics(topic, 10).topics[topic].partitions
-    wait_for(lambda: len(partitions()) == 5, 5, "five partitions")
+    assert len(partitions()) == 5
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
     settings = lambda: list(client.describe_configs([resource]).values())[0].result(20)
     assert settings()["retention.ms"].value == "5000000"
@@ -197,7 +196,7 @@ def topics():
     wanted = {"retention.bytes": "9000", "compression.type": "producer"}
     changed = ConfigResource(ConfigResource.Type.TOPIC, topic, wanted)
     list(client.alter_configs([changed]).values())[0].result(20)
-    wait_for(lambda: settings()["retention.bytes"].value == "9000", 5, "the new setting")
+    assert settings()["retention.bytes"].value == "9000"
     assert settings()["retention.ms"].value == "604800000"
     try:
         create(topic)
@@ -205,7 +204,7 @@ def topics():
     except Exception as error:
         assert error.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS, error
     client.delete_topics([topic])[topic].result(20)
-    wait_for(lambda: topic not in client.list_topics(timeout=10).topics, 5, "the topic is gone")
+    assert topic not in client.list_topics(timeout=10).topics
 
 
 def group_administration():

@@ -23,15 +23,12 @@ def create(topic, partitions=1, **config):
 
 
 def producer(**more):
-    if not IS_NEW:
-        # Version 2 does not retry by default. As in Kafka, other brokers may name the leader of a
-        # new topic before it is ready.
-        more = {"retries": 1000, "max_in_flight_requests_per_connection": 1} | more
     return KafkaProducer(bootstrap_servers=ADDRESS.split(","), linger_ms=5, **more)
 
 
 def reliable_producer():
-    more = {"enable_idempotence": True} if IS_NEW else {}
+    in_order = {"retries": 1000, "max_in_flight_requests_per_connection": 1}
+    more = {"enable_idempotence": True} if IS_NEW else in_order
     return producer(acks="all", retry_backoff_ms=50, **more)
 
 
@@ -162,15 +159,14 @@ def topics():
     topic, client = name("admin"), admin()
     create(topic, 2, **{"retention.ms": "5000000"})
     client.create_partitions({topic: NewPartitions(5)})
-    # As in Kafka, the other brokers learn of a change a moment later.
-    wait_for(lambda: len(client.describe_topics([topic])[0]["partitions"]) == 5, 5, "five partitions")
+    assert len(client.describe_topics([topic])[0]["partitions"]) == 5
     resource = ConfigResource(ConfigResourceType.TOPIC, topic)
     assert "5000000" in str(client.describe_configs([resource]))
     changed = ConfigResource(ConfigResourceType.TOPIC, topic, configs={"retention.bytes": "9000"})
     client.alter_configs([changed])
-    wait_for(lambda: "9000" in str(client.describe_configs([resource])), 5, "the new setting")
+    assert "9000" in str(client.describe_configs([resource]))
     client.delete_topics([topic])
-    wait_for(lambda: topic not in client.list_topics(), 5, "the topic is gone")
+    assert topic not in client.list_topics()
     client.close()
 
 

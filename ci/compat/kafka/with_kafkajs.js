@@ -14,15 +14,6 @@ const assert = (condition, why) => {
   if (!condition) throw new Error(why);
 };
 
-// As in Kafka, the other brokers learn of a change a moment later.
-async function soon(condition, why) {
-  const until = Date.now() + 5000;
-  while (!(await condition())) {
-    assert(Date.now() < until, why);
-    await new Promise((done) => setTimeout(done, 50));
-  }
-}
-
 async function read(topic, group, count) {
   const consumer = kafka.consumer({ groupId: group, sessionTimeout: 6000 });
   const messages = [];
@@ -76,14 +67,14 @@ const checks = {
     await admin.createTopics({ topics: [{ topic, numPartitions: 2 }] });
     await admin.createPartitions({ topicPartitions: [{ topic, count: 5 }] });
     const metadata = () => admin.fetchTopicMetadata({ topics: [topic] });
-    await soon(async () => (await metadata()).topics[0].partitions.length === 5, "partitions");
+    assert((await metadata()).topics[0].partitions.length === 5, "partitions");
     const configEntries = [{ name: "retention.ms", value: "5000000" }];
     const resources = [{ type: 2, name: topic, configEntries }];
     await admin.alterConfigs({ resources });
     const described = await admin.describeConfigs({ resources: [{ type: 2, name: topic }] });
     assert(JSON.stringify(described).includes("5000000"), "settings");
     await admin.deleteTopics({ topics: [topic] });
-    await soon(async () => !(await admin.listTopics()).includes(topic), "still there");
+    assert(!(await admin.listTopics()).includes(topic), "still there");
     await admin.disconnect();
   },
   "Groups: list, describe, delete": async () => {

@@ -103,7 +103,7 @@ fn topics() -> Outcome {
     };
     let more = NewPartitions::new(&topic, 5);
     all_done(block_on(admin.create_partitions([&more], &options))?)?;
-    soon(|| Ok(partitions()? == Some(5)), "no new partitions")?;
+    ensure(partitions()? == Some(5), "no new partitions")?;
     let resource = ResourceSpecifier::Topic(&topic);
     let change = AlterConfig::new(resource).set("retention.bytes", "9000");
     all_done(block_on(admin.alter_configs([&change], &options))?)?;
@@ -113,7 +113,7 @@ fn topics() -> Outcome {
         .and_then(|setting| setting.value.as_deref());
     ensure(value == Some("9000"), "the setting has not changed")?;
     all_done(block_on(admin.delete_topics(&[&topic], &options))?)?;
-    soon(|| Ok(partitions()?.is_none()), "the topic is still there")
+    ensure(partitions()?.is_none(), "the topic is still there")
 }
 
 fn config() -> Outcome<ClientConfig> {
@@ -190,16 +190,6 @@ fn name(what: &str) -> String {
 
 fn ensure(condition: bool, why: &str) -> Outcome {
     condition.then_some(()).ok_or_else(|| why.into())
-}
-
-/// As in Kafka, the other brokers learn of a change a moment later.
-fn soon(condition: impl Fn() -> Outcome<bool>, why: &str) -> Outcome {
-    let until = Instant::now() + Duration::from_secs(5);
-    while !condition()? {
-        ensure(Instant::now() < until, why)?;
-        std::thread::sleep(POLL);
-    }
-    Ok(())
 }
 
 fn all_done<T, E: std::fmt::Debug>(results: Vec<Result<T, E>>) -> Outcome {
