@@ -9,7 +9,7 @@ import time
 
 from commands import COMMANDS, Background
 from random_commands import generate
-from servers import Servers
+from servers import IS_DEGRADED, Servers
 
 PAGE = "docs/use/etcd.md"
 BEGIN, END = "<!-- table: ci/compat/etcd/run -->\n", "<!-- end of table -->\n"
@@ -104,7 +104,12 @@ def compare(sides, only):
     for command in COMMANDS:
         if only and command.needed is False and not command.text.startswith(only):
             continue
+        if IS_DEGRADED and command.text == "move-leader {member}":
+            continue  # Which member leads differs between the sides.
         (code, expected), (own_code, own) = (side.run(command) for side in sides)
+        if IS_DEGRADED and command.text.startswith("member list"):
+            # Members are listed by their ids, which differ.
+            expected, own = (sorted(text.splitlines()) for text in (expected, own))
         is_same = expected == own and (code == own_code or command.ignores is not None)
         if is_same == (command.differs is None):
             result = command.differs or "same"
@@ -116,7 +121,7 @@ def compare(sides, only):
             print(f"--- {command.text}\netcd ({code}):\n{expected}\nSeaworthy ({own_code}):\n{own}\n")
         rows.append(f"| `{command.text}` | {result} |\n")
         print(f"{command.text}: {result}", flush=True)
-    if not only:
+    if not only and not IS_DEGRADED:
         write(rows)
     return failed
 

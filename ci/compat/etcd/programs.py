@@ -61,6 +61,8 @@ CHECKS = {
         " Never two primaries, no committed row lost",
     ),
 }
+# These run a second time, with one of three managers down.
+ALSO_DEGRADED = {"etcdctl", "commands", "requests", "curl", "etcd3", "etcd3gw"}
 
 
 def write(name, row):
@@ -82,7 +84,10 @@ def check(name):
         print(f"{name}: {error.filename} is not in the path; see ci/compat/etcd/run", flush=True)
         return False
     script, *words = command.split()
-    passed = subprocess.run([sys.executable, f"{os.path.dirname(__file__)}/{script}", *words]).returncode == 0
+    line = [sys.executable, f"{os.path.dirname(__file__)}/{script}", *words]
+    passed = subprocess.run(line).returncode == 0
+    if passed and name in ALSO_DEGRADED:
+        passed = subprocess.run(line, env=os.environ | {"ETCD_DOWN": "1"}).returncode == 0
     result = "passed" if passed else "**failed**"
     print(f"{name}: {result}", flush=True)
     write(name, f"| `{name}` | {versions} | {what} | {result} |\n")

@@ -18,6 +18,8 @@ from harness import binary, until
 from harness.managers import Manager, Ports, founders
 
 PORT = int(os.environ.get("ETCD_PORT", "12379"))
+# With it, a check that asks for one server gets the first of three, and the third stays down.
+IS_DEGRADED = bool(os.environ.get("ETCD_DOWN"))
 os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"
 # By endpoint: the token of requests, and the context of those that need TLS.
 TOKENS, CONTEXTS = {}, {}
@@ -148,7 +150,10 @@ class Servers:
 
     def etcd(self, security=None):
         """`security` is None, "password" or "certificate"."""
-        endpoint = self.etcd_members(1, security)["etcd"]
+        endpoint = self.etcd_members(3 if IS_DEGRADED else 1, security)["etcd"]
+        if IS_DEGRADED:
+            self.kill("etcd3")
+            wait_for("etcd's quorum", lambda: get(endpoint, "/health"))
         if security == "password":
             for command in ("user add root:secret", "role add root", "user grant-role root root", "auth enable"):
                 output("etcdctl", "--endpoints", endpoint, *command.split())
@@ -161,6 +166,12 @@ class Servers:
 
     def managers(self, count, host=lambda _: "127.0.0.1", prefix=lambda _: (), security=None, flags=()):
         """Starts the managers n1, n2, ... and returns their endpoints for etcd's clients."""
+        if IS_DEGRADED and count == 1:
+            endpoints = self.managers(3, host, prefix, security, flags)
+            self.kill("n3")
+            del self.endpoints["n3"]
+            self.wait_until_healthy()
+            return endpoints[:1]
         if security == "certificate":
             settings = " ".join(f"--set=client_tls.{name}_file" for name in ("ca", "cert", "key"))
             flags = [*flags, *self.flags("server", settings)]

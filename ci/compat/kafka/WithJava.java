@@ -60,8 +60,11 @@ public class WithJava {
             var committed = admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata();
             expect(offsets, committed.get());
         }
+        var live = System.getenv().getOrDefault("KAFKA_DOWN", "-1").equals("-1") ? 3 : 2;
         waitFor(() -> admin.describeConsumerGroups(groups).all().get().values().stream()
-            .map(group -> group.coordinator().id()).distinct().count() == 3);
+            .map(group -> group.coordinator().id()).distinct().count() == live);
+        var brokers = admin.describeCluster().nodes().get().stream().map(Node::id).toList();
+        expect(live, admin.describeLogDirs(brokers).allDescriptions().get().size());
         waitFor(() -> admin.listGroups().all().get().stream()
             .map(GroupListing::groupId).toList().containsAll(groups));
         admin.deleteConsumerGroupOffsets(groups.get(0), offsets.keySet()).all().get();
@@ -81,8 +84,8 @@ public class WithJava {
                 });
                 for (var result : results) result.get();
                 for (var name : clients.keySet()) {
-                    waitFor(() -> admin.describeConfigs(List.of(topic)).all().get().get(topic)
-                        .get(name).value().equals(value));
+                    expect(value, admin.describeConfigs(List.of(topic)).all().get().get(topic)
+                        .get(name).value());
                 }
             }
         }

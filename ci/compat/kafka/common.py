@@ -5,6 +5,7 @@ import itertools
 import os
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -22,6 +23,8 @@ NODES = range(3)
 ADDRESS = ",".join(f"127.0.0.1:{PORT + node}" for node in NODES)
 # How often the leader is killed while a producer writes.
 KILLS = int(os.environ.get("KAFKA_KILLS", "5"))
+# The manager that stays down, if any. Clients still have its address.
+DOWN = int(os.environ.get("KAFKA_DOWN", "-1"))
 numbers = itertools.count(int(time.time() * 1000) % 100_000_000)
 
 
@@ -55,6 +58,8 @@ def start(node, host="127.0.0.1", advertised="localhost"):
 
 def kill(node, how=signal.SIGKILL):
     """Sends a signal to a manager, and waits until it has ended."""
+    if not os.path.exists(pid_file(node)):
+        return
     with open(pid_file(node)) as file:
         pid = int(file.read())
     try:
@@ -81,6 +86,20 @@ def stop(node):
 def start_all():
     for node in NODES:
         start(node)
+    if DOWN in NODES:
+        # It has replicas, leads a partition and coordinates groups when it dies.
+        seaworthy("topic", "create", "before-the-outage", "--partitions=3", "--replicas=3")
+        kill(DOWN)
+        os.remove(pid_file(DOWN))
+        wait_for(lambda: all(listed_brokers(node) == 2 for node in NODES if node != DOWN),
+                 what="the dead broker is no longer listed")
+
+
+def listed_brokers(node):
+    """The number of brokers in a manager's response to Metadata, version 1, without topics."""
+    with socket.create_connection(("127.0.0.1", PORT + node), 10) as connection:
+        connection.sendall(struct.pack(">ihhihi", 14, 3, 1, 0, 0, 0))
+        return struct.unpack(">iii", connection.makefile("rb").read(12))[2]
 
 
 def kill_all():
@@ -90,7 +109,7 @@ def kill_all():
 
 def restart(port=None):
     """Kills the manager that serves `port`, or all, and starts them again."""
-    nodes = NODES if port is None else [port - PORT]
+    nodes = [node for node in NODES if node != DOWN and port in (None, PORT + node)]
     for node in nodes:
         kill(node)
     for node in nodes:
