@@ -372,6 +372,7 @@ mod tests {
                 index,
                 term: Term(1),
                 time_ms: index,
+                feature_level: base::feature_level::MAX,
             };
             let taken = cluster.apply(&(*command).clone().into(), at).is_ok();
             // This fleet has no workers.

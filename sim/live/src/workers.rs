@@ -278,10 +278,15 @@ impl Workers {
                 .with(&NODE, name)
                 .with(&FORCE, *force)
                 .into(),
-            Command::VolumeCreate { name, worker } => {
+            Command::VolumeCreate {
+                name,
+                worker,
+                stack,
+            } => {
                 let request = VolumeRequest {
                     name: name.clone(),
                     node: worker.clone(),
+                    stack: stack.clone(),
                 };
                 Call::<CreateVolume>::new().body(&request).into()
             }

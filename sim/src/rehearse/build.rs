@@ -26,7 +26,15 @@ pub(super) async fn build(cluster: &Cluster, stage: &Stage) -> Result<Layout, St
     start_workers(cluster, stage).await?;
     for (name, machine) in &stage.blueprint.volumes {
         let (name, worker) = (name.clone(), Some(machine.clone()));
-        send_command(cluster, Command::VolumeCreate { name, worker }).await;
+        send_command(
+            cluster,
+            Command::VolumeCreate {
+                name,
+                worker,
+                stack: None,
+            },
+        )
+        .await;
     }
     create_services(cluster, stage).await?;
     create_topics(cluster, stage).await?;

@@ -139,6 +139,7 @@ async fn wrong_step(
                 name,
                 version,
                 data,
+                stack: None,
             }
         }
         (SiteBug::SkippedRevision | SiteBug::TornRevision, SiteRole::Standby) => {

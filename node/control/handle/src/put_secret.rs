@@ -40,6 +40,18 @@ impl Handle {
         is_new: bool,
         timeout: Option<Duration>,
     ) -> Result<(u64, Outcome), Error> {
+        self.put_secret_in(None, name, value, is_new, timeout).await
+    }
+
+    /// As [`Handle::put_secret`]. A new secret belongs to `stack`.
+    pub async fn put_secret_in(
+        &self,
+        stack: Option<&str>,
+        name: &str,
+        value: &Plaintext,
+        is_new: bool,
+        timeout: Option<Duration>,
+    ) -> Result<(u64, Outcome), Error> {
         check_secret(name, value.len())?;
         let vault = self.vault()?;
         let end = self.deadline(timeout);
@@ -55,6 +67,7 @@ impl Handle {
                 name: name.to_owned(),
                 version,
                 data: vault.seal(id, &key, name, version, value),
+                stack: stack.map(str::to_owned),
             };
             match self.command(&command, Some(self.time_left(end)?)).await {
                 Ok((CommandResult::Secret { version }, outcome)) => return Ok((version, outcome)),

@@ -56,7 +56,7 @@ pub fn status() -> Status {
         history_from: Revision(1),
         key_count: 0,
         is_passive: false,
-        feature_level: 1,
+        feature_level: base::feature_level::MAX,
         store_bytes: 0,
         members: vec![member(1, Role::Leader), member(2, Role::Learner)],
         read_only: false,

@@ -37,6 +37,7 @@ pub fn apply_to_copy(copy: &mut ClusterState, command: Command, now_ms: u64) -> 
         index: copy.index.saturating_add(1),
         term: Term(0),
         time_ms: now_ms,
+        feature_level: base::feature_level::MAX,
     };
     copy.apply(&command.into(), at).map_err(refusal_error)?;
     // The index becomes the id of a new service, so the next command needs another one.

@@ -75,6 +75,7 @@ impl Batch<'_> {
             index: context.index,
             term: Term(self.applied.term),
             time_ms: context.time_ms,
+            feature_level: self.meta.level(),
         }
     }
 

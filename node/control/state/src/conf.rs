@@ -146,12 +146,14 @@ impl Batch<'_> {
     }
 
     fn revoke_machine_keys(&mut self, member: NodeId, entry: &ConfEntry) -> Result<(), Error> {
+        let feature_level = self.meta.level();
         self.change_cluster(|cluster| {
             let at = EntryContext {
                 index: entry.index.0,
                 term: entry.term,
                 // A configuration change has no timestamp.
                 time_ms: cluster.newest_ms(),
+                feature_level,
             };
             cluster.change_access(at.index, |access| access.revoke_machine_keys(member, at));
         })

@@ -33,7 +33,10 @@ fn needed_by_json(json: &[u8]) -> u32 {
     if let Ok(command) = serde_json::from_slice::<access::Command>(json) {
         return command.feature_level();
     }
-    serde_json::from_slice::<topics::Command>(json).map_or(1, |command| command.feature_level())
+    if let Ok(command) = serde_json::from_slice::<topics::Command>(json) {
+        return command.feature_level();
+    }
+    fleet::Command::feature_level(json)
 }
 
 /// Why `command` must not be proposed at `level`; none if it may.
@@ -118,6 +121,7 @@ impl Batch<'_> {
             if before < feature_level::V0_2 {
                 let (members, index) = (crate::members(&self.over)?, self.applied.index);
                 self.change_cluster(|cluster| {
+                    cluster.fleet.migrate_stacks(&mut cluster.access);
                     cluster.change_access(index, |access| access.bind_machine_keys(&members));
                 })?;
             }

@@ -127,6 +127,7 @@ pub fn restart(view: &dyn View, new: Restart) -> Result<Restarted, Error> {
         index,
         term,
         time_ms: new.time_ms,
+        feature_level: batch.meta.level(),
     };
 
     batch.change_cluster(|state| {
@@ -195,6 +196,7 @@ mod tests {
         let volume = fleet::Command::VolumeCreate {
             name: "data".to_owned(),
             worker: None,
+            stack: None,
         };
         let json = volume.to_json();
         apply(&mut memory, 2, 3, Op::Cluster(ClusterOp { json }));

@@ -71,7 +71,9 @@ impl SiteCommand {
             return 1;
         };
         match serde_json::from_slice(json) {
-            Ok(SiteChange::UpdatePeer { .. }) => base::feature_level::V0_2,
+            Ok(SiteChange::UpdatePeer { .. } | SiteChange::PutSecret { stack: Some(_), .. }) => {
+                base::feature_level::V0_2
+            }
             _ => 1,
         }
     }

@@ -112,7 +112,9 @@ impl Command {
     /// The lowest feature level that allows the command.
     pub fn feature_level(&self) -> u32 {
         let is_new = match self {
-            Command::ApiKeyCreate { key } => key.member.is_some(),
+            Command::ApiKeyCreate { key } => {
+                key.member.is_some() || key.grants.iter().any(identity::rights::Grant::needs_owners)
+            }
             Command::KeysRotate { rotation } => rotation
                 .authority
                 .iter()

@@ -30,6 +30,8 @@ pub struct EntryContext {
     pub term: Term,
     /// The leader's wall clock when it proposed the entry, milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// The cluster's feature level. A rule that older replicas lack must not apply below its own.
+    pub feature_level: u32,
 }
 
 /// A refused command. Every manager refuses it alike, and nothing has changed.

@@ -35,6 +35,7 @@ pub mod request;
 pub mod rights;
 pub mod scram;
 pub mod signed_token;
+pub mod stack_scope;
 pub mod token;
 pub mod trust;
 

@@ -4,7 +4,9 @@
 //!
 //! ```text
 //! operate                        every service, key, topic, ... and the cluster itself
+//! operate:stack/shop             all that the stack `shop` owns
 //! operate:service/web-           services whose names start with `web-`
+//! exec:stack/shop                a limit can name a stack: see `stack_scope`
 //! read:key/                      all keys
 //! write:topic/logs-              append records to these topics, and nothing else
 //! host-paths:/srv/data           tasks may use this directory of their worker, and what is below
@@ -13,6 +15,7 @@
 //! A role includes the ones before it: `read`, `operate`, `admin`. No role includes a [`Right`],
 //! because each of these gives control of machines or of other people's data.
 
+use crate::stack_scope::{self, covers};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,6 +26,8 @@ use strum::{Display, EnumIter, EnumString, IntoEnumIterator, VariantNames};
 pub const GRANTS_MAX: usize = 100;
 /// Maximum length of a grant, bytes.
 pub const GRANT_BYTES_MAX: usize = 1024;
+/// The name of a stack is a DNS label.
+const STACK_NAME_BYTES_MAX: usize = 63;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
@@ -48,6 +53,23 @@ pub enum Kind {
     /// Transactional id of a Kafka producer.
     Transaction,
     Volume,
+    Network,
+}
+
+impl Kind {
+    const OF_STACKS: [Kind; 4] = [Kind::Service, Kind::Secret, Kind::Volume, Kind::Network];
+
+    pub fn can_belong_to_stack(self) -> bool {
+        Self::OF_STACKS.contains(&self)
+    }
+}
+
+/// An object with its owner, for [`Grants::migrated`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OwnedObject {
+    pub kind: Kind,
+    pub stack: Option<String>,
+    pub name: String,
 }
 
 /// A right that no role includes.
@@ -72,6 +94,17 @@ pub enum Right {
     Replicate,
     /// Run programs in the tasks of a service. Limited by the service's name.
     Exec,
+}
+
+impl Right {
+    /// The kind of the objects whose names limit it.
+    fn kind(self) -> Option<Kind> {
+        match self {
+            Right::HostCommands | Right::Exec => Some(Kind::Service),
+            Right::SecretValues => Some(Kind::Secret),
+            _ => None,
+        }
+    }
 }
 
 /// The object of a request.
@@ -100,6 +133,8 @@ pub enum Grant {
     Role(Role),
     /// The role for the objects of a kind whose names start with a prefix.
     Scoped(Role, Kind, String),
+    /// The role for all that a stack owns. `operate` includes the use of its secrets.
+    Stack(Role, String),
     /// Appending records to the topics whose names start with a prefix.
     Write(String),
     /// A right, limited to names with this prefix, or to what is below this path.
@@ -156,13 +191,65 @@ pub fn prefix_of_keys<'a>(from: &'a [u8], end: &[u8]) -> &'a [u8] {
     }
 }
 
+/// The service name whose permission stands for that of `network` at feature level 1.
+pub fn network_as_service(network: &str) -> String {
+    network.to_ascii_lowercase().replace(['_', '.'], "-")
+}
+
 impl Grant {
+    /// Whether version 0.1 would not know this grant, or would misread it.
+    pub fn needs_owners(&self) -> bool {
+        matches!(self, Grant::Stack(..) | Grant::Scoped(_, Kind::Network, _))
+            || self
+                .limit()
+                .is_some_and(|(_, limit)| stack_scope::split(limit).is_some())
+    }
+
+    /// Its kind and limit, if a stack can own such objects.
+    fn limit(&self) -> Option<(Kind, &str)> {
+        match self {
+            Grant::Scoped(_, kind, limit) if kind.can_belong_to_stack() => Some((*kind, limit)),
+            Grant::Right(right, limit) => Some((right.kind()?, limit)),
+            _ => None,
+        }
+    }
+
+    /// The same grant for objects of `stack`.
+    fn in_stack(&self, stack: &str) -> Grant {
+        let mut grant = self.clone();
+        if let Grant::Scoped(_, _, limit) | Grant::Right(_, limit) = &mut grant {
+            *limit = stack_scope::qualified(Some(stack), limit);
+        }
+        grant
+    }
+
+    /// Grants that together permit the same, and each stand for one [`Needed`].
+    fn parts(&self) -> Vec<Grant> {
+        if let Grant::Stack(role, stack) = self {
+            let roles = Kind::OF_STACKS.map(|kind| Grant::Scoped(*role, kind, String::new()));
+            let values =
+                (*role >= Role::Operate).then(|| Grant::Right(Right::SecretValues, String::new()));
+            return roles
+                .iter()
+                .chain(&values)
+                .map(|part| part.in_stack(stack))
+                .collect();
+        }
+        let plain = self
+            .limit()
+            .filter(|(_, limit)| stack_scope::split(limit).is_none());
+        let implied = plain.and_then(|(_, limit)| stack_scope::named_by(limit));
+        let implied = implied.map(|stack| self.in_stack(stack));
+        [self.clone()].into_iter().chain(implied).collect()
+    }
+
     fn permits(&self, needed: &Needed<'_>) -> bool {
         match (self, needed) {
             (Grant::Role(role), Needed::Role(least, _)) => role >= least,
             (Grant::Scoped(role, kind, prefix), Needed::Role(least, Object::Named(of, name))) => {
-                role >= least && kind == of && name.starts_with(prefix.as_bytes())
+                role >= least && kind == of && covers(*kind, prefix, name)
             }
+            (Grant::Stack(..), _) => self.parts().iter().any(|part| part.permits(needed)),
             (Grant::Write(prefix), Needed::Write(name)) => name.starts_with(prefix.as_bytes()),
             (_, Needed::Write(name)) => self.permits(&Needed::Role(
                 Role::Operate,
@@ -172,7 +259,7 @@ impl Grant {
                 is_below(path, top.as_bytes())
             }
             (Grant::Right(right, prefix), Needed::Right(wanted, name)) => {
-                right == wanted && name.starts_with(prefix.as_bytes())
+                right == wanted && right.kind().is_none_or(|kind| covers(kind, prefix, name))
             }
             _ => false,
         }
@@ -200,10 +287,10 @@ impl Grant {
         }
     }
 
-    /// What a caller needs who wants to give this grant to somebody else.
+    /// What a caller needs to give one of [`Grant::parts`] to somebody else.
     fn as_needed(&self) -> Needed<'_> {
         match self {
-            Grant::Role(role) => Needed::Role(*role, Object::Cluster),
+            Grant::Role(role) | Grant::Stack(role, _) => Needed::Role(*role, Object::Cluster),
             Grant::Scoped(role, kind, prefix) => {
                 Needed::Role(*role, Object::Named(*kind, prefix.as_bytes()))
             }
@@ -265,10 +352,72 @@ impl Grants {
         })
     }
 
+    /// Whether they give the role for objects of a kind in a stack that they name explicitly.
+    pub fn has_role_in_some_stack(&self, least: Role, kind: Kind) -> bool {
+        self.known.iter().any(|grant| match grant {
+            Grant::Stack(role, _) => *role >= least,
+            Grant::Scoped(role, of, _) => *role >= least && *of == kind && grant.needs_owners(),
+            _ => false,
+        })
+    }
+
+    /// Whether they would give the role for a new object with this name, in some stack or in none.
+    pub fn could_name(&self, role: Role, kind: Kind, name: &str) -> bool {
+        let ends = name
+            .match_indices('-')
+            .take_while(|(end, _)| *end <= STACK_NAME_BYTES_MAX);
+        ends.map(|(end, _)| Some(&name[..end]))
+            .chain([None])
+            .any(|stack| {
+                let name = stack_scope::qualified(stack, name);
+                self.check(&Needed::Role(role, Object::Named(kind, name.as_bytes())))
+                    .is_ok()
+            })
+    }
+
+    /// Grants of feature level 1, with explicit ones for the stacks and networks among `objects`
+    /// that their prefixes included. A prefix that names a stack does not get other stacks.
+    pub fn migrated(&self, objects: &BTreeSet<OwnedObject>) -> Grants {
+        let stacks =
+            BTreeSet::from_iter(objects.iter().filter_map(|object| object.stack.as_deref()));
+        let mut migrated = self.clone();
+        for grant in &self.known {
+            let Some((kind, prefix)) = grant.limit().filter(|(_, prefix)| !prefix.is_empty())
+            else {
+                continue;
+            };
+            let names_stack =
+                stack_scope::named_by(prefix).is_some_and(|name| stacks.contains(name));
+            for object in objects
+                .iter()
+                .filter(|object| !names_stack || object.stack.is_none())
+            {
+                if object.kind == Kind::Network {
+                    let service = network_as_service(&object.name);
+                    if grant.permits(&Needed::Role(
+                        Role::Operate,
+                        Object::Named(Kind::Service, service.as_bytes()),
+                    )) {
+                        migrated.known.insert(Grant::Scoped(
+                            Role::Operate,
+                            Kind::Network,
+                            object.name.clone(),
+                        ));
+                    }
+                } else if object.kind == kind && object.name.starts_with(prefix) {
+                    migrated
+                        .known
+                        .extend(object.stack.iter().map(|stack| grant.in_stack(stack)));
+                }
+            }
+        }
+        migrated
+    }
+
     /// Checks whether the owner of these grants may give `others` to somebody: nobody can give more
     /// than they have.
     pub fn check_includes(&self, others: &Grants) -> Result<(), MissingRight> {
-        let mut others = others.known.iter();
+        let mut others = others.known.iter().flat_map(Grant::parts);
         others.try_for_each(|grant| self.check(&grant.as_needed()))
     }
 
@@ -305,6 +454,7 @@ impl fmt::Display for Grant {
         match self {
             Grant::Role(role) => write!(out, "{role}"),
             Grant::Scoped(role, kind, prefix) => write!(out, "{role}:{kind}/{prefix}"),
+            Grant::Stack(role, stack) => write!(out, "{role}:stack/{stack}"),
             Grant::Write(prefix) => write!(out, "write:topic/{prefix}"),
             Grant::Right(right, prefix) if prefix.is_empty() => write!(out, "{right}"),
             Grant::Right(right, prefix) => write!(out, "{right}:{prefix}"),
@@ -335,6 +485,15 @@ impl FromStr for Grant {
             let Some(limit) = limit else {
                 return Ok(Grant::Role(role));
             };
+            if let Some(stack) = limit.strip_prefix("stack/") {
+                let is_plain = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+                if stack.is_empty() || stack.ends_with('-') || !stack.bytes().all(is_plain) {
+                    return Err(InvalidGrant(format!(
+                        "{text:?}: write the full name of one stack, such as `{name}:stack/shop`"
+                    )));
+                }
+                return Ok(Grant::Stack(role, stack.to_owned()));
+            }
             let scope = limit.split_once('/');
             let scope = scope.and_then(|(kind, prefix)| Some((kind.parse().ok()?, prefix)));
             let (kind, prefix) = scope.ok_or_else(|| unknown_kind(text, name))?;
@@ -364,7 +523,7 @@ impl FromStr for Grant {
 fn unknown_kind(text: &str, role: &str) -> InvalidGrant {
     let kinds = Kind::VARIANTS.join(", ");
     InvalidGrant(format!(
-        "{text:?}: write `{role}:KIND/PREFIX`, where KIND is one of {kinds}"
+        "{text:?}: write `{role}:stack/NAME` or `{role}:KIND/PREFIX`, where KIND is one of {kinds}"
     ))
 }
 

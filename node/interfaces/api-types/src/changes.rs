@@ -21,6 +21,8 @@ pub enum Change {
         name: String,
         /// Length of the value.
         bytes: usize,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stack: Option<String>,
     },
     PutService {
         spec: Box<Spec>,

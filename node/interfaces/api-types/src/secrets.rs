@@ -9,12 +9,15 @@ use service::check::SECRET_NAME_PATTERN;
 /// Creates a secret. Has no `Debug` because it holds the value.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(example = SecretRequest { name: "key".to_owned(), value: "aGVsbG8=".to_owned() })]
+#[schemars(example = SecretRequest { name: "key".to_owned(), value: "aGVsbG8=".to_owned(), stack: None })]
 pub struct SecretRequest {
     #[schemars(pattern(SECRET_NAME_PATTERN))]
     pub name: String,
     /// The value in base64.
     pub value: String,
+    /// The stack that will own it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 /// A new value for a secret. Has no `Debug` because it holds the value.
@@ -46,6 +49,9 @@ pub struct SecretCompared {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretInfo {
     pub name: String,
+    /// The stack that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
     /// Latest version, starting at 1.
     pub version: u64,
     /// Length of the latest value, bytes.

@@ -280,4 +280,7 @@ pub struct SiteSecret {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub sealed: Option<secrets::Sealed>,
+    /// The stack that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }

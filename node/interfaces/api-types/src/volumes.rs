@@ -9,13 +9,16 @@ use service::check::NAME_PATTERN;
 /// Creates a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(example = VolumeRequest { name: "data".to_owned(), node: None })]
+#[schemars(example = VolumeRequest { name: "data".to_owned(), node: None, stack: None })]
 pub struct VolumeRequest {
     #[schemars(pattern(NAME_PATTERN))]
     pub name: String,
     /// Name of the worker for the volume; absent: the worker of its first task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// The stack that will own it; absent: that of the service that mounts it first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -51,7 +54,7 @@ pub struct VolumeInfo {
     /// The path of the node for which it stands. Its files are never copied or deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_path: Option<String>,
-    /// The stack that used it first.
+    /// The stack that owns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
 }

@@ -596,6 +596,7 @@ impl FakeReplica {
             index: self.index,
             term: Term(2),
             time_ms: 1_000,
+            feature_level: base::feature_level::MAX,
         };
         let command = state::ClusterCommand::from_json(&command.json).unwrap();
         let is_audit = matches!(

@@ -149,7 +149,10 @@ async fn follow_secret(
     service::check::secret_name(name).map_err(conflict)?;
     let handle = &context.handle;
     let Some(SiteSecret {
-        version, sealed, ..
+        version,
+        sealed,
+        stack,
+        ..
     }) = secret
     else {
         return context
@@ -163,8 +166,15 @@ async fn follow_secret(
     let value = value.filter(|value| value.len() <= secrets::VALUE_BYTES_MAX);
     let value =
         value.ok_or_else(|| conflict(format!("cannot decrypt secret {name} of the primary")))?;
-    let own = handle.open_secret(&handle.cluster(), name).await?;
-    if own.is_some_and(|own| own.0 == version && own.1 == value) {
+    let stack = stack.filter(|_| handle.status().feature_level >= base::feature_level::V0_2);
+    let cluster = handle.cluster();
+    let has_same_owner = cluster
+        .fleet
+        .secrets
+        .get(name)
+        .is_some_and(|own| own.stack == stack);
+    let own = handle.open_secret(&cluster, name).await?;
+    if has_same_owner && own.is_some_and(|own| own.0 == version && own.1 == value) {
         return Ok(());
     }
     let data = handle.seal_secret(name, version, &value).await?;
@@ -174,6 +184,7 @@ async fn follow_secret(
             name,
             version,
             data,
+            stack,
         })
         .await
 }

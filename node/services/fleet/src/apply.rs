@@ -2,8 +2,8 @@
 //!
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
-//! `acme`; `transfers`, moves and imports of volumes; `events`; `invariants`, what no command may
-//! do.
+//! `acme`; `transfers`, moves and imports of volumes; `stacks`, ownership; `events`; `invariants`,
+//! what no command may do.
 
 mod acme;
 mod breakers;
@@ -14,6 +14,7 @@ mod register;
 mod secrets;
 mod service_size;
 mod services;
+mod stacks;
 mod standby;
 mod traffic;
 mod transfers;
@@ -86,9 +87,11 @@ impl Fleet {
             } => self.set_worker(name, *availability, labels, at),
             Command::WorkerRemove { name, force } => self.remove_worker(name, *force, at),
             Command::Plan { term, changes } => Ok(self.plan(*term, changes, at)),
-            Command::VolumeCreate { name, worker } => {
-                self.create_volume(name, worker.as_deref(), at)
-            }
+            Command::VolumeCreate {
+                name,
+                worker,
+                stack,
+            } => self.create_volume(name, worker.as_deref(), stack.as_deref(), at),
             Command::VolumeRemove { name } => self.remove_volume(name, at),
             Command::VolumeMove {
                 name,
@@ -107,7 +110,8 @@ impl Fleet {
                 name,
                 version,
                 data,
-            } => self.put_secret(name, *version, data, &access.keyring, at),
+                stack,
+            } => self.put_secret(name, *version, data, stack.as_deref(), &access.keyring, at),
             Command::SecretRemove { name } => self.remove_secret(name, at),
             Command::SecretReseal {
                 name,

@@ -148,6 +148,9 @@ pub enum Command {
         /// Name of the worker that holds it. None: the worker of its first task.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         worker: Option<String>,
+        /// Its owner. None: the stack of the service that mounts it first.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stack: Option<String>,
     },
     /// Deletes a volume that no service or task uses, or whose worker was removed.
     /// Services that still use the name start with an empty volume elsewhere.
@@ -182,6 +185,9 @@ pub enum Command {
         /// One more than the newest version. Refused if that version exists.
         version: u64,
         data: Version,
+        /// The owner of a new secret.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stack: Option<String>,
     },
     /// Removes a secret that no service uses.
     SecretRemove { name: String },
@@ -231,7 +237,30 @@ enum OnlyServiceCreate {
     ServiceCreate,
 }
 
+/// Only what decides the feature level of a command, so that large ones are not built twice.
+#[derive(Deserialize)]
+struct WithOwner {
+    #[serde(rename = "type")]
+    _type: CreatesOwned,
+    stack: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum CreatesOwned {
+    VolumeCreate,
+    SecretPut,
+}
+
 impl Command {
+    /// The lowest feature level that allows the command with this JSON.
+    pub fn feature_level(json: &[u8]) -> u32 {
+        match serde_json::from_slice(json) {
+            Ok(WithOwner { stack: Some(_), .. }) => base::feature_level::V0_2,
+            _ => 1,
+        }
+    }
+
     /// Whether it changes what users have stored. The others are what the cluster does by itself,
     /// and what an operator may need while it is read-only.
     pub fn changes_data(&self) -> bool {

@@ -13,6 +13,9 @@ pub struct Secret {
     pub updated_ms: u64,
     /// The newest version and those that tasks still use, by number from 1.
     pub versions: BTreeMap<u64, Version>,
+    /// Its owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,10 +38,9 @@ impl Fleet {
     pub fn secret_users(&self, name: &str) -> Vec<&str> {
         let services = self.view.services.values();
         let users = services.filter(|service| {
-            service.versions().map(|version| &version.spec).any(|spec| {
-                spec.secret_names().any(|secret| secret == name)
-                    || spec.certificates().any(|certificate| certificate == name)
-            })
+            service
+                .versions()
+                .any(|version| version.spec.uses_secret(name))
         });
         users.map(|service| &*service.current.spec.name).collect()
     }

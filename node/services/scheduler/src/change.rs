@@ -210,7 +210,8 @@ impl ClusterView {
                 (volume.copy, volume.size_bytes) = (Some(id), mount.size_bytes);
                 volume.worker_path.clone_from(&mount.worker_path);
                 let service = self.services.get(&task.service);
-                volume.stack = service.and_then(|service| service.current.spec.stack.clone());
+                let stack = service.and_then(|service| service.current.spec.stack.clone());
+                volume.stack = volume.stack.take().or(stack);
             }
         }
     }

@@ -258,7 +258,7 @@ pub struct Volume {
     /// The path of its worker for which it stands. It has no files of its own then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_path: Option<String>,
-    /// The stack of its first task.
+    /// Its owner: the stack for which it was created, or else that of its first task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
 }

@@ -57,3 +57,12 @@ pub fn name_and_slot(name: &str) -> Option<(&str, u64)> {
     let (service, slot) = name.rsplit_once('.')?;
     Some((service, slot.parse().ok()?))
 }
+
+/// Follows the name of a stack in the names of the secrets that `apply` uploads.
+pub const UPLOAD_MARK: &str = "-apply.";
+
+/// The stack for which `apply` has uploaded a secret at feature level 1, which records no owners.
+pub fn stack_of_upload(secret: &str) -> Option<&str> {
+    let (stack, _) = secret.split_once(UPLOAD_MARK)?;
+    check::name("", stack).is_ok().then_some(stack)
+}

@@ -119,6 +119,15 @@ impl Mount {
         mount
     }
 
+    /// Whether the tasks of some slot get the volume `name`.
+    pub fn can_mean(&self, name: &str) -> bool {
+        if self.per_replica {
+            volume_slot(name).is_some_and(|slot| self.of_slot(slot).volume == name)
+        } else {
+            self.volume == name
+        }
+    }
+
     /// For a result of [`Mount::of_slot`]: the name in the service's specification.
     pub fn declared_name(&self) -> &str {
         let parts = self.volume.rsplit_once('-').filter(|_| self.per_replica);

@@ -27,6 +27,11 @@ pub fn full_name(stack: Option<&str>, name: &str) -> String {
     }
 }
 
+/// The inverse of [`full_name`].
+pub fn stack_of(network: &str) -> Option<&str> {
+    network.split_once('_').map(|(stack, _)| stack)
+}
+
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
@@ -46,14 +51,10 @@ impl Spec {
         self.container.networks.clone()
     }
 
-    /// The networks that it needs a right to join. Anybody can name a stack, so the name of the
-    /// service must show that the stack is its own.
+    /// The networks that it needs a permission to join: those that its stack does not own.
     pub fn foreign_networks(&self) -> Networks {
         let is_own = |network: &str| match &self.stack {
-            Some(stack) => {
-                self.name.starts_with(&format!("{stack}-"))
-                    && network.starts_with(&full_name(Some(stack), ""))
-            }
+            Some(stack) => stack_of(network) == Some(stack),
             None => network == DEFAULT,
         };
         let mut networks = self.networks();
@@ -98,10 +99,10 @@ mod tests {
     }
 
     #[test]
-    fn naming_a_stack_does_not_make_its_networks_ones_own() {
+    fn networks_of_other_stacks_are_foreign() {
         let mut web = spec("shop-web", &["shop_back", "edge"]);
         assert!(web.foreign_networks().iter().eq(["edge"]));
-        web.name = "thief".to_owned();
+        web.stack = Some("sho".to_owned());
         assert_eq!(web.foreign_networks(), web.networks());
         assert!(spec("web", &[]).foreign_networks().is_empty());
     }

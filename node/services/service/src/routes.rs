@@ -112,6 +112,19 @@ impl Route {
         (rest.is_empty() || rest.starts_with('/')).then_some(self.prefix().len())
     }
 
+    /// Whether both match exactly the same requests.
+    pub fn has_same_requests(&self, other: &Route) -> bool {
+        self.host == other.host && self.port() == other.port() && self.prefix() == other.prefix()
+    }
+
+    /// Whether `other` is for a host name of this route. `*` is only the fallback of its port.
+    pub fn owns_host_of(&self, other: &Route) -> bool {
+        if self.host == "*" {
+            return other.host == "*" && self.port() == other.port();
+        }
+        self.match_host(&other.host).is_some()
+    }
+
     fn prefix(&self) -> &str {
         self.path.trim_end_matches('/')
     }
@@ -216,6 +229,12 @@ impl Spec {
     /// The secrets with the certificates of the routes.
     pub fn certificates(&self) -> impl Iterator<Item = Cow<'_, str>> {
         self.routes.iter().filter_map(Route::secret)
+    }
+
+    /// Whether its tasks or routes need the secret `name`.
+    pub fn uses_secret(&self, name: &str) -> bool {
+        self.secret_names().any(|secret| secret == name)
+            || self.certificates().any(|certificate| certificate == name)
     }
 
     /// The hosts for which the cluster orders certificates.

@@ -609,6 +609,7 @@ mod tests {
         let command = fleet::Command::VolumeCreate {
             name: name.to_owned(),
             worker: None,
+            stack: None,
         };
         fleet_entry(index, &command)
     }

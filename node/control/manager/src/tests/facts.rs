@@ -128,6 +128,7 @@ async fn setting_the_clock_ahead_fails_no_task() {
     let volume = Command::VolumeCreate {
         name: "any".to_owned(),
         worker: None,
+        stack: None,
     };
     world.command(volume).await;
     world.pass(200).await;

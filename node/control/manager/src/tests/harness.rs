@@ -352,6 +352,7 @@ impl ReplicaState {
             index: self.index,
             term,
             time_ms: self.index + self.ahead_ms,
+            feature_level: base::feature_level::MAX,
         };
         let done = match self.cluster.apply(&command, at) {
             Ok(done) => Done::Cluster(ClusterDone {

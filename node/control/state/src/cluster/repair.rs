@@ -134,6 +134,7 @@ mod tests {
                 index,
                 term,
                 time_ms,
+                feature_level: base::feature_level::MAX,
             };
             let result = cluster.apply(&command.into(), at);
             result.map(drop).map_err(|refused| refused.message)

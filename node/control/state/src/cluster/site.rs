@@ -148,9 +148,15 @@ impl ClusterState {
                 name,
                 version,
                 data,
-            } => self
-                .fleet
-                .replace_secret(name, *version, data, &self.access.keyring, at)?,
+                stack,
+            } => self.fleet.replace_secret(
+                name,
+                *version,
+                data,
+                stack.as_deref(),
+                &self.access.keyring,
+                at,
+            )?,
             SiteChange::RemoveSecret(name) => self.fleet.drop_secret(name),
             SiteChange::Topics(change) => return self.follow_topics(change, at),
         }
@@ -361,10 +367,14 @@ impl ClusterState {
 
     fn set_peer_key(&mut self, key: Option<&Version>, at: EntryContext) -> Result<(), Refused> {
         match key {
-            Some(key) => {
-                self.fleet
-                    .replace_secret(PEER_KEY_SECRET, 1, key, &self.access.keyring, at)?
-            }
+            Some(key) => self.fleet.replace_secret(
+                PEER_KEY_SECRET,
+                1,
+                key,
+                None,
+                &self.access.keyring,
+                at,
+            )?,
             None => self.fleet.drop_secret(PEER_KEY_SECRET),
         }
         Ok(())

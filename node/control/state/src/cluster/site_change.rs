@@ -75,6 +75,8 @@ pub enum SiteChange {
         name: String,
         version: u64,
         data: Version,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stack: Option<String>,
     },
     RemoveSecret(String),
     Topics(Box<TopicChange>),

@@ -664,6 +664,7 @@ fn a_read_only_cluster_refuses_changes_until_its_time_is_over() {
         cluster(&fleet::Command::VolumeCreate {
             name: name.to_owned(),
             worker: None,
+            stack: None,
         })
     };
     assert_eq!(at(100, set(true, Some(50))), None);

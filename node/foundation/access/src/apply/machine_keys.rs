@@ -6,7 +6,9 @@ use crate::records::Key;
 use base::member::Member;
 use base::records::EntryContext;
 use base::types::NodeId;
+use identity::rights::OwnedObject;
 use identity::{ApiKey, Grants};
+use std::collections::BTreeSet;
 
 impl Access {
     /// Revokes the keys of `member`, even the last admin API key: `key admin` works on every
@@ -27,6 +29,16 @@ impl Access {
         for key in self.unrevoked_keys(is_permanent_admin) {
             if let member @ Some(_) = namesake(&key, members) {
                 self.put_api_key(ApiKey { member, ..key });
+            }
+        }
+    }
+
+    /// Migrates the grants of feature level 1: see [`Grants::migrated`].
+    pub fn migrate_grants(&mut self, objects: &BTreeSet<OwnedObject>) {
+        for key in self.unrevoked_keys(|_| true) {
+            let grants = key.grants.migrated(objects);
+            if grants != key.grants {
+                self.put_api_key(ApiKey { grants, ..key });
             }
         }
     }

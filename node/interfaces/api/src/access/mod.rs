@@ -23,6 +23,7 @@ pub(crate) mod credentials;
 pub(crate) mod exposure;
 pub(crate) mod joining;
 pub(crate) mod reserved_ports;
+pub(crate) mod stacks;
 pub(crate) mod tokens;
 
 #[cfg(test)]
@@ -31,26 +32,29 @@ mod audit_tests;
 mod credential_tests;
 #[cfg(test)]
 pub(crate) mod http_tests;
+#[cfg(test)]
+mod stacks_tests;
 
 use crate::access::caller::{Caller, Credential, identify};
+use crate::access::stacks::StackAccess;
 use crate::keys::key_range;
 use crate::keys::txn::txn_command;
 use crate::server::request::ApiRequest;
-use crate::services::secrets;
 use crate::workers::access as worker_access;
 use access::{AuthMode, TokenRole};
 use api_types::changes::{Change, ChangesRequest};
 use api_types::operation::ExtraRight;
 use api_types::operations::Id;
 use api_types::params::{
-    FORCE, GROUP, KEY, NAME_PREFIX, OF_SERVICE, Param, SECRET, SERVICE, TASK, TO_VERSION, TOPIC,
-    VOLUME, WATCHED_KEY,
+    CONSISTENCY, FORCE, GROUP, KEY, NAME_PREFIX, OF_SERVICE, Param, SECRET, SERVICE, TASK,
+    TO_VERSION, TOPIC, WATCHED_KEY,
 };
 use api_types::streams::ResetRequest;
 use api_types::tokens::TokenRequest;
 use api_types::txn::TxnRequest;
 use api_types::{Role, Route};
 use base::error::{Code, Error};
+use base::types::Consistency;
 use bytes::Bytes;
 use fleet::Fleet;
 pub(crate) use handle::Checked;
@@ -73,7 +77,7 @@ struct Named {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Everything,
-    /// Only objects whose names start with the prefixes of the caller's rights.
+    /// Only the stacks and name prefixes of the caller's permissions.
     Limited,
 }
 
@@ -91,12 +95,31 @@ pub(crate) async fn check(call: &ApiRequest) -> Result<Scope, Error> {
     match mode_for(call) {
         AuthMode::Off => Ok(Scope::Everything),
         AuthMode::Required => match authorize(&cluster, call) {
+            // The object, or a secret that it uses, may be newer than this node's state.
+            Err(_)
+                if call.route.kind.is_some_and(Kind::can_belong_to_stack)
+                    && identify(&cluster, call).is_ok_and(|caller| caller.is_known()) =>
+            {
+                let consistency = if call.route.has(&CONSISTENCY.info) {
+                    call.consistency()?
+                } else {
+                    Consistency::Linearizable
+                };
+                let (newest, _) = call
+                    .api
+                    .handle
+                    .read_cluster(consistency, call.timeout())
+                    .await?;
+                authorize(&newest, call)
+            }
             // `check_caller` lets everybody pass while this node has not applied the mode.
             Err(_) => authorize(&*caller::deciding_fleet(call).await?, call),
             permitted => permitted,
         },
         AuthMode::Warn => {
-            if let Err(error) = authorize(&cluster, call) {
+            if let Err(error) = authorize(&cluster, call)
+                && error.code != Code::NotFound
+            {
                 call.api.warn_unauthorized(call.route.name, &error);
             }
             Ok(Scope::Everything)
@@ -237,23 +260,12 @@ fn check_role(
     if caller.grants.check(&everything).is_ok() {
         return Ok(Scope::Everything);
     }
+    if let Some(kind) = call.route.kind.filter(|kind| kind.can_belong_to_stack()) {
+        StackAccess::new(fleet, call, caller).check_request(call, role, kind)?;
+        return Ok(Scope::Limited);
+    }
     match call.route.id {
         Id::Transact => check_transaction(call, caller)?,
-        Id::CheckChanges => check_changes(call, caller)?,
-        Id::MoveVolume => {
-            let check = |name: &str| {
-                caller.check(&Needed::Role(
-                    role,
-                    Object::Named(Kind::Volume, name.as_bytes()),
-                ))
-            };
-            let name = call.required(&VOLUME);
-            check(&name)?;
-            fleet
-                .joined_volumes(&name)
-                .iter()
-                .try_for_each(|joined| check(joined))?;
-        }
         _ if call.route.extra_right == Some(ExtraRight::Replicate) && caller.is_known() => {}
         // Every key permits what clients need to find the leader.
         Id::ShowCluster | Id::Discover if caller.is_known() => {}
@@ -269,7 +281,7 @@ fn check_role(
         Id::OpenSession | Id::CloseSession if caller.may_write_keys() => {}
         // The handler of a revocation checks the keys of the lease.
         Id::GrantLease | Id::KeepLease | Id::RevokeLease if caller.may_write_keys() => {}
-        _ => match object(fleet, call)? {
+        _ => match object(call)? {
             Some((kind, name)) => caller.check(&Needed::Role(role, Object::Named(kind, &name)))?,
             None => caller.check(&everything)?,
         },
@@ -279,19 +291,16 @@ fn check_role(
 
 /// The object of a request, or the prefix of the names of several; none for the cluster. The list
 /// of operations has its kind, and parameters or the body have its name.
-fn object(fleet: &Fleet, call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
+fn object(call: &ApiRequest) -> Result<Option<(Kind, Bytes)>, Error> {
     let Some(kind) = call.route.kind else {
         return Ok(None);
     };
     let name = match kind {
         Kind::Key => Some(keys(call)?),
-        Kind::Service => service_name(fleet, call)?.map(Bytes::from),
-        Kind::Secret => Some(Bytes::from(name(call, &SECRET)?)),
-        Kind::Volume => Some(Bytes::from(name(call, &VOLUME)?)),
         Kind::Topic => Some(Bytes::from(name(call, &TOPIC)?)),
         Kind::Group => Some(Bytes::from(name(call, &GROUP)?)),
-        // Only the Kafka protocol has transactions.
-        Kind::Transaction => None,
+        // Only the Kafka protocol has transactions, and `stacks` checks the others.
+        Kind::Transaction | Kind::Service | Kind::Secret | Kind::Volume | Kind::Network => None,
     };
     Ok(name.map(|name| (kind, name)))
 }
@@ -304,11 +313,7 @@ fn name(call: &ApiRequest, in_path: &Param<String>) -> Result<String, Error> {
     if call.route.has(&NAME_PREFIX.info) {
         return Ok(call.get(&NAME_PREFIX).unwrap_or_default());
     }
-    // An error of `json` could contain a part of a secret.
-    match call.route.kind {
-        Some(Kind::Secret) => Ok(secrets::body::<Named>(call)?.name),
-        _ => Ok(call.json::<Named>()?.name),
-    }
+    Ok(call.json::<Named>()?.name)
 }
 
 /// As [`name`]; for requests about tasks and events, the name of their service. None if they are
@@ -367,24 +372,6 @@ fn check_transaction(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error
         })
 }
 
-fn check_changes(call: &ApiRequest, caller: &Caller<'_>) -> Result<(), Error> {
-    let check = |object| caller.check(&Needed::Role(rights::Role::Operate, object));
-    let ChangesRequest { changes } = call.json()?;
-    if changes.is_empty() {
-        return check(Object::Cluster);
-    }
-    changes.iter().try_for_each(|change| {
-        let (kind, name) = match change {
-            Change::CreateSecret { name, .. } => (Kind::Secret, name),
-            Change::PutService { spec } => (Kind::Service, &spec.name),
-            Change::RestartService { name } | Change::RemoveService { name } => {
-                (Kind::Service, name)
-            }
-        };
-        check(Object::Named(kind, name.as_bytes()))
-    })
-}
-
 /// Checks what the operation needs besides its role.
 fn check_extra_right(
     cluster: &ClusterState,
@@ -394,24 +381,29 @@ fn check_extra_right(
     let Some(right) = call.route.extra_right else {
         return Ok(());
     };
-    let check_new_spec = |spec: &Spec| {
-        check_spec(spec, caller)?;
-        check_plain_routes(spec, cluster, caller)?;
+    let mut objects = StackAccess::new(&cluster.fleet, call, caller);
+    let check_new_spec = |objects: &StackAccess<'_>, spec: &Spec| {
+        objects.check_spec(spec)?;
+        objects.check_routes(spec)?;
+        check_plain_routes(spec, cluster, objects)?;
         let Some(port) = reserved_ports::find(spec, cluster, &call.api) else {
             return Ok(());
         };
-        let checked = caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()));
+        let checked = objects.check_right(Right::HostCommands, spec);
         let hint = format!("port {port} is privileged, or a node uses it: choose another one");
         checked.map_err(|error| error.hint(hint))
     };
     match right {
-        ExtraRight::Spec => check_new_spec(&call.json()?),
+        ExtraRight::Spec => check_new_spec(&objects, &call.json()?),
         ExtraRight::SpecsOfChanges => {
-            let ChangesRequest { changes } = call.json()?;
-            changes.iter().try_for_each(|change| match change {
-                Change::PutService { spec } => check_new_spec(spec),
-                _ => Ok(()),
-            })
+            for change in call.json::<ChangesRequest>()?.changes {
+                match change {
+                    Change::CreateSecret { name, stack, .. } => objects.add_secret(name, stack),
+                    Change::PutService { spec } => check_new_spec(&objects, &spec)?,
+                    Change::RestartService { .. } | Change::RemoveService { .. } => {}
+                }
+            }
+            Ok(())
         }
         ExtraRight::PreviousSpec => {
             let service = cluster.fleet.service(&call.required(&SERVICE));
@@ -419,7 +411,7 @@ fn check_extra_right(
                 Some(version) => cluster.fleet.specs.get(&(service.id, version)),
                 None => service.rollback_target().map(|target| &target.spec),
             });
-            target.map_or(Ok(()), |spec| check_new_spec(spec))
+            target.map_or(Ok(()), |spec| check_new_spec(&objects, spec))
         }
         ExtraRight::Exec => {
             let task = cluster.fleet.view.tasks.get(&call.required(&TASK));
@@ -428,13 +420,10 @@ fn check_extra_right(
             let Some(spec) = spec else {
                 return check_all_rights(caller);
             };
-            caller.check(&Needed::Right(Right::Exec, spec.name.as_bytes()))?;
-            check_spec(spec, caller)
+            objects.check_right(Right::Exec, spec)?;
+            objects.check_spec(spec)
         }
-        ExtraRight::SecretValue => {
-            let name = call.required(&SECRET);
-            caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))
-        }
+        ExtraRight::SecretValue => objects.check_secret_value(&call.required(&SECRET)),
         ExtraRight::ForcedRemoval if !call.flag(&FORCE) => Ok(()),
         ExtraRight::ForcedRemoval => caller.check(&Needed::Right(Right::ForcedRemoval, b"")),
         // The answer has offsets of the topic. Without one, the group may have read any topic.
@@ -459,7 +448,7 @@ fn check_extra_right(
 fn check_plain_routes(
     spec: &Spec,
     cluster: &ClusterState,
-    caller: &Caller<'_>,
+    objects: &StackAccess<'_>,
 ) -> Result<(), Error> {
     if spec.routes.is_empty() {
         return Ok(());
@@ -468,7 +457,7 @@ fn check_plain_routes(
     for route in &spec.routes {
         if route.certificate.is_none() && hosts.contains(route.host.as_str()) {
             let secret = service::routes::acme_secret(&route.host);
-            caller.check(&Needed::Right(Right::SecretValues, secret.as_bytes()))?;
+            objects.check_secret_value(&secret)?;
         }
     }
     Ok(())
@@ -477,48 +466,6 @@ fn check_plain_routes(
 fn check_all_rights(caller: &Caller<'_>) -> Result<(), Error> {
     let all = caller.grants.check_includes(&Grants::all());
     all.map_err(|missing| caller.refusal(&missing))
-}
-
-/// Checks what the tasks of a service get from their worker and from the cluster.
-fn check_spec(spec: &Spec, caller: &Caller<'_>) -> Result<(), Error> {
-    match &spec.image {
-        None => caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()))?,
-        Some(image) => {
-            if let Some(path) = host_path(image) {
-                caller.check(&Needed::Right(Right::HostPaths, path.as_bytes()))?;
-            }
-        }
-    }
-    for bind in &spec.container.binds {
-        caller.check(&Needed::Right(Right::HostPaths, bind.source.as_bytes()))?;
-    }
-    if spec.container.controls_host() {
-        caller.check(&Needed::Right(Right::HostCommands, spec.name.as_bytes()))?;
-    }
-    // An alias takes the calls of the whole stack to that host, and anybody can name a stack.
-    if let Some(stack) = &spec.stack
-        && !spec.container.aliases.is_empty()
-    {
-        let prefix = format!("{stack}-");
-        let services = Object::Named(Kind::Service, prefix.as_bytes());
-        caller.check(&Needed::Role(rights::Role::Operate, services))?;
-    }
-    // A key for the services `shop-` may join the networks `shop_`.
-    for network in spec.foreign_networks() {
-        let name = network.to_ascii_lowercase().replace(['_', '.'], "-");
-        let service = Object::Named(Kind::Service, name.as_bytes());
-        caller.check(&Needed::Role(rights::Role::Operate, service))?;
-    }
-    let mounted = spec.volumes.iter().map(|mount| &mount.volume);
-    for name in mounted.chain(&spec.placement.with_volumes) {
-        let volume = Object::Named(Kind::Volume, name.as_bytes());
-        caller.check(&Needed::Role(rights::Role::Operate, volume))?;
-    }
-    for name in spec.certificates() {
-        caller.check(&Needed::Right(Right::SecretValues, name.as_bytes()))?;
-    }
-    spec.secret_names()
-        .try_for_each(|name| caller.check(&Needed::Right(Right::SecretValues, name.as_bytes())))
 }
 
 /// The path of an image that is read from the worker's disk: `rootfs:PATH` or `oci:PATH:TAG`.

@@ -24,7 +24,10 @@ pub(crate) async fn check(call: ApiRequest, body: ChangesRequest) -> Result<Read
     for change in body.changes {
         let condition = PutCondition::None;
         let command = match change {
-            Change::CreateSecret { name, bytes } => {
+            Change::CreateSecret { name, bytes, stack } => {
+                copy.fleet
+                    .check_new_secret(&name, stack.as_deref())
+                    .map_err(refusal_error)?;
                 handle::check_secret(&name, bytes)?;
                 new_secrets += 1;
                 let room = copy.fleet.check_room_for_secrets(new_secrets);

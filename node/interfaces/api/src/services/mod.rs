@@ -18,6 +18,7 @@ mod list_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use crate::access::stacks::Visibility;
 use crate::server::lists::{has_label, is_called, page};
 use crate::server::reply::Reply;
 use crate::server::request::{ApiRequest, invalid, not_found};
@@ -36,6 +37,7 @@ use base::error::{Code, Error};
 use base::records::CommandResult;
 use base::types::{ServiceId, TaskId};
 use fleet::{Command, Fleet, PutCondition};
+use identity::rights::Kind;
 use scheduler::model::{Service, Task};
 use service::{Spec, State};
 use state::ClusterState;
@@ -211,31 +213,41 @@ pub(crate) fn unexpected_outcome(done: &CommandResult) -> Error {
 pub(crate) struct ServiceFilter {
     name_prefix: String,
     label: Option<String>,
+    visible: Visibility,
 }
 
 impl ServiceFilter {
-    pub(crate) fn of(call: &ApiRequest) -> Self {
-        ServiceFilter {
+    pub(crate) fn of(call: &ApiRequest) -> Result<Self, Error> {
+        Ok(ServiceFilter {
             name_prefix: call.get(&NAME_PREFIX).unwrap_or_default(),
             label: call.get(&WITH_LABEL),
-        }
+            visible: Visibility::of(call)?,
+        })
     }
 
-    /// Whether a service with this name can ever match: its name never changes.
-    pub(crate) fn has_prefix(&self, name: &str) -> bool {
-        name.starts_with(&self.name_prefix)
+    /// Whether this service can ever match: its name and its stack never change.
+    pub(crate) fn can_match(&self, spec: &Spec) -> bool {
+        spec.name.starts_with(&self.name_prefix)
+            && self
+                .visible
+                .includes(Kind::Service, spec.stack.as_deref(), &spec.name)
+    }
+
+    /// Whether a deleted service may have matched.
+    pub(crate) fn may_have_matched(&self, name: &str) -> bool {
+        name.starts_with(&self.name_prefix) && self.visible.includes_missing(Kind::Service, name)
     }
 
     pub(crate) fn matches(&self, service: &Service) -> bool {
         let spec = &service.current.spec;
         let label = self.label.as_ref();
-        self.has_prefix(&spec.name) && label.is_none_or(|label| has_label(&spec.labels, label))
+        self.can_match(spec) && label.is_none_or(|label| has_label(&spec.labels, label))
     }
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<ServicesAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
-    let filter = ServiceFilter::of(&call);
+    let filter = ServiceFilter::of(&call)?;
     let services = cluster.fleet.view.services.values();
     let services = services.filter(|service| filter.matches(service));
     let (services, next_page) = page(&call, services.map(|service| ([service.id.0], service)))?;

@@ -288,6 +288,7 @@ pub(crate) fn secret_info(cluster: &ClusterState, name: &str, secret: &Secret) -
     let readable = |key: u64| keyring.can_open(key);
     SecretInfo {
         name: name.to_owned(),
+        stack: secret.stack.clone(),
         version: secret.newest(),
         bytes: newest.map_or(0, |version| version.bytes),
         created_ms: secret.created_ms,

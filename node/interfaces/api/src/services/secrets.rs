@@ -2,6 +2,7 @@
 //! one.
 
 use crate::access::handle_for;
+use crate::access::stacks::{Visibility, has_owners};
 use crate::keys::responses::write_header;
 use crate::server::lists::page;
 use crate::server::request::{ApiRequest, invalid, not_found};
@@ -16,29 +17,36 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::secret::Secret;
 use fleet::{Command, Fleet};
+use identity::rights::Kind;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 pub(crate) async fn create(call: ApiRequest) -> Result<SecretWritten, Error> {
-    let SecretRequest { name, value } = body(&call)?;
-    put(&call, name, value, true).await
+    let SecretRequest { name, value, stack } = body(&call)?;
+    // So that `apply` works during an upgrade, whose end records the owners of its uploads.
+    let stack =
+        stack.filter(|stack| has_owners(&call) || service::stack_of_upload(&name) != Some(stack));
+    put(&call, stack.as_deref(), name, value, true).await
 }
 
 pub(crate) async fn update(call: ApiRequest) -> Result<SecretWritten, Error> {
     let name = call.required(&SECRET);
     let SecretValue { value } = body(&call)?;
-    put(&call, name, value, false).await
+    put(&call, None, name, value, false).await
 }
 
 async fn put(
     call: &ApiRequest,
+    stack: Option<&str>,
     name: String,
     value: String,
     is_new: bool,
 ) -> Result<SecretWritten, Error> {
     let (clear, timeout) = (decode(&name, value)?, call.timeout());
     let handle = handle_for(call);
-    let (version, outcome) = handle.put_secret(&name, &clear, is_new, timeout).await?;
+    let (version, outcome) = handle
+        .put_secret_in(stack, &name, &clear, is_new, timeout)
+        .await?;
     Ok(SecretWritten {
         place: write_header(&outcome),
         name,
@@ -91,7 +99,10 @@ pub(crate) async fn list(call: ApiRequest) -> Result<SecretsAnswer, Error> {
         .secrets
         .iter()
         .filter(|(name, _)| *name != cluster_types::site::PEER_KEY_SECRET);
-    let secrets = secrets.filter(|(name, _)| name.starts_with(&prefix));
+    let visible = Visibility::of(&call)?;
+    let secrets = secrets.filter(|(name, secret)| {
+        name.starts_with(&prefix) && visible.includes(Kind::Secret, secret.stack.as_deref(), name)
+    });
     let (secrets, next_page) = page(&call, secrets.map(|secret| (secret.0.clone(), secret)))?;
     let secrets = secrets.into_iter();
     let secrets = secrets.map(|(name, secret)| secret_info(&cluster, name, secret));

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) async fn services(call: ApiRequest) -> Result<Response, Error> {
-    let filter = ServiceFilter::of(&call);
+    let filter = ServiceFilter::of(&call)?;
     watch(call, filter).await
 }
 
@@ -124,7 +124,7 @@ impl Filter for ServiceFilter {
     fn touched(&self, touched: &Touched, now: &Fleet) -> Vec<Change<ServiceInfo, ServiceRemoved>> {
         // Names with another prefix never matched. The client may not be allowed to see them.
         let deleted = touched.deleted.iter();
-        let deleted = deleted.filter(|(_, name)| self.has_prefix(name));
+        let deleted = deleted.filter(|(_, name)| self.may_have_matched(name));
         let deleted = deleted.map(|(&id, name)| {
             let name = name.clone();
             Change::Delete(ServiceRemoved { id, name })
@@ -133,7 +133,7 @@ impl Filter for ServiceFilter {
         let services = services.filter(|service| {
             let needs_workers = service.current.spec.mode == Mode::Global;
             let is_touched = touched.services.contains(&service.id);
-            self.has_prefix(&service.current.spec.name)
+            self.can_match(&service.current.spec)
                 && (is_touched || touched.workers && needs_workers)
         });
         let existing = services.map(|service| {

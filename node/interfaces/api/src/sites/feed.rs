@@ -158,6 +158,7 @@ pub(crate) async fn objects(
             let secret = SiteSecret {
                 version: secret.newest(),
                 updated_ms: secret.updated_ms,
+                stack: secret.stack.clone(),
                 sealed: match body.public_key {
                     Some(key) => seal(handle, &cluster, name, key).await?,
                     None => None,

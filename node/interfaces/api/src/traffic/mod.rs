@@ -6,7 +6,7 @@ mod closed_ports;
 pub(crate) mod switches;
 
 use crate::Api;
-use crate::access::caller_grants;
+use crate::access::stacks::Visibility;
 use crate::cluster::crash_loops;
 use crate::server::request::ApiRequest;
 use crate::services::find;
@@ -21,7 +21,7 @@ use base::types::ServiceId;
 use fleet::Fleet;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
-use identity::rights::{Kind, Needed, Object, Role};
+use identity::rights::Kind;
 use manager::calls::budgets::Budgets;
 use manager::calls::cascade::{CallMap, has_errors};
 use manager::calls::ramps::{self, Workers};
@@ -92,10 +92,11 @@ pub(crate) async fn traffic(call: ApiRequest) -> Result<TrafficAnswer, Error> {
 
 /// Tells by its name whether the caller may read a service.
 fn readable_services(call: &ApiRequest) -> Result<impl Fn(&str) -> bool + use<>, Error> {
-    let grants = caller_grants(call)?;
+    let (visible, cluster) = (Visibility::of(call)?, call.api.handle.cluster());
     Ok(move |name: &str| {
-        let object = Object::Named(Kind::Service, name.as_bytes());
-        grants.check(&Needed::Role(Role::Read, object)).is_ok()
+        let service = cluster.fleet.service(name);
+        let stack = service.and_then(|service| service.current.spec.stack.as_deref());
+        visible.includes(Kind::Service, stack, name)
     })
 }
 

@@ -4,6 +4,7 @@
 mod files;
 pub(crate) mod transfers;
 
+use crate::access::stacks::Visibility;
 use crate::server::lists::{is_called, page};
 use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::services::responses::{VolumeUsers, volume_info};
@@ -20,6 +21,7 @@ use base::types::TaskId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet::{Command, Fleet};
+use identity::rights::Kind;
 use scheduler::model::{Transfer, Volume};
 use worker_protocol::volume::{PART_BYTES_MAX, Read, Snapshot, Write};
 
@@ -30,7 +32,13 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 pub(crate) async fn list(call: ApiRequest) -> Result<VolumesAnswer, Error> {
     let (cluster, fresh) = call.cluster().await?;
     let users = VolumeUsers::of(&cluster.fleet);
-    let volumes = cluster.fleet.view.volumes.values();
+    let visible = Visibility::of(&call)?;
+    let volumes = cluster
+        .fleet
+        .view
+        .volumes
+        .values()
+        .filter(|volume| visible.includes(Kind::Volume, volume.stack.as_deref(), &volume.name));
     let volumes = volumes.map(|volume| volume_info(&cluster.fleet, &users, volume));
     let prefix = call.get(&NAME_PREFIX).unwrap_or_default();
     let node = call.get(&ON_NODE);
@@ -57,9 +65,13 @@ pub(crate) async fn show(call: ApiRequest) -> Result<VolumeAnswer, Error> {
 }
 
 pub(crate) async fn create(call: ApiRequest, body: VolumeRequest) -> Result<WriteHeader, Error> {
-    let VolumeRequest { name, node } = body;
-    call.commit(Command::VolumeCreate { name, worker: node })
-        .await
+    let VolumeRequest { name, node, stack } = body;
+    call.commit(Command::VolumeCreate {
+        name,
+        worker: node,
+        stack,
+    })
+    .await
 }
 
 pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {

@@ -18,6 +18,9 @@ Tasks read the secret from a file in the directory $SEAWORTHY_SECRETS (in contai
         name: String,
         #[command(flatten)]
         source: Source,
+        /// Stack that owns the secret
+        #[arg(long, value_name = "STACK")]
+        stack: Option<String>,
     },
     /// Set a new value of a secret
     #[command(after_help = "\

@@ -17,10 +17,14 @@ use zeroize::Zeroizing;
 
 pub async fn run(verb: Secret, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
     let answer = match verb {
-        Secret::Create { name, source } => {
+        Secret::Create {
+            name,
+            source,
+            stack,
+        } => {
             let value = STANDARD.encode(&*value(&source, context)?);
             let text = format!("secret {name} created\n");
-            let call = Call::<CreateSecret>::new().body(&SecretRequest { name, value });
+            let call = Call::<CreateSecret>::new().body(&SecretRequest { name, value, stack });
             let json = remote.send(call).await?;
             CommandOutput::new(json, text)
         }

@@ -339,6 +339,7 @@ impl Run<'_> {
     async fn check(&self, secrets: &[SecretRequest], steps: &[Step<'_>]) -> Result<(), Error> {
         let secrets = secrets.iter().map(|secret| Change::CreateSecret {
             name: secret.name.clone(),
+            stack: secret.stack.clone(),
             bytes: STANDARD
                 .decode(&secret.value)
                 .map_or(0, |value| value.len()),
@@ -531,16 +532,12 @@ impl Run<'_> {
     }
 }
 
-/// Why `stack` must not begin to use `volume`. A name without its prefix was chosen on purpose.
+/// Why `stack` must not begin to use `volume`, unless its file calls it external.
 fn other_owner(volume: &VolumeInfo, stack: &str) -> Option<String> {
     if !volume.services.is_empty() {
         return Some(format!("is used by {}", volume.services.join(", ")));
     }
-    let has_prefix = |stack: &str| volume.name.starts_with(&format!("{stack}-"));
-    let owner = volume
-        .stack
-        .as_ref()
-        .filter(|owner| *owner != stack && has_prefix(owner) && has_prefix(stack))?;
+    let owner = volume.stack.as_ref().filter(|owner| *owner != stack)?;
     Some(format!("has the files of stack {owner}"))
 }
 
@@ -611,6 +608,6 @@ mod tests {
         };
         assert!(other_owner(&left("shop-test-data"), "shop-test").is_some());
         assert_eq!(other_owner(&left("shop-test-data"), "shop"), None);
-        assert_eq!(other_owner(&left("named"), "shop-test"), None);
+        assert!(other_owner(&left("named"), "shop-test").is_some());
     }
 }

@@ -48,6 +48,11 @@ pub enum Stack {
     /// List stacks
     #[command(visible_alias = "list")]
     Ls,
+    /// Show what a stack owns
+    Inspect {
+        /// The stack
+        name: String,
+    },
     /// List the tasks of a stack
     Ps {
         /// The stack

@@ -1,4 +1,4 @@
-//! `stack`: lists and removes stacks. A stack is the set of services that name it.
+//! `stack`: lists and removes stacks. A stack exists as long as it owns something.
 
 pub(crate) mod apply;
 pub mod args;
@@ -10,7 +10,9 @@ use crate::stacks::secrets as stack_secrets;
 use crate::{CommandOutput, Context, Error, Exit, Output, table};
 use api_types::Call;
 use api_types::etag::{ETag, IfMatch};
-use api_types::operations::{ListServiceTasks, ListServices, RemoveService};
+use api_types::operations::{
+    ListSecrets, ListServiceTasks, ListServices, ListVolumes, RemoveService,
+};
 use api_types::params::{IF_MATCH, NAME_PREFIX};
 use api_types::services::{ServiceInfo, TaskInfo};
 use base::error::{self, Code};
@@ -42,6 +44,7 @@ pub(crate) async fn run(
             return logs::run(&options, remote, output, context).await;
         }
         Stack::Ls => list(remote).await,
+        Stack::Inspect { name } => inspect(&name, remote).await,
         Stack::Ps { name, all } => tasks(&name, all, remote, context).await,
         Stack::Rm { name, wait_timeout } => remove(&name, wait_timeout, remote).await,
     };
@@ -113,6 +116,39 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let text = table::table(&["name", "services", "converged", "running"], rows);
     let json = json!({ "stacks": Vec::from_iter(stacks.values()) });
     Ok(CommandOutput::new(json, text))
+}
+
+async fn inspect(stack: &str, remote: &Remote) -> Result<CommandOutput, Error> {
+    let mut owned: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut add = |kind, owner: Option<&str>, name: &str| {
+        if owner == Some(stack) {
+            owned.entry(kind).or_default().insert(name.to_owned());
+        }
+    };
+    for service in members(stack, remote).await? {
+        add("services", Some(stack), &service.name);
+        for network in service.spec.networks() {
+            add("networks", service::networks::stack_of(&network), &network);
+        }
+        for route in &service.spec.routes {
+            add("routes", Some(stack), &route.to_string());
+        }
+    }
+    for volume in remote.list(Call::<ListVolumes>::new()).await?.0.volumes {
+        add("volumes", volume.stack.as_deref(), &volume.name);
+    }
+    for secret in remote.list(Call::<ListSecrets>::new()).await?.0.secrets {
+        add("secrets", secret.stack.as_deref(), &secret.name);
+    }
+    if owned.is_empty() {
+        return Err(not_found(stack));
+    }
+    let mut text = String::new();
+    for (kind, names) in &owned {
+        text += &format!("{kind}:\n");
+        text.extend(names.iter().map(|name| format!("  {name}\n")));
+    }
+    Ok(CommandOutput::new(json!(owned), text))
 }
 
 async fn tasks(

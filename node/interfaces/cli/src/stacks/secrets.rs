@@ -13,10 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::remote::Remote;
 use compose::project::Stack;
-use service::Spec;
-
-/// Follows the name of the stack. That has no dot, so no stack has the prefix of another one.
-const MARK: &str = "-apply.";
+use service::{Spec, UPLOAD_MARK};
 
 /// Replaces the provisional names in `specs`. Returns the secrets that must be created.
 pub(crate) async fn resolve(
@@ -52,7 +49,7 @@ pub(crate) async fn resolve(
         if uses.is_empty() {
             continue;
         }
-        let prefix = format!("{}{MARK}{}.", stack.name, upload.label);
+        let prefix = format!("{}{UPLOAD_MARK}{}.", stack.name, upload.label);
         let value = SecretValue {
             value: STANDARD.encode(&upload.value),
         };
@@ -60,6 +57,10 @@ pub(crate) async fn resolve(
         for secret in &stored {
             if same.is_none()
                 && secret.name.starts_with(&prefix)
+                && secret
+                    .stack
+                    .as_ref()
+                    .is_none_or(|owner| *owner == stack.name)
                 && secret.bytes == upload.value.len() as u64
             {
                 let call = Call::<CompareSecret>::new().with(&SECRET, secret.name.clone());
@@ -73,6 +74,7 @@ pub(crate) async fn resolve(
             missing.push(SecretRequest {
                 name: name.clone(),
                 value: value.value,
+                stack: Some(stack.name.clone()),
             });
             name
         });
@@ -103,7 +105,7 @@ pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<St
 }
 
 async fn list(stack: &str, remote: &Remote) -> Result<Vec<SecretInfo>, Error> {
-    let call = Call::<ListSecrets>::new().with(&NAME_PREFIX, format!("{stack}{MARK}"));
+    let call = Call::<ListSecrets>::new().with(&NAME_PREFIX, format!("{stack}{UPLOAD_MARK}"));
     let mut secrets = remote.list(call).await?.0.secrets;
     secrets.retain(|secret| number(&secret.name).is_some());
     Ok(secrets)

@@ -73,6 +73,9 @@ pub enum Volume {
         /// Worker that stores the volume [default: the worker of its first task]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
+        /// Stack that owns the volume [default: the first one that mounts it]
+        #[arg(long, value_name = "STACK")]
+        stack: Option<String>,
     },
     /// List volumes
     #[command(visible_alias = "list")]

@@ -41,9 +41,9 @@ pub async fn run(
             }
             CommandOutput::new(json, text)
         }
-        Volume::Create { name, node } => {
+        Volume::Create { name, node, stack } => {
             let text = format!("volume {name} created\n");
-            let call = Call::<CreateVolume>::new().body(&VolumeRequest { name, node });
+            let call = Call::<CreateVolume>::new().body(&VolumeRequest { name, node, stack });
             let json = remote.send(call).await?;
             CommandOutput::new(json, text)
         }

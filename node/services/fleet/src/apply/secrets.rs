@@ -20,6 +20,7 @@ impl Fleet {
         name: &str,
         version: u64,
         data: &Version,
+        stack: Option<&str>,
         keyring: &Keyring,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
@@ -49,10 +50,12 @@ impl Fleet {
         }
         if known.is_none() {
             self.check_room_for_secrets(1)?;
+            self.check_new_secret(name, stack)?;
         }
         let secret = self.secrets.or_default(name.to_owned());
         if version == 1 {
             secret.created_ms = at.time_ms;
+            secret.stack = stack.map(str::to_owned);
         }
         secret.updated_ms = at.time_ms;
         secret.versions.insert(version, data.clone());

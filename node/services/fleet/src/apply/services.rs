@@ -36,6 +36,7 @@ impl Fleet {
                 format!("the cluster has {NAMES_MAX} services, the maximum: remove some first");
             return refuse(Refusal::Conflict, message);
         }
+        self.check_ownership(spec, at)?;
         self.check_volume_sizes(spec)?;
         self.check_service_size(spec)?;
         let id = ServiceId(at.index);
@@ -85,6 +86,7 @@ impl Fleet {
         }
         check(spec)?;
         self.check_ports(spec)?;
+        self.check_ownership(spec, at)?;
         let spec = spec.clone().replacing(&service.current.spec);
         if spec != *service.current.spec {
             // A standby runs no ramps, and must accept what the primary has.

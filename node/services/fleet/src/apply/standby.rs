@@ -64,6 +64,7 @@ impl Fleet {
         name: &str,
         version: u64,
         data: &Version,
+        stack: Option<&str>,
         keyring: &Keyring,
         at: EntryContext,
     ) -> Result<(), Refused> {
@@ -80,6 +81,7 @@ impl Fleet {
         let secret = Secret {
             created_ms: old.map_or(at.time_ms, |old| old.created_ms),
             updated_ms: at.time_ms,
+            stack: stack.map(str::to_owned),
             versions: versions
                 .map(|(number, version)| (*number, version.clone()))
                 .collect(),

@@ -112,7 +112,7 @@ impl Fleet {
         let (mut moving, mut staying) = (Vec::new(), Vec::new());
         for other in &joined {
             // One that does not exist yet must not be placed on the old worker meanwhile.
-            let volume = self.idle_or_new_volume(other)?;
+            let volume = self.idle_or_new_volume(other, at)?;
             let size = size_bytes
                 .filter(|_| other == name)
                 .unwrap_or(volume.size_bytes);
@@ -159,7 +159,7 @@ impl Fleet {
         replace: bool,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        let mut volume = self.idle_or_new_volume(name)?;
+        let mut volume = self.idle_or_new_volume(name, at)?;
         volume.check_has_files().or_else(conflict)?;
         self.check_room(1)?;
         let home = volume.worker.and_then(|id| self.view.workers.get(&id));
@@ -268,7 +268,7 @@ impl Fleet {
         Ok(CommandResult::Nothing)
     }
 
-    fn idle_or_new_volume(&self, name: &str) -> Result<Volume, Refused> {
+    fn idle_or_new_volume(&self, name: &str, at: EntryContext) -> Result<Volume, Refused> {
         if self.view.volumes.contains_key(name) {
             return self.idle_volume(name).cloned();
         }
@@ -280,6 +280,7 @@ impl Fleet {
         }
         Ok(Volume {
             name: name.to_owned(),
+            stack: self.stack_of_new_volume(name, None, at)?,
             ..Volume::default()
         })
     }

@@ -15,6 +15,7 @@ impl Fleet {
         &mut self,
         name: &str,
         worker: Option<&str>,
+        stack: Option<&str>,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
         if let Err(message) = check::name("the volume's name", name) {
@@ -35,6 +36,7 @@ impl Fleet {
         let volume = Volume {
             name: name.to_owned(),
             worker: place,
+            stack: self.stack_of_new_volume(name, stack, at)?,
             ..Default::default()
         };
         self.view.volumes.insert(name.to_owned(), volume);

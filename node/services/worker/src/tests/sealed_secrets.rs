@@ -111,6 +111,7 @@ impl World {
             name,
             version,
             data,
+            stack: None,
         };
         self.run(put).map(drop)
     }

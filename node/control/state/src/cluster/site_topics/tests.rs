@@ -269,6 +269,7 @@ fn a_standby_keeps_the_versions_of_secrets_that_its_tasks_use() {
             name: "db".to_owned(),
             version,
             data: serde_json::from_value(data).unwrap(),
+            stack: None,
         };
         change(&mut cluster, put).unwrap();
         Vec::from_iter(

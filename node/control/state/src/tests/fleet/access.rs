@@ -60,6 +60,7 @@ fn cluster_has_one_authority_per_data_key() {
         index: 1_000,
         term: base::types::Term(9),
         time_ms: 1,
+        feature_level: base::feature_level::MAX,
     };
     restored.restart(from, 1, base::types::NodeId(1), None, at);
     assert!(restored.access.usable_authority().is_none());
@@ -90,6 +91,7 @@ fn keys_are_replaced_while_secrets_and_certificates_are_in_use() {
         name: "db".to_owned(),
         version: 1,
         data: data(first),
+        stack: None,
     });
     let next = PrivateKey::generate(&mut rng);
     let rotation = KeyRotation {
@@ -264,6 +266,7 @@ fn events_say_who_caused_them() {
     let create = fleet::Command::VolumeCreate {
         name: "data".to_owned(),
         worker: None,
+        stack: None,
     };
     test.cluster
         .apply_for("ann", &create.into(), at(200))

@@ -10,6 +10,7 @@ mod random;
 mod reconnect;
 mod secrets;
 mod services;
+mod stacks;
 mod traffic;
 mod transfers;
 mod workers;
@@ -93,6 +94,7 @@ impl TestFleet {
             index: self.index,
             term: self.term,
             time_ms: self.now_ms,
+            feature_level: base::feature_level::MAX,
         };
         let read = ClusterCommand::from_json(&command.to_json()).unwrap();
         assert_eq!(read, command);

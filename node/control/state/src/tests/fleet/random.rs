@@ -331,6 +331,7 @@ impl Pair {
             Step::Volume(true, at) => Command::VolumeCreate {
                 name: name(at),
                 worker: None,
+                stack: None,
             },
             Step::Volume(false, at) => Command::VolumeRemove { name: name(at) },
             Step::Token(..) | Step::Manager(..) | Step::Revoke => return self.token_command(step),

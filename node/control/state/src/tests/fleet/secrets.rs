@@ -43,6 +43,7 @@ impl TestFleet {
             name: name.to_owned(),
             version,
             data,
+            stack: None,
         });
     }
 }

@@ -392,6 +392,7 @@ fn recreated_volume_starts_empty() {
             test.apply_ok(Command::VolumeCreate {
                 name: "data".to_owned(),
                 worker: Some("w1".to_owned()),
+                stack: None,
             });
         }
         test.create(with_volume(spec("db", 1), "data"));
@@ -418,6 +419,7 @@ fn volume_name_is_unique_and_its_worker_must_exist() {
     let make = |worker: Option<&str>| Command::VolumeCreate {
         name: "data".to_owned(),
         worker: worker.map(str::to_owned),
+        stack: None,
     };
     assert_eq!(
         test.refused(make(Some("w2")), "no worker `w2`"),
@@ -685,7 +687,17 @@ fn number_of_services_and_volumes_is_limited() {
     let spec = spec("more", 1);
     assert!(refused(Command::ServiceCreate { spec }.into()).contains("10000 services"));
     let (name, worker) = ("more".to_owned(), None);
-    assert!(refused(Command::VolumeCreate { name, worker }.into()).contains("10000 volumes"));
+    assert!(
+        refused(
+            Command::VolumeCreate {
+                name,
+                worker,
+                stack: None
+            }
+            .into()
+        )
+        .contains("10000 volumes")
+    );
 }
 
 #[test]

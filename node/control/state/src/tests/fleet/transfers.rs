@@ -31,6 +31,7 @@ fn moving() -> TestFleet {
     test.apply_ok(Command::VolumeCreate {
         name: "logs".to_owned(),
         worker: None,
+        stack: None,
     });
     test.apply_ok(move_to_w2());
     test

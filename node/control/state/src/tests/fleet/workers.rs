@@ -388,6 +388,7 @@ fn oldest_removed_workers_without_volumes_are_dropped() {
     test.apply_ok(Command::VolumeCreate {
         name,
         worker: on_w1,
+        stack: None,
     });
     let first = test.worker("w1").id;
     let remove = |name: &str| Command::WorkerRemove {
@@ -409,6 +410,7 @@ fn oldest_removed_workers_without_volumes_are_dropped() {
         index: 9_000_000,
         term: test.term,
         time_ms: test.now_ms,
+        feature_level: base::feature_level::MAX,
     };
     let registration = test.registration_of("w2");
     cluster

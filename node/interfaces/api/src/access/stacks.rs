@@ -1,0 +1,347 @@
+//! Permissions for services, volumes, secrets, networks and routes, which can belong to a stack.
+//!
+//! The owner comes from the cluster's state, never from the request, unless that creates the
+//! object. [`identity::stack_scope`] explains how grants match it.
+
+use crate::access::caller::Caller;
+use crate::access::{caller_grants, host_path, service_name};
+use crate::server::request::ApiRequest;
+use crate::services::secrets;
+use api_types::changes::{Change, ChangesRequest};
+use api_types::operations::Id;
+use api_types::params::{NAME_PREFIX, SECRET, VOLUME};
+use base::error::{Code, Error};
+use fleet::Fleet;
+use identity::rights::{Kind, Object, Right, Role, network_as_service};
+use identity::{Grants, Needed, stack_scope};
+use serde::Deserialize;
+use service::{Spec, networks};
+use std::collections::BTreeMap;
+
+/// Checks one request.
+pub(super) struct StackAccess<'a> {
+    fleet: &'a Fleet,
+    caller: &'a Caller<'a>,
+    has_owners: bool,
+    /// Secrets that earlier changes of the same request would create, with their stacks.
+    new_secrets: BTreeMap<String, Option<String>>,
+}
+
+/// Filters lists by what their caller may read.
+pub(crate) struct Visibility {
+    grants: Grants,
+    has_owners: bool,
+}
+
+/// The fields of a request body that identify a new object.
+#[derive(Deserialize)]
+struct NewObject {
+    name: String,
+    stack: Option<String>,
+}
+
+/// Whether owners are recorded. Until an upgrade from 0.1 is finished, only names count.
+pub(crate) fn has_owners(call: &ApiRequest) -> bool {
+    call.api.handle.subscribe_status().borrow().feature_level >= base::feature_level::V0_2
+}
+
+impl Visibility {
+    pub(crate) fn of(call: &ApiRequest) -> Result<Self, Error> {
+        Ok(Visibility {
+            grants: caller_grants(call)?,
+            has_owners: has_owners(call),
+        })
+    }
+
+    pub(crate) fn includes(&self, kind: Kind, stack: Option<&str>, name: &str) -> bool {
+        let name = stack_scope::qualified(stack.filter(|_| self.has_owners), name);
+        let needed = Needed::Role(Role::Read, Object::Named(kind, name.as_bytes()));
+        self.grants.check(&needed).is_ok()
+    }
+
+    /// Whether the caller may learn that no object has this name.
+    pub(crate) fn includes_missing(&self, kind: Kind, name: &str) -> bool {
+        self.grants.could_name(Role::Read, kind, name)
+    }
+}
+
+impl<'a> StackAccess<'a> {
+    pub(super) fn new(fleet: &'a Fleet, call: &ApiRequest, caller: &'a Caller<'a>) -> Self {
+        StackAccess {
+            fleet,
+            caller,
+            has_owners: has_owners(call),
+            new_secrets: BTreeMap::new(),
+        }
+    }
+
+    /// Checks `role` for the objects of the request.
+    pub(super) fn check_request(
+        &self,
+        call: &ApiRequest,
+        role: Role,
+        kind: Kind,
+    ) -> Result<(), Error> {
+        match call.route.id {
+            Id::CheckChanges => return self.check_changes(&call.json::<ChangesRequest>()?.changes),
+            // An error of `json` could contain a part of a secret.
+            Id::CreateSecret => return self.check_new(role, kind, &secrets::body(call)?),
+            // The handler of a PUT refuses a body with another name than the path.
+            Id::CreateService | Id::PutService | Id::PlanService | Id::CreateVolume => {
+                return self.check_new(role, kind, &call.json()?);
+            }
+            Id::StartImport => return self.check_name(role, kind, &call.required(&VOLUME)),
+            _ => {}
+        }
+        if call.route.has(&NAME_PREFIX.info) {
+            // The handler filters the list with `Visibility`.
+            if self.caller.grants.has_role_in_some_stack(role, kind) {
+                return Ok(());
+            }
+            return self.check_role(
+                role,
+                kind,
+                None,
+                &call.get(&NAME_PREFIX).unwrap_or_default(),
+            );
+        }
+        let name = match kind {
+            Kind::Secret => Some(call.required(&SECRET)),
+            Kind::Volume => Some(call.required(&VOLUME)),
+            _ => service_name(self.fleet, call)?,
+        };
+        let Some(name) = name else {
+            return self.caller.check(&Needed::Role(role, Object::Cluster));
+        };
+        self.check_existing(role, kind, &name)?;
+        if call.route.id == Id::MoveVolume {
+            for joined in &self.fleet.joined_volumes(&name) {
+                self.check_name(role, kind, joined)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets later specifications use a secret that the request creates.
+    pub(super) fn add_secret(&mut self, name: String, stack: Option<String>) {
+        self.new_secrets.insert(name, stack);
+    }
+
+    /// Checks what the tasks of a service get from their worker and from the cluster.
+    pub(super) fn check_spec(&self, spec: &Spec) -> Result<(), Error> {
+        if spec.image.is_none() {
+            self.check_right(Right::HostCommands, spec)?;
+        }
+        let binds = spec.container.binds.iter().map(|bind| bind.source.as_str());
+        for path in spec
+            .image
+            .as_deref()
+            .and_then(host_path)
+            .into_iter()
+            .chain(binds)
+        {
+            self.caller
+                .check(&Needed::Right(Right::HostPaths, path.as_bytes()))?;
+        }
+        if spec.container.controls_host() {
+            self.check_right(Right::HostCommands, spec)?;
+        }
+        // An alias receives the whole stack's requests for that host name.
+        if let Some(stack) = &spec.stack
+            && !spec.container.aliases.is_empty()
+        {
+            self.check_role(
+                Role::Operate,
+                Kind::Service,
+                Some(stack),
+                &format!("{stack}-"),
+            )?;
+        }
+        for network in spec.foreign_networks() {
+            self.check_network(&network)?;
+        }
+        self.check_volumes(spec)?;
+        for name in spec.certificates() {
+            self.check_secret_value(&name)?;
+        }
+        spec.secret_names()
+            .try_for_each(|name| self.check_secret_value(name))
+    }
+
+    /// A more specific route takes requests from a less specific one. So a new route for the host
+    /// of another stack needs the permission to change that stack's service.
+    pub(super) fn check_routes(&self, spec: &Spec) -> Result<(), Error> {
+        let old = self.fleet.service(&spec.name).map(|old| &old.current.spec);
+        for route in &spec.routes {
+            if old.is_some_and(|old| old.routes.iter().any(|had| had.has_same_requests(route))) {
+                continue;
+            }
+            for other in self
+                .fleet
+                .view
+                .services
+                .values()
+                .filter(|other| !other.removing)
+            {
+                let other = &other.current.spec;
+                if other.stack != spec.stack
+                    && other.routes.iter().any(|theirs| theirs.owns_host_of(route))
+                {
+                    let hint = format!("service {} has a route for {}", other.name, route.host);
+                    self.check_name(Role::Operate, Kind::Service, &other.name)
+                        .map_err(|error| error.hint(hint))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a permission that is limited by the name of a service.
+    pub(super) fn check_right(&self, right: Right, spec: &Spec) -> Result<(), Error> {
+        let name = self.qualified(spec.stack.as_deref(), &spec.name);
+        self.caller.check(&Needed::Right(right, name.as_bytes()))
+    }
+
+    pub(super) fn check_secret_value(&self, name: &str) -> Result<(), Error> {
+        let name = self.qualified(self.owner(Kind::Secret, name), name);
+        self.caller
+            .check(&Needed::Right(Right::SecretValues, name.as_bytes()))
+    }
+
+    fn check_changes(&self, changes: &[Change]) -> Result<(), Error> {
+        if changes.is_empty() {
+            return self
+                .caller
+                .check(&Needed::Role(Role::Operate, Object::Cluster));
+        }
+        let check_new = |kind, name: &String, stack: &Option<String>| {
+            let (name, stack) = (name.clone(), stack.clone());
+            self.check_new(Role::Operate, kind, &NewObject { name, stack })
+        };
+        changes.iter().try_for_each(|change| match change {
+            Change::CreateSecret { name, stack, .. } => check_new(Kind::Secret, name, stack),
+            Change::PutService { spec } => check_new(Kind::Service, &spec.name, &spec.stack),
+            Change::RestartService { name } | Change::RemoveService { name } => {
+                self.check_name(Role::Operate, Kind::Service, name)
+            }
+        })
+    }
+
+    fn check_network(&self, network: &str) -> Result<(), Error> {
+        if !self.has_owners {
+            return self.check_role(
+                Role::Operate,
+                Kind::Service,
+                None,
+                &network_as_service(network),
+            );
+        }
+        // Whoever may change all services in a network can get into it anyway.
+        let stack = networks::stack_of(network);
+        let all = stack.map(|stack| format!("{stack}-")).unwrap_or_default();
+        self.check_role(Role::Operate, Kind::Service, stack, &all)
+            .or_else(|_| self.check_role(Role::Operate, Kind::Network, stack, network))
+    }
+
+    fn check_volumes(&self, spec: &Spec) -> Result<(), Error> {
+        if self
+            .check_role(Role::Operate, Kind::Volume, None, "")
+            .is_ok()
+        {
+            return Ok(());
+        }
+        let mounted = spec.volumes.iter().map(|mount| &mount.volume);
+        for name in mounted.chain(&spec.placement.with_volumes) {
+            if self.exists(Kind::Volume, name) {
+                self.check_name(Role::Operate, Kind::Volume, name)?;
+            } else {
+                self.check_claim(Role::Operate, Kind::Volume, spec.stack.as_deref(), name)?;
+            }
+        }
+        // Scaling needs no further permission, so the volumes of all slots count.
+        for mount in spec.volumes.iter().filter(|mount| mount.per_replica) {
+            let slots = format!("{}-0", mount.volume)..format!("{}-:", mount.volume);
+            for (name, _) in self.fleet.view.volumes.range(slots) {
+                if mount.can_mean(name) {
+                    self.check_name(Role::Operate, Kind::Volume, name)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// For a request that creates an object, or replaces one with the same name.
+    fn check_new(&self, role: Role, kind: Kind, new: &NewObject) -> Result<(), Error> {
+        self.check_claim(role, kind, new.stack.as_deref(), &new.name)?;
+        if self.exists(kind, &new.name) || self.owner(kind, &new.name).is_some() {
+            self.check_name(role, kind, &new.name)?;
+        }
+        Ok(())
+    }
+
+    /// Names are cluster-wide. So that a stack cannot occupy those of others, one that does not
+    /// begin with `STACK-` also needs a permission of its own.
+    fn check_claim(
+        &self,
+        role: Role,
+        kind: Kind,
+        stack: Option<&str>,
+        name: &str,
+    ) -> Result<(), Error> {
+        if stack.is_some_and(|stack| !name.starts_with(&format!("{stack}-"))) {
+            self.check_role(role, kind, None, name)?;
+        }
+        self.check_role(role, kind, stack, name)
+    }
+
+    /// A request for a missing object ends here: by the time that its handler runs, another stack
+    /// could have created it.
+    fn check_existing(&self, role: Role, kind: Kind, name: &str) -> Result<(), Error> {
+        let is_limited = self.check_role(role, kind, None, "").is_err();
+        if is_limited && !self.exists(kind, name) && self.caller.grants.could_name(role, kind, name)
+        {
+            let message = format!("there is no {kind} `{}`", name.escape_debug());
+            return Err(Error::new(Code::NotFound, message));
+        }
+        self.check_name(role, kind, name)
+    }
+
+    fn check_name(&self, role: Role, kind: Kind, name: &str) -> Result<(), Error> {
+        self.check_role(role, kind, self.owner(kind, name), name)
+    }
+
+    fn check_role(
+        &self,
+        role: Role,
+        kind: Kind,
+        stack: Option<&str>,
+        name: &str,
+    ) -> Result<(), Error> {
+        let name = self.qualified(stack, name);
+        self.caller
+            .check(&Needed::Role(role, Object::Named(kind, name.as_bytes())))
+    }
+
+    fn qualified(&self, stack: Option<&str>, name: &str) -> String {
+        stack_scope::qualified(stack.filter(|_| self.has_owners), name)
+    }
+
+    fn exists(&self, kind: Kind, name: &str) -> bool {
+        match kind {
+            Kind::Secret => self.fleet.secrets.contains_key(name),
+            Kind::Volume => self.fleet.view.volumes.contains_key(name),
+            _ => self.fleet.service(name).is_some(),
+        }
+    }
+
+    fn owner(&self, kind: Kind, name: &str) -> Option<&str> {
+        match kind {
+            Kind::Secret => {
+                let stored = self.fleet.secrets.get(name).map(|secret| &secret.stack);
+                stored.or_else(|| self.new_secrets.get(name))?.as_deref()
+            }
+            Kind::Volume => self.fleet.stack_of_volume(name),
+            _ => self.fleet.service(name)?.current.spec.stack.as_deref(),
+        }
+    }
+}
