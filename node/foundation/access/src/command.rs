@@ -16,6 +16,10 @@ use serde::{Deserialize, Serialize};
 /// [`CommandResult::Nothing`]: base::records::CommandResult::Nothing
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "decoded and applied one at a time"
+)]
 pub enum Command {
     /// Creates a join token. Returns `CommandResult::Token`.
     TokenCreate {

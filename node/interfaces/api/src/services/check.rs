@@ -66,6 +66,7 @@ fn check_writable(cluster: &ClusterState, now_ms: u64) -> Result<(), Refused> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests build their runtime")]
 mod tests {
     use crate::access::http_tests::set_up;
     use crate::test_server::TestServer;

@@ -386,6 +386,7 @@ fn id(number: u64) -> io::Result<u32> {
 mod tests {
     use super::*;
     use crate::container::copy::copy;
+    use std::collections::BTreeMap;
     use std::fs;
     use std::os::unix::fs::MetadataExt;
 
