@@ -2,7 +2,9 @@
 //! disks, and started while the other members were off.
 //!
 //! The node has nothing left with which it could verify those members, so anybody can pose as one.
-//! Their calls stop writes only where anybody may write. Otherwise they cause a warning.
+//! Their calls stop writes until an operator has claimed the new cluster, by requiring
+//! authentication and creating an API key. That takes access to a manager's data directory: no
+//! credential of the older cluster works here. After that, calls only cause a warning.
 
 use super::requires_auth;
 use crate::control::{Control, ControlResult};
@@ -68,7 +70,8 @@ impl Control {
         if self.raft().role() != Role::Leader || self.stopping.is_some() {
             return;
         }
-        if requires_auth(&self.shared) {
+        let has_api_key = !self.shared.cluster.cluster().access.api_keys.is_empty();
+        if requires_auth(&self.shared) && has_api_key {
             let warning = format!("accepts writes, because it cannot verify this report: {reason}");
             return self.shared.set_older_cluster_warning(Some(warning));
         }
@@ -130,12 +133,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_cannot_stop_the_writes_of_a_cluster_that_requires_auth() {
+    async fn a_caller_stops_writes_only_until_the_cluster_has_an_api_key() {
         let mut node = ManualNode::start().await;
         let (control, _) = node.parts();
         control.shared.status.send_modify(|status| {
             status.created.get_or_insert_default().requires_auth = true;
         });
+        control.on_older_cluster("n2 calls".to_owned());
+        assert!(control.members.check_uncontested().is_err());
+        control.forget_older_cluster();
+
+        let (all, mut rng) = (
+            identity::Grants::all(),
+            rt::Rngs::from_seed([9; 32]).stream("test"),
+        );
+        let (_, key) =
+            identity::ApiKey::create("ann".parse().unwrap(), all.clone(), &all, None, 0, &mut rng)
+                .unwrap();
+        let mut cluster = control.shared.cluster.cluster();
+        std::sync::Arc::make_mut(&mut cluster)
+            .access
+            .api_keys
+            .insert(key.id.clone(), key);
+        let published = control.shared.cluster.publish(cluster);
+        control.shared.cluster.notify(published);
         control.on_older_cluster("n2 calls".to_owned());
         assert_eq!(control.members.check_uncontested(), Ok(()));
         let status = control.shared.status.borrow().clone();
