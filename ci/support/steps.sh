@@ -10,8 +10,10 @@ known=$(awk '$1 == "step" { printf "%s ", $2 }' "$0")
 for name in "${wanted[@]}"; do
     [[ " $known" == *" $name "* ]] || { echo "unknown step '$name'; the steps are: $known"; exit 2; }
 done
-# No step starts after this many seconds; the caller may set it.
-start_until_s=
+# No step starts that could end after this many seconds; the caller may set it.
+end_by_s=
+# The longest that a step waits for downloads and timeouts, in addition to its CPU time.
+waiting_max_s=240
 passed=0
 failed=()
 left_out=()
@@ -19,6 +21,9 @@ table=()
 # The output of each step.
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
+# Tests that this machine cannot run add a line here: see `ci/support/skip`.
+export SKIPPED_TESTS=${SKIPPED_TESTS:-$logs/skipped-tests}
+touch "$SKIPPED_TESTS"
 
 # Cargo chooses the features of a dependency for all packages of a command together. Other packages
 # can mean other features, and then the node is built again. So this selection is always the same.
@@ -40,12 +45,13 @@ logged() {
     "${@:2}"
 }
 
-# step NAME BUDGET COMMAND...: runs one check. BUDGET is its processor time in seconds, or `-`.
+# step NAME BUDGET COMMAND...: runs one check. BUDGET is its CPU time in seconds, or `-`.
 step() {
     local name=$1 budget_s=$2 code=0 times real_s user_s system_s note=
     shift 2
     [[ ${#wanted[@]} -eq 0 || " ${wanted[*]} " == *" $name "* ]] || return 0
-    if [[ -n $start_until_s && $SECONDS -gt $start_until_s ]]; then
+    # Two slow cores need as long as one fast core.
+    if [[ -n $end_by_s ]] && ((SECONDS + budget_s + waiting_max_s > end_by_s)); then
         left_out+=("$name")
         return 0
     fi
@@ -66,16 +72,17 @@ step() {
     echo "-- $name: exit code $code after $real_s s"
 }
 
-# Prints the times. The last line is `N passed, N failed`; the exit code matches it.
+# Prints the times. The last line counts steps and skipped tests; the exit code matches it.
 finish() {
     # Viewers of long logs show only their end.
     for name in "${failed[@]}"; do
         [[ ! -s $logs/$name ]] || { echo "== the last lines of $name"; tail -n 40 "$logs/$name" | cut -c -300; }
     done
+    sort -u "$SKIPPED_TESTS" | cut -c -200
     printf '\n%-12s %7s %7s %7s\n' step 'real s' 'core s' budget
     printf '%s\n' "${table[@]}"
     [[ ${#left_out[@]} -eq 0 ]] ||
-        echo "left out after $((start_until_s / 60)) minutes: ${left_out[*]}"
-    echo "$passed passed, ${#failed[@]} failed"
+        echo "left out to end within $((end_by_s / 60)) minutes: ${left_out[*]}"
+    echo "$passed passed, ${#failed[@]} failed, $(cut -d ' ' -f 2 "$SKIPPED_TESTS" | sort -u | wc -l) tests skipped"
     [[ ${#failed[@]} -eq 0 ]]
 }
