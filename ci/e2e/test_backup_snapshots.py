@@ -13,12 +13,12 @@ from harness import expect, registry, run, until
 
 BACKUP = "backup create --storage backups --keep 1"
 # Each writer counts in the volume `a` and then in `b`, so `a` is never more than one ahead.
-APPEND = "while sleep 0.005; do echo >> ${SEAWORTHY_VOLUME_A:-/a}/$0; echo >> ${SEAWORTHY_VOLUME_B:-/b}/$0; done"
+APPEND = "while sleep 0.005; do echo >> ${SEAWORTHY_VOLUME_S_A:-/a}/$0; echo >> ${SEAWORTHY_VOLUME_S_B:-/b}/$0; done"
 MMAP = """
 import itertools, mmap, os, time
 counters = []
 for volume in 'AB':
-    file = open(os.environ['SEAWORTHY_VOLUME_' + volume] + '/mmap', 'w+b', buffering=0)
+    file = open(os.environ['SEAWORTHY_VOLUME_S_' + volume] + '/mmap', 'w+b', buffering=0)
     file.write(bytes(2 << 20))
     counters.append(memoryview(mmap.mmap(file.fileno(), 0)).cast('Q'))
 for count in itertools.count():
@@ -26,7 +26,7 @@ for count in itertools.count():
         counter[0] = count
     time.sleep(0.001)
 """
-COMMAND = {"command": ["/usr/bin/python3", "-c", MMAP]}
+COMMAND = {"x-process": True, "command": ["/usr/bin/python3", "-c", MMAP]}
 CONTAINER = {"image": "box", "command": ["sh", "-c", APPEND.replace("$", "$$"), "container"]}
 
 
@@ -86,7 +86,8 @@ def test_all_writers_of_all_volumes_stop_at_one_point_in_time(mount, new_cluster
         mount("-t tmpfs none", "/sys/fs/cgroup")
     if cgroups == "v2":
         mount("-t cgroup2 none", "/sys/fs/cgroup")
-    services = {"mmap": COMMAND} if cgroups == "none" else {"mmap": COMMAND, "container": CONTAINER}
+    # With cgroup v2, the runtime needs eBPF, which many test machines do not allow.
+    services = {"mmap": COMMAND, "container": CONTAINER} if cgroups == "host" else {"mmap": COMMAND}
     machine = deploy(new_cluster(size=1), **services)
     fill(machine, 16)
     writers = [*services, *(f"exec-{name}" for name in services)]

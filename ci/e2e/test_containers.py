@@ -88,7 +88,7 @@ INSIDE = [
     ("extra", "grep -c ^$(ip route | awk '/default/ {print $3}').machine /etc/hosts", "1"),
     ("extra", "true > /dev/messages && echo opened", "opened"),
     ("machine", "mount -t tmpfs none /conf && test -c /dev/kmsg && echo free", "free"),
-    ("machine", "netstat -ltn", "127.0.0.1:5000"),
+    ("machine", "netstat -ltn", "0.0.0.0:5000"),
     ("machine", "readlink /proc/1/fd/0", "pipe:"),
     ("open", "unshare -U echo free", "free"),
     ("open", "touch /host/new && echo written", "written"),
