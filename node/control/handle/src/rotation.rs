@@ -65,8 +65,10 @@ impl Handle {
         nodes.sort();
         nodes.dedup();
         if cluster.access.settings.previous_clients_until_ms > Some(self.clock().wall_ms()) {
-            nodes
-                .push("clients of `key certificate` or `key token` (then use --finish)".to_owned());
+            nodes.push(
+                "clients of `key certificate`, `key token` or `key admin` (then use --finish)"
+                    .to_owned(),
+            );
         }
         Ok(nodes)
     }

@@ -58,6 +58,11 @@ pub fn create(credentials: &Credentials, end_ms: u64) -> Zeroizing<String> {
     Zeroizing::new(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(&*data)))
 }
 
+/// When a key claims to expire, milliseconds since the Unix epoch. Does not verify it.
+pub fn expires_ms(text: &str) -> Option<u64> {
+    parse(text).map(|(end_ms, ..)| end_ms)
+}
+
 /// Checks the text of a key at `now_ms`. Returns the manager that made it; whether that was removed
 /// is checked separately.
 pub fn check(text: &str, trust: &TrustBundle, now_ms: u64) -> Result<Peer, AdminKeyRefused> {

@@ -48,6 +48,13 @@ pub(crate) async fn rotate_keys(call: ApiRequest, body: KeysRequest) -> Result<W
         check_managers_are_ready(&call).await?;
         return call.commit(Command::AuthorityRetire).await;
     }
+    // The old CA vouches for an admin key. The rotation must not lock out its own operator.
+    if let Some(text) = call.bearer()
+        && call.api.handle.check_admin_key(&text).is_ok()
+        && let Some(end_ms) = identity::admin_key::expires_ms(&text)
+    {
+        super::credentials::note_expiry(&call, end_ms).await?;
+    }
     let outcome = handle_for(&call).rotate_keys(call.timeout()).await?;
     Ok(write_header(&outcome))
 }

@@ -44,7 +44,7 @@ pub(crate) async fn token(
         signed_token::LIFETIME_MAX,
     )?;
     let terms = Terms::of(&call, lifetime).await?;
-    terms.note_expiry(&call).await?;
+    note_expiry(&call, terms.end_ms()).await?;
     let token = terms.sign(&call).await?;
     terms.record(&call, "access.token_issued", "token");
     Ok(SignedTokenIssued {
@@ -65,7 +65,7 @@ pub(crate) async fn certificate(
     let request =
         request.ok_or_else(|| invalid("`signing_request` is not a certificate request in PEM"))?;
     let issuer = issuer(&call)?;
-    terms.note_expiry(&call).await?;
+    note_expiry(&call, terms.end_ms()).await?;
     let issuing = issuer.issue_for_key(&terms.secret, &request, terms.end_ms());
     let certificate = issuing.await?;
     terms.record(&call, "access.certificate_issued", "certificate");
@@ -145,18 +145,6 @@ impl Terms {
         self.end_s.saturating_mul(1_000)
     }
 
-    /// Keeps a CA rotation from finishing by itself while this credential is valid.
-    async fn note_expiry(&self, call: &ApiRequest) -> Result<(), Error> {
-        let handle = &call.api.handle;
-        let is_covered = handle.cluster().access.settings.clients_until_ms >= Some(self.end_ms());
-        if is_covered || handle.status().feature_level < feature_level::V0_2 {
-            return Ok(());
-        }
-        let until_ms = self.end_ms().next_multiple_of(EXPIRY_STEP_MS);
-        let command = access::Command::ClientCredentialIssue { until_ms };
-        handle.command(&command, call.timeout()).await.map(drop)
-    }
-
     async fn sign(&self, call: &ApiRequest) -> Result<Zeroizing<String>, Error> {
         let claims = Claims {
             cluster: call.api.handle.status().cluster_id,
@@ -175,4 +163,16 @@ impl Terms {
         tracing::info!(user = %self.user, from = call.connected.connection.address(), "issued a {text}");
         audit::record_access(call, kind, &text);
     }
+}
+
+/// Keeps a CA rotation from finishing by itself while a credential is valid.
+pub(super) async fn note_expiry(call: &ApiRequest, end_ms: u64) -> Result<(), Error> {
+    let handle = &call.api.handle;
+    let is_covered = handle.cluster().access.settings.clients_until_ms >= Some(end_ms);
+    if is_covered || handle.status().feature_level < feature_level::V0_2 {
+        return Ok(());
+    }
+    let until_ms = end_ms.next_multiple_of(EXPIRY_STEP_MS);
+    let command = access::Command::ClientCredentialIssue { until_ms };
+    handle.command(&command, call.timeout()).await.map(drop)
 }
