@@ -28,10 +28,7 @@ use crate::events::EventsAnswer;
 use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::header::{ReadHeader, WriteHeader};
-use crate::kv::{
-    CompactRequest, DeleteAnswer, GetAnswer, LeaseAnswer, LeaseRequest, PutAnswer, RangeAnswer,
-    SessionAnswer,
-};
+use crate::kv::*;
 use crate::logs::LogsAnswer;
 use crate::nodes::{LabelsRequest, NodeAnswer, NodesAnswer, WorkerTasksAnswer};
 use crate::operation::{
@@ -41,24 +38,13 @@ use crate::operation::{
 use crate::params::*;
 use crate::quotas::{QuotaRequest, QuotasAnswer};
 use crate::repair::*;
-use crate::secrets::{
-    SecretAnswer, SecretCompared, SecretRequest, SecretValue, SecretWritten, SecretsAnswer,
-};
+use crate::secrets::*;
 use crate::services::{
     ScaleRequest, ServiceAnswer, ServiceWritten, ServicesAnswer, TaskAnswer, TasksAnswer,
 };
-use crate::site::{
-    PairRequest, PrimaryAnswer, Promotion, RejoinRequest, SiteAnswer, SiteCatalogAnswer,
-    SiteCatalogRequest, SiteFeedAnswer, SiteKeysRequest, SiteLeasesRequest, SiteObjectsAnswer,
-    SiteObjectsRequest, SiteSource,
-};
+use crate::site::*;
 use crate::site_topics as followed;
-use crate::streams::{
-    GroupAnswer, GroupsAnswer, PartitionAnswer, PartitionsRequest, ProduceRequest, ProducedAnswer,
-    RecordsAnswer, RemovedAnswer, ResetAnswer, ResetRequest, RunbookMetadata,
-    RunbookPartitionHealth, RunbookPartitions, SettingsAnswer, SettingsRequest, TopicAnswer,
-    TopicInfo, TopicRequest, TopicsAnswer,
-};
+use crate::streams::*;
 use crate::switches::{AdmitRequest, DegradationRequest, FeatureRequest, SwitchesAnswer};
 use crate::tokens::{TokenCreated, TokenRequest, TokensAnswer};
 use crate::traffic::{CallsAnswer, TrafficAnswer};

@@ -599,11 +599,10 @@ impl FakeReplica {
             feature_level: base::feature_level::MAX,
         };
         let command = state::ClusterCommand::from_json(&command.json).unwrap();
-        let is_audit = matches!(
+        self.audit_writes += u64::from(matches!(
             command,
             state::ClusterCommand::Control(state::ControlCommand::AuditRecord { .. })
-        );
-        self.audit_writes += u64::from(is_audit);
+        ));
         match self.cluster.apply_for(&self.user, &command, at) {
             Ok(done) => Done::Cluster(ClusterDone {
                 json: serde_json::to_vec(&done).unwrap().into(),

@@ -627,8 +627,8 @@ impl Executor for ContainerExecutor {
 
     fn freeze(&self, tasks: &[TaskId], limit: Duration) -> Freezing {
         let prefixes = [self.process.mark_prefix(), self.mark_prefix()];
-        let marks = prefixes.map(|prefix| crate::process::task_marks(&prefix, tasks));
-        self.processes.freeze(marks.concat(), limit)
+        let markers = prefixes.map(|prefix| crate::process::task_marks(&prefix, tasks));
+        self.processes.freeze(markers.concat(), limit)
     }
 
     fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {

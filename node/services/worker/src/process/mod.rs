@@ -357,8 +357,8 @@ impl ProcessExecutor {
 
 /// The beginnings of the markers of the attempts and exec sessions of `tasks`.
 pub(crate) fn task_marks(prefix: &str, tasks: &[TaskId]) -> Vec<String> {
-    let marks = |task| [format!("{prefix}{task}."), format!("{prefix}exec.{task}.")];
-    tasks.iter().flat_map(marks).collect()
+    let markers = |task| [format!("{prefix}{task}."), format!("{prefix}exec.{task}.")];
+    tasks.iter().flat_map(markers).collect()
 }
 
 /// The environment variables that tell a task what it is.
