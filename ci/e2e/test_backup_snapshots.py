@@ -162,9 +162,14 @@ def test_a_failed_backup_prunes_nothing_and_leaves_nothing(mount, new_cluster):
     mount("-t tmpfs -o size=20m none", "backups")
     machine = deploy(new_cluster(size=1, disk_bytes=1 << 30), container=CONTAINER)
     machine.cli(BACKUP)
+    first = set(os.listdir("backups"))
     fill(machine, 40)
     expect_failure(machine, "raise --max-pause", "dump", flags="--max-pause 1ms")
     expect_failure(machine, "No space left")
+    fill(machine, 1)
+    machine.cli("backup create --storage backups --keep 2")
+    assert first < set(os.listdir("backups")), "failed backups count as kept ones"
+    fill(machine, 40)
     # No other process than a task may write to a volume.
     with subprocess.Popen(["sh", "-c", f"while :; do echo 1<> {files(machine, 'a')}/filler; done"]) as stranger:
         try:

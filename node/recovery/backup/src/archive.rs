@@ -223,8 +223,8 @@ pub async fn fetch_snapshot(
     })
 }
 
-/// Removes the oldest backups of a cluster, except the newest `keep` that have a readable manifest,
-/// with their topics and the parts of its archive, unless another backup needs them.
+/// Removes the oldest backups of a cluster, with their topics and the parts of its archive, unless
+/// another backup needs them. `keep` counts only readable backups in which no volume has failed.
 /// Returns the names of those removed.
 pub async fn remove_old(
     storage: &Storage,
@@ -233,15 +233,24 @@ pub async fn remove_old(
 ) -> Result<Vec<String>, Error> {
     let own = list(storage).await?.into_iter().filter_map(|backup| {
         let manifest = backup.manifest.ok()?;
-        (manifest.cluster == cluster).then_some((manifest.position(), backup.object.name))
+        let is_complete = manifest.volumes.iter().all(|volume| volume.error.is_none());
+        (manifest.cluster == cluster).then_some((
+            manifest.position(),
+            backup.object.name,
+            is_complete,
+        ))
     });
     let mut own: Vec<_> = own.collect();
     own.sort_unstable();
-    let gone = own.len().saturating_sub(keep.max(1));
-    let oldest_kept = own.get(gone).map(|(position, _)| *position);
+    let mut complete = own
+        .iter()
+        .enumerate()
+        .filter(|(_, (.., is_complete))| *is_complete);
+    let gone = complete.nth_back(keep.max(1) - 1).map_or(0, |(at, _)| at);
+    let oldest_kept = own.get(gone).map(|(position, ..)| *position);
     own.truncate(gone);
     let mut removed = Vec::new();
-    for (_, name) in own {
+    for (_, name, _) in own {
         storage.delete(&name).await?;
         removed.push(name);
     }
