@@ -11,6 +11,7 @@ use futures::{StreamExt, stream};
 use rt::Images;
 use service::Spec;
 use service::container::is_below;
+use service::spec::Mount;
 use std::collections::BTreeMap;
 use worker::container::image_volumes::targets;
 use worker::container::{is_in_registry, is_tag};
@@ -67,22 +68,44 @@ async fn ask(
 /// the volumes that it has: an outage of a registry must not take its files away.
 fn add_to(spec: &mut Spec, current: &Spec, targets: Result<Vec<String>, String>) -> String {
     let (name, mut text) = (spec.name.clone(), String::new());
+    let is_added = |old: &&Mount| {
+        **old
+            == Mount {
+                size_bytes: old.size_bytes,
+                ..anonymous_volume(&name, &old.target)
+            }
+    };
     let targets = targets.unwrap_or_else(|why| {
         if spec.image != current.image {
             text += &format!("warning: {name}: cannot read the VOLUMEs of its image: {why}; mount a volume where files must survive an update\n");
         }
-        let added = current.volumes.iter().filter(|old| **old == anonymous_volume(&name, &old.target));
+        let added = current.volumes.iter().filter(is_added);
         added.map(|old| old.target.clone()).collect()
     });
     for target in targets {
         if is_mounted(spec, &target) {
             continue;
         }
-        let mount = anonymous_volume(&name, &target);
+        // An image must not escape the operator's size limit. An existing volume keeps its size.
+        let old = current
+            .volumes
+            .iter()
+            .filter(is_added)
+            .find(|old| old.target == target);
+        let size_bytes = old.map_or(spec.container.storage_bytes, |old| old.size_bytes);
+        let mount = Mount {
+            size_bytes,
+            ..anonymous_volume(&name, &target)
+        };
         if !current.volumes.contains(&mount) {
             text += &format!(
                 "note: {name}: its image has the VOLUME {target}, so each replica gets a volume, stays on its worker, and is updated stop-first; if these files are not needed, mount a tmpfs there\n"
             );
+            if size_bytes > 0 {
+                text += &format!(
+                    "note: {name}: that volume has the size limit of `storage_opt`; for another size, mount a named volume at {target}\n"
+                );
+            }
         }
         spec.volumes.push(mount);
     }

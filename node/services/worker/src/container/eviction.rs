@@ -21,12 +21,20 @@ use base::sync::lock;
 use base::types::TaskId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 /// A container that holds less than this fraction of the reserve is never evicted.
 const SMALL_DIVISOR: u64 = 16;
+/// The kernel does not say which files an unread message on a Unix socket keeps open. A container
+/// that leaves such messages unread is evicted first.
+const UNMEASURABLE: Usage = Usage {
+    bytes: 1 << 50,
+    inodes: 1 << 50,
+};
+/// A program that passes descriptors in earnest receives them within this many checks.
+const IN_FLIGHT_CHECKS: usize = 10_000;
 
 /// Keeps a bundle from being deleted while its container starts.
 #[derive(Clone, Default)]
@@ -181,10 +189,17 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
         let Some(id) = threads.first().and_then(|thread| thread.file_name()) else {
             continue;
         };
+        let volumes = volume_mounts(&threads[0]);
         let open = threads.iter().flat_map(|thread| list(thread.join("fd")));
         for link in open.chain(list(Path::new("/proc").join(id).join("map_files"))) {
-            if let Ok(file) = fs::metadata(&link)
-                && file.nlink() == 0
+            let Ok(file) = fs::metadata(&link) else {
+                continue;
+            };
+            if file.file_type().is_socket() && has_descriptors_in_flight(&link) {
+                return Some(UNMEASURABLE);
+            }
+            if file.nlink() == 0
+                && mount_id(&link).is_none_or(|mount| !volumes.contains(&mount))
                 && seen.insert((file.dev(), file.ino()))
                 && disk_size(&link) == disk
             {
@@ -194,4 +209,38 @@ fn deleted_files(bundle: &Path) -> Option<Usage> {
         }
     }
     Some(usage)
+}
+
+/// The ids of a container's mounts other than its root.
+fn volume_mounts(thread: &Path) -> BTreeSet<u64> {
+    let mounts = fs::read_to_string(thread.join("mountinfo")).unwrap_or_default();
+    let others = mounts
+        .lines()
+        .filter(|line| line.split(' ').nth(4) != Some("/"));
+    others
+        .filter_map(|line| line.split(' ').next()?.parse().ok())
+        .collect()
+}
+
+fn mount_id(path: &Path) -> Option<u64> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    Some(
+        statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)
+            .ok()?
+            .stx_mnt_id,
+    )
+}
+
+/// `link` is a socket in `/proc/.../fd`.
+fn has_descriptors_in_flight(link: &Path) -> bool {
+    let info = link
+        .with_file_name("../fdinfo")
+        .join(link.file_name().unwrap_or_default());
+    (0..IN_FLIGHT_CHECKS).all(|_| {
+        let text = fs::read_to_string(&info).unwrap_or_default();
+        text.lines().any(|line| {
+            line.strip_prefix("scm_fds:")
+                .is_some_and(|count| count.trim() != "0")
+        })
+    })
 }
