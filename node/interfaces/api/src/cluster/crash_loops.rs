@@ -108,9 +108,11 @@ fn of_task(
     }
     let found = detect(&crashes_ms, now_ms)?;
     let exit = details.and_then(|details| details.exit);
-    // Some programs exit regularly by design. An unknown exit is a power loss of the machine.
-    let is_routine =
-        exit.is_some_and(Exit::is_success) && found.interval_ms > spec.restart.window_ms;
+    // Some programs exit regularly by design. With a health check, a clean exit may be the
+    // response to a failed one. An unknown exit is a power loss of the machine.
+    let is_routine = spec.health.is_none()
+        && exit.is_some_and(Exit::is_success)
+        && found.interval_ms > spec.restart.window_ms;
     if is_routine || exit == Some(Exit::UNKNOWN) {
         return None;
     }

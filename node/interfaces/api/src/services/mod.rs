@@ -201,6 +201,16 @@ fn check_command(call: &ApiRequest, command: &Command) -> Result<(), Error> {
     if let Command::ServiceCreate { spec } | Command::ServicePut { spec, .. } = command {
         crate::access::reserved_ports::check_free(spec, &call.api)?;
     }
+    if let Command::ServiceRollBack { name } = command {
+        let cluster = call.api.handle.cluster();
+        if let Some(target) = cluster
+            .fleet
+            .service(name)
+            .and_then(Service::rollback_target)
+        {
+            crate::access::reserved_ports::check_free(&target.spec, &call.api)?;
+        }
+    }
     Ok(())
 }
 
