@@ -184,6 +184,45 @@ def test_a_failed_backup_prunes_nothing_and_leaves_nothing(mount, new_cluster):
     machine.cli("volume export s-a | tar -xO ./filler | wc -c", str(40 << 20), seconds=30)
 
 
+def test_a_freeze_fails_no_health_check_on_another_machine(cluster):
+    registry.push("library/box:latest", registry.Layer(), StopSignal="SIGKILL")
+
+    def on(name, **keys):
+        return {"image": "box", "deploy": {"placement": {"constraints": [f"node.hostname == {name}"]}}, **keys}
+
+    check = {"test": "wget -qO- http://db/hosts", "interval": "100ms", "timeout": "1s", "retries": 1, "start_period": "1m"}
+    services = {"db": on("m1", command="httpd -f -h /etc", expose=[80], volumes=["a:/a"]),
+                "app": on("m2", command="sleep 999", healthcheck=check)}
+    cluster.apply(json.dumps({"name": "s", "services": services, "volumes": {"a": {}}}))
+    prolong_the_pause(cluster["m1"])
+    cluster.cli("volume export s-a --max-pause 5m | wc -c", "writers paused for")
+    time.sleep(7)
+    assert "task.restarted" not in json.dumps(cluster.json("events --service s-app"))
+
+
+def test_a_dump_needs_no_pause_and_live_data_does_not_pass_for_one(new_cluster):
+    cluster = new_cluster(size=1)
+    machine = deploy(cluster, container=CONTAINER)
+    stack = json.loads(Path("compose.yaml").read_text())
+    stack["volumes"]["dump"] = {}
+    service = stack["services"]["container"]
+    service["volumes"].append("dump:/dump")
+    fill(machine, 40)
+    for paths, is_paused in (["/dump"], False), (["/dump", "/a"], True):
+        service["x-backup"] = {"command": "cp /a/filler /dump; date > /dump/date", "paths": paths}
+        cluster.apply(json.dumps(stack))
+        assert ("writers paused for" in machine.cli(BACKUP)) == is_paused
+        machine.cli("backup verify --storage backups")
+
+
+def test_abandoned_exports_block_no_backup(new_cluster):
+    machine = deploy(new_cluster(size=1), container=CONTAINER)
+    fill(machine, 8)
+    for _ in range(33):
+        machine.try_cli("volume export s-a | head -c 1")
+    machine.cli(BACKUP)
+
+
 def test_reflinks_need_no_space_for_a_copy(new_cluster):
     cluster = new_cluster(size=1)
     image, volumes = Path("xfs").resolve(), cluster["m1"].data / "worker/volumes"

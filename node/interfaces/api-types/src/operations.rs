@@ -287,7 +287,7 @@ operations! {
         Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
     /// Begins a crash-consistent export of a volume as a tar archive.
     StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
-        Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS],
+        Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS, DUMP],
         [NotFound, Conflict, Unreachable];
     /// Returns the next part of that archive, or the last one again.
     ReadExport: GET "/v1/volumes/{name}/exports/{id}" -> Json<ArchivePart>,

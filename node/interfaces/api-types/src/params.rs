@@ -335,6 +335,8 @@ params! {
     WITH_EXPORT: u64 = Query "with";
     /// How long the volume's writers may be frozen, milliseconds. Default: 20 s; at most one hour.
     MAX_PAUSE_MS: u64 = Query "max_pause_ms";
+    /// The volume holds a finished dump: freeze no task, and fail if its files change.
+    DUMP: bool = Query "dump";
     /// Whether the archive ends with this part.
     LAST_PART: bool = Query "last";
     /// Name of the secret.

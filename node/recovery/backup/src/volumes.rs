@@ -69,6 +69,11 @@ impl<'a> VolumeObjects<'a> {
         Ok(self.done.clone())
     }
 
+    /// Deletes the objects of a complete archive.
+    pub async fn delete(self, done: StoredVolume) -> Result<(), Error> {
+        VolumeObjects { done, ..self }.discard().await
+    }
+
     /// Deletes the objects of an archive that has failed, including one that was being stored.
     pub async fn discard(self) -> Result<(), Error> {
         for number in 0..=self.done.bytes / OBJECT_BYTES as u64 {

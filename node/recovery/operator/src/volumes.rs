@@ -4,7 +4,7 @@ use crate::local;
 use api_types::operations::{
     CancelTransfer, ReadExport, ShowVolume, StartExport, StartImport, WriteImport,
 };
-use api_types::params::{ARCHIVE, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, VOLUME, WITH_EXPORT};
+use api_types::params::{ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, VOLUME, WITH_EXPORT};
 use api_types::volumes::{ImportRequest, VolumeInfo};
 use api_types::{Call, Operation};
 use base::error::{self, Code};
@@ -41,6 +41,15 @@ impl Cursor {
     }
 }
 
+/// How an export gets the files of one point in time.
+#[derive(Clone, Copy, Debug)]
+pub enum ExportMethod {
+    /// Freezes the writers. Without `pause_max`, the managers' default applies.
+    Snapshot { pause_max: Option<Duration> },
+    /// Freezes nobody, and fails if the files change.
+    Dump,
+}
+
 /// A crash-consistent archive of a volume. The worker takes the snapshot at the first read.
 pub struct Export {
     at: Cursor,
@@ -54,12 +63,17 @@ impl Export {
     pub async fn start(
         remote: &Remote,
         name: &str,
-        pause_max: Option<Duration>,
+        method: ExportMethod,
         with: Option<&Export>,
     ) -> Result<Self, Error> {
+        let (pause_max, dump) = match method {
+            ExportMethod::Snapshot { pause_max } => (pause_max, None),
+            ExportMethod::Dump => (None, Some(true)),
+        };
         let pause_max_ms = pause_max.map(|max| u64::try_from(max.as_millis()).unwrap_or(u64::MAX));
         let call = of::<StartExport>(name)
             .with_some(&MAX_PAUSE_MS, pause_max_ms)
+            .with_some(&DUMP, dump)
             .with_some(&WITH_EXPORT, with.map(|other| other.at.id));
         let (started, _) = remote.call(call).await?;
         Ok(Export {

@@ -27,6 +27,9 @@ pub enum Action {
     /// Deletes the copy for good, when no task has it.
     Delete,
     Snapshot(Snapshot),
+    /// The copy's writers are frozen on another worker. The part is a JSON list of the tasks whose
+    /// health checks pause for a few seconds.
+    SuspendChecks,
 }
 
 /// Adds the copy to a session whose archives are all of one point in time. The first [`Read`] of
@@ -38,6 +41,8 @@ pub struct Snapshot {
     pub joins: bool,
     /// How long the writers may be frozen.
     pub pause_max_ms: u64,
+    /// Freezes nobody, and fails if the files change.
+    pub is_dump: bool,
     /// See [`Read::is_lost`].
     pub is_lost: bool,
 }
@@ -79,6 +84,9 @@ pub struct Progress {
     /// How long the writers were frozen. Only a part of a snapshot has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
+    /// Whether the writers are frozen now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_frozen: bool,
 }
 
 impl Progress {
@@ -87,6 +95,7 @@ impl Progress {
         is_complete: true,
         changed_files: 0,
         pause_ms: None,
+        is_frozen: false,
     };
 }
 

@@ -291,6 +291,7 @@ fn begin(
         worker: view.clone(),
         inputs: results.clone(),
         executor: Arc::clone(&executor),
+        suspensions: Default::default(),
     };
     let around = Context {
         gate: gate.clone(),

@@ -10,10 +10,15 @@ use bytes::Bytes;
 use fleet::Fleet;
 use rand_core::RngCore;
 use scheduler::model::{Status, Transfer, Volume};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use worker_protocol::assignment::volume_dir;
 use worker_protocol::volume::{
     ARCHIVE_END, Action, PATH, Progress, Read, Request, Snapshot, Write, decode, encode,
 };
+
+/// An unreachable worker must not delay the next suspension on the others.
+const SUSPEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A random id that is exact in JSON.
 pub(super) fn new_session(api: &Api) -> u64 {
@@ -42,6 +47,47 @@ pub(super) async fn add_to_snapshot(
         }
         asked => asked.map(drop),
     }
+}
+
+/// An application's health check often queries the database of its stack, also from another worker.
+pub(super) async fn suspend_checks(api: &Api, fleet: &Fleet, volume: &Volume) {
+    let specs = fleet
+        .view
+        .services
+        .values()
+        .map(|service| &service.current.spec);
+    let users = specs.filter(|spec| spec.uses_volume(&volume.name, spec.replicas));
+    let stacks = BTreeSet::from_iter(users.filter_map(|spec| spec.stack.clone()));
+    let mut checked = BTreeMap::<_, Vec<_>>::new();
+    for service in fleet.view.services.values() {
+        let spec = &service.current.spec;
+        if spec.health.is_none()
+            || spec
+                .stack
+                .as_ref()
+                .is_none_or(|stack| !stacks.contains(stack))
+        {
+            continue;
+        }
+        for task in fleet
+            .view
+            .tasks
+            .of_service(service.id)
+            .filter(|task| task.is_live())
+        {
+            if let Some(worker) = task.worker.filter(|_| task.worker != volume.worker) {
+                checked.entry(worker).or_default().push(task.id);
+            }
+        }
+    }
+    let request = &Request {
+        dir: volume_dir(&volume.name, volume.copy),
+        action: Action::SuspendChecks,
+    };
+    let asking = futures::future::join_all(checked.into_iter().map(|(worker, tasks)| async move {
+        ask(api, fleet, worker, request, &base::records::write(&tasks)).await
+    }));
+    api.clock.timeout(SUSPEND_TIMEOUT, asking).await.ok(); // The backup is correct regardless.
 }
 
 pub(super) async fn read(

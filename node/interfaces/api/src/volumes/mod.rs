@@ -10,7 +10,7 @@ use crate::server::request::{ApiRequest, invalid, not_found};
 use crate::services::responses::{VolumeUsers, volume_info};
 use api_types::header::WriteHeader;
 use api_types::params::{
-    ARCHIVE, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, NAME_PREFIX, ON_NODE, VOLUME, WITH_EXPORT,
+    ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, MAX_PAUSE_MS, NAME_PREFIX, ON_NODE, VOLUME, WITH_EXPORT,
 };
 use api_types::volumes::{
     ArchivePart, ArchiveStarted, ArchiveWritten, ImportRequest, MoveRequest, MoveStarted,
@@ -109,6 +109,7 @@ pub(crate) async fn start_export(call: ApiRequest) -> Result<ArchiveStarted, Err
         session,
         joins: other.is_some(),
         pause_max_ms,
+        is_dump: call.flag(&DUMP),
         is_lost: volume.is_lost,
     };
     files::add_to_snapshot(&call.api, &cluster.fleet, volume, snapshot).await?;
@@ -125,6 +126,9 @@ pub(crate) async fn read_export(call: ApiRequest) -> Result<ArchivePart, Error> 
     };
     let volume = find(&call, &cluster.fleet)?;
     let (progress, part) = files::read(&call.api, &cluster.fleet, volume, read).await?;
+    if progress.is_frozen {
+        files::suspend_checks(&call.api, &cluster.fleet, volume).await;
+    }
     Ok(ArchivePart {
         data_base64: STANDARD.encode(part),
         last: progress.is_complete,

@@ -9,7 +9,7 @@ use api_types::operations::{
 use api_types::params::{ARCHIVE, VOLUME};
 use api_types::volumes::{ImportRequest, MoveRequest, VolumeInfo, VolumeRequest};
 use client::remote::Remote;
-use operator::volumes::{Export, Import, of, wait_for_transfer};
+use operator::volumes::{Export, ExportMethod, Import, of, wait_for_transfer};
 use serde_json::json;
 use std::time::Duration;
 use worker_protocol::volume::ARCHIVE_END;
@@ -117,7 +117,8 @@ async fn export(
             format!("add: > {name}.tar"),
         ));
     }
-    let mut export = Export::start(remote, name, pause_max, None).await?;
+    let mut export =
+        Export::start(remote, name, ExportMethod::Snapshot { pause_max }, None).await?;
     while let Some(part) = export.next_part().await? {
         context.out_bytes(&part)?;
     }

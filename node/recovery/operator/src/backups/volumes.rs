@@ -1,7 +1,7 @@
 //! The volumes of a backup: copies them to the storage, verifies them, and brings them back.
 
 use super::fetch::find;
-use crate::volumes::{Export, Import};
+use crate::volumes::{Export, ExportMethod, Import};
 use crate::{Progress, local};
 use api_types::Call;
 use api_types::exec::ExecRequest;
@@ -87,23 +87,68 @@ pub(super) async fn store(
                 Err(error) => manifest.volumes[at].error = Some(reason(&error)),
             }
         }
-        let mut exports = Vec::new();
-        for at in prepared {
-            let first = exports.first().map(|(_, export)| export);
-            match Export::start(remote, &volumes[at].name, choice.pause_max, first).await {
-                Ok(export) => exports.push((at, export)),
-                Err(error) => manifest.volumes[at].error = Some(reason(&error)),
-            }
-        }
-        for (at, export) in exports {
-            let objects = VolumeObjects::new(storage, &backup, &volumes[at].name);
-            match upload(export, objects).await {
-                Ok(stored) => manifest.volumes[at] = stored,
-                Err(why) => manifest.volumes[at].error = Some(why),
-            }
+        let mut copy = async |method| {
+            copy_group(
+                remote,
+                storage,
+                &backup,
+                &mut manifest.volumes,
+                &prepared,
+                method,
+            )
+            .await
+        };
+        // What looks like a dump may be live data, which then gets a snapshot after all.
+        let are_dumps = prepared.iter().all(|at| is_dump(&volumes[*at], &specs));
+        if !(are_dumps && copy(ExportMethod::Dump).await) {
+            let pause_max = choice.pause_max;
+            copy(ExportMethod::Snapshot { pause_max }).await;
         }
     }
     Ok(names)
+}
+
+/// Whether a service backs up only some of its paths, this one among them, after a command.
+fn is_dump(volume: &VolumeInfo, specs: &[Spec]) -> bool {
+    let users = specs.iter().filter(|spec| spec.backs_up(&volume.name));
+    users
+        .filter_map(|spec| spec.backup.as_ref())
+        .any(|backup| !backup.command.is_empty() && !backup.paths.is_empty())
+}
+
+/// Stores the `volumes` with the indexes `group`, and records each result. Returns whether all
+/// have succeeded.
+async fn copy_group(
+    remote: &Remote,
+    storage: &Storage,
+    backup: &str,
+    volumes: &mut [StoredVolume],
+    group: &[usize],
+    method: ExportMethod,
+) -> bool {
+    let mut exports = Vec::new();
+    for &at in group {
+        let earlier = volumes[at].clone();
+        volumes[at] = StoredVolume::new(&earlier.name);
+        if earlier.bytes > 0 {
+            // It is of another point in time. Leftovers only take space.
+            let objects = VolumeObjects::new(storage, backup, &earlier.name);
+            objects.delete(earlier).await.ok();
+        }
+        let first = exports.first().map(|(_, export)| export);
+        match Export::start(remote, &volumes[at].name, method, first).await {
+            Ok(export) => exports.push((at, export)),
+            Err(error) => volumes[at].error = Some(reason(&error)),
+        }
+    }
+    for (at, export) in exports {
+        let objects = VolumeObjects::new(storage, backup, &volumes[at].name);
+        match upload(export, objects).await {
+            Ok(stored) => volumes[at] = stored,
+            Err(why) => volumes[at].error = Some(why),
+        }
+    }
+    group.iter().all(|at| volumes[*at].error.is_none())
 }
 
 /// The indexes of the volumes that need a common snapshot: those on one worker that a service
@@ -220,7 +265,7 @@ impl Restore<'_> {
         let kept = now.filter(|now| now.copy.is_some() && !is_lost(now) && !replace);
         if let Some(node) = kept.and_then(|now| now.node.as_ref()) {
             // An export that is never read only checks that the files exist.
-            return match Export::start(self.remote, name, None, None).await {
+            return match Export::start(self.remote, name, ExportMethod::Dump, None).await {
                 Ok(_) => Ok(format!("kept as it is on {node}; to overwrite it: {flags}")),
                 Err(error) => Err(local(format!(
                     "{}; if its files are gone for good, use {flags}",

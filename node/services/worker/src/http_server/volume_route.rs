@@ -27,6 +27,11 @@ pub(super) async fn serve(
             server.snapshots.add(request.dir, snapshot).await?;
             return Ok(encode(&Progress::default(), b"").into());
         }
+        Action::SuspendChecks => {
+            let tasks = serde_json::from_slice(part).map_err(|_| invalid())?;
+            server.snapshots.suspend_checks(tasks);
+            return Ok(encode(&Progress::default(), b"").into());
+        }
         Action::Read(read) if server.snapshots.has(read.session) => {
             let (progress, part) = server.snapshots.read(request.dir, read).await?;
             return Ok(encode(&progress, &part).into());

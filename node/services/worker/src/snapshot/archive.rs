@@ -1,12 +1,12 @@
 //! The archive of one volume in a snapshot. All of this runs on an I/O thread.
 
-use super::gate::Gate;
 use super::spool::{Check, Spool};
 use crate::transfer::{Packer, interrupted, open_packer};
 use bytes::Bytes;
 use std::io;
 use std::path::PathBuf;
 use worker_protocol::volume::{PART_BYTES_MAX, Progress};
+use xxhash_rust::xxh3::Xxh3;
 
 pub(super) struct Archive {
     worker_dir: PathBuf,
@@ -20,8 +20,12 @@ pub(super) struct Archive {
 enum Source {
     None,
     Spool(Spool),
-    /// The volume itself, which has no writer as long as the gate has issued only so many passes.
-    Volume(Box<Packer>, u64),
+    /// The volume itself. Its archive must have the `expected` checksum of an earlier pass.
+    Volume {
+        packer: Box<Packer>,
+        checksum: Box<Xxh3>,
+        expected: u64,
+    },
 }
 
 impl Archive {
@@ -53,9 +57,19 @@ impl Archive {
         self.with_spool(|spool| spool.final_pass(packer, check))
     }
 
-    /// Does without a staging copy. The gate must be closed, and the volume must have no writer.
-    pub(super) fn read_in_place(&mut self, gate: &Gate) -> io::Result<()> {
-        self.source = Source::Volume(Box::new(self.packer()?), gate.passes(&self.name).issued);
+    /// Does without a staging copy, for files that nobody should be writing. If two passes find the
+    /// same contents and timestamps, that was the volume's state between them.
+    pub(super) fn read_in_place(&mut self, check: Check<'_>) -> io::Result<()> {
+        let (mut packer, mut checksum) = (self.packer()?, Xxh3::new());
+        while !packer.has_ended() {
+            check(None)?;
+            checksum.update(&packer.next_part(PART_BYTES_MAX)?);
+        }
+        self.source = Source::Volume {
+            packer: Box::new(self.packer()?),
+            checksum: Box::default(),
+            expected: checksum.digest(),
+        };
         Ok(())
     }
 
@@ -65,7 +79,7 @@ impl Archive {
     ) -> io::Result<()> {
         match &mut self.source {
             Source::Spool(spool) => work(spool),
-            Source::None | Source::Volume(..) => Ok(()),
+            Source::None | Source::Volume { .. } => Ok(()),
         }
     }
 
@@ -79,11 +93,11 @@ impl Archive {
     }
 
     /// Returns the next part, or the last one again.
-    pub(super) fn read(&mut self, offset: u64, gate: &Gate) -> io::Result<(Progress, Bytes)> {
+    pub(super) fn read(&mut self, offset: u64) -> io::Result<(Progress, Bytes)> {
         let (progress, part) = &self.last;
         if offset == progress.offset {
             // A read that has failed may have consumed a piece of the archive.
-            let (part, is_complete) = self.next_part(gate).inspect_err(|_| self.release())?;
+            let (part, is_complete) = self.next_part().inspect_err(|_| self.release())?;
             let offset = offset + part.len() as u64;
             self.last = (
                 Progress {
@@ -99,15 +113,20 @@ impl Archive {
         Ok(self.last.clone())
     }
 
-    fn next_part(&mut self, gate: &Gate) -> io::Result<(Vec<u8>, bool)> {
+    fn next_part(&mut self) -> io::Result<(Vec<u8>, bool)> {
         match &mut self.source {
             Source::None => Err(interrupted()),
             Source::Spool(spool) => Ok((spool.next_part(PART_BYTES_MAX)?, spool.has_ended())),
-            Source::Volume(packer, issued) => {
+            Source::Volume {
+                packer,
+                checksum,
+                expected,
+            } => {
                 let part = packer.next_part(PART_BYTES_MAX)?;
-                if gate.passes(&self.name).issued != *issued {
+                checksum.update(&part);
+                if packer.has_ended() && checksum.digest() != *expected {
                     return Err(io::Error::other(
-                        "a task started during the export, and there is no space for a staging copy",
+                        "no consistent copy: the files changed during an export without a staging copy; stop their writers, or free space",
                     ));
                 }
                 Ok((part, packer.has_ended()))

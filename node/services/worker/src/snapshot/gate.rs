@@ -22,13 +22,7 @@ pub(crate) struct Gate {
 #[derive(Default)]
 struct State {
     closed: Dirs,
-    passes: BTreeMap<String, Passes>,
-}
-
-#[derive(Clone, Copy, Default)]
-pub(super) struct Passes {
-    pub(super) issued: u64,
-    pub(super) held: u64,
+    passes: BTreeMap<String, usize>,
 }
 
 /// Delays snapshots of a task's volumes until it is dropped.
@@ -61,12 +55,11 @@ impl Gate {
         lock(&self.state).closed = dirs;
     }
 
-    pub(super) fn passes(&self, dir: &str) -> Passes {
+    pub(super) fn has_passes(&self, dir: &str) -> bool {
         lock(&self.state)
             .passes
             .get(dir)
-            .copied()
-            .unwrap_or_default()
+            .is_some_and(|held| *held > 0)
     }
 
     fn try_enter(&self, dirs: &Dirs) -> bool {
@@ -75,9 +68,7 @@ impl Gate {
             return false;
         }
         for dir in dirs {
-            let passes = state.passes.entry(dir.clone()).or_default();
-            passes.issued += 1;
-            passes.held += 1;
+            *state.passes.entry(dir.clone()).or_default() += 1;
         }
         true
     }
@@ -87,7 +78,7 @@ impl Drop for Pass {
     fn drop(&mut self) {
         let mut state = lock(&self.gate.state);
         for dir in &self.dirs {
-            state.passes.get_mut(dir).expect("counted on entry").held -= 1;
+            *state.passes.get_mut(dir).expect("counted on entry") -= 1;
         }
     }
 }

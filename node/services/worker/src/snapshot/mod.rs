@@ -7,6 +7,8 @@
 //! 3. The writers are frozen, a final pass completes the copies, and the writers are thawed.
 //! 4. The client reads the copies at its own pace.
 //!
+//! A dump needs none of this: it is read twice, and must not differ.
+//!
 //! A client never holds a freeze, and sessions are only in memory.
 
 mod archive;
@@ -37,6 +39,10 @@ use writers::Writers;
 
 /// One more replaces the longest idle session that has no work in progress.
 const SESSIONS_MAX: usize = 32;
+/// The same for each volume, so that the abandoned exports of one cannot block the others.
+const VOLUME_SESSIONS_MAX: usize = 4;
+/// How long a manager's request suspends health checks. It repeats that after each read.
+const SUSPENSION: Duration = Duration::from_secs(5);
 /// A read returns an empty part if the snapshot is not ready within this time.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A session ends after this time without a request. Uploading one object may take minutes.
@@ -61,6 +67,9 @@ pub(crate) struct Snapshots {
 
 struct Session {
     clock: Clock,
+    /// The volume directory with which it began.
+    first_dir: String,
+    is_dump: bool,
     pause_max: Duration,
     last_request: Mutex<Instant>,
     phase: watch::Sender<Phase>,
@@ -73,6 +82,7 @@ struct Session {
 enum Phase {
     Collecting,
     Copying,
+    Freezing,
     Ready {
         pause_ms: u64,
     },
@@ -116,7 +126,7 @@ impl Snapshots {
         let session = if request.joins {
             self.session(request.session)?
         } else {
-            self.open(request)?
+            self.open(&name, request)?
         };
         let archive = Archive::new(self.limits.dir.clone(), name.clone(), request.is_lost);
         let adding = session.run(move |session, archives| {
@@ -139,18 +149,29 @@ impl Snapshots {
             }
             is_first
         });
-        let waiting = session.wait_while(WAIT_MAX, |phase| matches!(phase, Phase::Copying));
+        // The manager must learn of a freeze at once, to tell the other workers.
+        let is_unchanged: fn(&Phase) -> bool = match *session.phase.borrow() {
+            Phase::Freezing => |phase| matches!(phase, Phase::Freezing),
+            _ => |phase| matches!(phase, Phase::Copying),
+        };
+        let waiting = session.wait_while(WAIT_MAX, is_unchanged);
         let pause_ms = match waiting.await {
             Phase::Collecting | Phase::Copying => return Ok(Default::default()),
+            Phase::Freezing => {
+                let progress = Progress {
+                    is_frozen: true,
+                    ..Progress::default()
+                };
+                return Ok((progress, Bytes::new()));
+            }
             Phase::Ready { pause_ms } | Phase::Complete { pause_ms } => Some(pause_ms),
             Phase::Failed(error) => return Err(error),
         };
-        let gate = self.writers.gate.clone();
         let reading = session.run(move |_, archives| {
             archives
                 .get_mut(&name)
                 .ok_or_else(interrupted)?
-                .read(read.offset, &gate)
+                .read(read.offset)
         });
         let (progress, part) = reading.await.map_err(|error| api_error(&error))?;
         if progress.is_complete {
@@ -166,6 +187,13 @@ impl Snapshots {
         ))
     }
 
+    /// For tasks whose health checks may query a task that is frozen on another worker.
+    pub(crate) fn suspend_checks(self: &Arc<Self>, tasks: Vec<TaskId>) {
+        let this = Arc::clone(self);
+        self.tasks
+            .spawn(async move { this.writers.suspend_checks_for(tasks, SUSPENSION).await });
+    }
+
     fn session(&self, id: u64) -> Result<Arc<Session>, Error> {
         let session = lock(&self.sessions).get(&id).cloned();
         let session = session.ok_or_else(|| api_error(&interrupted()))?;
@@ -173,17 +201,20 @@ impl Snapshots {
         Ok(session)
     }
 
-    fn open(self: &Arc<Self>, request: Snapshot) -> Result<Arc<Session>, Error> {
+    fn open(self: &Arc<Self>, dir: &str, request: Snapshot) -> Result<Arc<Session>, Error> {
         let mut sessions = lock(&self.sessions);
-        if sessions.len() >= SESSIONS_MAX {
+        let of_volume = sessions.values().filter(|session| session.first_dir == dir);
+        let is_volume_full = of_volume.count() >= VOLUME_SESSIONS_MAX;
+        if is_volume_full || sessions.len() >= SESSIONS_MAX {
+            let is_ready =
+                |session: &Session| matches!(*session.phase.borrow(), Phase::Ready { .. });
             let spare = sessions.iter().filter(|(_, session)| {
-                !matches!(
-                    *session.phase.borrow(),
-                    Phase::Copying | Phase::Ready { .. }
-                )
+                let is_busy = matches!(*session.phase.borrow(), Phase::Copying | Phase::Freezing);
+                let is_in_use = is_ready(session) && session.check_idle(WAITING_IDLE_MAX).is_ok();
+                !is_busy && (session.first_dir == dir || !is_volume_full && !is_in_use)
             });
             let (&id, oldest) = spare
-                .min_by_key(|(_, session)| *lock(&session.last_request))
+                .min_by_key(|(_, session)| (is_ready(session), *lock(&session.last_request)))
                 .ok_or_else(|| Error::new(Code::Overloaded, "the worker has too many exports"))?;
             oldest
                 .phase
@@ -192,6 +223,8 @@ impl Snapshots {
         }
         let session = Arc::new(Session {
             clock: self.clock.clone(),
+            first_dir: dir.to_owned(),
+            is_dump: request.is_dump,
             pause_max: Duration::from_millis(request.pause_max_ms),
             last_request: Mutex::new(self.clock.now()),
             phase: watch::Sender::new(Phase::Collecting),
@@ -229,6 +262,9 @@ impl Snapshots {
         let pause_ms = self.take(session).await?;
         session.phase.send_replace(Phase::Ready { pause_ms });
         while !session.tidy().await? {
+            if matches!(*session.phase.borrow(), Phase::Failed(_)) {
+                return Ok(()); // It was replaced.
+            }
             session.check_idle(IDLE_MAX)?;
             self.clock.sleep(CHECK_INTERVAL).await;
         }
@@ -238,6 +274,9 @@ impl Snapshots {
 
     /// Takes the snapshot, and returns the pause in milliseconds.
     async fn take(&self, session: &Arc<Session>) -> io::Result<u64> {
+        if session.is_dump {
+            return session.read_in_place().await.map(|()| 0);
+        }
         let _turn = self.turn.lock().await;
         let listing = session.run(|_, archives| Ok(archives.keys().cloned().collect()));
         let dirs: Dirs = listing.await?;
@@ -248,21 +287,17 @@ impl Snapshots {
             session.release().await;
             staged = session.first_pass().await;
         }
-        let no_space = match staged {
-            Ok(()) => None,
-            Err(error) if is_full(&error) => Some(error),
-            Err(error) => return Err(error),
-        };
-        let gate = self.writers.gate.clone();
-        let finishing = self.writers.hold(&dirs, |writers| async move {
-            match no_space {
-                None => self.final_pass(session, &writers).await,
-                Some(error) if !writers.is_empty() => Err(error),
-                Some(_) => {
-                    let opening = session.for_each(move |_, archive| archive.read_in_place(&gate));
-                    opening.await.map(|()| 0)
-                }
+        match staged {
+            Err(error) if is_full(&error) && self.writers.are_absent(&dirs).await => {
+                return session.read_in_place().await.map(|()| 0);
             }
+            staged => staged?,
+        }
+        let finishing = self.writers.hold(&dirs, |writers| async move {
+            if !writers.is_empty() {
+                session.phase.send_replace(Phase::Freezing);
+            }
+            self.final_pass(session, &writers).await
         });
         let pause_ms = finishing.await?;
         session
@@ -353,6 +388,13 @@ impl Session {
             archive.first_pass(&|_| session.check_idle(WAITING_IDLE_MAX))
         });
         staging.await
+    }
+
+    async fn read_in_place(self: &Arc<Self>) -> io::Result<()> {
+        let reading = self.for_each(|session, archive| {
+            archive.read_in_place(&|_| session.check_idle(WAITING_IDLE_MAX))
+        });
+        reading.await
     }
 
     async fn release(self: &Arc<Self>) {

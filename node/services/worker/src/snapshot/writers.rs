@@ -5,17 +5,22 @@ use crate::core::types::Input;
 use crate::executor::Executor;
 use crate::http_server::status::{Status, TaskStatus};
 use crate::running::WorkerHandle;
-use crate::task::types::Input::ChecksSuspended;
+use crate::task::types::Input::{ChecksSuspended, Frozen};
+use crate::task::types::millis;
+use base::sync::lock;
 use base::types::TaskId;
 use rt::Clock;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How long a snapshot waits for starts and health checks in progress. Nothing is frozen yet.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often frozen tasks are credited with the time that they have lost.
+const FROZEN_TICK: Duration = Duration::from_millis(250);
 
 pub(crate) struct Writers {
     pub(crate) clock: Clock,
@@ -23,6 +28,8 @@ pub(crate) struct Writers {
     pub(crate) worker: WorkerHandle,
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) executor: Arc<dyn Executor>,
+    /// How many snapshots, here or on other workers, suspend the health checks of each task.
+    pub(crate) suspensions: Mutex<BTreeMap<TaskId, usize>>,
 }
 
 impl Writers {
@@ -37,28 +44,43 @@ impl Writers {
         self.gate.set_closed(dirs.clone());
         let settling = self.settle(dirs, &mut suspended);
         let result = match self.clock.timeout(SETTLE_TIMEOUT, settling).await {
-            Ok(writers) => work(writers).await,
+            Ok(writers) => tokio::select! {
+                biased; // The second never ends.
+                result = work(writers.clone()) => result,
+                never = self.report_frozen(&writers) => match never {},
+            },
             Err(elapsed) => Err(io::Error::other(format!(
                 "waiting for a task's start or health check {elapsed}"
             ))),
         };
         self.gate.set_closed(Dirs::new());
-        for task in suspended {
-            self.suspend_checks(task, false).await;
-        }
+        self.resume_checks(suspended).await;
         result
+    }
+
+    pub(super) async fn are_absent(&self, dirs: &Dirs) -> bool {
+        let status = self.worker.status().await;
+        status.is_some_and(|status| !status.has_orphans && writers(&status, dirs).is_empty())
+    }
+
+    pub(super) async fn suspend_checks_for(&self, tasks: Vec<TaskId>, time: Duration) {
+        let mut suspended = BTreeSet::new();
+        for task in tasks {
+            self.suspend_checks(task, &mut suspended).await;
+        }
+        self.clock.sleep(time).await;
+        self.resume_checks(suspended).await;
     }
 
     async fn settle(&self, dirs: &Dirs, suspended: &mut BTreeSet<TaskId>) -> Vec<TaskId> {
         loop {
             // Before the status, which then includes every start that has passed the gate.
-            let is_settled = dirs.iter().all(|dir| self.gate.passes(dir).held == 0);
+            let is_settled = dirs.iter().all(|dir| !self.gate.has_passes(dir));
             if let Some(status) = self.worker.status().await {
                 let writers = writers(&status, dirs);
                 for task in &status.tasks {
                     if writers.iter().any(|writer| may_depend_on(task, writer)) {
-                        suspended.insert(task.task);
-                        self.suspend_checks(task.task, true).await;
+                        self.suspend_checks(task.task, suspended).await;
                     }
                 }
                 // Orphans may have any volume, and are being killed.
@@ -70,9 +92,44 @@ impl Writers {
         }
     }
 
-    async fn suspend_checks(&self, task: TaskId, is_suspended: bool) {
-        let input = Input::Task(task, ChecksSuspended(is_suspended));
-        self.inputs.send(input).await.ok(); // The worker may be stopping.
+    async fn report_frozen(&self, writers: &[TaskId]) -> Infallible {
+        loop {
+            self.clock.sleep(FROZEN_TICK).await;
+            for task in writers {
+                self.send(
+                    *task,
+                    Frozen {
+                        time_ms: millis(FROZEN_TICK),
+                    },
+                )
+                .await;
+            }
+        }
+    }
+
+    async fn suspend_checks(&self, task: TaskId, suspended: &mut BTreeSet<TaskId>) {
+        if suspended.insert(task) {
+            *lock(&self.suspensions).entry(task).or_default() += 1;
+        }
+        self.send(task, ChecksSuspended(true)).await;
+    }
+
+    async fn resume_checks(&self, suspended: BTreeSet<TaskId>) {
+        for task in suspended {
+            let is_last = {
+                let mut counts = lock(&self.suspensions);
+                let others = counts.remove(&task).map_or(0, |count| count - 1);
+                counts.extend((others > 0).then_some((task, others)));
+                others == 0
+            };
+            if is_last {
+                self.send(task, ChecksSuspended(false)).await;
+            }
+        }
+    }
+
+    async fn send(&self, task: TaskId, input: crate::task::types::Input) {
+        self.inputs.send(Input::Task(task, input)).await.ok(); // The worker may be stopping.
     }
 }
 

@@ -443,6 +443,16 @@ impl Task {
                 number,
                 result,
             } if attempt == self.attempts => self.checked(number, result, now_ms, timing),
+            Input::Frozen { time_ms } => {
+                if let Phase::Stopping {
+                    kill_at_ms,
+                    killed: false,
+                    ..
+                } = &mut self.phase
+                {
+                    *kill_at_ms = kill_at_ms.saturating_add(time_ms);
+                }
+            }
             Input::ChecksSuspended(is_suspended) => {
                 if let Phase::Running { probe, .. } = &mut self.phase {
                     probe.set_suspended(is_suspended, now_ms);

@@ -109,6 +109,11 @@ pub enum Input {
     },
     /// Whether a snapshot suspends the health checks, because they would fail on frozen tasks.
     ChecksSuspended(bool),
+    /// The task was frozen for this time, which does not count towards its stop grace period. The
+    /// end of its lease still kills it.
+    Frozen {
+        time_ms: u64,
+    },
     /// The worker is shutting down: the task's process must end, and no attempt begins until the
     /// worker restarts.
     Shutdown {

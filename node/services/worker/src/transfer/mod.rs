@@ -123,14 +123,16 @@ async fn serve(mut queue: mpsc::Receiver<Job>, clock: Clock, limits: SizeLimits)
                 limits.mount_volume(&name, write.size_bytes).await
             }
             Action::Delete => limits.unmount_volume(&name).await,
-            Action::Read(_) | Action::Write(_) | Action::Snapshot(_) => Ok(()),
+            Action::Read(_) | Action::Write(_) | Action::Snapshot(_) | Action::SuspendChecks => {
+                Ok(())
+            }
         };
         let now_ms = clock.wall_ms();
         let working = limits.io_thread.run(move || {
             let result = prepared.and_then(|()| match action {
                 Action::Read(read) => copies.read(&name, read, now_ms),
                 Action::Write(write) => Ok((copies.write(&name, write, &part)?, Bytes::new())),
-                Action::Snapshot(_) => Err(ErrorKind::Unsupported.into()), // See `snapshot`.
+                Action::Snapshot(_) | Action::SuspendChecks => Err(ErrorKind::Unsupported.into()), // See `snapshot`.
                 Action::Delete => copies
                     .delete(&name)
                     .map(|()| (Progress::COMPLETE, Bytes::new())),
