@@ -55,7 +55,13 @@ pub(crate) async fn create(call: ApiRequest, body: TopicRequest) -> Result<Topic
     };
     let user = caller::user(&call);
     let creating = broker.create_topic(&user, &body.name, shape, body.settings, false);
-    let topic = within(&call, creating).await?.map_err(refused)?;
+    let topic = within(&call, creating).await?.map_err(|refusal| {
+        // This lasts until an operator acts. A retry would end in a timeout that hides the reason.
+        match call.api.handle.cluster().streams.check_removed(&body.name) {
+            Err(late) if late.code == refusal.code => Error::new(Code::Conflict, late.message),
+            _ => refused(refusal),
+        }
+    })?;
     Ok(topic_info(&call.api.handle.cluster(), &topic))
 }
 

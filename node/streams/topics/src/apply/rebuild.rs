@@ -41,6 +41,7 @@ impl Streams {
             let message = format!(
                 "no partition of topic {name} is down to its last replica. First remove the \
                  managers with the others: `seaworthy cluster members remove NAME --lose-records`. \
+                 If you just have, try again in a minute. \
                  If no replica is left, use `seaworthy backup restore-topic`"
             );
             return refuse(Refusal::Conflict, message);
