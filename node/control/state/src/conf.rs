@@ -127,7 +127,7 @@ impl Batch<'_> {
         }
         if let Some(gone) = gone {
             self.member_removed(&gone.name, entry.index)?;
-            self.revoke_machine_keys(NodeId(gone.id), entry)?;
+            self.demote_machine(&gone, entry)?;
         }
         self.meta.conf = entry.conf.clone();
         self.meta.conf_index = entry.index.0;
@@ -145,7 +145,15 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn revoke_machine_keys(&mut self, member: NodeId, entry: &ConfEntry) -> Result<(), Error> {
+    /// Takes from a machine what it had as the manager `gone`.
+    fn demote_machine(
+        &mut self,
+        gone: &base::member::Member,
+        entry: &ConfEntry,
+    ) -> Result<(), Error> {
+        let is_replaced = members(&self.over)?
+            .iter()
+            .any(|member| member.name == gone.name);
         let feature_level = self.meta.level();
         self.change_cluster(|cluster| {
             let at = EntryContext {
@@ -155,7 +163,12 @@ impl Batch<'_> {
                 time_ms: cluster.newest_ms(),
                 feature_level,
             };
-            cluster.change_access(at.index, |access| access.revoke_machine_keys(member, at));
+            if !is_replaced {
+                cluster.fleet.manager_removed(&gone.name, at);
+            }
+            cluster.change_access(at.index, |access| {
+                access.revoke_machine_keys(NodeId(gone.id), at)
+            });
         })
     }
 

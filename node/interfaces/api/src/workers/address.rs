@@ -54,8 +54,9 @@ pub(crate) fn check_address(
     ))
 }
 
-/// Keeps a worker on another machine from passing for one beside a manager, which would attract the
-/// tasks and secrets of services with `node.role == manager`. Operators can still set the label.
+/// Keeps a worker on another machine from passing for a known one, or for one beside a manager,
+/// which would attract the tasks and secrets of services with `node.role == manager`. Operators
+/// can still set that label.
 pub(crate) fn check_role_label(
     call: &mut RegisterCall,
     caller: &str,
@@ -72,16 +73,13 @@ pub(crate) fn check_role_label(
     let is_manager = |role: &String| role == "manager";
     let known = fleet.view.workers.get(&identity.worker);
     if let Some(known) = known.or_else(|| fleet.worker(&machine.name)) {
-        // A worker with a new disk inherits the labels of the one that it replaces.
+        // A replacement inherits labels, tasks and secrets.
         let details = fleet.worker_details.get(&known.id);
         let is_other_machine = details.is_some_and(|details| {
             details.incarnation != identity.incarnation && details.address != machine.address
         });
-        if is_other_machine && known.labels.get(ROLE_LABEL).is_some_and(is_manager) {
-            let message = format!(
-                "worker {name} has the role manager, but no manager runs at {}",
-                host(caller)
-            );
+        if is_other_machine {
+            let message = format!("the cluster has a worker {name} at another address");
             return Err(invalid(message).hint("use another name, or first run `seaworthy node rm`"));
         }
     }
@@ -168,13 +166,10 @@ mod tests {
         assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
         assert_eq!(keeps_label("10.0.0.9:8201", &fleet), Some(false));
 
-        let (id, labels) = (
-            call.worker_state.identity.worker,
-            call.machine.labels.clone(),
-        );
+        // Nor can a machine take the place of a known worker, whatever its labels.
+        let id = call.worker_state.identity.worker;
         let replaced = scheduler::model::Worker {
             id,
-            labels,
             ..Default::default()
         };
         fleet.view.workers.insert(id, replaced);

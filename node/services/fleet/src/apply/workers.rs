@@ -19,6 +19,14 @@ const LABELS_MAX: usize = 64;
 const LABEL_LEN_MAX: usize = 255;
 
 impl Fleet {
+    /// The worker beside a removed manager no longer matches `node.role == manager`.
+    pub fn manager_removed(&mut self, name: &str, at: EntryContext) {
+        if at.feature_level >= base::feature_level::V0_2 {
+            let labels = [(service::constraint::ROLE_LABEL.to_owned(), None)].into();
+            self.set_worker(name, None, &labels, at).ok(); // It may have no worker.
+        }
+    }
+
     pub(super) fn set_disk(
         &mut self,
         id: WorkerId,

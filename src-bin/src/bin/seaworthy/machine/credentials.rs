@@ -105,6 +105,32 @@ pub(super) async fn check_same_cluster(
     Err(Error::usage(message, hint))
 }
 
+/// Refuses a new invitation on a removed manager, whose data directory can never rejoin.
+pub(super) async fn check_still_member(
+    record: &Record,
+    invitation: &Invitation,
+    remote: &Remote,
+) -> Result<(), Error> {
+    let is_new = token_hash(&invitation.worker.reveal()) != record.token_hash;
+    let own = load(TokenRole::Manager, record).map(|own| own.identity().subject.clone());
+    let (true, Ok(Subject::Manager(id))) = (is_new, own) else {
+        return Ok(());
+    };
+    // Without a response, the cluster may be waiting for this very manager.
+    let members = super::membership::members(remote).await.ok();
+    if members.is_none_or(|members| members.iter().any(|member| member.id == id)) {
+        return Ok(());
+    }
+    let hint = format!(
+        "move only {} away, which keeps the volumes, and run this command again",
+        record.node_dir(TokenRole::Manager).display()
+    );
+    Err(Error::usage(
+        "this machine's manager was removed from the cluster",
+        hint,
+    ))
+}
+
 /// Gives the worker the token of an invitation, unless it has already joined with that one.
 pub(super) fn offer_worker_token(record: &mut Record, token: &JoinToken) -> Result<(), Error> {
     let text = token.reveal();

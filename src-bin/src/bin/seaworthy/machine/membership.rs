@@ -6,7 +6,10 @@
 use super::record::Record;
 use api_types::Call;
 use api_types::cluster::{MemberInfo, MemberRequest};
-use api_types::operations::{AddMember, PromoteMember, RemoveMember, ShowCluster, ShowNode};
+use api_types::nodes::LabelsRequest;
+use api_types::operations::{
+    AddMember, LabelNode, PromoteMember, RemoveMember, ShowCluster, ShowNode,
+};
 use api_types::params::{LINEARIZABLE, MEMBER, NODE};
 use api_types::tokens::JOIN_MANAGERS_MAX as MANAGERS;
 use base::error::Code;
@@ -94,6 +97,15 @@ pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool
         remote.send(call).await?;
     }
     Ok(!is_surplus)
+}
+
+/// A worker that the cluster knows has lost this label if its machine's manager was removed.
+pub(super) async fn label_as_manager(record: &Record, remote: &Remote) -> Result<(), Error> {
+    let (key, value) = super::MANAGER_LABEL;
+    let labels = [(key.to_owned(), Some(value.to_owned()))].into();
+    let call = Call::<LabelNode>::new().with(&NODE, record.name.as_str());
+    remote.send(call.body(&LabelsRequest { labels })).await?;
+    Ok(())
 }
 
 /// Makes voters of three managers, when all respond. Returns what the operator should know.

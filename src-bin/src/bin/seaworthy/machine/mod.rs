@@ -111,6 +111,7 @@ impl Setup {
         if let Some((manager, invitation)) = manager.zip(self.invitation.take()) {
             let remote = self.connect(vec![manager], &Login::with_token(&invitation.worker));
             check_same_cluster(&record, &invitation, &remote).await?;
+            credentials::check_still_member(&record, &invitation, &remote).await?;
             // A worker that was removed needs a new token.
             credentials::offer_worker_token(&mut record, &invitation.worker)?;
         }
@@ -251,6 +252,8 @@ impl Setup {
         // The disk of a manager has the keys to everything anyway. That of a worker must not.
         let mut key = String::new();
         if record.is_manager {
+            let labelled = || membership::label_as_manager(record, remote);
+            self.wait("the worker's role", labelled).await?;
             let made = || credentials::create_machine_key(record, remote);
             key = self.wait("an API key", made).await?;
         }
