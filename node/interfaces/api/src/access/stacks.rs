@@ -11,6 +11,7 @@ use api_types::changes::{Change, ChangesRequest};
 use api_types::operations::Id;
 use api_types::params::{NAME_PREFIX, SECRET, VOLUME};
 use base::error::{Code, Error};
+use base::types::ServiceId;
 use fleet::Fleet;
 use identity::rights::{Kind, Object, Right, Role, network_as_service};
 use identity::{Grants, Needed, stack_scope};
@@ -28,6 +29,7 @@ pub(super) struct StackAccess<'a> {
 }
 
 /// Filters lists by what their caller may read.
+#[derive(Clone, Debug)]
 pub(crate) struct Visibility {
     grants: Grants,
     has_owners: bool,
@@ -57,6 +59,16 @@ impl Visibility {
         let name = stack_scope::qualified(stack.filter(|_| self.has_owners), name);
         let needed = Needed::Role(Role::Read, Object::Named(kind, name.as_bytes()));
         self.grants.check(&needed).is_ok()
+    }
+
+    /// For a task or event of the service `id`; none for an event of the cluster.
+    pub(crate) fn includes_service(&self, fleet: &Fleet, id: Option<ServiceId>) -> bool {
+        let Some(service) = id.and_then(|id| fleet.view.services.get(&id)) else {
+            let object = id.map_or(Object::Cluster, |_| Object::Named(Kind::Service, b""));
+            return self.grants.check(&Needed::Role(Role::Read, object)).is_ok();
+        };
+        let spec = &service.current.spec;
+        self.includes(Kind::Service, spec.stack.as_deref(), &spec.name)
     }
 
     /// Whether the caller may learn that no object has this name.
@@ -111,6 +123,14 @@ impl<'a> StackAccess<'a> {
             _ => service_name(self.fleet, call)?,
         };
         let Some(name) = name else {
+            // The handlers of these lists filter them with `Visibility`, too.
+            let is_filtered = matches!(
+                call.route.id,
+                Id::ListTasks | Id::ShowUsage | Id::ListEvents | Id::FollowEvents
+            );
+            if is_filtered && self.caller.grants.has_role_in_some_stack(role, kind) {
+                return Ok(());
+            }
             return self.caller.check(&Needed::Role(role, Object::Cluster));
         };
         self.check_existing(role, kind, &name)?;
@@ -168,26 +188,32 @@ impl<'a> StackAccess<'a> {
             .try_for_each(|name| self.check_secret_value(name))
     }
 
-    /// A more specific route takes requests from a less specific one. So a new route for the host
-    /// of another stack needs the permission to change that stack's service.
+    /// Routes for overlapping hosts take requests from each other. So a host that is new to its
+    /// stack needs the permission to change the services of other stacks that have such a route.
     pub(super) fn check_routes(&self, spec: &Spec) -> Result<(), Error> {
-        let old = self.fleet.service(&spec.name).map(|old| &old.current.spec);
+        let services = self
+            .fleet
+            .view
+            .services
+            .values()
+            .filter(|service| !service.removing);
+        let specs = services.map(|service| &service.current.spec);
         for route in &spec.routes {
-            if old.is_some_and(|old| old.routes.iter().any(|had| had.has_same_requests(route))) {
+            let own = specs.clone().filter(|own| own.stack == spec.stack);
+            let own = own.flat_map(|own| &own.routes);
+            if own.clone().any(|had| had.has_same_requests(route)) {
                 continue;
             }
-            for other in self
-                .fleet
-                .view
-                .services
-                .values()
-                .filter(|other| !other.removing)
-            {
-                let other = &other.current.spec;
-                if other.stack != spec.stack
-                    && other.routes.iter().any(|theirs| theirs.owns_host_of(route))
+            let has_host = own.clone().any(|had| had.host == route.host);
+            for other in specs.clone().filter(|other| other.stack != spec.stack) {
+                let mut theirs = other
+                    .routes
+                    .iter()
+                    .filter(|theirs| !has_host || theirs.host == route.host);
+                if let Some(theirs) =
+                    theirs.find(|theirs| theirs.owns_host_of(route) || route.owns_host_of(theirs))
                 {
-                    let hint = format!("service {} has a route for {}", other.name, route.host);
+                    let hint = format!("service {} has a route for {}", other.name, theirs.host);
                     self.check_name(Role::Operate, Kind::Service, &other.name)
                         .map_err(|error| error.hint(hint))?;
                 }
@@ -272,9 +298,24 @@ impl<'a> StackAccess<'a> {
 
     /// For a request that creates an object, or replaces one with the same name.
     fn check_new(&self, role: Role, kind: Kind, new: &NewObject) -> Result<(), Error> {
-        self.check_claim(role, kind, new.stack.as_deref(), &new.name)?;
+        let claimed = self.check_claim(role, kind, new.stack.as_deref(), &new.name);
+        claimed.map_err(|error| {
+            if new.stack.is_none() && self.caller.grants.could_name(role, kind, &new.name) {
+                return error.hint("create it in your stack, with `apply` or --stack");
+            }
+            error
+        })?;
+        // Such a secret would get in the way of that stack's next `apply`.
+        if let Some(stack) = service::stack_of_upload(&new.name) {
+            self.check_role(role, kind, Some(stack), &new.name)?;
+        }
         if self.exists(kind, &new.name) || self.owner(kind, &new.name).is_some() {
-            self.check_name(role, kind, &new.name)?;
+            let hint = format!(
+                "the name of {kind} {} is taken: choose another one",
+                new.name
+            );
+            self.check_name(role, kind, &new.name)
+                .map_err(|error| error.hint(hint))?;
         }
         Ok(())
     }

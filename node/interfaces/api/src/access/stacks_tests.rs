@@ -39,7 +39,7 @@ async fn check_isolation(owner: &str, other: &str) {
         ("volumes", json!({})),
         (
             "services",
-            json!({ "image": "a", "routes": routes("*.shop.test", "/") }),
+            json!({ "image": "a", "routes": routes("www.shop.test", "/") }),
         ),
     ] {
         (body["name"], body["stack"]) = (json!("shop-test-x-1"), json!(owner));
@@ -53,6 +53,18 @@ async fn check_isolation(owner: &str, other: &str) {
         assert_eq!(created.0, 201, "{created:?}");
     }
     for (stack, expected) in [(owner, 200), (other, 403)] {
+        let (status, events) = send(
+            &world,
+            &both_spellings(stack)[0],
+            "GET /v1/events",
+            Value::Null,
+        )
+        .await;
+        assert_eq!(
+            (status, events.contains("x-1")),
+            (200, stack == owner),
+            "{events}"
+        );
         for grants in both_spellings(stack) {
             for kind in ["secrets", "volumes", "services"] {
                 let get = async |rest| {
@@ -91,6 +103,7 @@ async fn check_isolation(owner: &str, other: &str) {
                 ),
                 ("secrets", json!([{ "secret": "shop-test-x-1" }])),
                 ("routes", routes("www.shop.test", "/login")),
+                ("routes", routes("*.shop.test", "/")),
             ] {
                 let mut spec = json!({ "name": "shop-test-new", "stack": stack, "image": "a" });
                 spec[field] = value;

@@ -4,6 +4,7 @@
 //! streams resume after a whole entry: only the last event of an entry carries an `id`, so a client
 //! that disconnects within an entry receives the whole entry again.
 
+use crate::access::stacks::Visibility;
 use crate::keys::watch::format_event;
 use crate::server::lists::is_called;
 use crate::server::request::ApiRequest;
@@ -27,8 +28,9 @@ use std::time::Duration;
 const LIMIT_MAX: u64 = 1_000;
 
 /// Selects events.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Filter {
+    visible: Visibility,
     /// Whether they come from the audit log.
     is_audit: bool,
     /// Name or id of a service.
@@ -39,14 +41,15 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(call: &ApiRequest) -> Self {
+    fn of(call: &ApiRequest) -> Result<Self, Error> {
         let is_audit = matches!(call.route.id, Id::ListAudit | Id::FollowAudit);
-        Filter {
+        Ok(Filter {
+            visible: Visibility::of(call)?,
             is_audit,
             service: call.get(&OF_SERVICE),
             node: call.get(&ON_NODE),
             task: (!is_audit).then(|| call.get(&OF_TASK)).flatten(),
-        }
+        })
     }
 
     fn matches(&self, cluster: &ClusterState, event: &Event) -> bool {
@@ -59,7 +62,10 @@ impl Filter {
             let id = event.worker;
             id.is_some_and(|id| is_called(wanted, id.0, &cluster.fleet.view.worker_name(id)))
         });
-        service && node && (self.task.is_none() || event.task == self.task)
+        service
+            && node
+            && (self.task.is_none() || event.task == self.task)
+            && self.visible.includes_service(&cluster.fleet, event.service)
     }
 
     /// Where the events are, each with the number that it keeps.
@@ -94,7 +100,7 @@ impl Filter {
 
 /// The newest events, or with `after` the next ones.
 pub(crate) async fn list(call: ApiRequest) -> Result<EventsAnswer, Error> {
-    let filter = Filter::of(&call);
+    let filter = Filter::of(&call)?;
     let after = call.get(&AFTER_EVENT);
     let limit = call
         .get(&EVENTS_LIMIT)
@@ -140,7 +146,7 @@ struct NewEvents {
 }
 
 pub(crate) async fn follow(call: ApiRequest) -> Result<Response, Error> {
-    let filter = Filter::of(&call);
+    let filter = Filter::of(&call)?;
     let (seen, asked) = (call.get(&LAST_EVENT_ID), call.get(&AFTER_EVENT));
     let now = call.api.handle.cluster().index;
     let after = seen.or(asked).unwrap_or(now);

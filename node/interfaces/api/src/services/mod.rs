@@ -338,7 +338,11 @@ pub(crate) async fn all_tasks(call: ApiRequest) -> Result<TasksAnswer, Error> {
     let (cluster, fresh, last_contacts) = read_with_last_contacts(&call).await?;
     let filter = TaskFilter::of(&call);
     let mut tasks = tasks_of(&cluster.fleet, None);
-    tasks.retain(|task| filter.matches(&cluster.fleet, task));
+    let visible = Visibility::of(&call)?;
+    tasks.retain(|task| {
+        filter.matches(&cluster.fleet, task)
+            && visible.includes_service(&cluster.fleet, Some(task.service))
+    });
     task_page(&call, &cluster, tasks, fresh, &last_contacts)
 }
 

@@ -1,5 +1,6 @@
 //! The processor time and memory of tasks, as their workers measure them.
 
+use crate::access::stacks::Visibility;
 use crate::server::request::ApiRequest;
 use crate::services::TaskFilter;
 use crate::services::logs::ask_json;
@@ -18,12 +19,14 @@ const ASKED_MAX: usize = 32;
 pub(crate) async fn usage(call: ApiRequest) -> Result<UsageAnswer, Error> {
     let (cluster, _) = call.cluster().await?;
     let filter = TaskFilter::of(&call);
+    let visible = Visibility::of(&call)?;
     let mut wanted: BTreeMap<WorkerId, BTreeSet<TaskId>> = BTreeMap::new();
     for task in cluster.fleet.view.tasks.values() {
         if let Some(worker) = task.worker
             && !task.state.is_end()
             && !task.is_lost()
             && filter.matches(&cluster.fleet, task)
+            && visible.includes_service(&cluster.fleet, Some(task.service))
         {
             wanted.entry(worker).or_default().insert(task.id);
         }

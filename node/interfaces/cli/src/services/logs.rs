@@ -88,8 +88,14 @@ async fn tasks_of(name: &str, is_stack: bool, remote: &Remote) -> Result<Vec<Tas
         .list(Call::<ListServiceTasks>::new().with(&SERVICE, name))
         .await
     {
-        Err(error) if Exit::of(&error) == Exit::NotFound => {
-            stacks::all_tasks(name, remote).await.or(Err(error))
+        // The API key of a stack may not ask for a service with the stack's name.
+        Err(Error::Remote(error))
+            if matches!(
+                error.code,
+                base::error::Code::NotFound | base::error::Code::Forbidden
+            ) =>
+        {
+            stacks::all_tasks(name, remote).await.or(Err(error.into()))
         }
         answer => Ok(answer?.0.tasks),
     }

@@ -94,7 +94,8 @@ pub(crate) async fn remove_unused(stack: &str, remote: &Remote) -> Result<Vec<St
     };
     let mut removed = Vec::new();
     for secret in stored {
-        if secret.services.is_empty() && secret.tasks.is_empty() {
+        let is_own = secret.stack.as_ref().is_none_or(|owner| owner == stack);
+        if is_own && secret.services.is_empty() && secret.tasks.is_empty() {
             remote
                 .send(Call::<RemoveSecret>::new().with(&SECRET, secret.name.clone()))
                 .await?;
