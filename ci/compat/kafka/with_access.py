@@ -8,7 +8,7 @@ import os
 import subprocess
 import time
 
-from common import ADDRESS, DIR, name, report, seaworthy, wait_for
+from common import ADDRESS, DIR, DOWN, NODES, kill, name, pid_file, report, seaworthy, start, wait_for
 
 CA = os.path.join(DIR, "ca.pem")
 SHOP = ["operate:topic/shop-", "operate:group/shop-", "operate:transaction/shop-"]
@@ -16,6 +16,9 @@ SHOP = ["operate:topic/shop-", "operate:group/shop-", "operate:transaction/shop-
 
 def require_auth():
     saved = os.path.join(DIR, "admin.key")
+    needs_all_managers = DOWN in NODES and not os.path.exists(saved)
+    if needs_all_managers:
+        start(DOWN)
     if not os.path.exists(saved):
         seaworthy("cluster", "auth", "warn")
         with open(saved, "w") as file:
@@ -24,6 +27,10 @@ def require_auth():
         os.environ["SEAWORTHY_API_KEY"] = file.read()
     # Refused until all managers have certificates.
     wait_for(lambda: seaworthy("cluster", "auth", "required", check=False), 60)
+    if needs_all_managers:
+        kill(DOWN)
+        os.remove(pid_file(DOWN))
+        time.sleep(10)  # Until the others have taken over: these checks are not about the failover.
     with open(CA, "w") as file:
         file.write(seaworthy("cluster", "ca"))
 
