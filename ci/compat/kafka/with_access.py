@@ -30,7 +30,6 @@ def require_auth():
     if needs_all_managers:
         kill(DOWN)
         os.remove(pid_file(DOWN))
-        time.sleep(10)  # Until the others have taken over: these checks are not about the failover.
     with open(CA, "w") as file:
         file.write(seaworthy("cluster", "ca"))
 
