@@ -3,14 +3,13 @@
 //!
 //! A [`Scenario`] has two readers. Operators read it as a page of the handbook. The simulator draws
 //! a plan from it for each seed. Every number that a seed may vary is a [`Span`]. This crate does
-//! not depend on other crates of the workspace: `sim` and `live` carry out the steps, `workloads`
+//! not depend on other crates of the workspace: `sim` carries out the steps, `workloads`
 //! runs the clients.
 
 mod auth;
 mod checker;
 mod defaults;
 mod error;
-mod live;
 mod procedure;
 mod registry;
 mod sites;
@@ -22,7 +21,6 @@ mod traffic;
 pub use auth::Auth;
 pub use checker::{Checker, Failure};
 pub use error::Error;
-pub use live::{LiveMeasure, LiveRecord, LiveRun};
 pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};

@@ -75,9 +75,6 @@ enum Command {
     Metrics(MetricsArgs),
     /// List the scenarios, with their number of runs in a sweep of 10000
     List(ListArgs),
-    /// Run a scenario on real processes in real time (needs an ordinary build of storm)
-    #[command(disable_help_flag = true)]
-    Live(LiveArgs),
     /// Change the node's code, one mutant at a time, and check that a test or run fails
     Mutants(MutantsArgs),
     /// Plant known bugs in the nodes and check that they are found; exit code 1 if one is missed
@@ -89,13 +86,6 @@ struct ListArgs {
     /// List the measures for `[[expect]]` instead of the scenarios
     #[arg(long)]
     measures: bool,
-}
-
-/// Arguments of `live`, which only the ordinary build implements.
-#[derive(Args)]
-struct LiveArgs {
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-    rest: Vec<String>,
 }
 
 /// Runs the command line. Sweeps begin with `default_seed`, unless a flag sets their first seed.
@@ -131,11 +121,6 @@ pub fn main(default_seed: u64) -> ExitCode {
         Command::Handbook(args) => handbook(&args),
         Command::Metrics(args) => metrics(&args),
         Command::List(args) => list(&args),
-        Command::Live(args) => Err(anyhow::anyhow!(
-            "this build of storm simulates time; run live scenarios with an ordinary build: \
-             cargo run -p storm -- live {}",
-            args.rest.join(" ")
-        )),
         Command::Mutants(args) => mutants(&args),
         Command::Planted(args) => crate::planted::command::planted(&args, default_seed),
     };
@@ -157,7 +142,6 @@ impl Command {
         let with_sources = match self {
             Command::Coverage(_) => "`storm coverage`",
             Command::Handbook(_) => "`storm handbook`",
-            Command::Live(_) => "`storm live`",
             Command::Mutants(_) => "`storm mutants`",
             Command::Run(args) if args.write_costs => "--write-costs",
             _ if must_count && !crate::edges::is_counting() => "a run with --cpu",

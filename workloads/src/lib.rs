@@ -1,5 +1,4 @@
-//! Client workloads and the checks of their results. Uses only the public API of a cluster. Shared
-//! by simulated and live runs.
+//! Client workloads and the checks of their results. Uses only the public API of a cluster.
 //!
 //! Reading order: [`sampling`] draws steps and client settings from a seed, [`random`] draws a
 //! whole scenario, [`nemesis`] carries out its steps on the nodes that [`targets`] chooses,

@@ -1,5 +1,5 @@
 //! Measures that expectations compare with their bounds. The inputs are the nodes' journal events
-//! and the times of acknowledged writes. Shared by simulated and live runs.
+//! and the times of acknowledged writes.
 //!
 //! Pure: no clock, no I/O. Times are relative to the start of the run. Measures from the history
 //! checks are in [`crate::verdict`], measures of tasks in [`crate::service_measures`].

@@ -1,5 +1,4 @@
-//! Carries out the steps of a plan at their times, in simulated and in live runs. A [`Host`]
-//! injects the faults.
+//! Carries out the steps of a plan at their times. A [`Host`] injects the faults.
 
 use crate::sampling::PlannedStep;
 use futures::future::{join, join_all};

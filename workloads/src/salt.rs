@@ -5,7 +5,7 @@ use rt::Rngs;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Zero until the first branch, and in live runs. A process makes only one run.
+/// Zero until the first branch. A process makes only one run.
 static SALT: AtomicU64 = AtomicU64::new(0);
 
 /// Gives all [`Salted`] streams of this process other numbers from now on, also future streams.

@@ -1,4 +1,4 @@
-//! Draws steps and client settings of a scenario from a seed. Shared by simulated and live runs.
+//! Draws steps and client settings of a scenario from a seed.
 //!
 //! Pure except for the random stream that is passed in. The order of draws defines what a seed
 //! means, so add new draws at the end of their caller. Network, disks and knobs are not drawn here,

@@ -1,7 +1,7 @@
 //! Measures of services, tasks and workers. The inputs are the processes that ran and the states
 //! that managers reported.
 //!
-//! Pure: no clock, no I/O. Shared by simulated and live runs.
+//! Pure: no clock, no I/O.
 
 use crate::calls::{self, Call};
 use crate::check::tasks;

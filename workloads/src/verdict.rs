@@ -1,7 +1,7 @@
 //! Runs all checkers of [`crate::check`] on the history of one run and collects findings and
 //! measures.
 //!
-//! Pure. Shared by simulated and live runs. The history checkers do not know keys with leases,
+//! Pure. The history checkers do not know keys with leases,
 //! which are deleted by expiry. So these keys are checked here, against the time to live that their
 //! clients requested.
 

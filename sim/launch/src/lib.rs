@@ -4,8 +4,7 @@
 //! set by hand, an ordinary `storm` and the test `sim/tests/seeds.rs` call [`exec`], which lets
 //! cargo build the simulated `storm` and runs it. Its target directory is `target/sim` and its
 //! profile `sim`, so neither build invalidates the other. A third build, in `target/edges`, counts
-//! the edges that the code of the node executes ([`exec_counting`]). Live runs need no
-//! simulation build ([`exec_live`]).
+//! the edges that the code of the node executes ([`exec_counting`]).
 //!
 //! Invariants: uses only std, so that it costs the ordinary build nothing; keeps the user's own
 //! flags (`RUSTFLAGS`); removes variables that an outer cargo has set for this process, because
@@ -30,10 +29,6 @@ const SEPARATOR: &str = "\u{1f}";
 
 /// What cargo builds for the simulator.
 const SIMULATOR: [&str; 6] = ["-p", "storm", "--bin", "storm", "--profile", "sim"];
-
-/// What cargo builds for a live run. One command for both programs, so that they share their
-/// dependencies. `raft-proto` is named to give it the features that it has in `cargo run`.
-const LIVE: [&str; 4] = ["-plive", "-pseaworthy", "-praft-proto", "--bins"];
 
 /// Variables of cargo that users set themselves; all others come from an outer cargo.
 const KEPT_VARIABLES: [&str; 8] = [
@@ -64,18 +59,6 @@ where
     I::Item: Into<OsString>,
 {
     counting().exec(args, variables)
-}
-
-/// The same with `storm-live`. It is built with `seaworthy`, which it runs. Both get the profile
-/// and the folder of this program.
-pub fn exec_live(args: &[OsString]) -> ExitCode {
-    match std::env::current_exe() {
-        Ok(own) => live(&own).exec(args, &[]),
-        Err(error) => {
-            eprintln!("cannot determine the path of this program: {error}");
-            ExitCode::FAILURE
-        }
-    }
 }
 
 /// The commit that is checked out, with a `+` if files have changed; none if git cannot tell.
@@ -192,17 +175,6 @@ fn count_edges() -> PathBuf {
     root().join("sim").join("launch").join("count-edges")
 }
 
-/// The program for live runs, beside the program `own`.
-fn live(own: &Path) -> Build {
-    let dir = own.parent().unwrap_or(own);
-    let profile = dir.file_name().filter(|name| *name != "debug");
-    let mut cargo = cargo_build(dir.parent().unwrap_or(dir));
-    cargo.args(LIVE).arg("--profile");
-    cargo.arg(profile.unwrap_or("dev".as_ref()));
-    let program = dir.join("storm-live");
-    Build { cargo, program }
-}
-
 /// `cargo build` for this workspace, with the target directory `target`.
 fn cargo_build(target: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -297,16 +269,6 @@ mod tests {
         };
         assert!(value("RUSTC_WORKSPACE_WRAPPER").is_some_and(|path| Path::new(path).is_file()));
         assert!(value("CARGO_PROFILE_SIM_DEBUG").is_some_and(|level| level == "line-tables-only"));
-    }
-
-    #[test]
-    fn live_program_has_the_profile_and_folder_of_the_launcher() {
-        for (folder, profile) in [("debug", "dev"), ("release", "release")] {
-            let build = live(&Path::new("/out").join(folder).join("storm"));
-            let end = format!("/out {} --profile {profile}", LIVE.join(" "));
-            assert!(args(&build).ends_with(&end), "{}", args(&build));
-            assert!(build.program.ends_with(format!("{folder}/storm-live")));
-        }
     }
 
     #[test]

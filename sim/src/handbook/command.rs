@@ -5,7 +5,7 @@ use super::figures::Figures;
 use super::files::{self, Files};
 use super::page::{self, Page};
 use super::page_data::summarise;
-use super::{chart, live};
+use super::chart;
 use crate::cli::{parallel_runs, scenarios_named};
 use crate::report::Report;
 use crate::runner::{Job, run_all};
@@ -72,7 +72,6 @@ pub fn handbook(args: &HandbookArgs) -> Result<bool> {
             _ => measure(args, &scenario, &mut charts)?,
         };
         pages.push(Page {
-            live: live::read(&args.out, &scenario)?,
             scenario,
             figures,
         });

@@ -6,11 +6,10 @@ use super::figures::{
     COMMANDS, Cells, EVENTS, EVIDENCE, Figures, MEASUREMENTS, RECORDED, TIMELINE,
 };
 use super::files::evidence_of;
-use super::live;
 use super::page_data::{PageData, Row};
 use crate::report::Report;
 use crate::symptom::Symptom;
-use scenarios::{Expectation, LiveRecord, Scenario};
+use scenarios::{Expectation, Scenario};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -87,8 +86,6 @@ const PROCEDURE_CHECKS: [&str; 4] = [
 pub struct Page {
     pub scenario: Scenario,
     pub figures: Figures,
-    /// Recorded live runs.
-    pub live: Option<LiveRecord>,
 }
 
 impl Page {
@@ -148,7 +145,6 @@ pub fn write_evidence(model: &Page) -> String {
         "# {title}: evidence\n\n[The advice](../{name}.md)"
     ));
     page.section(MEASUREMENTS, &measured(model));
-    page.section("Live runs", &live::section(model.live.as_ref()));
     page.section(EVENTS, &figures.events);
     page.section(COMMANDS, &figures.commands);
     let of_streams = STREAM_CHECKS.iter().filter(|_| scenario.workload.streams);

@@ -6,7 +6,7 @@
 //! the production worker on its host; `service_client`, clients of services; `alert`, monitoring.
 //! `known_processes` compares a worker with its machine; `volume_data` checks the files of volumes.
 //! This file starts workers and services, and checks them after the faults. The commands of tasks
-//! (`behaviour`) and the measures (`service_measures`) are shared with live runs, in `workloads`.
+//! (`behaviour`) and the measures (`service_measures`) are in `workloads`.
 
 pub mod alert;
 mod known_processes;

@@ -1,6 +1,5 @@
 //! The program `storm`: the command line of the simulator. An ordinary build of it is only a
-//! launcher: it builds and runs the simulation build, or, for `storm live`, the program of the
-//! package `live`.
+//! launcher: it builds and runs the simulation build.
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
@@ -12,9 +11,5 @@ fn main() -> std::process::ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    let args: Vec<std::ffi::OsString> = std::env::args_os().skip(1).collect();
-    match args.split_first() {
-        Some((command, args)) if command == "live" => sim_launch::exec_live(args),
-        _ => sim_launch::exec(args),
-    }
+    sim_launch::exec(std::env::args_os().skip(1))
 }

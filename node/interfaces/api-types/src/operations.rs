@@ -1,7 +1,7 @@
 //! The list of operations of the HTTP API.
 //!
 //! Everything that knows a method, a path or a type takes it from here: the router, the parameter
-//! check and the OpenAPI document of the server, the client, the command line, and live runs.
+//! check and the OpenAPI document of the server, the client, the CLI, and the simulator.
 //!
 //! A row has the form
 //!

@@ -4,7 +4,7 @@ use sim::handbook::figures::Figures;
 use sim::handbook::page::Page;
 use sim::handbook::page_data::{percentile, summarise};
 use sim::handbook::tracks::{Span, tracks};
-use sim::handbook::{chart, files, live, page};
+use sim::handbook::{chart, files, page};
 use sim::report::{EventLine, Report};
 use sim::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
 
@@ -91,7 +91,6 @@ fn page_of(scenario: &scenarios::Scenario, runs: Vec<Report>) -> Page {
     Page {
         scenario: scenario.clone(),
         figures: page::figures(&summarise(scenario, runs).unwrap(), "cccc"),
-        live: None,
     }
 }
 
@@ -187,43 +186,6 @@ fn median_above_its_bound_prevents_the_page() {
 }
 
 #[test]
-fn page_shows_live_runs_and_rejects_outdated_ones() {
-    let scenario = scenarios::find("leader-crash").unwrap();
-    let expectation = &scenario.expect[1];
-    let text = format!(
-        r#"{{"scenario":"leader-crash","runs":[{{"seed":7,"date":"2026-11-21","machine":"2 cores of X","load":1.25,"worst_sync_ms":12.5,
-        "version":"0.1.0","build":"release","commit":"abc+","nodes":3,"profile":"lan","seconds":40.5,"clients":2,"operations":9,
-        "acknowledged":8,"errors":{{}},"differences":["no power"],"measures":[{{"id":{:?},"text":{:?},"unit":"ms","value":412.3,
-        "max":{},"min":null}}]}}]}}"#,
-        expectation.id,
-        expectation.text,
-        expectation.max.unwrap()
-    );
-    let mut model = page_of(&scenario, runs(&scenario, 12));
-    assert!(!page::write_evidence(&model).contains("## Live runs"));
-    model.live = Some(live::parse(&text, &scenario).unwrap());
-    let page = page::write_evidence(&model);
-    let row = format!(
-        "| 7 | 3 nodes, lan | {} | {} | 412 ms | at most 1 s |",
-        expectation.id, expectation.text
-    );
-    for part in [
-        "## Live runs",
-        &row,
-        "2 cores of X, load 1.2, worst sync 12 ms;",
-        "storm live leader-crash --seed 7",
-    ] {
-        assert!(page.contains(part), "no {part} in {page}");
-    }
-    let mut stricter = scenario.clone();
-    stricter.expect[1].max = Some(1.0);
-    let why = live::parse(&text, &stricter).unwrap_err().to_string();
-    assert!(why.contains("that expectation has changed"), "{why}");
-    let other = scenarios::find("follower-crash").unwrap();
-    assert!(live::parse(&text, &other).is_err());
-}
-
-#[test]
 fn charts_are_well_formed() {
     let scenario = scenarios::find("partition-heal").unwrap();
     let drawn = chart::draw(&good(&scenario, 3, 1.0)).unwrap();
@@ -301,7 +263,6 @@ fn new_text_or_bound_keeps_the_figures_and_a_new_expectation_needs_runs() {
     let new = both(&Page {
         figures: Figures::read(&old, &scenario).unwrap(),
         scenario: scenario.clone(),
-        live: None,
     });
     assert!(new.contains("Have a coffee.") && new.contains("at most 777 ms"));
     assert!(new.contains("Measured at commit `cccc`"));
