@@ -138,13 +138,11 @@ impl Command {
     /// Fails if the command needs sources that are missing. If it needs another build, runs that
     /// and returns its exit code.
     fn choose_build(&self) -> Result<Option<ExitCode>> {
-        let must_count = self.must_count()?;
         let with_sources = match self {
             Command::Coverage(_) => "`storm coverage`",
             Command::Handbook(_) => "`storm handbook`",
             Command::Mutants(_) => "`storm mutants`",
             Command::Run(args) if args.write_costs => "--write-costs",
-            _ if must_count && !crate::edges::is_counting() => "a run with --cpu",
             _ => return Ok(None),
         };
         ensure!(
@@ -152,19 +150,7 @@ impl Command {
             "{with_sources} needs the sources of Seaworthy and a Rust compiler: in a checkout, \
              type `cargo run -p storm --` instead of `storm`"
         );
-        edge_build::switch_if_needed(must_count)
-    }
-
-    /// Whether the command needs the build that counts edges.
-    fn must_count(&self) -> Result<bool> {
-        Ok(match self {
-            Command::Run(args) => args.sweep.cpu.edge_ps() > 0,
-            Command::Determinism(args) => args.cpu.edge_ps() > 0,
-            Command::Shrink(args) => args.edge_ps()? > 0,
-            Command::Replay(args) => args.edge_ps()? > 0,
-            Command::Coverage(_) => true,
-            _ => false,
-        })
+        edge_build::switch_if_needed(matches!(self, Command::Coverage(_)))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::oracle::fleet::FleetObserver;
 use crate::oracle::frames;
 use crate::plan::Plan;
 use crate::planted::{BugInjector, SharedExecutor};
-use crate::processor::{Price, Processor};
+use crate::polls::PollCounter;
 use crate::timeline::State;
 use crate::trace::{Level, Recorder};
 use crate::workers::alert::AlertHistory;
@@ -212,10 +212,10 @@ impl Cluster {
                 let io_threads = io_threads.with_threads(threads);
                 let io_threads =
                     io_threads.with_power_check(move || !simdisk::disk(&host).is_down());
-                env.io_threads = rt::IoThreads::new(io_threads.with_price(Price::of(&plan)));
+                env.io_threads = rt::IoThreads::new(io_threads);
                 env.net = frames::with_frame_reader(env.net, &place, &recorder);
                 env.processes = world.hooks.processes(&env, &plan);
-                env.spawner = Processor::spawner(&plan, &recorder, &place);
+                env.spawner = rt::tasks::Spawner::new(PollCounter::new(&place, &recorder));
                 let env = match injector {
                     Some(injector) => injector.manager_env(&place, env),
                     None => env,

@@ -1,6 +1,6 @@
 //! Counts the control-flow edges that the code of the node executes, and records their addresses.
 //!
-//! Only the build for `storm run --cpu` and `storm coverage` counts (`sim/launch/count-edges`):
+//! Only the build for `storm coverage` counts (`sim/launch/count-edges`):
 //! there LLVM's pass `sancov-module` calls `__sanitizer_cov_trace_pc` at each edge of the node's
 //! crates. The callback increments a counter and marks its return address in a map with one byte
 //! per byte of code. It is written in assembly, so that no flag can instrument it. In every other
@@ -11,7 +11,6 @@
 #![expect(unsafe_code, reason = "the callback and its memory are symbols")]
 
 use std::arch::global_asm;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Size of the map. It covers code that is at most half as far before or behind the callback.
 const MAP_BYTES: usize = 256 << 20;
@@ -61,26 +60,10 @@ unsafe extern "C" {
     safe fn storm_edge_map_at() -> *mut u8;
 }
 
-/// Edges that were executed on behalf of the simulator.
-static UNCHARGED: AtomicU64 = AtomicU64::new(0);
-
 /// Edges executed by this process so far.
-pub fn count() -> u64 {
+fn count() -> u64 {
     // SAFETY: static memory, written only by this thread or by one that this thread waits for.
     unsafe { storm_edges_at().read_volatile() }
-}
-
-/// Edges executed by this process so far, without those of [`uncharged`].
-pub(crate) fn count_charged() -> u64 {
-    count() - UNCHARGED.load(Ordering::Relaxed)
-}
-
-/// Runs `work` of the simulator within a node's task, without charging its edges to the node.
-pub(crate) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
-    let (before, free) = (count(), UNCHARGED.load(Ordering::Relaxed));
-    let result = work();
-    UNCHARGED.store(free + count() - before, Ordering::Relaxed);
-    result
 }
 
 /// Whether this build counts edges.

@@ -5,7 +5,7 @@
 //! A job is atomic in virtual time. To vary when it takes effect, a random part of the last job's
 //! cost is slept before it, and the rest of its own cost after it; the caller learns that the job
 //! is done after both. If the node is killed in between, the effect is on the disk but was not
-//! reported, as in production. If processor time has a price, it is part of the cost.
+//! reported, as in production.
 //!
 //! Costs below [`SLEEP_COST_MIN`] need no timer: they accumulate until they reach it. The disk's
 //! time does not drift with the host's clock. A job that panics ends the simulation, where
@@ -16,7 +16,6 @@
 //! busy disk a fast job overtakes a slow one. The node's own tasks still start the jobs one after
 //! the other: a paused node starts none, but the current job ends.
 
-use crate::processor::Price;
 use crate::timer::Timer;
 use madsim::time::TimeHandle;
 use rand::Rng;
@@ -64,8 +63,6 @@ pub struct SimIoThreads {
     rngs: Rngs,
     /// Cost of disk work.
     take_debt: TakeDiskCost,
-    /// Price of the jobs' processor time.
-    price: Price,
     /// Whether the host has power.
     powered: PowerCheck,
     /// Whether each I/O thread is a simulated thread.
@@ -78,7 +75,6 @@ impl SimIoThreads {
         SimIoThreads {
             rngs,
             take_debt,
-            price: Price::FREE,
             powered: Arc::new(|| true),
             threads: false,
         }
@@ -87,11 +83,6 @@ impl SimIoThreads {
     /// The same; as simulated threads if `threads` is true.
     pub fn with_threads(self, threads: bool) -> Self {
         SimIoThreads { threads, ..self }
-    }
-
-    /// The same, with a price for the jobs' processor time.
-    pub fn with_price(self, price: Price) -> Self {
-        SimIoThreads { price, ..self }
     }
 
     /// The same on a host that may lose power in the middle of a job: that job is never reported as
@@ -118,7 +109,6 @@ impl IoThreadsDriver for SimIoThreads {
             time: TimeHandle::current(),
             rng: Salted::new(&self.rngs, &format!("lane.{name}")),
             take_debt: self.take_debt,
-            price: self.price,
             last_cost_ns: 0,
             owed_ns: 0,
         };
@@ -160,12 +150,12 @@ async fn run(mut queue: mpsc::Receiver<Entry>, mut charger: CostCharger, powered
         charger.sleep(ahead_ns).await;
         // Drops costs that a dead process left behind.
         (charger.take_debt)();
-        let ((), work_ns) = charger.price.measure(job);
+        job();
         if !powered() {
             // The process has lost power; the simulator is about to end it.
             return std::future::pending().await;
         }
-        let cost_ns = (charger.take_debt)() + work_ns;
+        let cost_ns = (charger.take_debt)();
         let rest_ns = charger.sleep_after_job(cost_ns, ahead_ns);
         charger.sleep(rest_ns).await;
         // The receiver may be dropped; the job has run anyway.
@@ -218,8 +208,6 @@ struct CostCharger {
     rng: Salted,
     /// Cost of disk work.
     take_debt: TakeDiskCost,
-    /// Price of the jobs' processor time.
-    price: Price,
     /// Cost of the last job.
     last_cost_ns: u64,
     /// Accumulated costs that are still too small to sleep.

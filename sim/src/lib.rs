@@ -67,7 +67,6 @@ mod plan_command;
 pub mod planted;
 pub mod polls;
 mod procedure;
-pub mod processor;
 pub mod rehearse;
 mod replay_command;
 pub mod replay_page;

@@ -101,10 +101,6 @@ pub struct Plan {
     /// Changes of the random streams, in order of time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub branches: Vec<Branch>,
-    /// Price of each edge that managers and workers execute, in picoseconds of processor time; 0 if
-    /// work is free.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub edge_ps: u32,
     /// The user's cluster and its outage, in a rehearsal. Such a plan is never written.
     #[serde(skip)]
     pub trial: Option<crate::rehearse::Trial>,
@@ -299,7 +295,6 @@ impl Plan {
             scenario: scenario.clone(),
             seed,
             branches: Vec::new(),
-            edge_ps: 0,
             trial: None,
             planted_bug: None,
         }

@@ -7,7 +7,6 @@
 
 use crate::branch::Branch;
 use crate::cli::scenarios_named;
-use crate::edge_build::CpuArgs;
 use crate::file;
 use crate::plan::Plan;
 use crate::planted::PlantedBug;
@@ -63,7 +62,7 @@ pub(crate) struct PlanArgs {
     seed: Option<u64>,
     /// Start from the plan in this file instead of a scenario and seed
     #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["scenario", "file", "seed", "bug", "cpu"])]
+    #[arg(conflicts_with_all = ["scenario", "file", "seed", "bug"])]
     plan: Option<PathBuf>,
     /// Add a branch: from this virtual time on, the run gets other random numbers (repeatable)
     #[arg(long, value_name = "SECONDS:SALT", value_parser = parse_branch)]
@@ -71,8 +70,6 @@ pub(crate) struct PlanArgs {
     /// Plant this bug in the nodes (see `storm planted --list`)
     #[arg(long)]
     bug: Option<String>,
-    #[command(flatten)]
-    cpu: CpuArgs,
 }
 
 #[derive(Args)]
@@ -85,13 +82,6 @@ pub(crate) struct ShrinkArgs {
     /// Maximum number of runs to try
     #[arg(long, default_value_t = 300)]
     runs: u64,
-}
-
-impl ShrinkArgs {
-    /// Price of an edge, in picoseconds.
-    pub(crate) fn edge_ps(&self) -> Result<u32> {
-        Ok(chosen_plan(&self.plan)?.edge_ps)
-    }
 }
 
 fn parse_branch(text: &str) -> Result<Branch, &'static str> {
@@ -107,10 +97,7 @@ fn chosen_plan(args: &PlanArgs) -> Result<Plan> {
     let planted = args.bug.as_deref().map(active_bug).transpose()?;
     let mut plan = match (&args.plan, args.seed) {
         (Some(path), _) => read_plan(path)?,
-        (None, Some(seed)) => Plan {
-            edge_ps: args.cpu.edge_ps(),
-            ..Plan::of(&args.which.scenario()?, seed, planted)
-        },
+        (None, Some(seed)) => Plan::of(&args.which.scenario()?, seed, planted),
         (None, None) => bail!("give a scenario and --seed, or --plan"),
     };
     plan.branches.extend(&args.branch);

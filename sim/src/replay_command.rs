@@ -5,7 +5,6 @@
     reason = "commands use the terminal and real files"
 )]
 
-use crate::edge_build::CpuArgs;
 use crate::inevitability;
 use crate::plan_command::{self, ScenarioArg};
 use crate::replay_page::{self, Branches};
@@ -46,8 +45,6 @@ pub(crate) struct ReplayArgs {
     /// times [default: 12 with --html, else 0]
     #[arg(long, value_name = "N")]
     branches: Option<u32>,
-    #[command(flatten)]
-    cpu: CpuArgs,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -65,9 +62,7 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<bool> {
     let level = Some(args.level());
     let job = match (&args.plan, args.seed) {
         (Some(path), _) => Job::from_plan(plan_command::read_plan(path)?, level),
-        (None, Some(seed)) => {
-            Job::new(&args.which.scenario()?, seed, level).with_edge_price(args.cpu.edge_ps())
-        }
+        (None, Some(seed)) => Job::new(&args.which.scenario()?, seed, level),
         (None, None) => bail!("replay needs a scenario and --seed, or --plan"),
     };
     run_and_show(job, args)
@@ -117,14 +112,6 @@ fn measure_curve(job: &Job, report: &Report, args: &ReplayArgs) -> Option<Vec<Br
 }
 
 impl ReplayArgs {
-    /// Price of an edge, in picoseconds.
-    pub(crate) fn edge_ps(&self) -> Result<u32> {
-        Ok(match &self.plan {
-            Some(path) => plan_command::read_plan(path)?.edge_ps,
-            None => self.cpu.edge_ps(),
-        })
-    }
-
     pub(crate) fn level(&self) -> Level {
         match self.level {
             _ if self.html.is_some() => Level::Traffic,

@@ -35,15 +35,6 @@ pub struct Report {
     /// Processor time of the run's process, microseconds; set by the runner. Not part of the hash,
     /// and different in each run.
     pub cpu_us: u64,
-    /// Edges of the node's code that were executed, if they are counted.
-    #[serde(default)]
-    pub edges: u64,
-    /// Price of an edge, in picoseconds; set by the runner.
-    #[serde(default)]
-    pub edge_ps: u32,
-    /// Virtual processor time of all managers and workers at that price, nanoseconds.
-    #[serde(default)]
-    pub charged_ns: u64,
     /// Polls of the tasks of managers and workers.
     pub polls: u64,
     /// Number of steps and incidents that took effect as faults.
@@ -138,17 +129,12 @@ impl Report {
 
     /// The command that repeats this run.
     pub fn replay_command(&self) -> String {
-        let cpu = match self.edge_ps {
-            0 => String::new(),
-            crate::processor::EDGE_PS => " --cpu".to_owned(),
-            other => format!(" --cpu {other}"),
-        };
         match &self.file {
             Some(file) => {
                 let file = shell_word(file);
-                format!("storm replay --file {file} --seed {}{cpu}", self.seed)
+                format!("storm replay --file {file} --seed {}", self.seed)
             }
-            None => format!("storm replay {} --seed {}{cpu}", self.scenario, self.seed),
+            None => format!("storm replay {} --seed {}", self.scenario, self.seed),
         }
     }
 }

@@ -71,8 +71,6 @@ pub fn run(plan: Plan, keep: Option<Level>) -> Report {
 /// run than the one without.
 pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) -> Report {
     let seed = plan.seed;
-    let (edges, price) = (crate::edges::count(), plan.edge_ps);
-    let charged_ns = crate::processor::charged_ns();
     let polls = crate::polls::count();
     crate::branch::schedule(&plan.branches);
     let guard = simdisk::World::install(seed);
@@ -95,12 +93,6 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     report.polls = crate::polls::count() - polls;
     let peak = crate::polls::peak() as f64;
     report.measures.insert("polls_per_s".to_owned(), peak);
-    report.edges = crate::edges::count() - edges;
-    report.charged_ns = crate::processor::charged_ns() - charged_ns;
-    if price > 0 && report.edges == 0 {
-        let why = "processor time has a price, but this build does not count edges of the node";
-        report.failures.push(why.into());
-    }
     report
 }
 

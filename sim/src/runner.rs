@@ -73,26 +73,6 @@ impl Job {
         }
     }
 
-    /// The same run, charged `edge_ps` picoseconds of processor time per edge.
-    pub fn with_edge_price(self, edge_ps: u32) -> Job {
-        if edge_ps == 0 {
-            return self;
-        }
-        let plan = Plan {
-            edge_ps,
-            ..self.plan()
-        };
-        Job {
-            plan: Some(Box::new(plan)),
-            ..self
-        }
-    }
-
-    /// Price of an edge, in picoseconds.
-    fn edge_ps(&self) -> u32 {
-        self.plan.as_ref().map_or(0, |plan| plan.edge_ps)
-    }
-
     /// Limit of processor time.
     fn cpu_limit(&self) -> Duration {
         CPU_TIMEOUT + Duration::from_secs_f64(self.scenario.cluster.duration_s.high / VIRTUAL_PER_S)
@@ -330,13 +310,8 @@ fn finish(child: &Child) -> Report {
     // measured.
     let micros = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
     let cpu_us = micros(used.ru_utime) + micros(used.ru_stime);
-    let edge_ps = child.job.edge_ps();
     if let Ok(report) = serde_json::from_slice(&child.bytes) {
-        return Report {
-            cpu_us,
-            edge_ps,
-            ..report
-        };
+        return Report { cpu_us, ..report };
     }
     let why = if let Some(text) = seccomp::violation(&child.bytes) {
         text
@@ -358,8 +333,5 @@ fn finish(child: &Child) -> Report {
     } else {
         format!("the process exited with status {status} and no report")
     };
-    Report {
-        edge_ps,
-        ..Report::without_result(&child.job.scenario.name, child.job.seed, why)
-    }
+    Report::without_result(&child.job.scenario.name, child.job.seed, why)
 }

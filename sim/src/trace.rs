@@ -371,13 +371,6 @@ pub struct NodeJournal {
 
 impl JournalSink for NodeJournal {
     fn record(&self, event: &Event) {
-        crate::edges::uncharged(|| self.record_event(event));
-    }
-}
-
-impl NodeJournal {
-    /// Records and checks an event.
-    fn record_event(&self, event: &Event) {
         let at = self.recorder.now();
         let mut inner = self.recorder.lock();
         let bytes = compact(event);

@@ -1,11 +1,11 @@
 //! `storm handbook`: writes the pages or compares them, and measures those that need it.
 #![expect(clippy::disallowed_macros, reason = "a command uses the terminal")]
 
+use super::chart;
 use super::figures::Figures;
 use super::files::{self, Files};
 use super::page::{self, Page};
 use super::page_data::summarise;
-use super::chart;
 use crate::cli::{parallel_runs, scenarios_named};
 use crate::report::Report;
 use crate::runner::{Job, run_all};
@@ -71,10 +71,7 @@ pub fn handbook(args: &HandbookArgs) -> Result<bool> {
             Err(_) if !is_chosen && !path.exists() => continue,
             _ => measure(args, &scenario, &mut charts)?,
         };
-        pages.push(Page {
-            scenario,
-            figures,
-        });
+        pages.push(Page { scenario, figures });
     }
     let mut files = files::files(&pages);
     if !args.check {

@@ -12,7 +12,7 @@ use std::process::Command;
 
 /// The line in sim/src/run.rs after which a run's report is complete; the copy adds the reached
 /// functions to its probes.
-const REPORT: &str = "    report.edges = crate::edges::count() - edges;\n";
+const REPORT: &str = "    drop(guard);\n";
 /// Maximum number of builds; each one leaves out the mutants that did not compile. Cargo reports no
 /// errors in a crate before those that it depends on compile.
 const ROUNDS_MAX: usize = 60;

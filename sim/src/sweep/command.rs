@@ -9,7 +9,6 @@
 use super::mix::{Mix, Run, Shard};
 use super::summary::Summary;
 use crate::cli::{parallel_runs, scenarios_named};
-use crate::edge_build::CpuArgs;
 use crate::report::Report;
 use crate::runner::{Job, run_all};
 use anyhow::{Context, Result, ensure};
@@ -50,8 +49,6 @@ pub(crate) struct SweepArgs {
     /// `taskset`
     #[arg(long, default_value_t = 0)]
     jobs: usize,
-    #[command(flatten)]
-    pub(crate) cpu: CpuArgs,
 }
 
 #[derive(Args)]
@@ -118,7 +115,7 @@ impl SweepArgs {
 
     /// The job for a run.
     pub(crate) fn job(&self, run: Run<'_>) -> Job {
-        Job::new(run.scenario, run.seed, None).with_edge_price(self.cpu.edge_ps())
+        Job::new(run.scenario, run.seed, None)
     }
 }
 

@@ -8,7 +8,6 @@
 use super::command::SweepArgs;
 use super::mix::Run;
 use crate::cli::FIXED_ADDRESSES;
-use crate::edge_build::CpuArgs;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::runner::{Job, run_all};
@@ -65,9 +64,8 @@ pub(crate) fn determinism(args: &SweepArgs, default_seed: u64) -> Result<bool> {
         add(&mut second, report)
     });
     for some in fresh.chunks(args.at_once()) {
-        let start = |(core, run): (usize, &&Run<'_>)| {
-            NewProcess::start(&run.scenario.name, run.seed, &args.cpu, core)
-        };
+        let start =
+            |(core, run): (usize, &&Run<'_>)| NewProcess::start(&run.scenario.name, run.seed, core);
         let started: Result<Vec<_>> = some.iter().enumerate().map(start).collect();
         for process in started? {
             add(&mut second, process.report()?);
@@ -107,16 +105,13 @@ struct NewProcess {
 impl NewProcess {
     /// Starts it on the core with the index `core`.
     #[expect(unsafe_code, reason = "std has no safe API for the core of a process")]
-    fn start(scenario: &str, seed: u64, cpu: &CpuArgs, core: usize) -> Result<NewProcess> {
+    fn start(scenario: &str, seed: u64, core: usize) -> Result<NewProcess> {
         use std::os::unix::process::CommandExt;
         let name = format!("storm-{}-{scenario}-{seed}.json", std::process::id());
         let file = std::env::temp_dir().join(name);
         let mut program = std::process::Command::new(std::env::current_exe()?);
         program.args(["run", "--scenario", scenario, "--json"]);
         program.arg(&file).args(["--seed", &seed.to_string()]);
-        if cpu.edge_ps() > 0 {
-            program.args(["--cpu", &cpu.edge_ps().to_string()]);
-        }
         program.env_remove(FIXED_ADDRESSES);
         program.stdout(Stdio::null()).stderr(Stdio::piped());
         // A run takes the first core that its program may use.

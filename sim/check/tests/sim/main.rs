@@ -29,7 +29,6 @@ mod net;
 mod plans;
 mod planted;
 mod polls;
-mod processor;
 mod rare;
 mod rehearse;
 mod support;
