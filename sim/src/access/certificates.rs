@@ -3,8 +3,8 @@
 
 use super::newest_fleet;
 use crate::cluster::Cluster;
-use crate::timeline::FaultKind;
 use crate::trace::Level;
+use crate::trace::timeline::FaultKind;
 use identity::{Credentials, credentials_file};
 use rt::clock::ClockDriver;
 use scenarios::failure;

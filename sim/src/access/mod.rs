@@ -17,8 +17,8 @@ pub(crate) use thief::steal_certificate;
 pub(crate) use tokens::{join_token, withhold_tokens};
 
 use crate::cluster::Cluster;
-use crate::plan::Plan;
-use crate::report::Report;
+use crate::run::plan::Plan;
+use crate::run::report::Report;
 use base::config::TokenText;
 use identity::{Fingerprint, admin_key};
 use madsim::task::JoinHandle;
@@ -179,7 +179,7 @@ async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
     access.set(API_KEY, &admin_key::create(&credentials, end_ms));
     access.set(AUTHORITY, &authority.to_string());
     let line = "key create operator --all";
-    let created = crate::join::run_until_success(cluster, line, &[]).await;
+    let created = crate::cluster::join::run_until_success(cluster, line, &[]).await;
     created.ok_or("the admin key did not create one")?;
     if wait_for_all(cluster, |state| !state.access.api_keys.is_empty()).await {
         Ok(())

@@ -3,7 +3,7 @@
 
 use super::{POLL_INTERVAL, newest_fleet};
 use crate::cluster::Cluster;
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use access::AuthMode;
 use api_types::Call;
 use api_types::operations::PutKey;

@@ -6,7 +6,7 @@
 
 use super::{AccessBug, certificates, newest_fleet, stranger};
 use crate::cluster::Cluster;
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use crate::trace::Level;
 use api_types::operations::{
     CreateToken, ListSecrets, PollAssignments, PollEndpoints, RegisterWorker, SendHeartbeat,
@@ -387,7 +387,7 @@ impl KnownWorker {
             machine: MachineInfo {
                 name: self.name.clone(),
                 platform: "linux/amd64".to_owned(),
-                release: Release::own(crate::levels::NEXT),
+                release: Release::own(crate::cluster::levels::NEXT),
                 ..MachineInfo::default()
             },
             worker_state: Registration {

@@ -5,7 +5,7 @@
 
 use super::POLL_INTERVAL;
 use crate::cluster::Cluster;
-use crate::operator;
+use crate::cluster::operator;
 use crate::trace::Level;
 use handle::Condition;
 use identity::JoinToken;

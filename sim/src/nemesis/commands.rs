@@ -27,9 +27,11 @@ impl Faults {
         let recorder = &self.cluster.recorder;
         let last_change = recorder.read(|recorded| recorded.oracle.last_change());
         let leader = self.cluster.leader();
-        let (mut code, mut output) = crate::operator::run(&self.cluster, line).await;
-        if exit == Some(0) && crate::operator::must_repeat(&self.cluster, code, leader.as_deref()) {
-            (code, output) = crate::operator::run(&self.cluster, line).await;
+        let (mut code, mut output) = crate::cluster::operator::run(&self.cluster, line).await;
+        if exit == Some(0)
+            && crate::cluster::operator::must_repeat(&self.cluster, code, leader.as_deref())
+        {
+            (code, output) = crate::cluster::operator::run(&self.cluster, line).await;
         }
         if code == 0 && CHANGES.iter().any(|change| line.starts_with(change)) {
             recorder.change_reported(last_change);
@@ -97,7 +99,7 @@ impl Faults {
     async fn wait_until(&self, remedy: &Remedy, is_cured: bool) -> Result<(), String> {
         let end = self.cluster.recorder.now() + Duration::from_secs(remedy.within_s);
         loop {
-            let (_, output) = crate::operator::run(&self.cluster, &remedy.check).await;
+            let (_, output) = crate::cluster::operator::run(&self.cluster, &remedy.check).await;
             // Without the padding of tables.
             let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
             let signs = [(&remedy.ends, !is_cured), (&remedy.begins, is_cured)].into_iter();

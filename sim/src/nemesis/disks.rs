@@ -1,7 +1,7 @@
 //! Disk faults.
 
 use super::{Faults, nanos};
-use crate::timeline::FaultKind;
+use crate::trace::timeline::FaultKind;
 use rand::Rng;
 use scenarios::Crash;
 use simdisk::{CrashMode, Damage, Fault, OpKind, Rule, Stall, disk};

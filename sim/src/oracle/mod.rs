@@ -8,11 +8,16 @@
 //! clients' history (durability, linearizability, sessions, watches, staleness) and of task
 //! processes are in `workloads`, and run when the run has ended.
 
+pub mod checks;
 pub mod durability;
 pub mod durable_logs;
 pub mod fleet;
 pub mod frames;
+pub mod health;
+pub mod leader_watch;
 pub mod leadership;
+pub mod majority;
+pub mod polls;
 pub mod raft;
 pub mod refusals;
 pub mod untrusted;

@@ -50,7 +50,7 @@ impl ClientApiBug {
     /// The port whose connections are edited.
     pub(super) fn port(self) -> u16 {
         match self {
-            Self::EtcdSerializable | Self::EtcdHiddenDeletes => crate::etcd_clients::PORT,
+            Self::EtcdSerializable | Self::EtcdHiddenDeletes => crate::keys::etcd_clients::PORT,
             _ => 8080,
         }
     }

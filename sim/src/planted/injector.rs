@@ -8,7 +8,7 @@ use super::kafka_proxy::BrokerProxy;
 use super::peer_proxy::{PeerProxy, PeerProxyState};
 use super::worker_proxy::{WorkerProxy, WorkerProxyState};
 use super::{Injection, PlantedBug, partition_files};
-use crate::clock::Clocks;
+use crate::env::clock::Clocks;
 use crate::trace::{Level, Recorder};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, Role};

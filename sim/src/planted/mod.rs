@@ -18,7 +18,6 @@
 
 mod access_bugs;
 mod client_proxy;
-pub mod command;
 mod data_dir;
 mod etcd_bugs;
 mod executor;
@@ -29,7 +28,6 @@ mod partition_bugs;
 mod partition_files;
 mod peer_proxy;
 mod procedure_bugs;
-pub mod search;
 mod site_bugs;
 mod traffic_bugs;
 mod what_if_bugs;
@@ -105,7 +103,7 @@ enum Injection {
     /// Auth mode, certificates or the authority are changed.
     Access(crate::access::AccessBug),
     /// `cluster what-if` gets other labels or another question.
-    WhatIf(crate::what_if::WhatIfBug),
+    WhatIf(crate::workers::what_if::WhatIfBug),
     /// Nothing ends with a worker's process.
     NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
@@ -517,7 +515,7 @@ impl Bug {
 
     /// Whether clients must use etcd's protocol.
     pub fn needs_etcd(&self) -> bool {
-        matches!(self.injection, Injection::ClientApi(bug) if bug.port() == crate::etcd_clients::PORT)
+        matches!(self.injection, Injection::ClientApi(bug) if bug.port() == crate::keys::etcd_clients::PORT)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Planted bugs of predictions.
 
 use super::{Bug, Injection, PlantedBug};
-use crate::what_if::WhatIfBug;
+use crate::workers::what_if::WhatIfBug;
 use scenarios::Checker;
 
 impl PlantedBug {

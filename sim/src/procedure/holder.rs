@@ -3,7 +3,7 @@
 
 use super::Run;
 use super::checks::Promise;
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use api_types::Call;
 use api_types::kv::PutAnswer;
 use api_types::operations::{PutKey, RevokeLease};

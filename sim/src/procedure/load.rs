@@ -1,7 +1,7 @@
 //! The clients of a procedure. Each write creates a new key, so each one can be found later.
 
 use super::Run;
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use client::{Client, Options, WriteOptions};
 use rt::TaskGroup;
 use scenarios::Failure;

@@ -19,18 +19,19 @@ mod recover;
 mod repair;
 mod restart;
 mod restore;
+pub mod script;
 pub(crate) mod storage;
 
 pub(crate) use checks::read_keys;
 
 use crate::cluster::Cluster;
-use crate::plan::Plan;
+use crate::env::world::SimWorld;
 use crate::planted::PlantedBug;
-use crate::report::Report;
+use crate::procedure::script::{Script, WAIT_MAX};
 use crate::run::finish_report;
-use crate::script::{Script, WAIT_MAX};
+use crate::run::plan::Plan;
+use crate::run::report::Report;
 use crate::trace::{Recorder, micros};
-use crate::world::SimWorld;
 use handle::Handle;
 use rand::Rng;
 use scenarios::{Crash, Failure, Procedure, failure};
@@ -135,7 +136,7 @@ impl Run {
             Procedure::RestoreArchive => restore::with_archive(self, &load).await,
             Procedure::RestoreBesideOld => restore::beside_old_cluster(self, &load).await,
             Procedure::RestoreWorkers { adopt_after_s } => {
-                let delay = crate::plan::seconds(&adopt_after_s, self.progress().rng.random());
+                let delay = crate::run::plan::seconds(&adopt_after_s, self.progress().rng.random());
                 restore::with_workers(self, &load, delay).await
             }
             Procedure::LostLogs => restore::without_logs(self, &load).await,
@@ -151,7 +152,7 @@ impl Run {
 
     async fn wait_for<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> Result<T, Failure> {
         self.poll(POLL_INTERVAL, find).await.ok_or_else(|| {
-            let nodes = crate::checks::describe_disagreement(&self.cluster);
+            let nodes = crate::oracle::checks::describe_disagreement(&self.cluster);
             failure!("waited {WAIT_MAX:?} for {what}: {nodes}")
         })
     }

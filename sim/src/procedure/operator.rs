@@ -1,7 +1,7 @@
 //! The operator's commands: the production command line, with the files and the host that it needs.
 
 use super::{Run, bugs};
-use crate::operator::{HOST, NoJournal, OutputBuffer, must_repeat};
+use crate::cluster::operator::{HOST, NoJournal, OutputBuffer, must_repeat};
 use crate::trace::Level;
 use cli::backups::restore::{failed, recovered, recovery_options, restored};
 use cli::{CommandOutput, Error, Exit, HostCommand};
@@ -154,7 +154,7 @@ impl Run {
         let names = self.cluster.manager_names();
         let name = names.iter().find(|name| file == format!("{name}.toml"));
         let name = name.ok_or(io::ErrorKind::NotFound)?;
-        let config = crate::configs::config(&self.cluster.plan, name, &names);
+        let config = crate::cluster::configs::config(&self.cluster.plan, name, &names);
         let text = toml::to_string(&config).map_err(io::Error::other)?;
         Ok(text.into_bytes())
     }

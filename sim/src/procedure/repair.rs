@@ -4,7 +4,7 @@
 use super::bugs::ProcedureBug;
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, checks};
-use crate::report::Report;
+use crate::run::report::Report;
 use crate::streams::{StreamClients, is_moving};
 use base::types::Role;
 use scenarios::{Crash, Failure, TokenKind, failure};
@@ -41,7 +41,7 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), Failure> {
         replaced = replace(run, (&victim, &spare)) => replaced?,
     }
     run.cluster.remove_machine(&victim).await;
-    crate::checks::expect_convergence(&run.cluster, "the repair").await;
+    crate::oracle::checks::expect_convergence(&run.cluster, "the repair").await;
     run.step("The operator checks the cluster while clients write.");
     for line in ["cluster repair", "cluster partitions", "cluster verify"] {
         succeed_soon(run, line).await?;
@@ -91,7 +91,7 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
 
 async fn add_spare(run: &Run) -> Result<String, Failure> {
     run.step("The operator adds a manager, makes it a spare, and turns automatic repair on.");
-    crate::join::add_manager(&run.cluster, TokenKind::Valid, Duration::ZERO).await;
+    crate::cluster::join::add_manager(&run.cluster, TokenKind::Valid, Duration::ZERO).await;
     let spare = run.cluster.joined.newest().ok_or("no manager was added")?;
     let seconds = DOWN_AFTER.as_secs();
     let on = format!("cluster repair on --spare {spare} --down-after {seconds}s");

@@ -2,7 +2,7 @@
 
 use super::load::Load;
 use super::{POLL_INTERVAL, Run, WAIT_MAX, checks};
-use crate::levels::NEXT;
+use crate::cluster::levels::NEXT;
 use crate::trace::Level;
 use base::feature_level::MAX;
 use handle::Condition;

@@ -5,7 +5,7 @@ use super::load::Load;
 use super::new_cluster::{NewCluster, OldCluster};
 use super::operator::{KEY_FILE, STORAGE, TERMINATED};
 use super::{Run, bugs, files};
-use crate::report::Report;
+use crate::run::report::Report;
 use crate::streams::{CLIENT_TIMEOUT, StreamClients};
 use crate::workers;
 use backup::log::{LogPart, after, list_log};

@@ -3,7 +3,7 @@
 //! Workers join and services are placed one by one, so that each seed has the same layout.
 
 use crate::cluster::Cluster;
-use crate::configs::founding_id;
+use crate::cluster::configs::founding_id;
 use crate::workers::{newest, send_command, wait_until, worker};
 use fleet::Command;
 use futures::future::join_all;

@@ -4,11 +4,11 @@
 use super::Trial;
 use super::build::{build, is_changing};
 use super::users::Users;
-use crate::checks;
 use crate::cluster::Cluster;
-use crate::report::Report;
-use crate::timeline::FaultKind;
+use crate::oracle::checks;
+use crate::run::report::Report;
 use crate::trace::Level;
+use crate::trace::timeline::FaultKind;
 use crate::traffic::caller;
 use crate::workers::{self, newest, send_command};
 use futures::future::join_all;

@@ -1,7 +1,7 @@
 //! The users of a rehearsed cluster. They call its services, write keys and produce records.
 
 use crate::cluster::Cluster;
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use crate::traffic::caller::{self, HOST};
 use base::sync::lock;
 use madsim::task::{JoinHandle, spawn};

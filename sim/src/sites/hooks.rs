@@ -3,8 +3,8 @@
 
 use super::bugs::SiteBug;
 use super::{NAMES, Pair};
-use crate::plan::Plan;
 use crate::planted::PlantedBug;
+use crate::run::plan::Plan;
 use rand::Rng;
 use rt::net::BoxFuture;
 use rt::processes::{Command, ExitInfo, MarkedProcess, ProcessId, ProcessesDriver, Signal};

@@ -2,7 +2,7 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, Pair, load, runbook, seed, witness};
-use crate::operator::HOST;
+use crate::cluster::operator::HOST;
 use crate::trace::Level;
 use cluster_types::site::{Failover, Site, SiteRole};
 use kv::command::Compact;
@@ -43,11 +43,11 @@ pub(super) async fn run(pair: &Pair, incident: Incident) -> Result<Option<Failov
             return Ok(None);
         }
         Incident::Upgrade => {
-            crate::levels::upgrade(&pair.sites[standby]).await;
+            crate::cluster::levels::upgrade(&pair.sites[standby]).await;
             pair.wait_until_synced(standby).await?;
             pair.recorder
                 .sometimes("a standby followed a lower feature level");
-            crate::levels::upgrade(&pair.sites[primary]).await;
+            crate::cluster::levels::upgrade(&pair.sites[primary]).await;
             return Ok(None);
         }
         Incident::StandbyFarBehind => {

@@ -2,7 +2,7 @@
 
 use super::resume::Grant;
 use super::{NAMES, Pair};
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use base::error::Error;
 use client::{Client, Options, Retry, WriteOptions};
 use fleet::{Command, PutCondition};

@@ -2,7 +2,7 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, NAMES, Pair, topics, witness};
-use crate::operator::{HOST, NoJournal, OutputBuffer};
+use crate::cluster::operator::{HOST, NoJournal, OutputBuffer};
 use crate::trace::Level;
 use cli::{Exit, HostCommand};
 use cluster_types::site::{Failover, SiteRole};
@@ -98,7 +98,7 @@ impl Pair {
     /// For the page of the handbook: the status a few seconds after an incident has begun.
     pub(super) async fn look_at_standby(self) {
         let (plan, standby) = (&self.sites[0].plan, 1 - self.pair_state().primary);
-        if plan.scenario.handbook && plan.seed <= crate::symptom::SHOWN_SEED_MAX {
+        if plan.scenario.handbook && plan.seed <= crate::trace::symptom::SHOWN_SEED_MAX {
             madsim::time::sleep(std::time::Duration::from_secs(4)).await;
             self.show_status(standby).await;
         }

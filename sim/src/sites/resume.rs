@@ -3,7 +3,7 @@
 
 use super::load::Write;
 use super::{NAMES, Pair};
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use base::error::Code;
 use base::types::{LeaseId, Revision};
 use client::watch::WatchUpdate;

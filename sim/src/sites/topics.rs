@@ -4,7 +4,7 @@
 //! Kafka producer on each site. [`SCRATCH`] is compacted, grows, and is removed and created again.
 
 use super::{NAMES, Pair, WAIT_MAX};
-use crate::operator::NoJournal;
+use crate::cluster::operator::NoJournal;
 use api_types::Call;
 use api_types::operations::{
     AddPartitions, CreateTopic, DeleteTopic, ListTopics, ProduceRecords, ReadRecords, ResetGroup,

@@ -2,10 +2,10 @@
 
 use super::Pair;
 use super::bugs::SiteBug;
-use crate::operator::NoJournal;
-use crate::timeline::State;
+use crate::cluster::operator::NoJournal;
+use crate::env::world::SimWorld;
+use crate::trace::timeline::State;
 use crate::trace::{Level, Recorder};
-use crate::world::SimWorld;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use simdisk::CrashMode;

@@ -7,8 +7,8 @@
 
 use super::observer::StreamObserver;
 use super::{LOOK_PAUSE, batches_on_disk};
-use crate::timeline::FaultKind;
 use crate::trace::Level;
+use crate::trace::timeline::FaultKind;
 use base::types::GroupId;
 use madsim::time;
 use rand::Rng;

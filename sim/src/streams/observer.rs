@@ -3,8 +3,8 @@
 
 use super::{StreamClients, address};
 use crate::cluster::Cluster;
-use crate::operator::NoJournal;
-use crate::report::Report;
+use crate::cluster::operator::NoJournal;
+use crate::run::report::Report;
 use base::types::{GroupId, NodeId};
 use kafka::apis::METADATA;
 use kafka::messages::cluster::{MetadataRequest, MetadataResponse};

@@ -2,7 +2,7 @@
 //! of that replica, accept new ones, and get equal copies again.
 
 use super::{StreamClients, WRITE_MAX, batches_on_disk};
-use crate::operator;
+use crate::cluster::operator;
 use madsim::time;
 use std::time::Duration;
 use workloads::streams::finish;

@@ -4,7 +4,7 @@
 
 use super::StreamClients;
 use crate::cluster::Cluster;
-use crate::report::Report;
+use crate::run::report::Report;
 use rand::Rng;
 use scenarios::{Topic, failure};
 use std::collections::BTreeSet;

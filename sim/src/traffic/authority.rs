@@ -6,8 +6,8 @@
 use super::bugs::TrafficBug;
 use super::http::Connection;
 use super::{Traffic, lock};
-use crate::clock::EPOCH_MS;
 use crate::cluster::Cluster;
+use crate::env::clock::EPOCH_MS;
 use crate::trace::{Level, Recorder};
 use identity::authority::BACKDATED;
 use identity::{Identity, PrivateKey, SigningRequest, Subject};

@@ -1,8 +1,8 @@
 //! Injects the planted bugs of traffic. The proxy is unchanged: it gets a table or a request with
 //! which the correct code does what the wrong code would do.
 
-use crate::plan::Plan;
 use crate::planted::PlantedBug;
+use crate::run::plan::Plan;
 use proxy::Table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

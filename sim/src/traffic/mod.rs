@@ -23,7 +23,7 @@ pub use programs::Programs;
 pub use workloads::requests::MEASURES;
 
 use crate::cluster::Cluster;
-use crate::report::Report;
+use crate::run::report::Report;
 use crate::trace::{Level, Recorder};
 use base::types::TaskId;
 use rand::seq::SliceRandom;

@@ -5,7 +5,7 @@
 
 use super::State;
 use crate::cluster::Cluster;
-use crate::plan::Plan;
+use crate::run::plan::Plan;
 use crate::trace::Recorder;
 use base::types::TaskId;
 use proxy::Table;

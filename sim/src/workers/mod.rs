@@ -9,6 +9,7 @@
 //! (`behaviour`) and the measures (`service_measures`) are in `workloads`.
 
 pub mod alert;
+pub mod editors;
 mod known_processes;
 mod lease_tap;
 pub mod machine;
@@ -16,13 +17,14 @@ pub mod process_log;
 pub mod secrets;
 pub mod service_client;
 pub mod volume_data;
+pub mod what_if;
 pub mod worker;
 
 pub use workloads::behaviour;
 pub use workloads::service_measures;
 
 use crate::cluster::Cluster;
-use crate::plan::Plan;
+use crate::run::plan::Plan;
 use crate::trace::Level;
 use base::records::JsonCommand;
 use fleet::Command;
@@ -288,7 +290,7 @@ pub async fn churn(cluster: Cluster, pause: Span, of_nodes: bool, done: Arc<Atom
         let step = churn.next(&cluster.worker_names(), &mut rng);
         apply_step(&cluster, &mut churn, step).await;
         let share = f64::from(rng.random_range(0..1_000_u32)) / 1e3;
-        madsim::time::sleep(crate::plan::seconds(&pause, share)).await;
+        madsim::time::sleep(crate::run::plan::seconds(&pause, share)).await;
     }
     for step in churn.final_steps() {
         apply_step(&cluster, &mut churn, step).await;

@@ -12,7 +12,7 @@
 
 use super::process_log::ProcessLog;
 use crate::cluster::Cluster;
-use crate::operator;
+use crate::cluster::operator;
 use api_types::services::TaskInfo;
 use base::types::TaskId;
 use rand::Rng;

@@ -2,12 +2,12 @@
 
 use crate::support::in_own_process;
 use scenarios::failure;
-use sim::inevitability::{curve, describe};
-use sim::plan::Plan;
-use sim::replay_page::Branches;
-use sim::report::Report;
-use sim::runner::{Job, run_all};
+use sim::run::plan::Plan;
+use sim::run::report::Report;
 use sim::trace::Level;
+use sim_tools::inevitability::{curve, describe};
+use sim_tools::replay_page::Branches;
+use sim_tools::runner::{Job, run_all};
 
 fn plan() -> Plan {
     Plan::of(&scenarios::find("short-managers").unwrap(), 1, None)
@@ -46,7 +46,7 @@ fn compare_branches() {
         mix = { put = 1, get = 1 }
         always = ["put", "get"]
     "#;
-    let mut trunk = Plan::of(&sim::file::parse(text).unwrap(), 1, None);
+    let mut trunk = Plan::of(&sim_tools::file::parse(text).unwrap(), 1, None);
     (trunk.storage_threads, trunk.streams) = (true, false);
     let whole = run(trunk.clone());
     let at_us = whole.timeline.as_ref().unwrap().start_us + 300_000;
@@ -78,7 +78,7 @@ fn branch_changes_a_run_only_from_its_time_on() {
 #[test]
 fn shrinking_keeps_only_the_branches_that_the_failure_needs() {
     let whole = plan().branch(10, 7).branch(20, 8);
-    let small = sim::shrink::shrink(&whole, "lost", 1_000, |plan| {
+    let small = sim_tools::shrink::shrink(&whole, "lost", 1_000, |plan| {
         Vec::from_iter(plan.branches.first().map(|_| failure!("lost")))
     });
     assert_eq!(small.branches, whole.branches[..1]);
@@ -137,7 +137,7 @@ fn failures_are_grouped_by_checker_and_by_the_place_of_a_panic() {
             ..Report::default()
         };
         assert_eq!(
-            sim::explore::group(&mut causes, &job, &report).is_some(),
+            sim_tools::explore::group(&mut causes, &job, &report).is_some(),
             is_new
         );
     }

@@ -65,7 +65,7 @@ fn wall_jumps_do_not_touch_the_monotonic_clock() {
     simulate(3, exact(), |world| async move {
         let clock = env(&world, "a").clock;
         let (start, wall) = (now(), clock.wall_ms());
-        assert!(wall >= sim::clock::EPOCH_MS);
+        assert!(wall >= sim::env::clock::EPOCH_MS);
         let sleeper = tokio::spawn(sleep_and_read(clock.clone(), 10 * S));
         pause(S).await;
         world.clocks.jump_wall("a", 3_600_000);

@@ -1,7 +1,7 @@
 //! How `storm coverage` finds edges in a program and functions in sources.
 
-use sim::coverage::{NodeFile, calls, functions_in};
-use sim::edges::is_reached;
+use sim_tools::coverage::{NodeFile, calls, functions_in};
+use sim_tools::edges::is_reached;
 
 #[test]
 fn an_edge_outside_the_map_does_not_count_as_unreached() {
@@ -34,7 +34,7 @@ fn files_of_the_node_are_recognised() {
         place("/build/seaworthy/node/replication/wal/src/tests/model.rs"),
         Some(expected)
     );
-    assert_eq!(place("/build/seaworthy/sim/src/run.rs"), None);
+    assert_eq!(place("/build/seaworthy/sim/src/run/mod.rs"), None);
     assert_eq!(place("/registry/tower-0.5.2/src/node/mod.rs"), None);
 }
 

@@ -5,7 +5,7 @@ use rand::Rng;
 use rt::Rngs;
 use sim::NetConfig;
 use sim::SimWorld;
-use sim::net::Note;
+use sim::env::net::Note;
 use std::io::ErrorKind;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -133,7 +133,7 @@ fn trace(seed: u64) -> u64 {
         seed,
         config,
         tell,
-        sim::io_thread::no_cost,
+        sim::env::io_thread::no_cost,
         |world| async move {
             for host in HOSTS {
                 world.network.add_host(host);

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use rt::Stream;
-use sim::net::{NetTrace, Note};
+use sim::env::net::{NetTrace, Note};
 use sim::{NetConfig, Network, SimWorld};
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
@@ -352,7 +352,7 @@ fn swizzled(seed: u64) -> Vec<String> {
         seed,
         NetConfig::default(),
         trace,
-        sim::io_thread::no_cost,
+        sim::env::io_thread::no_cost,
         |world: SimWorld| async move {
             for host in ["a", "b", "c", "d", "e"] {
                 world.network.add_host(host);
@@ -437,7 +437,7 @@ fn nothing_of_a_run_leaks() {
         21,
         exact(),
         trace,
-        sim::io_thread::no_cost,
+        sim::env::io_thread::no_cost,
         |world| async move {
             let handle = madsim::runtime::Handle::current();
             let served = world.clone();

@@ -6,8 +6,8 @@
     reason = "the tests try to reach real files and sockets, one of them by a raw system call"
 )]
 
-use sim::report::Report;
-use sim::runner::{Job, run_all_with};
+use sim::run::report::Report;
+use sim_tools::runner::{Job, run_all_with};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::Command;

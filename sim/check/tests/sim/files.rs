@@ -1,8 +1,8 @@
 //! Scenario files from outside of the program: the template is valid, and errors suggest the right
 //! name.
 
-use sim::file::{TEMPLATE, parse};
-use sim::plan::Plan;
+use sim::run::plan::Plan;
+use sim_tools::file::{TEMPLATE, parse};
 
 #[test]
 fn template_is_a_valid_scenario() {

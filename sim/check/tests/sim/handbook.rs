@@ -1,12 +1,12 @@
 //! The pure parts of the handbook: statistics, charts and checks; equal runs give equal bytes.
 
-use sim::handbook::figures::Figures;
-use sim::handbook::page::Page;
-use sim::handbook::page_data::{percentile, summarise};
-use sim::handbook::tracks::{Span, tracks};
-use sim::handbook::{chart, files, page};
-use sim::report::{EventLine, Report};
-use sim::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
+use sim::run::report::{EventLine, Report};
+use sim::trace::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
+use sim_tools::handbook::figures::Figures;
+use sim_tools::handbook::page::Page;
+use sim_tools::handbook::page_data::{percentile, summarise};
+use sim_tools::handbook::tracks::{Span, tracks};
+use sim_tools::handbook::{chart, files, page};
 
 fn moment(at_us: u64, place: &str, state: State) -> StateChange {
     StateChange {

@@ -133,7 +133,7 @@ fn requests_are_cheap() {
                 [3; 32],
                 NetConfig::default(),
                 sim::Network::untraced(),
-                sim::io_thread::no_cost,
+                sim::env::io_thread::no_cost,
             );
             let mut sender = pair(&world).await;
             let start = now();

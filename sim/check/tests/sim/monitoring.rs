@@ -1,7 +1,7 @@
 //! Metrics of a run as a unit test for promtool.
 
 use scenarios::Alerts;
-use sim::monitoring::{Sample, Scrapes};
+use sim::trace::monitoring::{Sample, Scrapes};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[test]

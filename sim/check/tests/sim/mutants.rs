@@ -1,8 +1,10 @@
 //! Mutants in source text: each is behind a switch, and a compiler error leads back to its mutant.
 
-use sim::mutants::plant::{Function, Mutant, SourcePosition, Span, insert, responsible_mutants};
-use sim::mutants::table::{self, Outcome};
-use sim::mutants::{draw, name_without_lines, past_bugs};
+use sim_tools::mutants::plant::{
+    Function, Mutant, SourcePosition, Span, insert, responsible_mutants,
+};
+use sim_tools::mutants::table::{self, Outcome};
+use sim_tools::mutants::{draw, name_without_lines, past_bugs};
 use std::collections::BTreeMap;
 use std::path::Path;
 

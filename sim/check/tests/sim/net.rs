@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::RngCore;
 use rt::Stream;
 use sim::NetConfig;
-use sim::net::Span;
+use sim::env::net::Span;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,9 +1,9 @@
 //! Plans as data: they can be written and read, and a failing plan shrinks to what makes it fail.
 
 use scenarios::failure;
-use sim::plan::Plan;
-use sim::save;
-use sim::shrink::{kind_of, shrink};
+use sim::run::plan::Plan;
+use sim_tools::save;
+use sim_tools::shrink::{kind_of, shrink};
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 
@@ -115,7 +115,7 @@ fn saved_plan_is_a_scenario_with_the_same_cluster_clients_and_steps() {
         let (name, plan) = (&scenario.name, Plan::of(&scenario, 1, None));
         let saved = save::scenario_of(&plan, "saved", 0.4, &knobs);
         let text = save::write(&saved, "key \"k1\" is lost", &[3, 7]).unwrap();
-        let read = sim::file::parse(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let read = sim_tools::file::parse(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(
             (&read.cluster, &read.workload, &read.step),
             (&saved.cluster, &saved.workload, &saved.step),

@@ -2,7 +2,7 @@
 
 use crate::support::{MS, S, exact, now, pause, simulate};
 use rt::{Spawner, TaskGroup};
-use sim::polls::{PER_SECOND_MAX, PollCounter};
+use sim::oracle::polls::{PER_SECOND_MAX, PollCounter};
 use sim::trace::Recorder;
 use std::time::Duration;
 

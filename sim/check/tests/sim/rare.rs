@@ -2,7 +2,7 @@
 
 use base::types::{GroupId, Index, NodeId, Role, Term};
 use rt::Event;
-use sim::situations::SituationTracker;
+use sim::trace::situations::SituationTracker;
 
 fn ids(ids: &[u64]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()

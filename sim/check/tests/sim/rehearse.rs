@@ -3,8 +3,8 @@
 use crate::support::in_own_process;
 use blueprint::{Blueprint, Input};
 use rehearsal::{Downtime, Effect, Fact, Rehearsal, Stage};
-use sim::rehearse::{Disk, Options, rehearse, run_once};
 use sim::trace::Level;
+use sim_tools::rehearse::{Disk, Options, rehearse, run_once};
 use std::sync::Arc;
 
 /// Workers are marked down early, so that runs are short.

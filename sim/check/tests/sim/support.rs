@@ -4,7 +4,7 @@ use madsim::runtime::Runtime;
 use madsim::time::TimeHandle;
 use rt::journal::{Event, JournalSink};
 use rt::{Env, Stream};
-use sim::net::{NetTrace, Span};
+use sim::env::net::{NetTrace, Span};
 use sim::{NetConfig, Network, SimWorld};
 use std::future::Future;
 use std::time::Duration;
@@ -45,7 +45,7 @@ where
         seed,
         config,
         Network::untraced(),
-        sim::io_thread::no_cost,
+        sim::env::io_thread::no_cost,
         body,
     )
 }
@@ -55,7 +55,7 @@ pub(crate) fn simulate_traced<T, F>(
     seed: u64,
     config: NetConfig,
     trace: NetTrace,
-    take_debt: sim::io_thread::TakeDiskCost,
+    take_debt: sim::env::io_thread::TakeDiskCost,
     body: impl FnOnce(SimWorld) -> F + Send + 'static,
 ) -> T
 where
@@ -130,7 +130,7 @@ pub(crate) async fn within<T>(span: Duration, work: impl Future<Output = T>) -> 
 pub(crate) fn in_own_process(name: &str, body: fn()) {
     const CHILD: &str = "SIM_CHECK_OWN_PROCESS";
     if std::env::var(CHILD).is_ok() {
-        sim::runner::warm_up();
+        sim_tools::runner::warm_up();
         return body();
     }
     let child = std::process::Command::new(std::env::current_exe().unwrap())

@@ -1,9 +1,9 @@
 //! Which runs a sweep has, and the checks of its summary.
 
 use scenarios::{Cost, Costs, Scenario};
-use sim::report::Report;
-use sim::sweep::mix::{Mix, ROUND, Run, Shard};
-use sim::sweep::summary::Summary;
+use sim::run::report::Report;
+use sim_tools::sweep::mix::{Mix, ROUND, Run, Shard};
+use sim_tools::sweep::summary::Summary;
 use std::collections::BTreeSet;
 
 const FIRST_SEED: u64 = 7_000_000;

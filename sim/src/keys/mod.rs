@@ -1,0 +1,4 @@
+//! Clients of the key-value store.
+
+pub mod etcd_clients;
+pub mod key_history;

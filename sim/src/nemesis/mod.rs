@@ -1,0 +1,705 @@
+//! Injects faults into simulated nodes, and cleans up after them. [`workloads::nemesis`] decides
+//! when. Disk faults are in [`disks`], and what operators do in [`commands`].
+
+mod commands;
+mod disks;
+
+use crate::access;
+use crate::cluster::Cluster;
+use crate::cluster::join;
+use crate::oracle::durable_logs::newest_snapshot;
+use crate::run::plan::{PlannedStep, seconds};
+use crate::streams::StreamObserver;
+use crate::trace::Level;
+use crate::trace::symptom::Symptoms;
+use crate::trace::timeline::FaultKind;
+use crate::traffic;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use scenarios::{Action, Crash, CutDirection, CutShape, Target, Topic, Trigger};
+use simdisk::{CrashMode, Fault, OpKind, Rule, Stall, disk};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use workloads::nemesis::Host;
+use workloads::salt::Salted;
+use workloads::targets::Nodes;
+
+/// Longest time that a power loss waits for a sync to interrupt.
+const SYNC_WAIT: Duration = Duration::from_millis(60);
+
+/// A command that an operator ran.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct CommandRun {
+    /// Milliseconds since the start of the fault phase.
+    pub at_ms: u64,
+    /// Arguments, without the program's name.
+    pub line: String,
+    pub exit: u8,
+    #[serde(default)]
+    pub took_ms: f64,
+    pub output: String,
+}
+
+/// Injects the faults of one run into simulated nodes.
+#[derive(Clone)]
+pub struct Faults {
+    cluster: Cluster,
+    /// When the fault phase began.
+    start: Duration,
+    commands: Arc<Mutex<Vec<CommandRun>>>,
+    pub symptoms: Symptoms,
+    /// Random choices inside steps.
+    rng: Arc<Mutex<Salted>>,
+    /// None unless the managers serve Kafka clients.
+    streams: Option<StreamObserver>,
+    /// Whether the step that this clone carries out is a fault that has had no effect yet.
+    uncounted: Arc<AtomicBool>,
+}
+
+impl Host for Faults {
+    const TRIGGER_POLL: Duration = Duration::from_millis(1);
+    const RECOVERY_POLL: Duration = Duration::from_millis(50);
+
+    fn now(&self) -> Duration {
+        self.cluster.recorder.now()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        madsim::time::sleep(time).await;
+    }
+
+    async fn is_triggered(&self, trigger: Trigger) -> bool {
+        let recorder = &self.cluster.recorder;
+        match trigger {
+            Trigger::VoterRemoved => {
+                recorder.read(|recorded| recorded.situations.voter_is_being_replaced())
+            }
+            Trigger::LearnerAdded => {
+                recorder.read(|recorded| recorded.situations.learner_catches_up())
+            }
+            Trigger::ManagerAdmitted => self.cluster.is_manager_joining(),
+            Trigger::SnapshotReceived => {
+                // A node takes snapshots only of entries that it knows to be committed.
+                let commit = |name: &str| recorder.read(|it| it.situations.highest_commit(name));
+                let names = self.cluster.running_managers();
+                names
+                    .iter()
+                    .any(|name| newest_snapshot(name) > commit(name))
+            }
+        }
+    }
+
+    async fn has_recovered(&self) -> bool {
+        join::is_healthy(&self.cluster)
+    }
+
+    fn on_begin(&self, planned: &PlannedStep) {
+        let text = match planned.step.text.as_str() {
+            "" => planned.step.action.to_string(),
+            text => text.to_owned(),
+        };
+        let text = format!("— {text}");
+        self.cluster.recorder.log("storm", Level::Story, text);
+        let is_fault = matches!(
+            planned.step.action,
+            Action::Crash { .. } | Action::Partition { .. } | Action::Pause { .. }
+        );
+        if is_fault && self.streams.as_ref().is_some_and(StreamObserver::is_moving) {
+            let probe = "a fault began while replicas moved";
+            self.cluster.recorder.sometimes(probe);
+        }
+    }
+
+    async fn execute(&self, planned: &PlannedStep) {
+        let step = Faults {
+            uncounted: Arc::new(AtomicBool::new(planned.step.action.is_fault())),
+            ..self.clone()
+        };
+        let fault = step.inject(planned);
+        self.symptoms.during(&self.cluster, planned, fault).await;
+        if matches!(
+            planned.step.action,
+            Action::Crash { .. } | Action::Wipe { .. }
+        ) {
+            crate::workers::secrets::search_disks(&self.cluster);
+        }
+    }
+}
+
+impl Faults {
+    pub fn new(
+        cluster: Cluster,
+        start: Duration,
+        streams: Option<StreamObserver>,
+        symptoms: Symptoms,
+    ) -> Self {
+        let rng = cluster.world.stream("storm");
+        Faults {
+            cluster,
+            start,
+            commands: Arc::default(),
+            symptoms,
+            rng: Arc::new(Mutex::new(rng)),
+            streams,
+            uncounted: Arc::default(),
+        }
+    }
+
+    /// The commands that operators ran so far.
+    pub fn commands(&self) -> Vec<CommandRun> {
+        self.lock_commands().clone()
+    }
+
+    fn lock_commands(&self) -> MutexGuard<'_, Vec<CommandRun>> {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_rng<T>(&self, draw: impl FnOnce(&mut ChaCha8Rng) -> T) -> T {
+        draw(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    async fn inject(&self, planned: &PlannedStep) {
+        let span = |span, share: usize| seconds(span, planned.shares[share]);
+        match &planned.step.action {
+            Action::Crash { who, how, down_s } => {
+                let how = *planned.pick(how, 0);
+                self.crash(self.resolve_target(who), how, span(down_s, 1))
+                    .await;
+            }
+            Action::Partition { cut, flow, for_s } => {
+                let (cut, flow) = (*planned.pick(cut, 0), *planned.pick(flow, 1));
+                self.partition(cut, flow, span(for_s, 2)).await;
+            }
+            Action::DiskStall { who, for_s } => {
+                self.stall(self.resolve_target(who), span(for_s, 0)).await
+            }
+            Action::StoreStall { who, for_s } => {
+                let names = self.resolve_target(who);
+                self.stall_store(names, span(for_s, 0)).await
+            }
+            Action::DiskSlow { who, factor, for_s } => {
+                self.slow(
+                    self.resolve_target(who),
+                    factor.at(planned.shares[0]),
+                    span(for_s, 1),
+                )
+                .await;
+            }
+            Action::DiskSyncError { who, down_s } => {
+                self.sync_error(self.resolve_target(who), span(down_s, 0))
+                    .await;
+            }
+            Action::DiskFull {
+                who,
+                left_kb,
+                for_s,
+            } => {
+                let left_kb = left_kb.at(planned.shares[1]);
+                self.fill(self.resolve_target(who), left_kb, span(for_s, 0))
+                    .await;
+            }
+            Action::StoreDamage { who } => self.damage_store(self.resolve_target(who)).await,
+            Action::BitRot { who, down_s } => {
+                self.corrupt(self.resolve_target(who), span(down_s, 0))
+                    .await
+            }
+            Action::Wipe {
+                who,
+                down_s,
+                keeps_config,
+            } => {
+                let names = self.resolve_target(who);
+                self.wipe(names, span(down_s, 0), *keeps_config).await
+            }
+            Action::ClockDrift { who, ppm } => self.drift(self.resolve_target(who), ppm),
+            Action::ClockJump { who, by_s } => {
+                #[expect(clippy::cast_possible_truncation, reason = "days in milliseconds fit")]
+                let by_ms = (by_s.at(planned.shares[0]) * 1_000.0) as i64;
+                for name in self.resolve_target(who) {
+                    self.mark_fault(&name, FaultKind::Clock, Duration::ZERO, "clock jumps");
+                    self.log(&name, format!("its wall clock jumps by {by_ms} ms"));
+                    self.cluster.world.clocks.jump_wall(&name, by_ms);
+                }
+            }
+            Action::ClockFreeze { who, for_s } => {
+                for name in self.resolve_target(who) {
+                    let frozen = span(for_s, 0);
+                    self.mark_fault(&name, FaultKind::Clock, frozen, "clock frozen");
+                    self.log(
+                        &name,
+                        format!("its wall clock is frozen for {} ms", frozen.as_millis()),
+                    );
+                    self.cluster.world.clocks.freeze_wall(&name, frozen);
+                }
+            }
+            Action::ClockAhead { who, days, for_s } => {
+                let (names, span) = (self.resolve_target(who), span(for_s, 1));
+                let days = days.at(planned.shares[0]);
+                access::set_clocks_ahead(&self.cluster, &names, days, span).await;
+            }
+            Action::DaysPass { days, for_s } => {
+                access::let_days_pass(&self.cluster, *days, span(for_s, 0)).await;
+            }
+            Action::StealCertificate { who, for_s } => {
+                for name in self.resolve_target(who) {
+                    access::steal_certificate(&self.cluster, &name, span(for_s, 0)).await;
+                }
+            }
+            Action::WithholdTokens { for_s } => {
+                access::withhold_tokens(&self.cluster, span(for_s, 0)).await;
+            }
+            Action::Pause { who, for_s } => {
+                self.pause(self.resolve_target(who), span(for_s, 0)).await
+            }
+            Action::CutOff {
+                who,
+                from,
+                flow,
+                for_s,
+            } => {
+                let (who, mut from, flow) = (
+                    self.resolve_target(who),
+                    self.resolve_target(from),
+                    *planned.pick(flow, 0),
+                );
+                from.retain(|name| !who.contains(name));
+                self.cut(vec![who, from], flow, span(for_s, 1)).await;
+            }
+            Action::ConnectionTableFull { who, for_s } => {
+                self.fill_tables(self.resolve_target(who), span(for_s, 0))
+                    .await;
+            }
+            Action::ExecutorFails { who, for_s } => {
+                let span = span(for_s, 0);
+                for name in self.resolve_target(who) {
+                    self.log(
+                        &name,
+                        format!("cannot start tasks for {} ms", span.as_millis()),
+                    );
+                    if let Some(machine) = self.cluster.machine(&name) {
+                        machine.fails_until(self.cluster.recorder.now() + span);
+                    }
+                }
+                madsim::time::sleep(span).await;
+            }
+            Action::Shutdown { who, down_s } => {
+                let names = self.resolve_target(who);
+                for machine in names.iter().filter_map(|name| self.cluster.machine(name)) {
+                    machine.begin_shutdown();
+                }
+                self.crash(names, Crash::Stop, span(down_s, 0)).await;
+            }
+            Action::TaskCrash { service } => {
+                self.count_fault_of(service);
+                traffic::crash_task(&self.cluster, service, self.fork_rng());
+            }
+            Action::RequestsFail {
+                service,
+                tasks,
+                how,
+                delay_ms,
+                for_s,
+            } => {
+                let how = (*planned.pick(how, 0), Duration::from_millis(*delay_ms));
+                let (span, rng) = (span(for_s, 1), self.fork_rng());
+                self.count_fault_of(service);
+                traffic::fail_requests(&self.cluster, (service, *tasks), how, span, rng).await;
+            }
+            Action::Load {
+                caller,
+                per_second,
+                for_s,
+            } => {
+                self.count_fault();
+                traffic::set_load(&self.cluster, caller, per_second.get(), span(for_s, 0)).await;
+            }
+            Action::AuthorityDown { for_s } => {
+                self.count_fault();
+                traffic::authority::fail(
+                    &self.cluster,
+                    *planned.pick(&[true, false], 1),
+                    span(for_s, 0),
+                )
+                .await;
+            }
+            Action::Observe { for_s } => madsim::time::sleep(span(for_s, 0)).await,
+            Action::FleetCommand { command } => {
+                let command =
+                    crate::workers::resolve_worker_names(command, |who| self.resolve_target(who));
+                crate::workers::run_scenario_command(&self.cluster, command).await;
+            }
+            Action::AddManager { token, for_s } => {
+                let shown = *planned.pick(token, 0);
+                join::add_manager(&self.cluster, shown, span(for_s, 1)).await;
+            }
+            Action::RemoveManager {
+                who,
+                stays_on,
+                if_cut_off,
+                exit,
+            } => {
+                for name in self.resolve_target(who) {
+                    if *if_cut_off {
+                        join::remove_cut_off(&self.cluster, &name).await;
+                    } else if *stays_on {
+                        join::remove_running(&self.cluster, &name, *exit).await;
+                    } else {
+                        join::remove_lost(&self.cluster, &name).await;
+                    }
+                }
+            }
+            Action::DiskFalseSyncs { who, for_s, down_s } => {
+                self.lie_about_syncs(self.resolve_target(who), span(for_s, 0), span(down_s, 1))
+                    .await;
+            }
+            Action::Transfer => self.run_command("cluster transfer", None).await,
+            Action::Command { line, exit } => self.run_command(line, *exit).await,
+            Action::Remedy(remedy) => self.apply_remedy(remedy).await,
+            Action::SegmentRot { topic, replica } => {
+                let (topic, replica) = (*planned.pick(topic, 0), *planned.pick(replica, 1));
+                self.streams()
+                    .rot_segment(topic, replica, self.fork_rng())
+                    .await;
+            }
+            Action::DeleteSegments { replica } => {
+                let replica = *planned.pick(replica, 0);
+                self.streams()
+                    .delete_segments(replica, self.fork_rng())
+                    .await;
+            }
+            Action::DeletePartition { replica } => {
+                let replica = *planned.pick(replica, 0);
+                self.streams()
+                    .delete_partition(replica, self.fork_rng())
+                    .await;
+            }
+            Action::HideOnlyReplica { for_s } => {
+                let span = span(for_s, 0);
+                self.streams()
+                    .hide_only_replica(span, self.fork_rng())
+                    .await;
+            }
+            Action::CopyDataDir { for_s } => self.streams().copy_data_dir(span(for_s, 0)).await,
+            Action::GroupChurn { for_s } => {
+                let span = span(for_s, 0);
+                self.streams().churn_members(span, self.fork_rng()).await;
+            }
+        }
+    }
+
+    /// The target of a fault of streams.
+    fn streams(&self) -> &StreamObserver {
+        self.count_fault();
+        let streams = self.streams.as_ref();
+        streams.expect("scenario and plan have streams if a step needs them")
+    }
+
+    /// Random numbers for a step that draws them while it waits.
+    fn fork_rng(&self) -> ChaCha8Rng {
+        self.with_rng(ChaCha8Rng::from_rng)
+    }
+
+    fn log(&self, name: &str, what: String) {
+        self.cluster.recorder.log(name, Level::Story, what);
+    }
+
+    /// Marks `name` as faulty for `span`, and adds the fault to the timeline.
+    fn mark_fault(&self, name: &str, kind: FaultKind, span: Duration, text: &str) {
+        let now = self.cluster.recorder.now();
+        self.cluster.mark_faulty(name, now + span);
+        self.cluster
+            .recorder
+            .add_fault(name, kind, (now, now + span), text);
+    }
+
+    /// Resolves the targets of a step against the current cluster.
+    fn resolve_target(&self, target: &Target) -> Vec<String> {
+        let nodes = self.nodes();
+        let names = self.with_rng(|rng| nodes.resolve(target, rng));
+        if names.iter().any(|name| !self.cluster.is_stopped(name)) {
+            self.count_fault();
+        }
+        names
+    }
+
+    /// Counts this step as a fault that took effect, once.
+    fn count_fault(&self) {
+        if self.uncounted.swap(false, Ordering::Relaxed) {
+            self.cluster.recorder.count_fault();
+        }
+    }
+
+    /// The same if a task of `service` runs.
+    fn count_fault_of(&self, service: &str) {
+        if self.nodes().tasks.iter().any(|(name, _)| name == service) {
+            self.count_fault();
+        }
+    }
+
+    fn nodes(&self) -> Nodes {
+        let cluster = &self.cluster;
+        let managers = cluster.manager_names();
+        let mut removed_managers = managers.clone();
+        removed_managers.retain(|name| cluster.joined.was_removed(name));
+        let runs = cluster.process_log.runs().into_iter();
+        let running = runs.filter(|run| run.ended.is_none());
+        let leader_of = |topic| self.streams.as_ref()?.leader_of(topic);
+        Nodes {
+            partition_leader: leader_of(Topic::Replicated.name()),
+            coordinator: self
+                .streams
+                .as_ref()
+                .and_then(|streams| streams.coordinator()),
+            running_managers: cluster.running_managers(),
+            removed_managers,
+            leader: cluster.leader(),
+            newest_manager: cluster.joined.newest(),
+            workers: cluster.worker_names(),
+            tasks: running.map(|run| (run.service, run.host)).collect(),
+            managers,
+        }
+    }
+
+    /// Stops nodes and restarts each of them after a random part of `down`, at least half of it.
+    async fn crash(&self, names: Vec<String>, how: Crash, down: Duration) {
+        let mut ends = Vec::new();
+        for name in names {
+            let (cluster, many) = (self.cluster.clone(), self.clone());
+            let mode =
+                self.with_rng(|rng| CrashMode::ALL[rng.random_range(0..CrashMode::ALL.len())]);
+            let share = self.with_rng(|rng| rng.random_range(0.5..1.0));
+            let in_a_sync = self.with_rng(|rng| rng.random_bool(0.5));
+            ends.push(madsim::task::spawn(async move {
+                if cluster.is_stopped(&name) {
+                    return;
+                }
+                cluster
+                    .recorder
+                    .sometimes(probe_of(how, cluster.machine(&name).is_some()));
+                if how == Crash::PowerLoss && in_a_sync && !cluster.has_injector() {
+                    many.fail_in_a_sync(&name, mode).await;
+                }
+                if cluster.is_manager_joining() && cluster.leader().as_ref() == Some(&name) {
+                    let probe = "the leader died between a manager's admission and its membership";
+                    cluster.recorder.sometimes(probe);
+                }
+                cluster.end_process(&name, how, mode).await;
+                madsim::time::sleep(down.mul_f64(share)).await;
+                many.cluster.start_process(&name);
+            }));
+        }
+        for end in ends {
+            end.await.ok();
+        }
+    }
+
+    /// Cuts the power of `name` during the next sync of its log, if there is one soon. Storage work
+    /// is atomic in virtual time: at any other moment everything written is synced, and no log
+    /// would ever have a torn tail.
+    async fn fail_in_a_sync(&self, name: &str, mode: CrashMode) {
+        disk(name).inject(Rule::once(OpKind::Sync, "/wal/", Fault::Crash(mode)));
+        let end = self.cluster.recorder.now() + SYNC_WAIT;
+        while self.cluster.recorder.now() < end && !disk(name).is_down() {
+            madsim::time::sleep(Duration::from_millis(1)).await;
+        }
+        disk(name).clear_faults();
+    }
+
+    async fn partition(&self, cut: CutShape, flow: CutDirection, span: Duration) {
+        let sides = self.sides(cut);
+        if sides.iter().filter(|side| !side.is_empty()).count() > 1 {
+            self.count_fault();
+        }
+        self.cut(sides, flow, span).await;
+    }
+
+    /// Blocks traffic between these sides for `span`.
+    async fn cut(&self, sides: Vec<Vec<String>>, flow: CutDirection, span: Duration) {
+        let text: Vec<String> = sides.iter().map(|side| side.join("+")).collect();
+        self.cluster.recorder.log(
+            "net",
+            Level::Story,
+            format!("CUT {} ({})", text.join(" | "), flow_words(flow)),
+        );
+        self.cluster.recorder.sometimes("the network was cut");
+        let description = match flow {
+            CutDirection::Symmetric => format!("cut: {}", text.join(" | ")),
+            CutDirection::Outbound => {
+                format!("{} cannot send to {}", text[0], text[1..].join(", "))
+            }
+            CutDirection::Inbound => {
+                format!("{} cannot receive from {}", text[0], text[1..].join(", "))
+            }
+        };
+        self.mark_fault("net", FaultKind::Cut, span, &description);
+        let network = &self.cluster.world.network;
+        let mut blocked = Vec::new();
+        for (place, side) in sides.iter().enumerate() {
+            for other in sides.iter().skip(place + 1) {
+                for a in side {
+                    for b in other {
+                        if flow != CutDirection::Inbound {
+                            blocked.push((a.clone(), b.clone()));
+                        }
+                        if flow != CutDirection::Outbound {
+                            blocked.push((b.clone(), a.clone()));
+                        }
+                    }
+                }
+            }
+        }
+        for (from, to) in &blocked {
+            network.block(from, to);
+        }
+        madsim::time::sleep(span).await;
+        for (from, to) in &blocked {
+            network.unblock(from, to);
+        }
+        self.cluster.recorder.log("net", Level::Story, "is healed");
+    }
+
+    /// Chooses the sides of a partition.
+    fn sides(&self, cut: CutShape) -> Vec<Vec<String>> {
+        let nodes = self.nodes();
+        let mut all = nodes.managers.clone();
+        self.with_rng(|rng| all.shuffle(rng));
+        nodes.move_leader_first(&mut all);
+        let minority = (all.len() - 1) / 2;
+        let first = match cut {
+            CutShape::AllIsolated => return all.into_iter().map(|name| vec![name]).collect(),
+            CutShape::Bridge => {
+                // The node that is taken out here is on no side and keeps all its links.
+                if all.len() > 2 {
+                    let place = self.with_rng(|rng| rng.random_range(0..all.len()));
+                    all.remove(place);
+                }
+                all.len().div_ceil(2)
+            }
+            CutShape::LeaderFromCoordinator => {
+                if let Some(followers) = all.get_mut(1..) {
+                    followers.sort_by_key(|name| Some(name) != nodes.coordinator.as_ref());
+                }
+                all.truncate(2);
+                if all.get(1) == nodes.coordinator.as_ref() {
+                    let recorder = &self.cluster.recorder;
+                    recorder.sometimes("the coordinator was cut from the leader");
+                }
+                1
+            }
+            CutShape::LeaderAlone => 1,
+            CutShape::LeaderInMinority => minority,
+            CutShape::LeaderInMajority => all.len() - minority,
+            CutShape::Random => {
+                self.with_rng(|rng| all.shuffle(rng));
+                self.with_rng(|rng| rng.random_range(1..all.len().max(2)))
+            }
+        };
+        let rest = all.split_off(first.min(all.len()));
+        vec![all, rest]
+    }
+
+    /// Makes clocks drift, each at its own rate.
+    fn drift(&self, names: Vec<String>, ppm: &scenarios::Span) {
+        for name in names {
+            let share = self.with_rng(|rng| rng.random());
+            #[expect(
+                clippy::cast_possible_truncation,
+                reason = "parts per million are small"
+            )]
+            let ppm = ppm.at(share) as i64;
+            self.mark_fault(
+                &name,
+                FaultKind::Clock,
+                Duration::ZERO,
+                &format!("drift {ppm} ppm"),
+            );
+            self.log(&name, format!("its clocks drift by {ppm} ppm"));
+            self.cluster.world.clocks.set_drift(&name, ppm);
+        }
+    }
+
+    /// Fills the connection tables of machines: they accept no new connections for `span`.
+    async fn fill_tables(&self, names: Vec<String>, span: Duration) {
+        let network = &self.cluster.world.network;
+        for name in &names {
+            let text = "accepts no new connections: its connection table is full";
+            self.log(name, text.to_owned());
+            self.mark_fault(name, FaultKind::Cut, span, text);
+            self.cluster
+                .recorder
+                .sometimes("a connection table was full");
+            network.fill_table(name);
+        }
+        madsim::time::sleep(span).await;
+        for name in &names {
+            network.empty_table(name);
+            self.log(name, "accepts connections again".to_owned());
+        }
+    }
+
+    /// Pauses processes (SIGSTOP) for `span`.
+    async fn pause(&self, names: Vec<String>, span: Duration) {
+        for name in &names {
+            self.cluster.recorder.sometimes("a process was paused");
+            self.cluster.pause(name);
+        }
+        madsim::time::sleep(span).await;
+        for name in &names {
+            self.cluster.resume(name);
+        }
+    }
+
+    /// Ends all faults and starts everything that is down.
+    pub fn heal(&self) {
+        let network = &self.cluster.world.network;
+        network.heal_all();
+        network.calm_all();
+        self.cluster.world.objects.end_stalls();
+        self.cluster
+            .recorder
+            .log("storm", Level::Story, "— All faults have ended.");
+        for name in self.cluster.all_names() {
+            let disk = disk(&name);
+            disk.clear_faults();
+            disk.stall_until(Stall::Everything, 0);
+            disk.stall_until(Stall::Files(""), 0);
+            disk.slow_down(1, 0);
+            self.cluster.delay_restart(&name, Duration::ZERO);
+            self.cluster.resume(&name);
+            if self.cluster.is_stopped(&name) {
+                self.cluster.start_process(&name);
+            }
+            if let Some(machine) = self.cluster.machine(&name) {
+                machine.fails_until(Duration::ZERO);
+            }
+        }
+    }
+}
+
+/// The probe for a kind of crash.
+fn probe_of(how: Crash, is_worker: bool) -> &'static str {
+    match how {
+        Crash::PowerLoss if is_worker => "a worker lost power",
+        Crash::Kill if is_worker => "a worker was killed",
+        Crash::Stop if is_worker => "a worker got a stop signal",
+        Crash::PowerLoss => "a node lost power",
+        Crash::Kill => "a node was killed",
+        Crash::Stop => "a node got a stop signal",
+    }
+}
+
+/// The direction of a partition, for the event log; the first side is named first.
+fn flow_words(flow: CutDirection) -> &'static str {
+    match flow {
+        CutDirection::Symmetric => "both directions",
+        CutDirection::Outbound => "the first side cannot send",
+        CutDirection::Inbound => "the first side cannot receive",
+    }
+}
+
+/// Virtual time in the unit of the simulated disk.
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}

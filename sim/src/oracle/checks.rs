@@ -1,0 +1,342 @@
+//! Checks at the end of a run, and the measures that the scenario expects.
+
+use crate::cluster::Cluster;
+use crate::keys::key_history::value_id;
+use crate::nemesis::CommandRun;
+use crate::run::report::Report;
+use crate::trace::Recorder;
+use crate::workers::service_measures::{self, Evidence};
+use base::types::Role;
+use bytes::Bytes;
+use handle::{Condition, Status};
+use scenarios::Scenario;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use workloads::clients::ClientHistory;
+use workloads::history::{Entry, Event, EventKind, Key};
+pub use workloads::measure::MEASURES;
+use workloads::measure::{self, RunObservations};
+use workloads::nemesis::FaultLog;
+use workloads::streams::measures::MEASURES as STREAM_MEASURES;
+use workloads::verdict;
+pub use workloads::verdict::CheckInput;
+
+/// Longest time from the end of all faults until all nodes must agree.
+const CONVERGE_MAX: Duration = Duration::from_secs(30);
+
+/// The time limit for this cluster: a node may have to receive the whole state over a slow link.
+pub fn converge_max(cluster: &Cluster) -> Duration {
+    let used = |name: &String| {
+        let disk = simdisk::disk(name);
+        disk.capacity().saturating_sub(disk.free_bytes())
+    };
+    let most = cluster.member_names().iter().map(used).max().unwrap_or(0);
+    CONVERGE_MAX + Duration::from_secs(most / cluster.plan.net.bytes_per_s.max(1))
+}
+
+/// Waits until all members run, follow one leader, and have applied the same log; returns how long
+/// it took.
+pub async fn converge(cluster: &Cluster) -> Option<Duration> {
+    let (start, longest) = (cluster.recorder.now(), converge_max(cluster));
+    loop {
+        cluster.supervise().await;
+        let members = cluster.member_names();
+        let mut statuses = cluster.statuses();
+        statuses.retain(|(name, _)| members.contains(name));
+        if agree(&statuses, members.len()) {
+            return Some(cluster.recorder.now() - start);
+        }
+        if cluster.recorder.now() - start > longest {
+            return None;
+        }
+        madsim::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// As [`converge`], but the run fails if the members do not agree `after` something.
+pub async fn expect_convergence(cluster: &Cluster, after: &str) {
+    if converge(cluster).await.is_none() {
+        fail_convergence(cluster, after);
+    }
+}
+
+pub fn fail_convergence(cluster: &Cluster, after: &str) {
+    cluster.recorder.fail(format!(
+        "the cluster did not converge within {:?} after {after}: {}",
+        converge_max(cluster),
+        describe_disagreement(cluster)
+    ));
+}
+
+/// Compares what the members have in memory. The hash of the state covers only what is stored.
+pub fn compare_fleets(cluster: &Cluster) {
+    let names = cluster.member_names();
+    let fleet_of = |name: &String| Some((name.clone(), cluster.handle(name)?.cluster()));
+    let states: Vec<_> = names.iter().filter_map(fleet_of).collect();
+    for pair in states.windows(2) {
+        let [first, other] = [&pair[0], &pair[1]].map(|(name, state)| (name.as_str(), &**state));
+        if let Some(difference) = crate::oracle::fleet::compare(first, other) {
+            cluster.recorder.fail(difference);
+        }
+    }
+}
+
+/// Whether all members run, know one leader, are voters, and have applied the same entry.
+fn agree(statuses: &[(String, Status)], nodes: usize) -> bool {
+    let Some((_, first)) = statuses.first() else {
+        return false;
+    };
+    statuses.len() == nodes
+        && first.leader.0 != 0
+        && first.members.len() == nodes
+        && first
+            .members
+            .iter()
+            .all(|member| member.role != Role::Learner)
+        && statuses.iter().all(|(_, status)| {
+            status.condition == Condition::Running
+                && status.leader == first.leader
+                && status.term == first.term
+                && status.applied_index == first.applied_index
+                && status.applied_index == status.commit_index
+                && status.last_index == first.last_index
+                && status.members.len() == nodes
+        })
+}
+
+/// Describes the state of nodes that do not agree.
+pub fn describe_disagreement(cluster: &Cluster) -> String {
+    let mut parts = Vec::new();
+    for name in cluster.manager_names() {
+        match cluster.handle(&name).map(|handle| handle.status()) {
+            None => parts.push(format!("{name} is not running")),
+            Some(status) => parts.push(format!(
+                "{name}: {:?}, {} in term {}, leader {}, applied {} of {}, log to {}, {} members",
+                status.condition,
+                status.role,
+                status.term,
+                status.leader,
+                status.applied_index,
+                status.commit_index,
+                status.last_index,
+                status.members.len()
+            )),
+        }
+    }
+    parts.join("; ")
+}
+
+/// The log of all changes, and the final values, according to `name`.
+pub async fn final_state(
+    cluster: &Cluster,
+    name: &str,
+) -> Result<(Vec<Event>, BTreeMap<Key, Entry>), String> {
+    let handle = cluster.handle(name).ok_or("the node is not running")?;
+    let read = cluster.key_history.read_new(&handle).await;
+    read.map_err(|error| format!("reading the final history: {error}"))?;
+    let log = cluster.key_history.events();
+    let entries = replay(&log);
+    Ok((log, entries))
+}
+
+/// Final values according to the log.
+fn replay(log: &[Event]) -> BTreeMap<Key, Entry> {
+    let mut entries: BTreeMap<Key, Entry> = BTreeMap::new();
+    for event in log {
+        match event.kind {
+            EventKind::Delete => {
+                entries.remove(&event.key);
+            }
+            EventKind::Put(value) => {
+                let before = entries.get(&event.key).copied();
+                let entry = Entry {
+                    value,
+                    version: before.map_or(1, |entry| entry.version + 1),
+                    create_revision: before.map_or(event.revision, |entry| entry.create_revision),
+                    mod_revision: event.revision,
+                };
+                entries.insert(event.key.clone(), entry);
+            }
+        }
+    }
+    entries
+}
+
+/// Final values according to linearizable reads.
+pub async fn read_final_values(
+    cluster: &Cluster,
+    name: &str,
+    keys: &BTreeSet<Key>,
+) -> Result<BTreeMap<Key, Entry>, String> {
+    let handle = cluster.handle(name).ok_or("the node is not running")?;
+    let mut finals = BTreeMap::new();
+    for key in keys {
+        let query = kv::command::Get {
+            key: Bytes::copy_from_slice(key.0.as_bytes()),
+            ..kv::command::Get::default()
+        };
+        let consistency = base::types::Consistency::Linearizable;
+        let (done, _) = handle
+            .read(query, consistency, None)
+            .await
+            .map_err(|error| format!("reading {key} at the end: {error}"))?;
+        if let Some(kv) = done.kvs.first() {
+            let entry = Entry {
+                value: value_id(&String::from_utf8_lossy(&kv.value)),
+                version: kv.version,
+                create_revision: kv.create_revision,
+                mod_revision: kv.mod_revision,
+            };
+            finals.insert(key.clone(), entry);
+        }
+    }
+    Ok(finals)
+}
+
+/// Checks the clients' history; returns the measures that result from it.
+pub fn check_history(evidence: &CheckInput<'_>, recorder: &Recorder) -> BTreeMap<String, f64> {
+    let judged = verdict::check_history(evidence);
+    for failure in judged.failures {
+        recorder.fail(failure);
+    }
+    for probe in judged.probes {
+        recorder.sometimes(probe);
+    }
+    judged.measures
+}
+
+/// How long after a fault a slot may still have two tasks: a new leader is elected, the worker
+/// finds a manager that responds (8 s until it drops a dead connection, a pause of 5 s, a call of 3
+/// s) and registers; then a process gets its grace period of 10 s.
+const SLOT_OVERLAP_GRACE: Duration = Duration::from_secs(30);
+
+/// Checks the processes that workers really ran.
+pub fn check_tasks(
+    evidence: &Evidence,
+    happened: &FaultLog,
+    report: &mut Report,
+    recorder: &Recorder,
+) {
+    let faults = happened.faults.iter();
+    let excused: Vec<_> = faults
+        .map(|(begin, end)| (*begin, *end + SLOT_OVERLAP_GRACE))
+        .collect();
+    let judged = service_measures::check_processes(evidence, &excused);
+    report.measures.extend(judged.measures);
+    judged
+        .failures
+        .into_iter()
+        .for_each(|failure| recorder.fail(failure));
+    judged
+        .probes
+        .into_iter()
+        .for_each(|probe| recorder.sometimes(probe));
+}
+
+/// Takes the measures that the scenario expects, and compares them with the bounds.
+pub fn check_expectations(
+    scenario: &Scenario,
+    happened: &FaultLog,
+    (history, evidence): (&ClientHistory, &Evidence),
+    report: &mut Report,
+    recorder: &Recorder,
+) {
+    for expectation in &scenario.expect {
+        if expectation
+            .profile
+            .as_ref()
+            .is_some_and(|profile| *profile != report.profile)
+        {
+            continue;
+        }
+        let key = expectation.key();
+        if !report.measures.contains_key(&key) {
+            let span = match &expectation.after {
+                Some(label) => match happened.labels.get(label) {
+                    Some(span) => Some(*span),
+                    // The step did not happen with this seed.
+                    None => continue,
+                },
+                None => None,
+            };
+            let (measure, of) = (&expectation.measure, expectation.service.as_deref());
+            let taken = match measure.as_str() {
+                "command_ms" => slowest(
+                    &report.commands,
+                    span.unwrap_or(evidence.fault_span),
+                    evidence.fault_span.0,
+                ),
+                measure if service_measures::MEASURES.contains(&measure) => {
+                    evidence.compute(measure, of, span)
+                }
+                // The observer of streams has taken those that this run has.
+                measure if STREAM_MEASURES.contains(&measure) => None,
+                // Runs with workers have taken them.
+                measure if crate::traffic::MEASURES.contains(&measure) => None,
+                // Runs without authentication do not have them.
+                measure if crate::access::MEASURES.contains(&measure) => None,
+                measure => compute(measure, span, history, recorder),
+            };
+            let Some(value) = taken else {
+                continue;
+            };
+            report.measures.insert(key.clone(), value);
+        }
+        let value = report.measures[&key];
+        if let Some(broken) = expectation.violation(value) {
+            recorder.fail(broken);
+        }
+    }
+}
+
+/// All measures that expectations can use.
+pub fn all_measures() -> Vec<&'static str> {
+    let of_nodes = MEASURES.into_iter().chain(COMMAND_MEASURES);
+    let of_nodes = of_nodes
+        .chain(LEADER_MEASURES)
+        .chain(crate::access::MEASURES)
+        .chain(crate::traffic::MEASURES)
+        .chain(STREAM_MEASURES)
+        .chain(crate::procedure::MEASURES)
+        .chain(crate::sites::MEASURES);
+    of_nodes.chain(service_measures::MEASURES).collect()
+}
+
+/// Measures of the leadership checker.
+pub const LEADER_MEASURES: [&str; 1] = ["leaderless_ms"];
+
+/// Measures of operators' commands.
+pub const COMMAND_MEASURES: [&str; 1] = ["command_ms"];
+
+/// Duration of the slowest command that started within a span, milliseconds; commands count from
+/// `start`.
+fn slowest(
+    commands: &[CommandRun],
+    (begin, end): (Duration, Duration),
+    start: Duration,
+) -> Option<f64> {
+    let at = |command: &CommandRun| start + Duration::from_millis(command.at_ms);
+    let within = commands
+        .iter()
+        .filter(|command| at(command) >= begin && at(command) < end);
+    within.map(|command| command.took_ms).reduce(f64::max)
+}
+
+/// Takes one measure of nodes and clients; none if this run has nothing to measure.
+fn compute(
+    name: &str,
+    span: Option<(Duration, Duration)>,
+    history: &ClientHistory,
+    recorder: &Recorder,
+) -> Option<f64> {
+    assert!(MEASURES.contains(&name), "unknown measure '{name}'");
+    let now = recorder.now();
+    recorder.read(|recorded| {
+        let seen = RunObservations {
+            journal: recorded.events,
+            acknowledged: &history.acknowledged,
+            now,
+        };
+        measure::compute(name, span, &seen)
+    })
+}

@@ -1,0 +1,408 @@
+//! A plan is everything that a run will do, drawn in advance from scenario and seed, as data.
+
+use crate::planted::PlantedBug;
+use crate::run::branch::Branch;
+use base::knobs::{Knobs, Profile};
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
+use rt::Rngs;
+use scenarios::{Action, Scenario, Span};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use workloads::clients::ClientConfig;
+use workloads::random;
+use workloads::sampling::{self, SHARES, share, whole_number};
+pub use workloads::sampling::{PlannedStep, seconds};
+
+/// Smallest window of streams between nodes if clients write large batches.
+const LARGE_WINDOW_BYTES: usize = 1 << 20;
+/// Window of streams if clients swap large values: one value fills it, but it is no bottleneck.
+const SWAP_WINDOW_BYTES: usize = 256 << 10;
+/// Largest number of managers.
+const NODES_MAX: u32 = 9;
+/// Share of runs in which storage work interleaves; these runs cost more.
+const STORAGE_THREADS: f64 = 0.2;
+/// Share of runs in which the managers run several groups.
+const GROUPS: f64 = 0.2;
+/// Share of runs without workers in which the managers serve Kafka clients.
+const STREAMS: f64 = 0.2;
+/// Share of runs without workers in which some clients use etcd's protocol.
+const ETCD: f64 = 0.15;
+/// Share of runs in which managers of two versions meet.
+const TWO_VERSIONS: f64 = 0.25;
+/// Share of runs without streams, etcd and sites in which the cluster requires authentication.
+const AUTH: f64 = 0.18;
+/// Share of short runs in which a minority of the managers stays broken for a while.
+const MAJORITY: f64 = 0.03;
+/// Share of short runs in which clients have so little memory that they wait for it.
+const LITTLE_MEMORY: f64 = 0.1;
+/// Longer runs draw no features whose clients or threads would be busy all the time.
+const EXTRAS_DURATION_MAX: Duration = Duration::from_secs(3_600);
+/// Largest number of workers.
+const WORKERS_MAX: u32 = 50;
+
+/// Everything that one run will do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Plan {
+    pub scenario: Scenario,
+    pub seed: u64,
+    /// Number of managers at the start; all are voters.
+    pub nodes: u32,
+    /// Number of workers.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub workers: u32,
+    /// Profile of all nodes.
+    pub profile: Profile,
+    /// Knobs of all nodes.
+    pub knobs: Knobs,
+    /// Behaviour of the network without faults.
+    pub net: crate::env::net::NetConfig,
+    /// Whether file names are durable only after a sync of their directory (the minimum that POSIX
+    /// guarantees).
+    pub strict_names: bool,
+    /// Whether the nodes' storage work runs in simulated threads, whose calls interleave, on disks
+    /// that others use, too.
+    #[serde(default)]
+    pub storage_threads: bool,
+    /// Whether the managers also run groups besides the control group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub groups: bool,
+    /// Whether the managers serve Kafka clients, and such clients write and read topics.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub streams: bool,
+    /// Whether further clients and a watcher use etcd's protocol.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub etcd: bool,
+    /// Whether managers of two versions meet, and an operator raises the feature level.
+    #[serde(default)]
+    pub two_versions: bool,
+    /// Whether the cluster is created with `auth = required`: all connections use TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub auth: bool,
+    /// Whether the cluster must work with only a majority, before the final checks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub heals_majority: bool,
+    /// The setting `limits.memory_bytes` of the managers.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub memory_bytes: u32,
+    /// Length of the fault phase.
+    pub duration: Duration,
+    /// Number of clients.
+    pub clients: u32,
+    /// Behaviour of clients.
+    pub client_config: ClientConfig,
+    /// Number of watchers.
+    pub watchers: u32,
+    /// Steps, in order of time.
+    pub steps: Vec<PlannedStep>,
+    /// Changes of the random streams, in order of time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub branches: Vec<Branch>,
+    /// The user's cluster and its outage, in a rehearsal. Such a plan is never written.
+    #[serde(skip)]
+    pub trial: Option<crate::rehearse::Trial>,
+    /// The planted bug; only for tests of the simulator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planted_bug: Option<PlantedBug>,
+}
+
+/// The root of all random streams of a run.
+pub fn root_seed(seed: u64) -> [u8; 32] {
+    let mut root = [0; 32];
+    root[..8].copy_from_slice(&seed.to_le_bytes());
+    root[8..16].copy_from_slice(b"seaworth");
+    root
+}
+
+impl Plan {
+    /// The plan of `seed`, with a planted bug if one is given.
+    pub fn of(scenario: &Scenario, seed: u64, planted_bug: Option<PlantedBug>) -> Plan {
+        let mut rng = ChaCha8Rng::from_seed(root_seed(seed));
+        // A sweep runs the same few seeds of every scenario. Each must get other settings.
+        rng.set_stream(xxhash_rust::xxh3::xxh3_64(scenario.name.as_bytes()));
+        let mut drawn = Plan::draw(scenario, seed, &mut rng);
+        if planted_bug.is_none() {
+            crate::access::apply_override(&mut drawn);
+        }
+        let added = planted_bug.and_then(PlantedBug::expectation);
+        drawn.scenario.expect.extend(added);
+        Plan {
+            // Other bugs rewrite a log with the control group alone.
+            groups: planted_bug.map_or(drawn.groups, |planted| planted.bug.needs_groups()),
+            streams: drawn.streams && (planted_bug.is_none() || scenario.workload.streams),
+            etcd: planted_bug.map_or(drawn.etcd, |planted| planted.bug.needs_etcd()),
+            // Most bugs are proxies, which cannot read TLS.
+            auth: planted_bug.map_or(drawn.auth, |_| scenario.requires_auth()),
+            heals_majority: drawn.heals_majority && planted_bug.is_none(),
+            planted_bug,
+            ..drawn
+        }
+    }
+
+    /// The plan whose run is that of this one until `at_us`, and differs by `salt` from then on.
+    pub fn branch(&self, at_us: u64, salt: u64) -> Plan {
+        let mut plan = self.clone();
+        plan.branches.retain(|earlier| earlier.at_us < at_us);
+        plan.branches.push(Branch { at_us, salt });
+        plan
+    }
+
+    /// The plan as readable JSON.
+    pub fn to_json(&self) -> Result<String, String> {
+        serde_json::to_string_pretty(self).map_err(|error| error.to_string())
+    }
+
+    /// Parses and checks a plan: an edited plan must not cause a panic.
+    pub fn from_json(text: &str) -> Result<Plan, String> {
+        let mut plan: Plan = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        plan.steps.sort_by_key(|step| step.at);
+        plan.branches.sort_by_key(|branch| branch.at_us);
+        plan.check()?;
+        Ok(plan)
+    }
+
+    /// Checks what a run relies on.
+    fn check(&self) -> Result<(), String> {
+        let sound = |step: &PlannedStep| {
+            step.shares.len() >= SHARES
+                && step.shares.iter().all(|share| (0.0..1.0).contains(share))
+        };
+        let rules = [
+            (
+                (1..=NODES_MAX).contains(&self.nodes),
+                "nodes must be 1 to 9",
+            ),
+            (self.workers <= WORKERS_MAX, "workers must be 50 at most"),
+            (
+                self.client_config.pause.0 <= self.client_config.pause.1,
+                "client_config.pause: the shortest comes first",
+            ),
+            (
+                self.client_config.speedup > 0,
+                "client_config.speedup must be at least 1",
+            ),
+            (
+                self.client_config.mix.values().any(|weight| *weight > 0),
+                "client_config.mix needs a kind with a weight",
+            ),
+            (
+                self.steps.iter().all(sound),
+                "each step needs four shares, from 0 to below 1",
+            ),
+            (
+                self.streams || !self.steps.iter().any(|it| it.step.action.needs_streams()),
+                "a step needs streams",
+            ),
+            (
+                !self.auth || !(self.streams || self.etcd),
+                "auth is not possible with streams or etcd",
+            ),
+        ];
+        match rules.iter().find(|(holds, _)| !holds) {
+            Some((_, rule)) => Err((*rule).to_owned()),
+            None => Ok(()),
+        }
+    }
+
+    pub fn draw(scenario: &Scenario, seed: u64, rng: &mut ChaCha8Rng) -> Plan {
+        let drawn = random::draw(scenario, rng);
+        let scenario = drawn.as_ref().unwrap_or(scenario);
+        let nodes = scenario.cluster.nodes[rng.random_range(0..scenario.cluster.nodes.len())];
+        let profiles = &scenario.cluster.profiles;
+        let profile = match profiles[rng.random_range(0..profiles.len())].as_str() {
+            "lan" => Profile::Lan,
+            "wan" => Profile::Wan,
+            _ => Profile::Edge,
+        };
+        let knobs = draw_knobs(scenario, rng);
+        let mut net = draw_net(profile, rng);
+        if let Some(span) = &scenario.cluster.link_kb_s {
+            net.bytes_per_s = u64::from(whole_number(span, rng)) << 10;
+        }
+        if scenario.workload.mix.contains_key("batch") {
+            // As the kernel does for a busy stream.
+            net.window_bytes = net.window_bytes.max(LARGE_WINDOW_BYTES);
+        }
+        if scenario.workload.mix.contains_key("swap") {
+            net.window_bytes = SWAP_WINDOW_BYTES;
+        }
+        let mut client_config = sampling::client_config(scenario, rng);
+        let mut steps: Vec<PlannedStep> = scenario
+            .step
+            .iter()
+            .flat_map(|step| sampling::draw_step(step, rng))
+            .collect();
+        steps.sort_by_key(|step| step.at);
+        client_config.busy = sampling::busy_times(&steps);
+        let last = steps.last().map_or(Duration::ZERO, |step| step.at);
+        let drawn = seconds(&scenario.cluster.duration_s, share(rng));
+        let workers = &scenario.cluster.workers;
+        let workers = if workers.high > 0.0 {
+            whole_number(workers, rng)
+        } else {
+            0
+        };
+        // From their own streams, so that these choices change nothing else in the plan.
+        let draw_apart = |name: &str, share| {
+            Rngs::from_seed(root_seed(seed))
+                .stream(&format!("{name} {}", scenario.name))
+                .random_bool(share)
+        };
+        // Each of these makes a run more expensive: by a third, TLS twice, Kafka several times.
+        let draw_extra = |name, share: f64, rarer_if_short: f64| {
+            let rarer = if scenario.short { rarer_if_short } else { 1.0 };
+            drawn <= EXTRAS_DURATION_MAX && draw_apart(name, share / rarer)
+        };
+        // Clients of Kafka and etcd have no credentials.
+        let may_draw_clients = workers == 0 && !scenario.has_auth();
+        let streams = scenario.workload.streams
+            || may_draw_clients
+                && !scenario.short
+                && may_have_streams(&steps)
+                && draw_apart("plan.streams", STREAMS);
+        let etcd = may_draw_clients && draw_extra("plan.etcd", ETCD, 2.0);
+        let auth = scenario.requires_auth()
+            || scenario.may_draw_auth() && !streams && !etcd && draw_extra("plan.auth", AUTH, 4.0);
+        Plan {
+            nodes,
+            workers,
+            profile,
+            knobs,
+            net,
+            strict_names: rng.random_bool(0.3),
+            storage_threads: draw_extra("plan.storage", STORAGE_THREADS, 2.0),
+            // Both would own the groups.
+            groups: !streams && draw_extra("plan.groups", GROUPS, 3.0),
+            streams,
+            etcd,
+            auth,
+            heals_majority: scenario.short && draw_apart("plan.majority", MAJORITY),
+            // Two fetches at a time, or one transaction that reads.
+            memory_bytes: if scenario.short && draw_apart("plan.memory", LITTLE_MEMORY) {
+                if streams { 64 << 20 } else { 4 << 20 }
+            } else {
+                0
+            },
+            two_versions: draw_apart("plan.versions", TWO_VERSIONS),
+            duration: drawn.max(last + Duration::from_secs(1)),
+            clients: whole_number(&scenario.workload.clients, rng),
+            client_config,
+            watchers: scenario.workload.watchers,
+            steps,
+            scenario: scenario.clone(),
+            seed,
+            branches: Vec::new(),
+            trial: None,
+            planted_bug: None,
+        }
+    }
+}
+
+/// Whether no step loses data of one node behind its back: a topic without copies may be lost then.
+fn may_have_streams(steps: &[PlannedStep]) -> bool {
+    !steps.iter().any(|step| {
+        matches!(
+            step.step.action,
+            Action::StoreDamage { .. }
+                | Action::BitRot { .. }
+                | Action::Wipe { .. }
+                | Action::DiskFalseSyncs { .. }
+        )
+    })
+}
+
+/// The nodes' knobs: defaults, or all drawn from their ranges for simulation; the scenario may fix
+/// some.
+fn draw_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
+    let fixed = &scenario.cluster.knobs;
+    let mut knobs = serde_json::to_value(base_knobs(scenario, rng)).unwrap_or_default();
+    for (name, span) in fixed {
+        let number = sampling::fixed_or_drawn(span, rng);
+        let known = &mut knobs[name.as_str()];
+        // Durations are serialised as seconds and nanoseconds.
+        *known = if known.is_object() {
+            serde_json::json!(Duration::from_millis(number))
+        } else {
+            serde_json::json!(number)
+        };
+    }
+    serde_json::from_value(knobs)
+        .unwrap_or_else(|error| panic!("cluster.knobs of {}: {error}", scenario.name))
+}
+
+/// The knobs that differ from their defaults, as in scenario files: durations in milliseconds.
+pub(crate) fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, Span> {
+    let all = |knobs: &Knobs| serde_json::to_value(knobs).unwrap_or_default();
+    let (drawn, defaults) = (all(knobs), all(&Knobs::default()));
+    let number = |value: &serde_json::Value| match value.as_u64() {
+        Some(number) => Some(number),
+        None => Some(value["secs"].as_u64()? * 1_000 + value["nanos"].as_u64()? / 1_000_000),
+    };
+    let changed = drawn.as_object().into_iter().flatten();
+    let changed = changed.filter(|(name, value)| defaults[name.as_str()] != **value);
+    changed
+        .filter_map(|(name, value)| Some((name.clone(), Span::one(number(value)? as f64))))
+        .collect()
+}
+
+/// The nodes' knobs, before the scenario's fixed ones are applied.
+fn base_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
+    if rng.random_bool(scenario.cluster.random_knobs) {
+        return Knobs::drawn(|low, high| rng.random_range(low..=high));
+    }
+    // Defaults, except for sizes that a run of seconds would never reach, or that its disk could
+    // not hold.
+    Knobs {
+        // 16 KiB are full within a second of writes, so that logs are trimmed.
+        segment_bytes: (16 << 10) << (2 * rng.random_range(0..3)),
+        snapshot_entries: rng.random_range(100..2_000),
+        disk_low_bytes: 2 << 20,
+        store_cache_bytes: 256 << 10,
+        store_memtable_bytes: 256 << 10,
+        stream_segment_bytes: 16 << 10,
+        stream_unsaved_bytes: 64 << 10,
+        stream_scrub_pause: Duration::from_secs(15),
+        stream_compaction_interval: Duration::from_secs(5),
+        ..Knobs::default()
+    }
+}
+
+/// A network that suits the profile.
+fn draw_net(profile: Profile, rng: &mut ChaCha8Rng) -> crate::env::net::NetConfig {
+    use crate::env::net::config::Span;
+    let drawn = crate::env::net::NetConfig::draw(rng);
+    // The networks that the profiles are made for. A lost segment is repeated after 200 ms, which
+    // is an election time-out of the profile `lan`: only the other two have networks that lose
+    // packets.
+    let (base, tail_us, loss) = match profile {
+        Profile::Lan => (Span::micros(50, 500), 10_000, 0.0),
+        Profile::Edge => (
+            Span::micros(500, 10_000),
+            50_000,
+            [0.0, 0.0005][rng.random_range(0..2)],
+        ),
+        Profile::Wan => (
+            Span::micros(5_000, 60_000),
+            100_000,
+            [0.0, 0.002][rng.random_range(0..2)],
+        ),
+    };
+    let tail = Span::micros(1_000, rng.random_range(2_000..=tail_us));
+    let jitter = Duration::from_micros(rng.random_range(0..500));
+    crate::env::net::NetConfig {
+        base,
+        jitter,
+        tail,
+        loss,
+        ..drawn
+    }
+}
+
+/// Omits zeros from JSON.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}

@@ -1,0 +1,132 @@
+//! Records what an operator sees while a fault lasts, for the pages of the handbook.
+
+use crate::cluster::Cluster;
+use crate::cluster::operator;
+use crate::oracle::health;
+use crate::run::plan::PlannedStep;
+use scenarios::Action;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use workloads::clients::HistoryRecorder;
+
+/// A page shows one of the runs up to this seed. Only these record their events and symptoms.
+pub const SHOWN_SEED_MAX: u64 = 100;
+/// When the operator looks, milliseconds after the fault began.
+const LOOKS_MS: [u64; 5] = [400, 2_000, 8_000, 45_000, 400_000];
+
+/// One look at the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Symptom {
+    /// The text of the step.
+    pub fault: String,
+    /// When the fault began, since the start of the run.
+    pub began: Duration,
+    /// When the operator looked, since the fault began.
+    pub after: Duration,
+    /// Exit code and output of `cluster health`.
+    pub exit: u8,
+    pub output: String,
+    /// The alerts of the conditions that health had.
+    pub alerts: BTreeSet<String>,
+    /// The most frequent error of the clients of keys since the fault began.
+    pub error: Option<String>,
+}
+
+impl Symptom {
+    pub fn shows_a_problem(&self) -> bool {
+        self.exit != 0 || !self.alerts.is_empty()
+    }
+}
+
+/// The symptoms of one run. Clones share them.
+#[derive(Clone)]
+pub struct Symptoms {
+    keys: HistoryRecorder,
+    found: Arc<Mutex<Vec<Symptom>>>,
+}
+
+impl Symptoms {
+    pub fn new(keys: HistoryRecorder) -> Self {
+        let found = Arc::default();
+        Symptoms { keys, found }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Symptom>> {
+        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The last look at the first fault that showed a problem; or, without one, the longest look.
+    pub fn clearest(&self) -> Option<Symptom> {
+        let rank = |symptom: &&Symptom| {
+            let began = symptom
+                .shows_a_problem()
+                .then_some(std::cmp::Reverse(symptom.began));
+            (began, symptom.exit != 0, symptom.after)
+        };
+        self.lock().iter().max_by_key(rank).cloned()
+    }
+
+    /// Runs `fault`, which carries out `planned`, and looks at the cluster until it ends.
+    pub async fn during(
+        &self,
+        cluster: &Cluster,
+        planned: &PlannedStep,
+        fault: impl Future<Output = ()>,
+    ) {
+        let (plan, step) = (&cluster.plan, &planned.step);
+        // Steps that happen only in some runs are not what the page is about.
+        let is_main = step.chance >= 1.0 || plan.scenario.short;
+        let is_fault = step.action.is_fault() && !matches!(step.action, Action::AddManager { .. });
+        if !(plan.scenario.handbook && plan.seed <= SHOWN_SEED_MAX && is_main && is_fault) {
+            return fault.await;
+        }
+        let is_over = Arc::new(AtomicBool::new(false));
+        let looks = self
+            .clone()
+            .look(cluster.clone(), step.text.clone(), Arc::clone(&is_over));
+        drop(madsim::task::spawn(looks));
+        fault.await;
+        is_over.store(true, Ordering::Relaxed);
+    }
+
+    async fn look(self, cluster: Cluster, fault: String, is_over: Arc<AtomicBool>) {
+        let began = cluster.recorder.now();
+        let errors_before = self.keys.read(|history| history.errors.clone());
+        for at in LOOKS_MS.map(Duration::from_millis) {
+            madsim::time::sleep((began + at).saturating_sub(cluster.recorder.now())).await;
+            if is_over.load(Ordering::Relaxed) {
+                return;
+            }
+            let after = cluster.recorder.now() - began;
+            let command = operator::run(&cluster, "cluster health");
+            let ((exit, output), answer) = futures::join!(command, health::ask(&cluster));
+            let conditions = answer.into_iter().flat_map(|answer| answer.conditions);
+            let error = self.keys.read(|history| {
+                let before = |code| errors_before.get(code).copied().unwrap_or(0);
+                let errors = history.errors.iter();
+                let (count, code) = errors.map(|(code, all)| (all - before(code), code)).max()?;
+                history
+                    .first_errors
+                    .get(code)
+                    .filter(|_| count > 1)
+                    .cloned()
+            });
+            let symptom = Symptom {
+                fault: fault.clone(),
+                began,
+                after,
+                exit,
+                output,
+                alerts: conditions.map(|condition| condition.alert).collect(),
+                error,
+            };
+            // The command may have seen the cluster after the repair.
+            if exit != 0 || !is_over.load(Ordering::Relaxed) {
+                self.lock().push(symptom);
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! `storm handbook`: writes the pages or compares them, and measures those that need it.
+#![expect(clippy::disallowed_macros, reason = "a command uses the terminal")]
+
+use super::chart;
+use super::figures::Figures;
+use super::files::{self, Files};
+use super::page::{self, Page};
+use super::page_data::summarise;
+use crate::cli::{parallel_runs, scenarios_named};
+use crate::runner::{Job, run_all};
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use scenarios::{Costs, Scenario};
+use sim::run::report::Report;
+use sim::trace::Level;
+use sim::trace::symptom::SHOWN_SEED_MAX;
+use std::path::PathBuf;
+
+/// Each time on the page of a short scenario comes from this many runs.
+const SHORT_RUNS: usize = 1_000;
+/// A short scenario is run in batches of this size until it has enough runs, or ten times as many.
+const SHORT_BATCH: u64 = 250;
+/// Runs of a script, unless they take longer than [`SCRIPT_MS`] of processor time.
+const SCRIPT_RUNS: u64 = 16;
+const SCRIPT_MS: u64 = 30_000;
+
+#[derive(Args)]
+pub struct HandbookArgs {
+    /// Measure the pages again. Otherwise only those are measured that lack figures
+    #[arg(long, conflicts_with = "check")]
+    measure: bool,
+    /// Measure only the pages of these scenarios (repeatable)
+    #[arg(long = "scenario", value_name = "NAME", conflicts_with = "check")]
+    scenarios: Vec<String>,
+    /// Runs per page, from seed 1 [default: up to 16; 1000 for each time of a short scenario]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
+    /// Folder of the handbook
+    #[arg(long, default_value = "docs/operate/handbook")]
+    out: PathBuf,
+    /// Write and run nothing; list the pages whose texts differ from their scenario files, exit
+    /// code 1 if there are any
+    #[arg(long)]
+    check: bool,
+    /// Parallel runs; 0 means one per core
+    #[arg(long, default_value_t = 0)]
+    jobs: usize,
+}
+
+/// Updates or checks the handbook; false if a page is out of date.
+pub fn handbook(args: &HandbookArgs) -> Result<bool> {
+    let chosen = scenarios_named(&args.scenarios)?;
+    let has_pages = chosen.iter().any(|scenario| scenario.handbook);
+    ensure!(has_pages, "these scenarios have no pages");
+    let (mut pages, mut charts, mut differences) = (Vec::new(), Files::new(), Vec::new());
+    for scenario in scenarios::with_handbook_page() {
+        let path = args.out.join(format!("{}.md", scenario.name));
+        let evidence = args.out.join(files::evidence_of(&scenario));
+        let read = |path| std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let text = read(&path).and_then(|page| Ok(page + &read(&evidence)?));
+        let kept = text.and_then(|text| Figures::read(&text, &scenario));
+        let is_chosen = chosen.iter().any(|other| other.name == scenario.name);
+        let is_wanted = is_chosen && (args.measure || !args.scenarios.is_empty());
+        let figures = match kept {
+            Ok(figures) if !is_wanted => figures,
+            Err(why) if args.check => {
+                differences.push(format!("{}: {why}", path.display()));
+                continue;
+            }
+            // A preview in an empty folder has only the chosen pages.
+            Err(_) if !is_chosen && !path.exists() => continue,
+            _ => measure(args, &scenario, &mut charts)?,
+        };
+        pages.push(Page { scenario, figures });
+    }
+    let mut files = files::files(&pages);
+    if !args.check {
+        files.append(&mut charts);
+        let changed = files::write(&args.out, &files)?;
+        println!("{changed} files in {} have changed", args.out.display());
+        return Ok(true);
+    }
+    if differences.is_empty() {
+        differences = files::compare(&args.out, &files)?;
+    }
+    for difference in &differences {
+        println!("{difference}");
+    }
+    match differences.len() {
+        0 => println!("{} pages match their scenarios", pages.len()),
+        count => println!("{count} files are out of date: run `storm handbook`"),
+    }
+    Ok(differences.is_empty())
+}
+
+/// Runs a scenario for its page, and adds its chart to `charts`. An error if a run failed.
+fn measure(args: &HandbookArgs, scenario: &Scenario, charts: &mut Files) -> Result<Figures> {
+    let runs = run_for_page(args, scenario);
+    println!("measured {} in {} runs", scenario.name, runs.len());
+    let data = match summarise(scenario, runs) {
+        Ok(data) => data,
+        Err(problems) => bail!("no page was written:\n{}", problems.join("\n")),
+    };
+    let chart = chart::draw(data.shown_run());
+    charts.extend(chart.map(|chart| (format!("{}.svg", scenario.name), chart)));
+    let commit = sim_launch::commit().unwrap_or_else(|| "unknown".to_owned());
+    Ok(page::figures(&data, &commit))
+}
+
+fn run_for_page(args: &HandbookArgs, scenario: &Scenario) -> Vec<Report> {
+    let batch = match args.seeds {
+        Some(seeds) => seeds,
+        None if scenario.short => SHORT_BATCH,
+        None => (SCRIPT_MS / Costs::stored().of(&scenario.name).ms.max(1)).clamp(1, SCRIPT_RUNS),
+    };
+    let mut runs: Vec<Report> = Vec::new();
+    loop {
+        let first = runs.len() as u64 + 1;
+        let job = |seed| {
+            Job::new(
+                scenario,
+                seed,
+                (seed <= SHOWN_SEED_MAX).then_some(Level::Story),
+            )
+        };
+        let jobs = (first..first + batch).map(job);
+        run_all(jobs, parallel_runs(args.jobs), |report| runs.push(report));
+        if args.seeds.is_some() || !scenario.short || has_enough(scenario, &runs) {
+            return runs;
+        }
+    }
+}
+
+/// Whether each time of a short scenario was measured often enough, or is too rare for that.
+fn has_enough(scenario: &Scenario, runs: &[Report]) -> bool {
+    let times = scenario.expect.iter().filter(|it| it.unit == "ms");
+    let counts = times.map(|time| runs.iter().filter_map(|run| run.measure_of(time)).count());
+    counts.min().unwrap_or(runs.len()) >= SHORT_RUNS || runs.len() >= 10 * SHORT_RUNS
+}

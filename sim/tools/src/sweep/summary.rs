@@ -1,0 +1,270 @@
+//! The summary of a sweep, and the checks that need many runs. Pure.
+//!
+//! Seeds are new for each commit, so these checks must not fail by bad luck: a probe or a median
+//! fails a sweep only if chance explains the result in fewer than one of a million sweeps.
+
+use scenarios::{Cost, Costs, Scenario};
+use sim::run::report::Report;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The natural logarithm of a million.
+const LN_MILLION: f64 = 13.82;
+/// The checks of the whole mix need this many runs: in fewer, one long script decides the mean.
+const MIX_RUNS_MIN: u64 = 5_000;
+/// Faults that take effect in a short run, at least, on average.
+const SHORT_FAULTS_MIN: u64 = 3;
+/// Checked operations, records and calls in a short run, at least, on average.
+const SHORT_CHECKED_MIN: u64 = 100;
+/// By how much the polls of a sweep may exceed the stored costs, percent.
+const POLLS_GROWTH_MAX_PERCENT: u64 = 20;
+
+/// What the runs of a sweep have shown so far.
+pub struct Summary {
+    /// By the name of the scenario.
+    parts: BTreeMap<String, Part>,
+    /// For each failed run, its failure and the command that repeats it.
+    failed: Vec<String>,
+}
+
+/// The runs of one scenario.
+struct Part {
+    scenario: Scenario,
+    totals: Totals,
+    /// Number of runs that hit each probe.
+    probes: BTreeMap<String, u64>,
+    /// By the index of an expectation with a bound for its median: the number of runs that measured
+    /// it, and of those above the bound.
+    medians: BTreeMap<usize, (u64, u64)>,
+}
+
+/// Sums over runs.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    runs: u64,
+    faults: u64,
+    /// Operations, records and calls.
+    checked: u64,
+    virtual_ms: u64,
+    polls: u64,
+    cpu_us: u64,
+}
+
+impl Summary {
+    /// An empty summary of runs of `scenarios`.
+    pub fn new<'a>(scenarios: impl IntoIterator<Item = &'a Scenario>) -> Summary {
+        let part = |scenario: &Scenario| (scenario.name.clone(), Part::new(scenario.clone()));
+        Summary {
+            parts: scenarios.into_iter().map(part).collect(),
+            failed: Vec::new(),
+        }
+    }
+
+    /// Adds a run. False if it is of none of the scenarios.
+    pub fn add(&mut self, report: &Report) -> bool {
+        let Some(part) = self.parts.get_mut(&report.scenario) else {
+            return false;
+        };
+        part.add(report);
+        self.failed.extend(report.describe_failure());
+        true
+    }
+
+    pub fn runs(&self) -> u64 {
+        self.totals(|_| true).runs
+    }
+
+    /// For each failed run, its failure and the command that repeats it.
+    pub fn failed(&self) -> &[String] {
+        &self.failed
+    }
+
+    /// Expected probes that no run has hit, and medians above their bounds.
+    pub fn scenario_problems(&self) -> Vec<String> {
+        let of_part = |part: &Part| [part.missing_probes(), part.high_medians()].concat();
+        self.parts.values().flat_map(of_part).collect()
+    }
+
+    /// Short runs that do too little, and runs that cost more than `stored` says. For sweeps that
+    /// were divided by cost.
+    pub fn mix_problems(&self, stored: &Costs) -> Vec<String> {
+        let (all, short) = (self.totals(|_| true), self.totals(|part| part.short));
+        let mut problems = Vec::new();
+        if all.runs < MIX_RUNS_MIN {
+            return problems;
+        }
+        if short.faults < SHORT_FAULTS_MIN * short.runs
+            || short.checked < SHORT_CHECKED_MIN * short.runs
+        {
+            problems.push(format!(
+                "short runs do too little: {:.1} faults and {:.0} checked operations each; they need \
+                 {SHORT_FAULTS_MIN} and {SHORT_CHECKED_MIN}",
+                short.mean(short.faults),
+                short.mean(short.checked),
+            ));
+        }
+        let expected = |part: &Part| stored.of(&part.scenario.name).polls * part.totals.runs;
+        let budget: u64 = self.parts.values().map(expected).sum();
+        let excess = |part: &&Part| part.totals.polls.saturating_sub(expected(part));
+        if all.polls * 100 > budget * (100 + POLLS_GROWTH_MAX_PERCENT)
+            && let Some(most) = self.parts.values().max_by_key(excess)
+        {
+            problems.push(format!(
+                "runs have become more expensive: {} polls instead of {budget}, most of all in {}. \
+                 Find the cause, or accept it with --write-costs",
+                all.polls, most.scenario.name
+            ));
+        }
+        problems
+    }
+
+    /// The mean cost of each scenario that has run.
+    pub fn costs(&self) -> impl Iterator<Item = (String, Cost)> {
+        self.parts.iter().filter_map(|(name, part)| {
+            let ms = part.totals.cpu_us.checked_div(part.totals.runs)? / 1_000;
+            let polls = part.totals.polls / part.totals.runs;
+            Some((name.clone(), Cost { ms, polls }))
+        })
+    }
+
+    fn totals(&self, includes: impl Fn(&Scenario) -> bool) -> Totals {
+        let parts = self.parts.values().filter(|part| includes(&part.scenario));
+        parts.fold(Totals::default(), |sum, part| sum.plus(part.totals))
+    }
+}
+
+impl fmt::Display for Summary {
+    /// Formats the probes, the means of each scenario, and the totals.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut probes: BTreeMap<&str, u64> = BTreeMap::new();
+        for (probe, runs) in self.parts.values().flat_map(|part| &part.probes) {
+            *probes.entry(probe).or_default() += runs;
+        }
+        writeln!(out, "   runs  probe")?;
+        for (probe, runs) in &probes {
+            writeln!(out, "{runs:7}  {probe}")?;
+        }
+        writeln!(
+            out,
+            "\nmean of a run               runs  faults  operations  virtual s     polls  core ms"
+        )?;
+        for (name, part) in self.parts.iter().filter(|(_, part)| part.totals.runs > 0) {
+            writeln!(out, "{name:24} {}", part.totals)?;
+        }
+        let (all, short) = (self.totals(|_| true), self.totals(|part| part.short));
+        if short.runs > 0 && short.runs < all.runs {
+            writeln!(out, "{:24} {short}", "all short runs")?;
+        }
+        writeln!(
+            out,
+            "\n{} runs: {} faults, {:.1} virtual hours, {} checked operations, records and calls, \
+             {} probes, {:.0} core s",
+            all.runs,
+            all.faults,
+            all.virtual_ms as f64 / 3.6e6,
+            all.checked,
+            probes.len(),
+            all.cpu_us as f64 / 1e6,
+        )
+    }
+}
+
+impl Part {
+    fn new(scenario: Scenario) -> Part {
+        Part {
+            scenario,
+            totals: Totals::default(),
+            probes: BTreeMap::new(),
+            medians: BTreeMap::new(),
+        }
+    }
+
+    fn add(&mut self, report: &Report) {
+        self.totals = self.totals.plus(Totals {
+            runs: 1,
+            faults: report.faults,
+            checked: report.operations + report.records + report.calls,
+            virtual_ms: report.virtual_ms,
+            polls: report.polls,
+            cpu_us: report.cpu_us,
+        });
+        for probe in report.probes.keys() {
+            *self.probes.entry(probe.clone()).or_default() += 1;
+        }
+        for (index, expectation) in self.scenario.expect.iter().enumerate() {
+            if let Some(bound) = expectation.median_max
+                && let Some(value) = report.measure_of(expectation)
+            {
+                let (measured, above) = self.medians.entry(index).or_default();
+                *measured += 1;
+                *above += u64::from(value > bound);
+            }
+        }
+    }
+
+    /// A probe that one of N runs hits is missed by R runs with a chance below exp(-R / N).
+    fn missing_probes(&self) -> Vec<String> {
+        let (name, runs) = (&self.scenario.name, self.totals.runs);
+        let is_due = |one_in: u64| runs as f64 > LN_MILLION * one_in as f64;
+        (self.scenario.probes.iter())
+            .filter(|(probe, one_in)| is_due(**one_in) && !self.probes.contains_key(*probe))
+            .map(|(probe, one_in)| {
+                format!(
+                    "probe never hit: {probe} in {runs} runs of {name}, expected in 1 of {one_in}"
+                )
+            })
+            .collect()
+    }
+
+    /// A sign test. If the true median keeps its bound, the share of R runs above it exceeds one
+    /// half by D with a chance below exp(-2 R D^2) (Hoeffding's inequality).
+    fn high_medians(&self) -> Vec<String> {
+        let is_high = |(measured, above): (u64, u64)| {
+            let excess = above as f64 / measured as f64 - 0.5;
+            excess > (LN_MILLION / (2 * measured) as f64).sqrt()
+        };
+        (self.medians.iter())
+            .filter(|(_, counts)| is_high(**counts))
+            .map(|(index, (measured, above))| {
+                let (name, expectation) = (&self.scenario.name, &self.scenario.expect[*index]);
+                let key = expectation.key();
+                format!(
+                    "{key} is above the bound of its median in {above} of {measured} runs of {name}"
+                )
+            })
+            .collect()
+    }
+}
+
+impl Totals {
+    fn plus(self, other: Totals) -> Totals {
+        Totals {
+            runs: self.runs + other.runs,
+            faults: self.faults + other.faults,
+            checked: self.checked + other.checked,
+            virtual_ms: self.virtual_ms + other.virtual_ms,
+            polls: self.polls + other.polls,
+            cpu_us: self.cpu_us + other.cpu_us,
+        }
+    }
+
+    fn mean(&self, sum: u64) -> f64 {
+        sum as f64 / self.runs.max(1) as f64
+    }
+}
+
+impl fmt::Display for Totals {
+    /// Formats the means as a line of the summary's table.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "{:7} {:7.1} {:11.0} {:10.1} {:9.0} {:8.0}",
+            self.runs,
+            self.mean(self.faults),
+            self.mean(self.checked),
+            self.mean(self.virtual_ms) / 1e3,
+            self.mean(self.polls),
+            self.mean(self.cpu_us) / 1e3,
+        )
+    }
+}
