@@ -17,10 +17,7 @@ use tokio::sync::mpsc;
 
 /// Maximum wait for a leader before the welcome text is printed.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
-/// The usual port for Kafka clients.
-const KAFKA_PORT: u16 = 9092;
-/// The usual port for clients of etcd.
-const ETCD_PORT: u16 = 2379;
+
 /// Extra time for stopping, beyond the nodes' own limit.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 const SHARED_NETWORK_WARNING: &str = "\
@@ -178,26 +175,12 @@ fn member(number: u16, base: u16) -> MemberConfig {
 /// Where a manager serves Kafka clients: 9092, 9093, ..., or near the other ports if they were
 /// chosen.
 fn kafka_address(number: u16, port_base: u16) -> String {
-    format!("127.0.0.1:{}", kafka_port(port_base) + number - 1)
-}
-
-pub(crate) fn kafka_port(port_base: u16) -> u16 {
-    match port_base {
-        DEV_PORT_BASE => KAFKA_PORT,
-        base => base + 301,
-    }
+    format!("127.0.0.1:{}", machine::kafka_port(port_base) + number - 1)
 }
 
 /// As [`kafka_address`], for clients of etcd: from 2379, or near the other ports.
 fn etcd_address(number: u16, port_base: u16) -> String {
-    format!("127.0.0.1:{}", etcd_port(port_base) + number - 1)
-}
-
-pub(crate) fn etcd_port(port_base: u16) -> u16 {
-    match port_base {
-        DEV_PORT_BASE => ETCD_PORT,
-        base => base + 401,
-    }
+    format!("127.0.0.1:{}", machine::etcd_port(port_base) + number - 1)
 }
 
 fn config(

@@ -57,7 +57,7 @@ pub(crate) async fn start(
     let mut workers = Vec::new();
     for number in 1..=count {
         let name = format!("w{number}");
-        let (key, value) = crate::machine::MANAGER_LABEL;
+        let (key, value) = machine::MANAGER_LABEL;
         let role = (number == 1).then(|| (key.to_owned(), value.to_owned()));
         let config = WorkerConfig {
             machine: MachineInfo {

@@ -273,7 +273,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
         HostCommand::Dev(options) => dev::run(&options).await,
         HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
         HostCommand::SavePrivate { path, text } => {
-            let saved = save_private(Path::new(&path), &text.0);
+            let saved = ::machine::save_private(Path::new(&path), &text.0);
             let failed = |error| cli::Error::local(format!("cannot write {path}: {error}"), "");
             saved.map(|()| cli::Exit::Ok).map_err(failed)
         }
@@ -320,18 +320,6 @@ fn write(dir: &str, files: &[(String, Vec<u8>)]) -> Result<cli::Exit, cli::Error
 /// Writes to standard error. Errors are ignored: there is no other place to report them.
 fn print_error(text: &str) {
     drop(io::Write::write_all(&mut io::stderr(), text.as_bytes()));
-}
-
-/// Replaces a file that only this user may read, and creates its directory if necessary.
-fn save_private(path: &Path, text: &str) -> std::io::Result<()> {
-    if let Some(directory) = path.parent() {
-        std::fs::create_dir_all(directory)?;
-    }
-    base::files::replace(
-        path,
-        &path.with_added_extension("seaworthy-new"),
-        text.as_bytes(),
-    )
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! The command line of `init` and `join`, which the program runs, and `cluster invite`.
 
+use super::worker::{Start, WorkerOptions, worker_options};
 use crate::args::{DEV_PORT_BASE, to_millis};
 use crate::{CommandOutput, Error, table};
 use access::TokenRole;
 use api_types::Call;
 use api_types::operations::{CreateToken, ShowAuth, ShowCluster};
 use api_types::tokens::TokenRequest;
-use clap::Args;
+use clap::{Args, FromArgMatches};
 use client::remote::Remote;
 use identity::token::Invitation;
 use serde_json::json;
@@ -113,17 +114,19 @@ pub async fn invite(
     Ok(CommandOutput::new(json, text))
 }
 
-/// Checks the words of `worker start` before anything is started with them.
-pub fn check_worker_flags(flags: &[String]) -> Result<(), Error> {
-    let command = super::worker::Start::augment_args(clap::Command::new("worker start"));
+/// Parses the flags of `worker start`. The token is not read.
+pub fn parse_worker_flags(flags: &[String]) -> Result<WorkerOptions, Error> {
+    let command = Start::augment_args(clap::Command::new("worker start"));
     let parsed = command.no_binary_name(true).try_get_matches_from(flags);
-    parsed.map(drop).map_err(|error| {
+    let start = parsed.and_then(|matches| Start::from_arg_matches(&matches));
+    let start = start.map_err(|error| {
         let text = error.to_string();
         let reason = text.lines().next().unwrap_or_default();
         let reason = reason.trim_start_matches("error: ");
         let hint = "see `seaworthy worker start --help`";
         Error::usage(format!("invalid flags for the worker: {reason}"), hint)
-    })
+    })?;
+    worker_options(start, None)
 }
 
 fn manager_address(text: &str) -> Result<String, String> {

@@ -164,7 +164,7 @@ fn find_token(text: &str) -> Option<&str> {
 }
 
 /// Builds the configuration from the flags.
-fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, Error> {
+pub(super) fn worker_options(start: Start, token: Option<String>) -> Result<WorkerOptions, Error> {
     let mut join = Vec::new();
     for url in &start.join {
         join.push(remote::address(url)?);

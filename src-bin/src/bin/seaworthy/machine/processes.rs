@@ -1,9 +1,9 @@
 //! Runs the nodes of a machine as children of this process. Each has a process of its own, so the
 //! worker and its tasks do not depend on the manager.
 
-use super::record::Record;
 use access::TokenRole;
 use cli::Error;
+use machine::Record;
 use rt::Clock;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use std::io;

@@ -1,9 +1,9 @@
 //! Runs the nodes of a machine with the units of the package, and their files in `/etc/seaworthy`.
 //! Without the package, it installs these units and the program.
 
-use super::record::{Record, file_error, write};
 use access::TokenRole;
 use cli::Error;
+use machine::{Record, file_error, write};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;

@@ -7,12 +7,9 @@ use base::config::MemberConfig;
 use cli::Error;
 use cli::args::DEV_PORT_BASE;
 use cli::daemons::machine::Machine;
-use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -21,33 +18,35 @@ const FILE: &str = "machine.json";
 const HOST_NAME_LEN_MAX: usize = 40;
 const NAME_LEN_MAX: usize = 63;
 
+/// The contents of `machine.json` in the data directory.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Record {
+pub struct Record {
     #[serde(skip)]
-    pub(super) dir: PathBuf,
-    pub(super) name: String,
+    pub dir: PathBuf,
+    pub name: String,
     pub(super) address: IpAddr,
     port_base: u16,
     /// The managers before this machine joined; none if it has created the cluster.
     managers: Vec<MemberConfig>,
     /// The cluster's certificate authority at that time.
-    pub(super) authority: String,
+    pub authority: String,
     /// Hash of the last join token that the worker was given.
     #[serde(default)]
     pub(super) token_hash: String,
     worker_flags: Vec<String>,
     /// Whether this command has brought `worker_flags`.
     #[serde(skip)]
-    pub(super) has_new_flags: bool,
-    pub(super) is_manager: bool,
-    pub(super) uses_systemd: bool,
+    pub has_new_flags: bool,
+    pub is_manager: bool,
+    pub uses_systemd: bool,
     /// Whether all steps are done.
-    pub(super) is_complete: bool,
+    pub is_complete: bool,
 }
 
 impl Record {
     pub(super) fn new(
         options: &Machine,
+        host_name: &str,
         address: IpAddr,
         managers: Vec<MemberInfo>,
     ) -> Result<Self, Error> {
@@ -56,7 +55,12 @@ impl Record {
         }
         let record = Record {
             dir: absolute(&options.data_dir)?,
-            name: checked_name(options.name.clone().unwrap_or_else(host_name))?,
+            name: checked_name(
+                options
+                    .name
+                    .clone()
+                    .unwrap_or_else(|| short_name(host_name)),
+            )?,
             address,
             port_base: options.port_base.unwrap_or(DEV_PORT_BASE),
             managers: Vec::new(),
@@ -147,7 +151,7 @@ impl Record {
         fs::read_dir(self.node_dir(role)).is_ok_and(|mut entries| entries.next().is_some())
     }
 
-    pub(super) fn token_file(&self, role: TokenRole) -> PathBuf {
+    pub fn token_file(&self, role: TokenRole) -> PathBuf {
         self.dir.join(format!("{role}-token"))
     }
 
@@ -164,11 +168,11 @@ impl Record {
     }
 
     pub(super) fn kafka(&self) -> String {
-        self.at(crate::dev::kafka_port(self.port_base))
+        self.at(kafka_port(self.port_base))
     }
 
     pub(super) fn etcd(&self) -> String {
-        self.at(crate::dev::etcd_port(self.port_base))
+        self.at(etcd_port(self.port_base))
     }
 
     fn at(&self, port: u16) -> String {
@@ -180,14 +184,14 @@ impl Record {
     }
 
     /// The known managers, that of this machine first.
-    pub(super) fn endpoints(&self) -> Vec<String> {
+    pub fn endpoints(&self) -> Vec<String> {
         let own = self.is_manager.then(|| self.http()).into_iter();
         own.chain(self.other_managers().map(|other| other.http.clone()))
             .collect()
     }
 
     /// The path of the manager's configuration. It is written once: operators may edit it.
-    pub(super) fn manager_config(&self) -> Result<PathBuf, Error> {
+    pub fn manager_config(&self) -> Result<PathBuf, Error> {
         let path = self.dir.join("node.toml");
         if !path.exists() {
             write(&path, &self.manager_settings())?;
@@ -224,7 +228,7 @@ impl Record {
     }
 
     /// The flags of `worker start`. The first is its data directory.
-    pub(super) fn worker_arguments(&self) -> Vec<String> {
+    pub fn worker_arguments(&self) -> Vec<String> {
         let mut words = vec![
             format!("--data-dir={}", self.node_dir(TokenRole::Worker).display()),
             format!("--name={}", self.name),
@@ -242,30 +246,41 @@ impl Record {
     }
 }
 
-/// Creates the directory, and keeps other runs of `init` and `join` out while the result lives.
-pub(super) fn lock(dir: &Path) -> Result<OwnedFd, Error> {
-    fs::create_dir_all(dir).map_err(|error| file_error(dir, error))?;
-    let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let file = open(dir.join("machine.lock"), flags, Mode::RUSR | Mode::WUSR);
-    let file = file.map_err(|error| file_error(dir, error))?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-        let message = format!("Seaworthy already runs with {}", dir.display());
-        Error::local(message, "to add a machine, run: seaworthy cluster invite")
-    })?;
-    Ok(file)
+/// The port for Kafka clients: the usual one, or one near the other ports if those were moved.
+pub fn kafka_port(port_base: u16) -> u16 {
+    match port_base {
+        DEV_PORT_BASE => 9092,
+        base => base + 301,
+    }
 }
 
-/// Replaces a file that only this user may read.
-pub(super) fn write(path: &Path, text: &str) -> Result<(), Error> {
-    crate::save_private(path, text).map_err(|error| file_error(path, error))
+/// As [`kafka_port`], for etcd clients.
+pub fn etcd_port(port_base: u16) -> u16 {
+    match port_base {
+        DEV_PORT_BASE => 2379,
+        base => base + 401,
+    }
 }
 
-pub(super) fn file_error(path: &Path, error: impl Display) -> Error {
-    let is_root = rustix::process::geteuid().is_root();
-    let hint = if is_root {
-        ""
-    } else {
-        "run the command with sudo"
+/// Atomically replaces a file that only this user may read. Creates its directory.
+pub fn save_private(path: &Path, text: &str) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    let temporary = path.with_added_extension("seaworthy-new");
+    base::files::replace(path, &temporary, text.as_bytes())
+}
+
+/// [`save_private`], with an error for the operator.
+pub fn write(path: &Path, text: &str) -> Result<(), Error> {
+    save_private(path, text).map_err(|error| file_error(path, error))
+}
+
+pub fn file_error(path: &Path, error: impl Into<io::Error>) -> Error {
+    let error = error.into();
+    let hint = match error.kind() {
+        io::ErrorKind::PermissionDenied => "run the command with sudo",
+        _ => "",
     };
     Error::local(format!("cannot use {}: {error}", path.display()), hint)
 }
@@ -274,8 +289,7 @@ fn absolute(dir: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(dir).map_err(|error| file_error(dir, error))
 }
 
-fn host_name() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+fn short_name(name: &str) -> String {
     let first = name.trim().chars().take_while(|letter| *letter != '.');
     String::from_iter(first.take(HOST_NAME_LEN_MAX))
         .to_lowercase()

@@ -28,6 +28,7 @@ pub(super) async fn members(remote: &Remote) -> Result<Vec<MemberInfo>, Error> {
 /// Makes a host name unique: copies of one image have the same. A node with this name and address
 /// is this machine before the loss of its disk.
 pub(super) async fn choose_name(
+    host: &dyn super::Host,
     record: &mut Record,
     is_given: bool,
     members: &[MemberInfo],
@@ -47,7 +48,7 @@ pub(super) async fn choose_name(
         Some(address) if is_given => return Err(name_taken(&name, address)),
         Some(address) => {
             record.name += &format!("-{}", record.address).replace(['.', ':'], "-");
-            super::say(&format!(
+            host.say(&format!(
                 "This machine is called {}: the cluster has a node {name} at {address}.",
                 record.name
             ));

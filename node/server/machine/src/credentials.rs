@@ -14,11 +14,8 @@ use cli::Error;
 use client::remote::Remote;
 use identity::token::Invitation;
 use identity::{Credentials, Fingerprint, Grants, JoinToken, Subject, admin_key, credentials_file};
-use std::convert::Infallible;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{MetadataExt, chown};
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 /// Lifetime of the token and the admin key of one attempt, milliseconds.
 const SETUP_TTL_MS: u64 = 15 * 60_000;
@@ -47,37 +44,6 @@ impl Login {
             authority: Some(own.trust().root.fingerprint()),
         })
     }
-}
-
-/// Reads the invitation from standard input. One in the arguments is moved there first, by
-/// executing the command again: all users can read the arguments, and this process runs for long.
-pub(super) fn read_invitation(argument: &str) -> Result<Invitation, Error> {
-    let parse = |text: &str| {
-        let hint = "copy the whole command that `seaworthy cluster invite` prints on a manager";
-        let parsed = text.trim().parse::<Invitation>();
-        parsed.map_err(|_| Error::usage("this is not a complete invitation", hint))
-    };
-    if argument == "-" {
-        let line = io::stdin().lines().next().and_then(Result::ok);
-        return parse(&line.unwrap_or_default());
-    }
-    parse(argument)?;
-    let Err(error) = exec_without(argument);
-    let message = format!("cannot hide the invitation from the process list: {error}");
-    Err(Error::local(
-        message,
-        "pass -, and send the invitation to standard input",
-    ))
-}
-
-fn exec_without(secret: &str) -> io::Result<Infallible> {
-    let (reader, mut writer) = io::pipe()?;
-    writer.write_all(secret.trim().as_bytes())?;
-    drop(writer);
-    let mut args = std::env::args().map(|word| if word == secret { "-".to_owned() } else { word });
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg0(args.next().unwrap_or_default());
-    Err(command.args(args).stdin(reader).exec())
 }
 
 /// Asks `remote` only about a new invitation of an unknown CA, which may follow a rotation.
@@ -149,8 +115,10 @@ pub(super) fn erase_tokens(record: &Record) -> Result<(), Error> {
         if let Ok(metadata) = path.metadata() {
             record::write(&path, USED_TOKEN)?;
             // With systemd, the manager has its own user.
-            chown(&path, Some(metadata.uid()), None)
-                .map_err(|error| record::file_error(&path, error))?;
+            if !path.metadata().is_ok_and(|new| new.uid() == metadata.uid()) {
+                chown(&path, Some(metadata.uid()), None)
+                    .map_err(|error| record::file_error(&path, error))?;
+            }
         }
     }
     Ok(())
@@ -187,5 +155,6 @@ pub(super) async fn create_machine_key(record: &Record, remote: &Remote) -> Resu
 fn load(role: TokenRole, record: &Record) -> Result<Credentials, Error> {
     let path = record.node_dir(role).join(credentials_file::NAME);
     let file = std::fs::read(&path).map_err(|error| record::file_error(&path, error))?;
-    Credentials::from_pem(&file).map_err(|error| record::file_error(&path, error))
+    Credentials::from_pem(&file)
+        .map_err(|error| record::file_error(&path, io::Error::other(error.to_string())))
 }

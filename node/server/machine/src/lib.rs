@@ -1,0 +1,359 @@
+//! `init` and `join`: make this machine a part of a cluster, with a worker and perhaps a manager.
+//!
+//! They do what an operator would do with `server`, `worker start` and the API. Each step can be
+//! repeated, so the same command continues after an interruption. When all steps are done, it only
+//! starts the nodes, and needs no other machine for that.
+//!
+//! Reading order: this file, the steps; [`record`], what the machine remembers; [`network`], its
+//! address; [`membership`], who becomes a manager and a voter; [`credentials`].
+//!
+//! Processes, routes and the terminal belong to the [`Host`]: the binary, or the simulator.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "these commands serve no requests, so they may block on their few small files"
+)]
+
+mod credentials;
+mod membership;
+mod network;
+mod record;
+
+pub use record::{Record, etcd_port, file_error, kafka_port, save_private, write};
+
+use access::{AuthMode, TokenRole};
+use api_types::Call;
+use api_types::operations::{ShowAuth, ShowNode};
+use api_types::params::NODE;
+use cli::Error;
+use cli::daemons::machine::{Join, Machine, invite, parse_worker_flags};
+use client::remote::Remote;
+use credentials::{Login, check_same_cluster};
+use identity::credentials_file;
+use identity::token::Invitation;
+use rt::net::BoxFuture;
+use rt::{Env, TaskGroup};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// The label of a worker on the machine of a manager.
+pub const MANAGER_LABEL: (&str, &str) = (service::constraint::ROLE_LABEL, "manager");
+
+const INVITATION_TTL: Duration = Duration::from_secs(24 * 3_600);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
+/// A step that takes longer says why.
+const STEP_SILENCE: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The operating system of a machine.
+pub trait Host: Send + Sync {
+    /// Its host name, with or without a domain.
+    fn name(&self) -> String;
+    /// The address at which other machines most likely reach it.
+    fn own_address(&self) -> Option<IpAddr>;
+    /// The source address of its connections to `manager` (`HOST:PORT`).
+    fn address_towards(&self, manager: &str) -> Option<IpAddr>;
+    /// Starts a node with [`Record::manager_config`] or [`Record::worker_arguments`].
+    fn start(&mut self, role: TokenRole, record: &Record) -> Result<(), Error>;
+    /// Fails if a node that was started has exited.
+    fn check(&mut self) -> Result<(), Error>;
+    /// Saves a CLI context, and returns whether that worked. `key` is empty on a mere worker.
+    fn save_context<'a>(&'a self, record: &'a Record, key: String) -> BoxFuture<'a, bool>;
+    /// Prints a line for the operator.
+    fn say(&self, line: &str);
+}
+
+/// One run of `init` or `join`. Only one at a time may use a data directory.
+pub struct Setup<'a> {
+    pub env: Env,
+    pub tasks: TaskGroup,
+    pub host: &'a mut dyn Host,
+    pub invitation: Option<Invitation>,
+}
+
+impl<'a> Setup<'a> {
+    /// Runs `init`, or with `join` that command. Returns when the machine's nodes run. After an
+    /// error, the same call continues.
+    pub fn run(
+        mut self,
+        options: &'a Machine,
+        join: Option<&'a Join>,
+    ) -> BoxFuture<'a, Result<Record, Error>> {
+        Box::pin(async move {
+            match (Record::load(options, join.is_none())?, join) {
+                (Some(record), _) if record.is_complete => self.resume(record, join).await,
+                (earlier, None) => self.init(earlier, options).await,
+                (earlier, Some(join)) => self.join(earlier, join).await,
+            }
+        })
+    }
+
+    async fn resume(&mut self, mut record: Record, join: Option<&Join>) -> Result<Record, Error> {
+        let manager = join.and_then(|join| join.manager.clone());
+        if let Some((manager, invitation)) = manager.zip(self.invitation.take()) {
+            let remote = self.connect(vec![manager], &Login::with_token(&invitation.worker));
+            check_same_cluster(&record, &invitation, &remote).await?;
+            credentials::check_still_member(&record, &invitation, &remote).await?;
+            // A worker that was removed needs a new token.
+            credentials::offer_worker_token(&mut record, &invitation.worker)?;
+        }
+        parse_worker_flags(&record.worker_arguments())?;
+        record.save()?;
+        if record.is_manager {
+            self.host.start(TokenRole::Manager, &record)?;
+        }
+        self.host.start(TokenRole::Worker, &record)?;
+        self.host
+            .say(&format!("{} has started again.", record.name));
+        self.host
+            .say("To add a machine, run on a manager: seaworthy cluster invite");
+        Ok(record)
+    }
+
+    async fn init(&mut self, earlier: Option<Record>, options: &Machine) -> Result<Record, Error> {
+        let mut record = match earlier {
+            Some(record) => record,
+            None => {
+                let address = options.address.or_else(|| self.host.own_address());
+                let address = address.ok_or_else(network::unknown_address)?;
+                let record = Record::new(options, &self.host.name(), address, Vec::new())?;
+                network::check_free(&self.env, &record).await?;
+                record
+            }
+        };
+        parse_worker_flags(&record.worker_arguments())?;
+        record.save()?;
+        self.host
+            .say(&format!("Creating a cluster at {} ...", record.address));
+        self.host.start(TokenRole::Manager, &record)?;
+        let admin = self.admin(&record).await?;
+        record.authority = admin.authority.iter().map(ToString::to_string).collect();
+        let remote = self.connect(record.endpoints(), &admin);
+        self.wait("authentication", || requires_auth(&remote))
+            .await?;
+        let token = || credentials::create_worker_token(&record, &remote);
+        self.wait("a token", token).await?;
+        self.finish(&mut record, &remote).await?;
+        let flags = if record.uses_systemd {
+            " --systemd"
+        } else {
+            ""
+        };
+        let invited = || invite(TokenRole::Manager, INVITATION_TTL, flags, &remote);
+        let invited = self.wait("an invitation", invited).await?;
+        self.host.say(&format!("\n{}", invited.text.trim_end()));
+        Ok(record)
+    }
+
+    async fn join(&mut self, earlier: Option<Record>, join: &Join) -> Result<Record, Error> {
+        let (Some(manager), Some(invitation)) = (&join.manager, self.invitation.take()) else {
+            let hint = "run the command that `seaworthy cluster invite` prints on a manager";
+            return Err(Error::usage("this machine has not joined a cluster", hint));
+        };
+        let is_worker_only = earlier
+            .as_ref()
+            .map_or(join.worker_only, |record| !record.is_manager);
+        let manager_token = invitation.manager.as_ref().filter(|_| !is_worker_only);
+        let login = Login::with_token(manager_token.unwrap_or(&invitation.worker));
+        let mut remote = self.connect(vec![manager.clone()], &login);
+        let members = membership::members(&remote).await.map_err(refused)?;
+        if let Some(record) = &earlier
+            && record.has_data(TokenRole::Manager)
+        {
+            check_same_cluster(record, &invitation, &remote).await?;
+        }
+        let mut record = match earlier {
+            Some(record) => record.with_managers(members.clone()),
+            None => {
+                let routed = self.host.address_towards(manager);
+                let address = network::choose_address(join.machine.address, routed)?;
+                let mut record =
+                    Record::new(&join.machine, &self.host.name(), address, members.clone())?;
+                membership::choose_name(
+                    self.host,
+                    &mut record,
+                    join.machine.name.is_some(),
+                    &members,
+                    &remote,
+                )
+                .await?;
+                record.is_manager =
+                    manager_token.is_some() && membership::has_room(&record, &members);
+                network::check_free(&self.env, &record).await?;
+                record
+            }
+        };
+        parse_worker_flags(&record.worker_arguments())?;
+        if record.is_manager && manager_token.is_none() {
+            let message = "this machine is a manager, but the invitation only adds workers";
+            return Err(Error::usage(
+                message,
+                "use `seaworthy cluster invite --role manager`",
+            ));
+        }
+        self.host
+            .say(&format!("Joining from {} ...", record.address));
+        if record.is_manager {
+            let added = || membership::add_learner(&record, &remote);
+            record.is_manager = self.wait("a place among the managers", added).await?;
+        }
+        if let Some(absent) = members.iter().find(|member| member.incarnation.0 == 0)
+            && !record.is_manager
+            && manager_token.is_some()
+        {
+            let (name, dir) = (&absent.name, record.dir.display());
+            self.host.say(&format!(
+                "warning: manager {name} has not started yet. If it never will, and this machine \
+                 should take its place, run `seaworthy cluster members remove {name}`, move {dir} \
+                 away, and join again"
+            ));
+        }
+        record.authority = invitation.authority.to_string();
+        record.save()?;
+        if let Some(token) = manager_token.filter(|_| record.is_manager) {
+            record::write(&record.token_file(TokenRole::Manager), &token.reveal())?;
+            self.host.start(TokenRole::Manager, &record)?;
+            let admin = self.admin(&record).await?;
+            remote = self.connect(vec![manager.clone()], &admin);
+            let own = self.connect(vec![record.http()], &admin);
+            let what = format!("the manager, which the others call at {}", record.peer());
+            self.wait(&what, || requires_auth(&own)).await?;
+            let promoted = || membership::promote(&remote);
+            let status = self.wait("the votes of the managers", promoted).await?;
+            self.host.say(&status);
+        }
+        credentials::offer_worker_token(&mut record, &invitation.worker)?;
+        self.finish(&mut record, &remote).await?;
+        Ok(record)
+    }
+
+    async fn admin(&mut self, record: &Record) -> Result<Login, Error> {
+        let clock = self.env.clock.clone();
+        let made = || std::future::ready(Login::as_admin(record, clock.wall_ms()));
+        self.wait("the manager's certificate", made).await
+    }
+
+    /// Starts the worker, and sets up the command line.
+    async fn finish(&mut self, record: &mut Record, remote: &Remote) -> Result<(), Error> {
+        self.host.start(TokenRole::Worker, record)?;
+        let joined = || runs_containers(record, remote);
+        if !self.wait("the worker", joined).await? {
+            self.host
+                .say("warning: containers cannot run here: install crun or runc, and start again");
+        }
+        // The disk of a manager has the keys to everything anyway. That of a worker must not.
+        let mut key = String::new();
+        if record.is_manager {
+            let labelled = || membership::label_as_manager(record, remote);
+            self.wait("the worker's role", labelled).await?;
+            let made = || credentials::create_machine_key(record, remote);
+            key = self.wait("an API key", made).await?;
+        }
+        let has_context = self.host.save_context(record, key).await;
+        credentials::erase_tokens(record)?;
+        record.is_complete = true;
+        record.save()?;
+        let (name, http) = (&record.name, record.http());
+        if !record.is_manager {
+            self.host.say(&format!("{name} is ready: it runs tasks."));
+            self.host
+                .say("It stores no API key. Run commands on a manager, or set SEAWORTHY_API_KEY.");
+            return Ok(());
+        }
+        self.host.say(&format!(
+            "{name} is ready: it is a manager, and runs tasks.\n"
+        ));
+        if has_context {
+            self.host
+                .say("  Commands   as this user: seaworthy node ls");
+        } else {
+            self.host
+                .say("  Commands   need a key: see `seaworthy key admin --help`");
+        }
+        self.host.say(&format!("  Web page   https://{http}/"));
+        self.host.say(&format!(
+            "  Kafka      {}\n  etcd       {}",
+            record.kafka(),
+            record.etcd()
+        ));
+        self.host
+            .say("  API keys   for these three: seaworthy key create NAME --all");
+        Ok(())
+    }
+
+    /// Repeats `attempt` until it succeeds. Fails at once if a node ends.
+    async fn wait<T, F>(&mut self, what: &str, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (clock, mut is_reported) = (self.env.clock.clone(), false);
+        let began = clock.now();
+        loop {
+            self.host.check()?;
+            let error = match attempt().await {
+                Ok(done) => return Ok(done),
+                Err(error @ Error::Usage { .. }) => return Err(error),
+                Err(error) => error.json(),
+            };
+            let reason = error["error"]["message"].as_str().unwrap_or_default();
+            let (line, waited) = (
+                format!("waiting for {what}: {reason}"),
+                clock.now().since(began),
+            );
+            if waited >= STEP_TIMEOUT {
+                let hint = "check firewalls, and the log (above, or journalctl -u 'seaworthy-*'); \
+                            the same command continues";
+                return Err(Error::local(format!("timeout while {line}"), hint));
+            }
+            if waited >= STEP_SILENCE && !std::mem::replace(&mut is_reported, true) {
+                self.host.say(&line);
+            }
+            clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn connect(&self, endpoints: Vec<String>, login: &Login) -> Remote {
+        let options = client::Options {
+            timeout: REQUEST_TIMEOUT,
+            silence_max: REQUEST_TIMEOUT / 3,
+            api_key: Some(login.key.clone()),
+            authority: login.authority,
+            no_response_hint: Some("does that manager run, and do firewalls let this machine in?"),
+            ..client::Options::default()
+        };
+        Remote::new(&self.env, &self.tasks, endpoints, options)
+    }
+}
+
+/// The error of the first request with an invitation.
+fn refused(error: Error) -> Error {
+    match error {
+        Error::Remote(error) if matches!(error.code.http_status(), 401 | 403) => Error::local(
+            format!("the invitation is refused: {}", error.message),
+            "`seaworthy cluster invite` on a manager prints a new one",
+        ),
+        other => other,
+    }
+}
+
+/// Succeeds when a manager serves reads, and its cluster is closed to strangers.
+async fn requires_auth(remote: &Remote) -> Result<(), Error> {
+    let (auth, _) = remote.call(Call::<ShowAuth>::new()).await?;
+    if auth.mode == AuthMode::Off {
+        return Err(Error::local("the cluster requires no authentication", ""));
+    }
+    Ok(())
+}
+
+/// Fails until the worker has joined. The cluster may still list an earlier worker of this name,
+/// but only one that has joined has a certificate.
+async fn runs_containers(record: &Record, remote: &Remote) -> Result<bool, Error> {
+    let dir = record.node_dir(TokenRole::Worker);
+    let missing = || Error::local("the managers have not accepted it yet", "");
+    if !dir.join(credentials_file::NAME).exists() {
+        return Err(missing());
+    }
+    let call = Call::<ShowNode>::new().with(&NODE, record.name.as_str());
+    let (answer, _) = remote.call(call).await?;
+    Ok(answer.node.worker.ok_or_else(missing)?.containers)
+}
