@@ -1,6 +1,6 @@
 //! Default values of the fields of a scenario file.
 
-use super::{Cluster, Span, Workload};
+use super::{Cluster, Generated, Span, Workload};
 use std::collections::BTreeMap;
 
 impl Default for Cluster {
@@ -8,6 +8,7 @@ impl Default for Cluster {
     fn default() -> Self {
         Cluster {
             nodes: vec![3],
+            machines: 0.0,
             profiles: vec!["lan".to_owned(), "edge".to_owned()],
             duration_s: Span::one(20.0),
             random_knobs: half(),
@@ -26,6 +27,7 @@ impl Default for Workload {
         let mix = [("put", 6), ("get", 4), ("session_put", 4), ("delete", 1)];
         let mix = mix.map(|(kind, weight)| (kind.to_owned(), weight));
         Workload {
+            generated: Generated::default(),
             clients: Span {
                 low: 2.0,
                 high: 4.0,

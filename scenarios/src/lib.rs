@@ -220,6 +220,9 @@ pub enum Family {
 pub struct Cluster {
     /// Numbers of voters that a seed chooses from.
     pub nodes: Vec<u32>,
+    /// Share of seeds (0 to 1) whose cluster is three machines from `init` and `join`, each with a
+    /// manager and a worker. Further `workers` join, too. `nodes` and `auth` apply to the other seeds.
+    pub machines: f64,
     /// Profiles that a seed chooses from: `lan`, `edge`, `wan`.
     pub profiles: Vec<String>,
     /// Length of the part with faults, virtual seconds.
@@ -250,6 +253,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Workload {
+    pub generated: Generated,
     /// Number of concurrent clients.
     pub clients: Span,
     /// Number of different keys.
@@ -299,6 +303,22 @@ pub struct Workload {
     /// Users who call services through the proxies of the workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub callers: Vec<Caller>,
+}
+
+/// The share of seeds (0 to 1) that have each generated workload.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Generated {
+    /// Keys, leases and watches, over HTTP and the etcd API.
+    pub keys: f64,
+    /// Topics, consumer groups and transactions.
+    pub streams: f64,
+    /// Compose stacks, their traffic and their volumes. Needs workers.
+    pub services: f64,
+    /// All operations of the API, with varied permissions and invalid values.
+    pub api: f64,
+    /// Whether some seeds have more than a few clients and objects.
+    pub scales: bool,
 }
 
 const PROFILES: [&str; 3] = ["lan", "edge", "wan"];
@@ -514,7 +534,26 @@ impl Scenario {
                 return wrong(format!("expectation {} has no bound", expectation.id));
             }
         }
-        if !self.service.is_empty() && self.cluster.workers.low < 1.0 {
+        let Generated {
+            keys,
+            streams,
+            services,
+            api,
+            ..
+        } = self.workload.generated;
+        let shares = [
+            self.cluster.machines,
+            self.cluster.random_knobs,
+            keys,
+            streams,
+            services,
+            api,
+        ];
+        if let Some(share) = shares.iter().find(|share| !(0.0..=1.0).contains(*share)) {
+            return wrong(format!("a share of seeds must be 0 to 1, not {share}"));
+        }
+        if !self.service.is_empty() && self.cluster.workers.low < 1.0 && self.cluster.machines < 1.0
+        {
             return wrong("services need at least one worker: set cluster.workers".to_owned());
         }
         if let Some((probe, _)) = self.probes.iter().find(|(_, runs)| **runs == 0) {

@@ -157,6 +157,7 @@ const FILES: &[(&str, &str)] = files![
     "streams-stalled-power-loss",
     "streams-unsaved-power-loss",
     "streams-saved-power-loss",
+    "machines",
     "short-managers",
     "short-members",
     "short-workers",

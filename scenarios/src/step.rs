@@ -41,6 +41,17 @@ pub enum Trigger {
     LearnerAdded,
     /// A manager has the file of the leader's snapshot, and has not accepted it yet.
     SnapshotReceived,
+    /// A client has received the acknowledgement of a write. This and the following ones are
+    /// instants: the step begins at once, and `that machine` is where it happened.
+    Acknowledged,
+    /// A manager has won an election of any Raft group.
+    Elected,
+    /// A manager has taken or installed a snapshot.
+    Snapshot,
+    /// A process that was down has been started, and recovers its data.
+    Restarted,
+    /// A worker has started the process of a task.
+    TaskStarted,
 }
 
 fn always() -> f64 {
@@ -125,7 +136,7 @@ pub enum Action {
         /// Time until the restart, seconds.
         down_s: Span,
     },
-    /// The node restarts with an empty disk.
+    /// The node restarts with an empty disk. A worker on the same machine keeps its data.
     Wipe {
         who: Target,
         /// Time until the restart, seconds.
@@ -210,6 +221,14 @@ pub enum Action {
     /// oldest connection of each peer. Connections that it opens itself work.
     ConnectionTableFull {
         who: Target,
+        /// Duration, seconds.
+        for_s: Span,
+    },
+    /// Connections to a machine are reset at the moment it responds to a request.
+    LoseResponses {
+        who: Target,
+        /// Share of the responses, 0 to 1.
+        share: Span,
         /// Duration, seconds.
         for_s: Span,
     },
@@ -407,7 +426,8 @@ pub enum TokenKind {
     Unknown,
 }
 
-/// The nodes that a step applies to, resolved when the step happens.
+/// The nodes that a step applies to, resolved when the step happens. A signal goes only to the
+/// manager or the worker, as the target says. All other faults hit their whole machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Target {
@@ -447,10 +467,14 @@ pub enum Target {
     /// All managers and the workers of one rack, as if all managers were in it:
     /// `the managers and rack 1`.
     ManagersAndRack(u32),
+    /// All processes of a machine: `any machine`.
+    AnyMachine,
+    /// The machine of the event for which the step has waited: `that machine`.
+    ThatMachine,
 }
 
 /// Texts for [`Target`]. Capitals stand for a number or a name.
-const TARGETS: [&str; 19] = [
+const TARGETS: [&str; 21] = [
     "leader",
     "follower",
     "any",
@@ -468,6 +492,8 @@ const TARGETS: [&str; 19] = [
     "the leader and some workers",
     "a follower and some workers",
     "all others",
+    "any machine",
+    "that machine",
     "rack N",
     "the managers and rack N",
 ];
@@ -487,6 +513,8 @@ impl TryFrom<String> for Target {
             "newest" => Target::Newest,
             "the partition leader" => Target::PartitionLeader,
             "the coordinator" => Target::Coordinator,
+            "any machine" => Target::AnyMachine,
+            "that machine" => Target::ThatMachine,
             "any worker" => Target::AnyWorker,
             "some workers" => Target::SomeWorkers,
             "all workers" => Target::AllWorkers,
@@ -519,6 +547,8 @@ impl From<Target> for String {
             Target::PartitionLeader => "the partition leader".to_owned(),
             Target::Coordinator => "the coordinator".to_owned(),
             Target::Worker(number) => format!("worker w{number}"),
+            Target::AnyMachine => "any machine".to_owned(),
+            Target::ThatMachine => "that machine".to_owned(),
             Target::AnyWorker => "any worker".to_owned(),
             Target::SomeWorkers => "some workers".to_owned(),
             Target::AllWorkers => "all workers".to_owned(),

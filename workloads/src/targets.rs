@@ -8,6 +8,11 @@ use scenarios::Target;
 /// Number of zones over which the nodes of a run are spread.
 pub const ZONES: u32 = 3;
 
+/// The zone of the machine with this number, which counts from 1.
+pub fn zone(number: u32) -> String {
+    format!("z{}", (number - 1) % ZONES + 1)
+}
+
 /// What a run knows about its nodes when a step begins. All lists are sorted.
 #[derive(Clone, Debug, Default)]
 pub struct Nodes {
@@ -22,6 +27,8 @@ pub struct Nodes {
     /// See [`Target::PartitionLeader`] and [`Target::Coordinator`].
     pub partition_leader: Option<String>,
     pub coordinator: Option<String>,
+    /// See [`Target::ThatMachine`].
+    pub trigger: Option<String>,
     pub workers: Vec<String>,
     /// Service and worker of each running task.
     pub tasks: Vec<(String, String)>,
@@ -74,8 +81,10 @@ impl Nodes {
             Target::Rack(number) => in_rack(self.all(), *number),
             Target::ManagersAndRack(number) => {
                 let workers = in_rack(self.workers.clone(), *number);
-                self.managers.iter().cloned().chain(workers).collect()
+                self.with_managers(workers)
             }
+            Target::AnyMachine => vec![one_of(&self.all(), rng)],
+            Target::ThatMachine => vec![self.trigger.clone().unwrap_or_else(|| self.any(rng))],
             Target::AllWorkers => self.workers.clone(),
             Target::SomeWorkers => {
                 let mut some = shuffled(&self.workers, rng);
@@ -84,9 +93,8 @@ impl Nodes {
             }
             Target::AnyWorker => first(shuffled(&self.workers, rng)),
             Target::Worker(number) => {
-                let name = format!("w{number}");
-                let known = self.workers.contains(&name);
-                known.then_some(name).into_iter().collect()
+                let names = [format!("w{number}"), format!("n{number}")].into_iter();
+                names.filter(|name| self.workers.contains(name)).collect()
             }
             Target::WorkerOf(service) => {
                 let mut tasks = self.tasks.iter();
@@ -110,7 +118,13 @@ impl Nodes {
 
     /// All managers and workers.
     fn all(&self) -> Vec<String> {
-        self.managers.iter().chain(&self.workers).cloned().collect()
+        self.with_managers(self.workers.clone())
+    }
+
+    /// A machine with a manager and a worker is listed once.
+    fn with_managers(&self, mut workers: Vec<String>) -> Vec<String> {
+        workers.retain(|name| !self.managers.contains(name));
+        [self.managers.clone(), workers].concat()
     }
 
     /// The running managers, or all if none runs.

@@ -75,6 +75,8 @@ pub(crate) struct Disk {
     pub(crate) epoch: u64,
     /// Value of the world's epoch counter when the current epoch started.
     pub(crate) started_at_epoch: u64,
+    /// The same for each top-level directory whose process was killed; none until it is released.
+    pub(crate) killed_dirs: BTreeMap<String, Option<u64>>,
     /// Every call fails with EIO: the power is off, or the disk was frozen.
     pub(crate) frozen: bool,
     /// The power failed or the process was killed, and `power_on` was not called since.
@@ -110,6 +112,7 @@ impl Disk {
             name: name.into(),
             epoch: 0,
             started_at_epoch: 0,
+            killed_dirs: BTreeMap::new(),
             frozen: false,
             down: false,
             inodes: BTreeMap::new(),

@@ -264,6 +264,22 @@ impl DiskHandle {
         self.with(Disk::kill);
     }
 
+    /// kill -9 of only the process that owns the top-level directory `dir`. Calls there fail until
+    /// [`DiskHandle::release`], which takes the place of `power_on`.
+    pub fn kill_owner(self, dir: &str) {
+        world(|w| w.kill_owner(self.index, dir));
+    }
+
+    /// Lets a new process use `dir`. Threads of the killed one keep getting EIO.
+    pub fn release(self, dir: &str) {
+        world(|w| {
+            if let Some(epoch @ None) = w.disks[self.index].killed_dirs.get_mut(dir) {
+                w.epochs += 1;
+                *epoch = Some(w.epochs);
+            }
+        });
+    }
+
     /// Turns the power on. Older threads get EIO, also for calls by path.
     pub fn power_on(self) {
         world(|w| {

@@ -204,6 +204,27 @@ impl Inner {
         self.sched.created_at_epoch() < self.disks[disk].started_at_epoch
     }
 
+    /// Whether a call on `path` comes from a process that [`Inner::kill_owner`] has killed.
+    fn is_killed(&self, disk: usize, path: &str) -> bool {
+        let killed = self.disks[disk].killed_dirs.get(top_dir(path));
+        killed.is_some_and(|epoch| epoch.is_none_or(|epoch| self.sched.created_at_epoch() < epoch))
+    }
+
+    /// Invalidates the descriptors below `dir`, and releases their locks.
+    pub(crate) fn kill_owner(&mut self, index: usize, dir: &str) {
+        let disk = &mut self.disks[index];
+        disk.killed_dirs.insert(dir.to_owned(), None);
+        for open in self.opens.iter_mut().flatten() {
+            if open.disk == index && open.epoch == disk.epoch && top_dir(&open.path) == dir {
+                open.epoch = u64::MAX;
+                disk.adjust(open.ino, |inode| {
+                    inode.opens -= 1;
+                    inode.locks.clear();
+                });
+            }
+        }
+    }
+
     /// Records that a new epoch of `disk` starts now.
     pub(crate) fn begin_epoch(&mut self, disk: usize) {
         self.epochs += 1;
@@ -223,7 +244,7 @@ impl Inner {
     /// Like `admit`, but the caller must apply the fault.
     pub(crate) fn decide(&mut self, disk: usize, op: &Op<'_>) -> Res<Option<Fault>> {
         self.ops += 1;
-        let dead = self.is_stale_thread(disk);
+        let dead = self.is_stale_thread(disk) || self.is_killed(disk, op.path);
         self.record(disk, op, dead);
         if self.disks[disk].frozen || dead {
             return Err(EIO);
@@ -374,6 +395,10 @@ fn lowest_free<T>(slots: &mut Vec<Option<T>>) -> usize {
         slots.push(None);
         slots.len() - 1
     })
+}
+
+fn top_dir(path: &str) -> &str {
+    path.split_once('/').map_or(path, |(dir, _)| dir)
 }
 
 /// Joins the components of a path.

@@ -2,7 +2,7 @@
 //! manager sends, and by changes of a worker's disk and machine.
 
 use super::{POLL_INTERVAL, certificates, newest_fleet};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, NodeKind, ProcessName};
 use crate::trace::Level;
 use crate::workers::send_command;
 use access::{AuthMode, Command};
@@ -48,7 +48,12 @@ impl AccessBug {
     async fn try_inject(self, cluster: &Cluster) -> Option<()> {
         let expired_worker = || {
             let mut names = cluster.worker_names().into_iter();
-            names.find_map(|name| Some((certificates::expired(cluster, &name)?, name)))
+            names.find_map(|name| {
+                Some((
+                    certificates::expired(cluster, &ProcessName::worker(&name))?,
+                    name,
+                ))
+            })
         };
         let replace_mode = |from, mode| {
             (newest_fleet(cluster)?.access.settings.mode == from)
@@ -76,7 +81,7 @@ impl AccessBug {
             }
             AccessBug::DeletesExpired => {
                 let (_, name) = expired_worker().filter(|(_, name)| cluster.is_stopped(name))?;
-                let path = certificates::path(cluster, &name);
+                let path = certificates::path(NodeKind::Worker);
                 return simdisk::disk(&name)
                     .damage(&path, Damage::Remove)
                     .then_some(());

@@ -2,7 +2,7 @@
 //! of a run.
 
 use super::newest_fleet;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, NodeKind, ProcessName};
 use crate::trace::Level;
 use crate::trace::timeline::FaultKind;
 use identity::{Credentials, credentials_file};
@@ -16,18 +16,21 @@ const DAY_MS: i64 = 86_400_000;
 const RENEWAL_MAX: Duration = Duration::from_secs(90);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Path of the credentials on the disk of `name`.
-pub(super) fn path(cluster: &Cluster, name: &str) -> String {
-    let dir = match cluster.machine(name) {
-        Some(_) => "worker",
-        None => "data",
-    };
-    format!("{dir}/{}", credentials_file::NAME)
+/// Path of a node's credentials on its disk.
+pub(super) fn path(kind: NodeKind) -> String {
+    format!("{}/{}", kind.dir(), credentials_file::NAME)
 }
 
-pub(super) fn on_disk(cluster: &Cluster, name: &str) -> Option<Credentials> {
-    let file = simdisk::disk(name).read_file(&path(cluster, name))?;
+pub(super) fn on_disk(node: &ProcessName) -> Option<Credentials> {
+    let file = simdisk::disk(&node.host).read_file(&path(node.kind))?;
     Credentials::from_pem(&file).ok()
+}
+
+fn nodes(managers: &[String], workers: &[String]) -> Vec<ProcessName> {
+    let managers = managers.iter().map(|name| ProcessName::manager(name));
+    managers
+        .chain(workers.iter().map(|name| ProcessName::worker(name)))
+        .collect()
 }
 
 pub(super) fn wall_ms(cluster: &Cluster, name: &str) -> u64 {
@@ -35,10 +38,11 @@ pub(super) fn wall_ms(cluster: &Cluster, name: &str) -> u64 {
 }
 
 /// The credentials of `name`, if they have expired by its own clock.
-pub(super) fn expired(cluster: &Cluster, name: &str) -> Option<Credentials> {
-    let credentials = on_disk(cluster, name);
-    credentials
-        .filter(|credentials| credentials.certificate().valid_until_ms() < wall_ms(cluster, name))
+pub(super) fn expired(cluster: &Cluster, name: &ProcessName) -> Option<Credentials> {
+    let credentials = on_disk(name);
+    credentials.filter(|credentials| {
+        credentials.certificate().valid_until_ms() < wall_ms(cluster, &name.host)
+    })
 }
 
 /// Advances all wall clocks: day by day over `span`, or at once if that is zero.
@@ -79,13 +83,17 @@ pub(crate) async fn set_clocks_ahead(
 }
 
 fn report_expired(cluster: &Cluster) {
-    let names = cluster.all_names().into_iter();
+    let names = nodes(&cluster.manager_names(), &cluster.worker_names()).into_iter();
     for name in names.filter(|name| expired(cluster, name).is_some()) {
         let recorder = &cluster.recorder;
-        recorder.log(&name, Level::Story, "its certificate has EXPIRED");
-        recorder.sometimes(match cluster.machine(&name) {
-            Some(_) => "the certificate of a worker expired",
-            None => "the certificate of a manager expired",
+        recorder.log(
+            &cluster.place(&name),
+            Level::Story,
+            "its certificate has EXPIRED",
+        );
+        recorder.sometimes(match name.kind {
+            NodeKind::Worker => "the certificate of a worker expired",
+            NodeKind::Manager => "the certificate of a manager expired",
         });
     }
 }
@@ -118,16 +126,16 @@ fn problems(cluster: &Cluster) -> Vec<String> {
     };
     let mut names = cluster.worker_names();
     names.retain(|name| state.fleet.worker(name).is_some());
-    names.extend(cluster.member_names());
-    let problem = |name: &String| {
-        let what = match on_disk(cluster, name) {
+    let names = nodes(&cluster.member_names(), &names);
+    let problem = |name: &ProcessName| {
+        let what = match on_disk(name) {
             None => "no certificate",
             Some(own) if !own.certificate().names_issuer(&authority.root) => {
                 "a certificate of a replaced authority"
             }
             Some(_) => expired(cluster, name).map(|_| "an expired certificate")?,
         };
-        Some(format!("{name} has {what}"))
+        Some(format!("{} has {what}", cluster.place(name)))
     };
     let mut problems: Vec<String> = names.iter().filter_map(problem).collect();
     if authority.previous.is_some() {

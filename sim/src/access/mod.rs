@@ -16,13 +16,13 @@ pub(crate) use certificates::{let_days_pass, set_clocks_ahead};
 pub(crate) use thief::steal_certificate;
 pub(crate) use tokens::{join_token, withhold_tokens};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ProcessName};
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use base::config::TokenText;
 use identity::{Fingerprint, admin_key};
 use madsim::task::JoinHandle;
-use scenarios::Auth;
+use scenarios::{Auth, Failure, failure};
 use state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,6 +87,11 @@ impl Access {
         }
     }
 
+    pub(crate) fn log_in(&self, key: &str, authority: &str) {
+        self.set(API_KEY, key);
+        self.set(AUTHORITY, authority);
+    }
+
     /// Default options, with the operator's API key and authority.
     pub(crate) fn client_options(&self) -> client::Options {
         let api_key = self.lock().variables.get(API_KEY).cloned();
@@ -118,7 +123,7 @@ impl Access {
 }
 
 /// The auth mode in the environment, if it has one.
-pub(crate) fn read_override() -> Result<Option<Auth>, String> {
+pub fn read_override() -> Result<Option<Auth>, String> {
     let value = std::env::var_os(OVERRIDE).unwrap_or_default();
     match &*value.to_string_lossy() {
         "" => Ok(None),
@@ -133,6 +138,7 @@ pub(crate) fn apply_override(plan: &mut Plan) {
     // `storm` has refused an invalid value at its start.
     if let Ok(Some(auth)) = read_override()
         && plan.scenario.may_draw_auth()
+        && !plan.machines
     {
         plan.auth = auth == Auth::Required;
         plan.streams &= !plan.auth;
@@ -146,42 +152,60 @@ fn has_auth(plan: &Plan) -> bool {
 }
 
 /// Starts the stranger, and gets the first API key. Call it when the cluster has its first leader.
-pub(crate) async fn start(cluster: &Cluster) {
+pub(crate) async fn start(cluster: &Cluster) -> Result<(), Failure> {
     if !has_auth(&cluster.plan) {
-        return;
+        return Ok(());
     }
     let access = &cluster.access;
     cluster.world.network.add_host(stranger::HOST);
     access.spawn(stranger::try_repeatedly(cluster.clone()));
     if cluster.plan.auth {
         cluster.recorder.sometimes("the cluster required TLS");
-        if let Err(why) = create_first_key(cluster).await {
-            cluster.recorder.fail(format!("no first API key: {why}"));
-        }
+        let created = create_first_key(cluster).await;
+        created.map_err(|why| failure!("no first API key: {why}"))?;
     }
     access.spawn(tokens::give_on_request(cluster.clone()));
     if let Some(bug) = AccessBug::of(cluster) {
         access.spawn(bug.inject(cluster.clone()));
     }
+    Ok(())
 }
 
-/// Makes an admin key with the data directory of a manager, and with it a key that lasts.
-async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
+/// Makes an admin key with the data directory of a manager.
+async fn log_in_as_manager(cluster: &Cluster) -> Result<(), String> {
     if !wait_for_all(cluster, |state| state.access.settings.requires_certificates).await {
         return Err(format!("managers have no certificates after {SETUP_MAX:?}"));
     }
     let name = &cluster.manager_names()[0];
-    let credentials = certificates::on_disk(cluster, name);
+    let credentials = certificates::on_disk(&ProcessName::manager(name));
     let credentials = credentials.ok_or_else(|| format!("{name} has saved no certificate"))?;
     let end_ms = certificates::wall_ms(cluster, name) + ADMIN_KEY_LIFETIME_MS;
     let authority = credentials.trust().root.fingerprint();
     let access = &cluster.access;
-    access.set(API_KEY, &admin_key::create(&credentials, end_ms));
-    access.set(AUTHORITY, &authority.to_string());
+    access.log_in(
+        &admin_key::create(&credentials, end_ms),
+        &authority.to_string(),
+    );
+    Ok(())
+}
+
+/// Creates an admin API key that does not depend on a machine.
+async fn create_first_key(cluster: &Cluster) -> Result<(), String> {
+    // `init` and `join` have saved a context.
+    if !cluster.plan.machines {
+        log_in_as_manager(cluster).await?;
+    }
     let line = "key create operator --all";
     let created = crate::cluster::join::run_until_success(cluster, line, &[]).await;
     created.ok_or("the admin key did not create one")?;
-    if wait_for_all(cluster, |state| !state.access.api_keys.is_empty()).await {
+    let has_key = |state: &ClusterState| {
+        state
+            .access
+            .api_keys
+            .values()
+            .any(|key| key.user.as_str() == "operator")
+    };
+    if wait_for_all(cluster, has_key).await {
         Ok(())
     } else {
         Err(format!("managers do not know it after {SETUP_MAX:?}"))

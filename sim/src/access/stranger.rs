@@ -76,7 +76,7 @@ async fn attempt(cluster: &Cluster, name: &str, options: Options) {
         ..options
     };
     let client = Client::with_options(&env, &tasks, Vec::new(), options);
-    match client.call_at(&format!("{name}:8080"), write()).await {
+    match client.call_at(&format!("{name}:8001"), write()).await {
         Ok(_) => {
             cluster.access.lock().stranger.accepted += 1;
             let failure = failure!(

@@ -5,8 +5,8 @@
 //! replaced. Everything else must be refused.
 
 use super::{AccessBug, certificates, newest_fleet, stranger};
-use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
+use crate::cluster::{Cluster, ProcessName};
 use crate::trace::Level;
 use api_types::operations::{
     CreateToken, ListSecrets, PollAssignments, PollEndpoints, RegisterWorker, SendHeartbeat,
@@ -106,7 +106,7 @@ impl<'a> Thief<'a> {
             Some(AccessBug::WorkerIsAnyWorker) => other.clone(),
             _ => victim.to_owned(),
         };
-        let credentials = certificates::on_disk(cluster, &owner)?;
+        let credentials = certificates::on_disk(&ProcessName::worker(&owner))?;
         let (state, id) = (newest_fleet(cluster)?, credentials.identity().cluster);
         cluster.world.network.add_host(HOST);
         let env = cluster.world.env(HOST, NoJournal);
@@ -153,7 +153,7 @@ impl<'a> Thief<'a> {
         self.tls
             .install(&self.credentials.with_trust(trust).ok()?)
             .ok()?;
-        let address = format!("{name}:8080");
+        let address = format!("{name}:8001");
         let mut connection = self.open(&address, Expected::AnyManager).await?;
         self.be_the_victim(&mut connection, &address, ended).await?;
         let admin_key = admin_key::create(&self.credentials, self.env.clock.wall_ms() + 60_000);
@@ -246,7 +246,7 @@ impl<'a> Thief<'a> {
             peer: member.peer.clone(),
         };
         let expected = Expected::Manager(NodeId(hello.to));
-        let mut stream = self.connect(&format!("{name}:7000"), expected).await?;
+        let mut stream = self.connect(&format!("{name}:8101"), expected).await?;
         let mut bytes = BytesMut::new();
         frame::encode(&mut bytes, Kind::Hello, &hello, FRAME_BYTES_MAX).ok()?;
         stream.write_all(&bytes.split()).await.ok()?;
@@ -263,7 +263,7 @@ impl<'a> Thief<'a> {
 
     /// Asks the other worker what only managers may read.
     async fn read_other_worker(&self) -> Option<()> {
-        let address = format!("{}:8081", self.other.name);
+        let address = format!("{}:8201", self.other.name);
         let expected = Expected::Worker(self.other.identity.worker);
         let mut connection = self.open(&address, expected).await?;
         // Workers have no list of operations. This is another request without parameters.

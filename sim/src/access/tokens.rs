@@ -10,7 +10,7 @@ use crate::trace::Level;
 use handle::Condition;
 use identity::JoinToken;
 use scenarios::{Crash, failure};
-use simdisk::{CrashMode, disk};
+use simdisk::CrashMode;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -77,8 +77,7 @@ async fn give(cluster: &Cluster, name: &str) {
             .await;
         if is_admitted {
             recorder.log(name, Level::Story, "an operator empties its data directory");
-            disk(name).wipe();
-            recorder.clear_id(name);
+            cluster.erase_manager(name);
             cluster.write_member_list(name);
         }
         cluster.start_process(name);

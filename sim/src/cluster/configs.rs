@@ -5,14 +5,13 @@ use base::config::{
     Cluster as ClusterConfig, Config, Limits, Listen, Log, MemberConfig, NewClusterAuth, Storage,
     Workers,
 };
-use base::types::NodeId;
 
 /// A member entry of a configuration.
 pub(crate) fn founder(name: &String) -> MemberConfig {
     MemberConfig {
         name: name.clone(),
-        peer: format!("{name}:7000"),
-        http: format!("{name}:8080"),
+        peer: format!("{name}:8101"),
+        http: format!("{name}:8001"),
     }
 }
 
@@ -28,11 +27,11 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
     let machine = plan.trial.as_ref().and_then(|it| it.stage.machine_of(name));
     Config {
         name: name.to_owned(),
-        data_dir: format!("/simdisk/{name}/data").into(),
+        data_dir: format!("/simdisk/{name}/manager").into(),
         profile: plan.profile,
         listen: Listen {
-            http: format!("{name}:8080"),
-            peer: format!("{name}:7000"),
+            http: format!("{name}:8001"),
+            peer: format!("{name}:8101"),
             advertise_http: None,
             advertise_peer: None,
             hosts: None,
@@ -80,10 +79,4 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
         acme: Default::default(),
         log: Log::default(),
     }
-}
-
-/// The id of a founding member: its place in the order of names, from 1.
-pub(crate) fn founding_id(names: &[String], name: &str) -> Option<NodeId> {
-    let place = names.iter().position(|other| other == name)?;
-    Some(NodeId(place as u64 + 1))
 }

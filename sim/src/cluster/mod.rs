@@ -1,16 +1,21 @@
-//! The simulated cluster: one host with a disk per node, on which the production node starts, dies
-//! and starts again.
+//! The simulated cluster: machines with a disk and a clock, on which the production manager and
+//! worker start, crash and start again.
 //!
-//! Order when a node dies: its connections fall silent or are reset, its disk stops, the executor
-//! drops its tasks. 1 ms later, when the tasks are dropped, the disk is available again and the
-//! node may restart. In between, the dead process can reach neither network nor disk.
+//! `setup` creates machines with `init` and `join`; `configs` is the manual set-up, with one process
+//! per machine. `processes` stops and starts them. `operator` runs the CLI, `join` changes the
+//! members, and `levels` their versions.
 
 pub mod configs;
 pub mod groups;
 pub mod join;
 pub mod levels;
 pub mod operator;
+mod processes;
+pub(crate) mod setup;
 
+pub use processes::{NodeKind, ProcessName};
+
+use self::processes::{NodeProcess, RunState};
 use crate::access::Access;
 use crate::cluster::configs::{config, founder, founder_names};
 use crate::cluster::groups::GroupOwner;
@@ -41,49 +46,14 @@ use simdisk::CrashMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::sync::Notify;
 use worker::WorkerConfig;
-
-/// State of a node's process, as the simulator controls it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RunState {
-    /// Running, or just exited by itself.
-    On,
-    /// Stopped on purpose, until it is started again.
-    Off,
-    /// Stopped by SIGSTOP.
-    Paused,
-}
-
-/// A manager or a worker.
-struct NodeProcess {
-    /// madsim's id for its tasks.
-    task_node: madsim::task::NodeId,
-    run_state: RunState,
-    /// Handle of the running node.
-    handle: Arc<Mutex<Option<handle::Handle>>>,
-    /// Set when the process has exited by itself.
-    exited: Arc<Mutex<Option<host::Ended>>>,
-    /// The supervisor does not restart it before this time.
-    restart_at: Duration,
-    /// When each of its processes was started.
-    starts: Vec<Duration>,
-    /// The machine under a worker.
-    machine: Option<Machine>,
-    /// SIGTERM for a worker.
-    sigterm: Arc<Notify>,
-    /// Token for a worker's next start, if not its first.
-    next_token: Arc<Mutex<Option<String>>>,
-    /// Configuration for a manager's next start.
-    next_config: Arc<Mutex<Option<Config>>>,
-}
 
 /// The cluster. A clone is the same cluster.
 #[derive(Clone)]
 pub struct Cluster {
     pub world: SimWorld,
     pub recorder: Recorder,
-    nodes: Arc<Mutex<BTreeMap<String, NodeProcess>>>,
+    nodes: Arc<Mutex<BTreeMap<ProcessName, NodeProcess>>>,
     executor: Handle,
     /// A bug planted in the nodes.
     injector: Option<BugInjector>,
@@ -101,6 +71,8 @@ pub struct Cluster {
     /// madsim node of the tasks' processes; only with workers.
     tasks_node: Option<Arc<NodeHandle>>,
     pub plan: Arc<Plan>,
+    /// The names of managers are this and a number.
+    prefix: Arc<str>,
     /// Managers that joined later.
     pub joined: JoinedManagers,
     /// All key changes so far.
@@ -114,10 +86,8 @@ pub struct Cluster {
     pub access: Access,
 }
 
-/// Longest clean shutdown; then the process is killed.
-const GRACEFUL_STOP_MAX: Duration = Duration::from_secs(8);
-
 impl Cluster {
+    /// Starts the managers of a manual set-up. [`setup::form`] does the rest.
     pub fn start(plan: &Plan, prefix: &str, world: SimWorld, recorder: Recorder) -> Self {
         let injector = plan.planted_bug.map(|planted| {
             let rng = world.stream("planted");
@@ -140,6 +110,7 @@ impl Cluster {
             tasks_node: home,
             recorder,
             plan: Arc::new(plan.clone()),
+            prefix: prefix.into(),
             joined: JoinedManagers::default(),
             key_history: KeyHistory::default(),
             faulty: Arc::default(),
@@ -148,6 +119,9 @@ impl Cluster {
             access: Access::default(),
         };
         cluster.recorder.follow_services(&cluster);
+        if plan.machines {
+            return cluster;
+        }
         let names = founder_names(plan, prefix);
         for name in &names {
             cluster.create_machine(name);
@@ -184,7 +158,7 @@ impl Cluster {
     pub async fn remove_machine(&self, name: &str) {
         self.end_process(name, Crash::Kill, CrashMode::KeepAll)
             .await;
-        self.lock().remove(name);
+        self.lock().retain(|process, _| process.host != name);
         self.recorder
             .log(name, Level::Story, "is removed with its machine");
     }
@@ -258,7 +232,7 @@ impl Cluster {
             next_token: Arc::default(),
             next_config: newest,
         };
-        self.lock().insert(name.to_owned(), slot);
+        self.lock().insert(ProcessName::manager(name), slot);
     }
 
     /// Creates the machine of a worker and starts the worker on it. Its host must exist.
@@ -303,10 +277,10 @@ impl Cluster {
             next_token: token,
             next_config: Arc::default(),
         };
-        self.lock().insert(name.to_owned(), slot);
+        self.lock().insert(ProcessName::worker(name), slot);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, NodeProcess>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ProcessName, NodeProcess>> {
         locked(&self.nodes)
     }
 
@@ -316,26 +290,45 @@ impl Cluster {
         let members = self.member_names();
         let place = self
             .lock()
-            .get(name)
+            .get(&ProcessName::manager(name))
             .map(|slot| Arc::clone(&slot.next_config));
         let known = place.as_ref().and_then(|place| get_shared(place));
         if let (Some(place), Some(mut config)) = (place, known)
-            && config.cluster.members.len() == 1
+            && config.cluster.members.len() <= 1
         {
-            config.cluster.members = members.iter().map(founder).collect();
+            let own = config.as_member();
+            let member = |other: &String| {
+                if other == name {
+                    own.clone()
+                } else {
+                    founder(other)
+                }
+            };
+            config.cluster.members = members.iter().map(member).collect();
             set_shared(&place, Some(config));
         }
     }
 
+    /// Deletes all data of a stopped manager. A worker on the same machine keeps its own.
+    pub(crate) fn erase_manager(&self, name: &str) {
+        let disk = simdisk::disk(name);
+        if self.machine(name).is_some() {
+            disk.damage(NodeKind::Manager.dir(), simdisk::Damage::Remove);
+        } else {
+            disk.wipe();
+        }
+        self.recorder.clear_id(name);
+    }
+
     /// Sets the token for the next starts of `name`.
     pub(crate) fn set_next_token(&self, name: &str, token: String) {
-        if let Some(slot) = self.lock().get(name) {
+        self.with_process(name, |slot| {
             if let Some(config) = &mut *locked(&slot.next_config) {
                 config.cluster.join = true;
                 config.cluster.token = Some(TokenText(token.clone()));
             }
             set_shared(&slot.next_token, Some(token));
-        }
+        });
     }
 
     /// Runs `tend` if a bug is planted.
@@ -380,7 +373,7 @@ impl Cluster {
     pub fn manager_names(&self) -> Vec<String> {
         let slots = self.lock();
         let managers = slots.iter().filter(|(_, slot)| slot.machine.is_none());
-        managers.map(|(name, _)| name.clone()).collect()
+        managers.map(|(name, _)| name.host.clone()).collect()
     }
 
     /// Names of the managers that are members, or are about to be.
@@ -418,17 +411,21 @@ impl Cluster {
     pub fn worker_names(&self) -> Vec<String> {
         let slots = self.lock();
         let workers = slots.iter().filter(|(_, slot)| slot.machine.is_some());
-        workers.map(|(name, _)| name.clone()).collect()
+        workers.map(|(name, _)| name.host.clone()).collect()
     }
 
-    /// Names of all managers and workers.
+    /// Names of all machines.
     pub fn all_names(&self) -> Vec<String> {
-        self.lock().keys().cloned().collect()
+        let mut names = Vec::from_iter(self.lock().keys().map(|name| name.host.clone()));
+        names.dedup();
+        names
     }
 
     /// The machine under a worker.
     pub fn machine(&self, name: &str) -> Option<Machine> {
-        self.lock().get(name)?.machine.clone()
+        let slots = self.lock();
+        let mut meant = slots.iter().filter(|(process, _)| process.matches(name));
+        meant.find_map(|(_, slot)| slot.machine.clone())
     }
 
     /// Names of the managers whose process runs.
@@ -439,13 +436,13 @@ impl Cluster {
                 && slot.run_state == RunState::On
                 && get_shared(&slot.exited).is_none()
         });
-        up.map(|(name, _)| name.clone()).collect()
+        up.map(|(name, _)| name.host.clone()).collect()
     }
 
     /// The handle of `name`, while it runs.
     pub fn handle(&self, name: &str) -> Option<handle::Handle> {
         let slots = self.lock();
-        let slot = slots.get(name)?;
+        let slot = slots.get(&ProcessName::manager(name))?;
         let up = slot.run_state == RunState::On && get_shared(&slot.exited).is_none();
         up.then(|| get_shared(&slot.handle)).flatten()
     }
@@ -487,223 +484,6 @@ impl Cluster {
                 .flat_map(|token| &token.admitted);
             admitted.any(|admitted| !is_in(&admitted.name))
         })
-    }
-
-    /// Stops the process of `name`.
-    pub async fn end_process(&self, name: &str, how: Crash, mode: CrashMode) {
-        self.recorder.log(
-            name,
-            Level::Story,
-            match how {
-                Crash::PowerLoss => "LOSES POWER".to_owned(),
-                Crash::Kill => "is KILLED (kill -9)".to_owned(),
-                Crash::Stop => "receives SIGTERM".to_owned(),
-            },
-        );
-        if how == Crash::Stop {
-            self.stop_gracefully(name).await;
-        }
-        let Some(task_node) = self.set_run_state(name, RunState::Off) else {
-            return;
-        };
-        self.with_injector(|injector| injector.on_process_ended(name, how));
-        let mode = self
-            .injector
-            .as_ref()
-            .and_then(BugInjector::crash_mode)
-            .unwrap_or(mode);
-        let disk = simdisk::disk(name);
-        if how == Crash::PowerLoss {
-            self.world.network.host_power_loss(name);
-            disk.power_loss(mode);
-        } else {
-            self.world.network.host_killed(name);
-            disk.kill();
-        }
-        self.executor.kill(task_node);
-        if let Some(machine) = self.machine(name) {
-            match how {
-                Crash::PowerLoss => machine.power_lost(),
-                Crash::Kill | Crash::Stop => self.end_tied_tasks(&machine),
-            }
-        }
-        madsim::time::sleep(Duration::from_millis(1)).await;
-        if how != Crash::PowerLoss {
-            disk.power_on();
-        }
-    }
-
-    /// Stops a node cleanly; waits for [`GRACEFUL_STOP_MAX`] at most.
-    async fn stop_gracefully(&self, name: &str) {
-        let signalled = self.start_count(name);
-        let (handle, is_worker) = (self.handle(name), self.machine(name).is_some());
-        if handle.is_none() && !is_worker {
-            return;
-        }
-        // After a stop on purpose the supervisor must not restart the node.
-        self.delay_restart(name, Duration::MAX);
-        if let Some(handle) = handle {
-            handle.stop("SIGTERM").await;
-        }
-        if let Some(slot) = self.lock().get(name).filter(|_| is_worker) {
-            slot.sigterm.notify_one();
-        }
-        let end = self.recorder.now() + GRACEFUL_STOP_MAX;
-        while self.recorder.now() < end {
-            let (gone, off) = self.lock().get(name).map_or((true, true), |slot| {
-                (
-                    get_shared(&slot.exited).is_some(),
-                    slot.run_state == RunState::Off,
-                )
-            });
-            if gone {
-                self.recorder.sometimes("a clean shutdown completed");
-            }
-            // Another fault may have stopped it meanwhile, and started the next process.
-            if gone || off || self.start_count(name) != signalled {
-                return;
-            }
-            madsim::time::sleep(Duration::from_millis(20)).await;
-        }
-        if !self.is_faulty(name, self.recorder.now()) {
-            self.recorder
-                .fail(format!("{name} did not stop within {GRACEFUL_STOP_MAX:?}"));
-        }
-    }
-
-    pub fn start_process(&self, name: &str) {
-        let Some(task_node) = self.set_run_state(name, RunState::On) else {
-            return;
-        };
-        let disk = simdisk::disk(name);
-        if disk.is_down() {
-            disk.power_on();
-        }
-        self.with_injector(|injector| injector.before_start(name));
-        self.world.network.host_up(name);
-        self.recorder.log(name, Level::Story, "is started");
-        self.executor.restart(task_node);
-    }
-
-    /// Pauses the process of `name` (SIGSTOP), if there is one, until [`Cluster::resume`].
-    pub fn pause(&self, name: &str) {
-        let ended = |slot: &NodeProcess| get_shared(&slot.exited).is_some();
-        if self.is_stopped(name) || self.lock().get(name).is_some_and(ended) {
-            return;
-        }
-        if let Some(task_node) = self.set_run_state(name, RunState::Paused) {
-            self.recorder
-                .log(name, Level::Story, "is STOPPED (SIGSTOP)");
-            self.executor.pause(task_node);
-        }
-    }
-
-    /// Resumes a paused process.
-    pub fn resume(&self, name: &str) {
-        let paused = self
-            .lock()
-            .get(name)
-            .is_some_and(|slot| slot.run_state == RunState::Paused);
-        if !paused {
-            return;
-        }
-        if let Some(task_node) = self.set_run_state(name, RunState::On) {
-            self.recorder
-                .log(name, Level::Story, "is resumed (SIGCONT)");
-            self.executor.resume(task_node);
-        }
-    }
-
-    /// Why the process of `name` has exited by itself, if it has.
-    pub fn exit_reason(&self, name: &str) -> Option<String> {
-        get_shared(&self.lock().get(name)?.exited).map(|ended| ended.reason)
-    }
-
-    /// Number of starts of `name`.
-    pub fn start_count(&self, name: &str) -> u64 {
-        self.lock().get(name).map_or(0, |slot| slot.starts.len()) as u64
-    }
-
-    /// When the process was started that `name` had at the time `at`.
-    pub fn start_before(&self, name: &str, at: Duration) -> Option<Duration> {
-        let starts = self.lock().get(name)?.starts.clone();
-        starts.into_iter().rfind(|start| *start <= at)
-    }
-
-    /// Whether `name` was stopped or paused on purpose.
-    pub fn is_stopped(&self, name: &str) -> bool {
-        self.lock()
-            .get(name)
-            .is_none_or(|slot| slot.run_state != RunState::On)
-    }
-
-    /// Keeps the supervisor from restarting `name` before `until`.
-    pub fn delay_restart(&self, name: &str, until: Duration) {
-        if let Some(slot) = self.lock().get_mut(name) {
-            slot.restart_at = until;
-        }
-    }
-
-    /// Restarts processes that exited by themselves, as a machine's supervisor does.
-    pub async fn supervise(&self) {
-        let now = self.recorder.now();
-        let ended: Vec<String> = {
-            let mut slots = self.lock();
-            let gone = slots.iter_mut().filter(|(_, slot)| {
-                slot.run_state == RunState::On
-                    && slot.restart_at <= now
-                    && get_shared(&slot.exited).is_some()
-            });
-            gone.map(|(name, _)| name.clone()).collect()
-        };
-        for name in ended {
-            self.end_process(&name, Crash::Kill, CrashMode::KeepAll)
-                .await;
-            self.start_process(&name);
-        }
-    }
-
-    /// Stops everything, so that nothing outlives the run.
-    pub async fn stop_all(&self) {
-        let all: Vec<madsim::task::NodeId> =
-            self.lock().values().map(|slot| slot.task_node).collect();
-        for name in self.all_names() {
-            simdisk::disk(&name).freeze();
-        }
-        for task_node in all {
-            self.executor.kill(task_node);
-        }
-        if let Some(home) = &self.tasks_node {
-            self.executor.kill(home.id());
-        }
-        self.world.network.shutdown();
-        madsim::time::sleep(Duration::from_millis(2)).await;
-    }
-
-    /// Sets the power state of `name`; none if it is unchanged.
-    fn set_run_state(&self, name: &str, power: RunState) -> Option<madsim::task::NodeId> {
-        let mut slots = self.lock();
-        let slot = slots.get_mut(name)?;
-        if slot.run_state == power {
-            return None;
-        }
-        let state = match (slot.run_state, power) {
-            (_, RunState::Off) => State::Down,
-            (_, RunState::Paused) => State::Paused,
-            (RunState::Paused, RunState::On) => State::Resumed,
-            (_, RunState::On) => State::Starting,
-        };
-        slot.run_state = power;
-        self.recorder.state_changed(name, state);
-        if power == RunState::Off {
-            set_shared(&slot.handle, None);
-        }
-        if power == RunState::On {
-            set_shared(&slot.exited, None);
-            slot.restart_at = Duration::ZERO;
-            slot.starts.push(self.recorder.now());
-        }
-        Some(slot.task_node)
     }
 }
 

@@ -78,7 +78,7 @@ pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
     names.sort_by_key(|name| !cluster.joined.was_removed(name));
     let endpoints: Vec<String> = names
         .iter()
-        .map(|name| format!("http://{name}:8080"))
+        .map(|name| format!("http://{name}:8001"))
         .collect();
     let world = cli::Context::new(
         env,

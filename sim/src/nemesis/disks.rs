@@ -286,8 +286,7 @@ impl Faults {
             self.mark_fault(&name, FaultKind::Disk, Duration::ZERO, "empty disk");
             self.log(&name, "its disk is replaced by an EMPTY one".to_owned());
             self.cluster.recorder.sometimes("a disk was replaced");
-            disk(&name).wipe();
-            self.cluster.recorder.clear_id(&name);
+            self.cluster.erase_manager(&name);
             if !keeps_config {
                 self.cluster.write_member_list(&name);
             }

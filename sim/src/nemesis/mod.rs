@@ -1,13 +1,15 @@
-//! Injects faults into simulated nodes, and cleans up after them. [`workloads::nemesis`] decides
+//! Injects faults into simulated nodes, and cleans up after them. [`schedule`] decides
 //! when. Disk faults are in [`disks`], and what operators do in [`commands`].
 
 mod commands;
 mod disks;
+mod schedule;
+
+pub(crate) use schedule::Schedule;
 
 use crate::access;
-use crate::cluster::Cluster;
 use crate::cluster::join;
-use crate::oracle::durable_logs::newest_snapshot;
+use crate::cluster::{Cluster, NodeKind};
 use crate::run::plan::{PlannedStep, seconds};
 use crate::streams::StreamObserver;
 use crate::trace::Level;
@@ -17,12 +19,11 @@ use crate::traffic;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use scenarios::{Action, Crash, CutDirection, CutShape, Target, Topic, Trigger};
+use scenarios::{Action, Crash, CutDirection, CutShape, Target, Topic};
 use simdisk::{CrashMode, Fault, OpKind, Rule, Stall, disk};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use workloads::nemesis::Host;
 use workloads::salt::Salted;
 use workloads::targets::Nodes;
 
@@ -56,76 +57,8 @@ pub struct Faults {
     streams: Option<StreamObserver>,
     /// Whether the step that this clone carries out is a fault that has had no effect yet.
     uncounted: Arc<AtomicBool>,
-}
-
-impl Host for Faults {
-    const TRIGGER_POLL: Duration = Duration::from_millis(1);
-    const RECOVERY_POLL: Duration = Duration::from_millis(50);
-
-    fn now(&self) -> Duration {
-        self.cluster.recorder.now()
-    }
-
-    async fn sleep(&self, time: Duration) {
-        madsim::time::sleep(time).await;
-    }
-
-    async fn is_triggered(&self, trigger: Trigger) -> bool {
-        let recorder = &self.cluster.recorder;
-        match trigger {
-            Trigger::VoterRemoved => {
-                recorder.read(|recorded| recorded.situations.voter_is_being_replaced())
-            }
-            Trigger::LearnerAdded => {
-                recorder.read(|recorded| recorded.situations.learner_catches_up())
-            }
-            Trigger::ManagerAdmitted => self.cluster.is_manager_joining(),
-            Trigger::SnapshotReceived => {
-                // A node takes snapshots only of entries that it knows to be committed.
-                let commit = |name: &str| recorder.read(|it| it.situations.highest_commit(name));
-                let names = self.cluster.running_managers();
-                names
-                    .iter()
-                    .any(|name| newest_snapshot(name) > commit(name))
-            }
-        }
-    }
-
-    async fn has_recovered(&self) -> bool {
-        join::is_healthy(&self.cluster)
-    }
-
-    fn on_begin(&self, planned: &PlannedStep) {
-        let text = match planned.step.text.as_str() {
-            "" => planned.step.action.to_string(),
-            text => text.to_owned(),
-        };
-        let text = format!("— {text}");
-        self.cluster.recorder.log("storm", Level::Story, text);
-        let is_fault = matches!(
-            planned.step.action,
-            Action::Crash { .. } | Action::Partition { .. } | Action::Pause { .. }
-        );
-        if is_fault && self.streams.as_ref().is_some_and(StreamObserver::is_moving) {
-            let probe = "a fault began while replicas moved";
-            self.cluster.recorder.sometimes(probe);
-        }
-    }
-
-    async fn execute(&self, planned: &PlannedStep) {
-        let step = Faults {
-            uncounted: Arc::new(AtomicBool::new(planned.step.action.is_fault())),
-            ..self.clone()
-        };
-        let fault = step.inject(planned);
-        self.symptoms.during(&self.cluster, planned, fault).await;
-        if matches!(
-            planned.step.action,
-            Action::Crash { .. } | Action::Wipe { .. }
-        ) {
-            crate::workers::secrets::search_disks(&self.cluster);
-        }
-    }
+    /// The machine of the event for which that step has waited.
+    trigger: Option<String>,
 }
 
 impl Faults {
@@ -144,6 +77,7 @@ impl Faults {
             rng: Arc::new(Mutex::new(rng)),
             streams,
             uncounted: Arc::default(),
+            trigger: None,
         }
     }
 
@@ -165,8 +99,11 @@ impl Faults {
         match &planned.step.action {
             Action::Crash { who, how, down_s } => {
                 let how = *planned.pick(how, 0);
-                self.crash(self.resolve_target(who), how, span(down_s, 1))
-                    .await;
+                let names = match how {
+                    Crash::PowerLoss => self.resolve_target(who),
+                    Crash::Kill | Crash::Stop => self.resolve_processes(who),
+                };
+                self.crash(names, how, span(down_s, 1)).await;
             }
             Action::Partition { cut, flow, for_s } => {
                 let (cut, flow) = (*planned.pick(cut, 0), *planned.pick(flow, 1));
@@ -251,7 +188,8 @@ impl Faults {
                 access::withhold_tokens(&self.cluster, span(for_s, 0)).await;
             }
             Action::Pause { who, for_s } => {
-                self.pause(self.resolve_target(who), span(for_s, 0)).await
+                self.pause(self.resolve_processes(who), span(for_s, 0))
+                    .await
             }
             Action::CutOff {
                 who,
@@ -269,6 +207,11 @@ impl Faults {
             }
             Action::ConnectionTableFull { who, for_s } => {
                 self.fill_tables(self.resolve_target(who), span(for_s, 0))
+                    .await;
+            }
+            Action::LoseResponses { who, share, for_s } => {
+                let share = share.at(planned.shares[1]).clamp(0.0, 1.0);
+                self.lose_responses(self.resolve_target(who), share, span(for_s, 0))
                     .await;
             }
             Action::ExecutorFails { who, for_s } => {
@@ -424,6 +367,20 @@ impl Faults {
         names
     }
 
+    /// The processes that a signal for `target` goes to.
+    fn resolve_processes(&self, target: &Target) -> Vec<String> {
+        use Target::*;
+        let machines = self.resolve_target(target);
+        let kind = match target {
+            Leader | Follower | Any | Minority | Majority | All | Newest | PartitionLeader
+            | Coordinator => NodeKind::Manager,
+            Worker(_) | AnyWorker | SomeWorkers | AllWorkers | WorkerOf(_) => NodeKind::Worker,
+            LeaderSide | FollowerSide | AllOthers | Rack(_) | ManagersAndRack(_) | AnyMachine
+            | ThatMachine => return machines,
+        };
+        machines.iter().map(|name| kind.on(name)).collect()
+    }
+
     /// Counts this step as a fault that took effect, once.
     fn count_fault(&self) {
         if self.uncounted.swap(false, Ordering::Relaxed) {
@@ -447,6 +404,7 @@ impl Faults {
         let running = runs.filter(|run| run.ended.is_none());
         let leader_of = |topic| self.streams.as_ref()?.leader_of(topic);
         Nodes {
+            trigger: self.trigger.clone(),
             partition_leader: leader_of(Topic::Replicated.name()),
             coordinator: self
                 .streams
@@ -470,18 +428,19 @@ impl Faults {
             let mode =
                 self.with_rng(|rng| CrashMode::ALL[rng.random_range(0..CrashMode::ALL.len())]);
             let share = self.with_rng(|rng| rng.random_range(0.5..1.0));
-            let in_a_sync = self.with_rng(|rng| rng.random_bool(0.5));
+            let in_a_sync = self.with_rng(|rng| rng.random_bool(0.5)) && self.trigger.is_none();
             ends.push(madsim::task::spawn(async move {
                 if cluster.is_stopped(&name) {
                     return;
                 }
-                cluster
-                    .recorder
-                    .sometimes(probe_of(how, cluster.machine(&name).is_some()));
+                let is_worker = cluster.machine(&name).is_some();
+                cluster.recorder.sometimes(probe_of(how, is_worker));
                 if how == Crash::PowerLoss && in_a_sync && !cluster.has_injector() {
                     many.fail_in_a_sync(&name, mode).await;
                 }
-                if cluster.is_manager_joining() && cluster.leader().as_ref() == Some(&name) {
+                if cluster.is_manager_joining()
+                    && cluster.leader().as_deref() == name.split('/').next()
+                {
                     let probe = "the leader died between a manager's admission and its membership";
                     cluster.recorder.sometimes(probe);
                 }
@@ -636,6 +595,22 @@ impl Faults {
         for name in &names {
             network.empty_table(name);
             self.log(name, "accepts connections again".to_owned());
+        }
+    }
+
+    async fn lose_responses(&self, names: Vec<String>, share: f64, span: Duration) {
+        let network = &self.cluster.world.network;
+        for name in &names {
+            self.log(
+                name,
+                format!("LOSES {:.0} % of its responses", share * 100.0),
+            );
+            self.mark_fault(name, FaultKind::Cut, span, "responses are lost");
+            network.lose_responses(name, share);
+        }
+        madsim::time::sleep(span).await;
+        for name in &names {
+            network.lose_responses(name, 0.0);
         }
     }
 

@@ -3,13 +3,14 @@
 use crate::cluster::Cluster;
 use crate::keys::key_history::value_id;
 use crate::nemesis::CommandRun;
+use crate::run::ending::eventually;
 use crate::run::report::Report;
 use crate::trace::Recorder;
 use crate::workers::service_measures::{self, Evidence};
 use base::types::Role;
 use bytes::Bytes;
 use handle::{Condition, Status};
-use scenarios::Scenario;
+use scenarios::{Failure, Scenario, failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use workloads::clients::ClientHistory;
@@ -21,51 +22,26 @@ use workloads::streams::measures::MEASURES as STREAM_MEASURES;
 use workloads::verdict;
 pub use workloads::verdict::CheckInput;
 
-/// Longest time from the end of all faults until all nodes must agree.
-const CONVERGE_MAX: Duration = Duration::from_secs(30);
-
-/// The time limit for this cluster: a node may have to receive the whole state over a slow link.
-pub fn converge_max(cluster: &Cluster) -> Duration {
-    let used = |name: &String| {
-        let disk = simdisk::disk(name);
-        disk.capacity().saturating_sub(disk.free_bytes())
-    };
-    let most = cluster.member_names().iter().map(used).max().unwrap_or(0);
-    CONVERGE_MAX + Duration::from_secs(most / cluster.plan.net.bytes_per_s.max(1))
-}
-
-/// Waits until all members run, follow one leader, and have applied the same log; returns how long
-/// it took.
-pub async fn converge(cluster: &Cluster) -> Option<Duration> {
-    let (start, longest) = (cluster.recorder.now(), converge_max(cluster));
-    loop {
-        cluster.supervise().await;
-        let members = cluster.member_names();
-        let mut statuses = cluster.statuses();
-        statuses.retain(|(name, _)| members.contains(name));
-        if agree(&statuses, members.len()) {
-            return Some(cluster.recorder.now() - start);
-        }
-        if cluster.recorder.now() - start > longest {
-            return None;
-        }
-        madsim::time::sleep(Duration::from_millis(50)).await;
+/// Succeeds if all members run, follow one leader, and have applied the same log.
+pub fn agreement(cluster: &Cluster) -> Result<(), Failure> {
+    let (members, mut statuses) = (cluster.member_names(), cluster.statuses());
+    statuses.retain(|(name, _)| members.contains(name));
+    if agree(&statuses, members.len()) {
+        return Ok(());
     }
-}
-
-/// As [`converge`], but the run fails if the members do not agree `after` something.
-pub async fn expect_convergence(cluster: &Cluster, after: &str) {
-    if converge(cluster).await.is_none() {
-        fail_convergence(cluster, after);
-    }
-}
-
-pub fn fail_convergence(cluster: &Cluster, after: &str) {
-    cluster.recorder.fail(format!(
-        "the cluster did not converge within {:?} after {after}: {}",
-        converge_max(cluster),
+    Err(failure!(
+        "the cluster did not converge: {}",
         describe_disagreement(cluster)
-    ));
+    ))
+}
+
+/// Waits for [`agreement`], and restarts processes that exit meanwhile.
+pub async fn converge(cluster: &Cluster) -> Result<(), Failure> {
+    eventually(async || {
+        cluster.supervise().await;
+        agreement(cluster)
+    })
+    .await
 }
 
 /// Compares what the members have in memory. The hash of the state covers only what is stored.

@@ -16,7 +16,7 @@ const LOG: &str = "/wal/";
 /// The entry that founds a cluster: its state is in the log itself, without a snapshot.
 const FOUNDING: Index = Index(1);
 /// Folder of the snapshots on a node's disk.
-const SNAPSHOTS: &str = "data/snapshots";
+const SNAPSHOTS: &str = "manager/snapshots";
 const SECTOR: usize = 512;
 /// Bytes before a sector's payload.
 const HEADER: usize = 40;
@@ -362,6 +362,9 @@ impl DurableLogs {
 
     /// Whether the power of `name` failed during the sync of a vote.
     pub fn lost_unsynced_vote(&mut self, name: &str) -> bool {
+        if !self.logs.contains_key(name) {
+            return false;
+        }
         let pages = disk(name).take_interrupted();
         !pages.is_empty()
             && self.log_of(name).is_some()

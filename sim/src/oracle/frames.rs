@@ -51,7 +51,7 @@ impl NetDriver for FrameReader {
         let (name, recorder) = (self.name.clone(), self.recorder.clone());
         Box::pin(async move {
             let stream = net.connect(&address).await?;
-            if !address.ends_with(":7000") {
+            if !address.ends_with(":8101") {
                 return Ok(stream);
             }
             Ok(Box::new(FrameReaderStream {

@@ -2,13 +2,17 @@
 //!
 //! - `health_hides_failures`: requests of one kind have only failed for [`bound`], and the cluster
 //!   has named no cause for that.
-//! - `health_stays_bad`: it is not healthy within [`bound`] after everything was repaired.
+//! - `health_stays_bad`: it never becomes healthy after everything was repaired.
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
+use crate::run::ending::{Attempt, Ending, Workload};
+use crate::run::report::Report;
 use api_types::cluster::{HealthStatus, ManagersHealthAnswer};
 use api_types::conditions::{ConditionKind, HealthCondition, Severity, Subject};
 use client::Client;
+use futures::future::LocalBoxFuture;
+use madsim::task::JoinHandle;
 use madsim::time;
 use rt::TaskGroup;
 use std::collections::BTreeMap;
@@ -118,7 +122,7 @@ impl Clients {
 }
 
 /// Runs until it is aborted. It asks for the health only while requests keep failing.
-pub(crate) async fn watch(cluster: Cluster, clients: Clients) {
+async fn watch(cluster: Cluster, clients: Clients) {
     let (bound, recorder) = (bound(&cluster), &cluster.recorder);
     let mut explained_at: BTreeMap<Requests, Duration> = BTreeMap::new();
     loop {
@@ -156,36 +160,46 @@ pub(crate) async fn watch(cluster: Cluster, clients: Clients) {
     }
 }
 
-/// Waits until the repaired cluster says that it is healthy.
-pub(crate) async fn expect_healthy(cluster: &Cluster) {
-    let end = cluster.recorder.now() + bound(cluster);
-    loop {
-        let (is_late, health) = (cluster.recorder.now() >= end, ask(cluster).await);
-        let conditions = health.iter().flat_map(|health| &health.conditions);
-        let failures = conditions.filter(|condition| condition.severity == Severity::Failure);
-        let wrong: Vec<&str> = failures
-            .filter(|condition| !is_lasting(cluster, condition))
-            .map(|condition| condition.message.as_str())
-            .collect();
-        if health
-            .as_ref()
-            .is_some_and(|health| health.status == HealthStatus::Healthy || wrong.is_empty())
-        {
-            return;
+/// The health report as a workload. It comes last, and so is asked when all others have settled.
+pub(crate) struct Health {
+    cluster: Cluster,
+    watching: JoinHandle<()>,
+}
+
+impl Health {
+    pub(crate) fn start(cluster: &Cluster, clients: Clients) -> Self {
+        let watching = madsim::task::spawn(watch(cluster.clone(), clients));
+        Health {
+            cluster: cluster.clone(),
+            watching,
         }
-        if is_late {
-            let (bound, wrong) = (bound(cluster), wrong.join("; "));
-            let why = if health.is_some() {
-                &wrong
-            } else {
-                "no manager answers"
-            };
-            let failure = format!("health_stays_bad: {bound:?} after the repair: {why}");
-            return cluster.recorder.fail(failure);
-        }
-        cluster.supervise().await;
-        time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+impl Workload for Health {
+    fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async { self.watching.abort() })
+    }
+
+    fn settle(&mut self) -> Attempt<'_> {
+        Box::pin(async {
+            let health = ask(&self.cluster).await;
+            let health = health.ok_or("health_stays_bad: no manager responds")?;
+            let wrong: Vec<&str> = (health.conditions.iter())
+                .filter(|condition| condition.severity == Severity::Failure)
+                .filter(|condition| !is_lasting(&self.cluster, condition))
+                .map(|condition| condition.message.as_str())
+                .collect();
+            if health.status == HealthStatus::Healthy || wrong.is_empty() {
+                return Ok(());
+            }
+            // Each request needs new connections, to all managers.
+            time::sleep(Duration::from_millis(400)).await;
+            Err(format!("health_stays_bad: {}", wrong.join("; ")).into())
+        })
+    }
+
+    fn judge(self: Box<Self>, _: &Ending<'_>, _: &mut Report) {}
 }
 
 /// Whether the scenario leaves something broken for good, and this condition says so.
@@ -231,7 +245,7 @@ pub(crate) async fn ask(cluster: &Cluster) -> Option<ManagersHealthAnswer> {
     let mut names = cluster.member_names();
     let leader = cluster.leader();
     names.sort_by_key(|name| Some(name) != leader.as_ref());
-    let endpoints: Vec<String> = names.iter().map(|name| format!("{name}:8080")).collect();
+    let endpoints: Vec<String> = names.iter().map(|name| format!("{name}:8001")).collect();
     let options = client::Options {
         timeout: Duration::from_secs(4),
         ..cluster.access.client_options()

@@ -51,7 +51,7 @@ impl ClientApiBug {
     pub(super) fn port(self) -> u16 {
         match self {
             Self::EtcdSerializable | Self::EtcdHiddenDeletes => crate::keys::etcd_clients::PORT,
-            _ => 8080,
+            _ => 8001,
         }
     }
 }

@@ -39,7 +39,7 @@ impl NodeDataDir {
     /// The data directory of `name`.
     pub(super) fn of(name: &str, knobs: &Knobs) -> Self {
         NodeDataDir {
-            root: format!("/simdisk/{name}/data").into(),
+            root: format!("/simdisk/{name}/manager").into(),
             knobs: knobs.clone(),
         }
     }

@@ -49,7 +49,7 @@ fn skip_syncs(name: &str, part: &str) -> Option<String> {
 }
 
 fn cut_at_commit(name: &str, options: wal::Options) -> Option<String> {
-    let dir = Path::new("/simdisk").join(name).join("data/groups/log");
+    let dir = Path::new("/simdisk").join(name).join("manager/groups/log");
     let (log, recovered) = Wal::open(&dir, options).ok()?;
     drop(log);
     let (mut records, mut count) = (vec![Record::Genesis(recovered.genesis?)], 0);

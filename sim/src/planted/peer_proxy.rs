@@ -160,7 +160,7 @@ impl NetDriver for PeerProxy {
 
 /// Whether the address is for peers: only their connections carry frames.
 fn is_peers(address: &str) -> bool {
-    address.ends_with(":7000")
+    address.ends_with(":8101")
 }
 
 /// A listener with a proxy on each connection.

@@ -67,7 +67,7 @@ pub(super) fn all_kept(run: &Run, writes: &[Write], keys: &Keys) {
 /// writes, and all keys.
 pub(super) async fn final_state(run: &Run, load: &Load) -> Result<(Vec<Write>, Keys), Failure> {
     load.stop(run).await?;
-    crate::oracle::checks::expect_convergence(&run.cluster, "the procedure").await;
+    crate::oracle::checks::converge(&run.cluster).await?;
     crate::oracle::checks::compare_fleets(&run.cluster);
     let (writes, keys) = (load.take_writes(), read_keys(&run.leader().await?.1).await?);
     all_kept(run, &writes, &keys);

@@ -100,7 +100,7 @@ fn connect(run: &Run, host: &str, tasks: &TaskGroup) -> Client {
         ..Options::default()
     };
     let names = run.cluster.manager_names();
-    let endpoints = names.iter().map(|name| format!("{name}:8080")).collect();
+    let endpoints = names.iter().map(|name| format!("{name}:8001")).collect();
     let env = run.cluster.world.env(host, NoJournal);
     Client::with_options(&env, tasks, endpoints, options)
 }

@@ -88,7 +88,7 @@ async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<Stri
         follow_leader: managers == run.cluster.manager_names(),
         ..Options::default()
     };
-    let endpoints = managers.iter().map(|name| format!("{name}:8080")).collect();
+    let endpoints = managers.iter().map(|name| format!("{name}:8001")).collect();
     let env = run.cluster.world.env(&host, NoJournal);
     let tasks = TaskGroup::default();
     let client = Client::with_options(&env, &tasks, endpoints, options);

@@ -128,7 +128,7 @@ impl Run {
 
     fn context(&self, env: Env, terminal: &Terminal) -> cli::Context {
         let names = self.cluster.manager_names();
-        let endpoints: Vec<String> = names.iter().map(|name| format!("{name}:8080")).collect();
+        let endpoints: Vec<String> = names.iter().map(|name| format!("{name}:8001")).collect();
         let variables = [
             ("SEAWORTHY_ENDPOINTS".to_owned(), endpoints.join(",")),
             ("TMPDIR".to_owned(), TEMP_DIR.to_owned()),

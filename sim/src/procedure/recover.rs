@@ -61,13 +61,13 @@ pub(super) async fn from_disks(run: &Run, load: &Load) -> Result<(), Failure> {
     } else {
         run.draw(0..half as u64) as usize
     });
-    let mut dirs = format!("/simdisk/{last}/data");
+    let mut dirs = format!("/simdisk/{last}/manager");
     for name in &others {
         simdisk::disk(name).power_on();
-        dirs += &format!(" /simdisk/{name}/data");
+        dirs += &format!(" /simdisk/{name}/manager");
     }
     run.step("An older runbook: force the recovery on the manager that is left.");
-    let forced = format!("cluster recover /simdisk/{last}/data --force");
+    let forced = format!("cluster recover /simdisk/{last}/manager --force");
     run.expect_refusal(&forced, "--force").await?;
 
     run.step("The operator recovers the cluster from the disks that are left.");
@@ -122,7 +122,7 @@ pub(super) async fn from_damaged_disks(run: &Run, load: &Load) -> Result<(), Fai
     } else if run.draw(0..2) == 0 {
         run.recorder.sometimes("all logs and stores were damaged");
         for name in &names {
-            let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/data/store"));
+            let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/manager/store"));
             removed.map_err(|error| failure!("removing the store of {name}: {error}"))?;
         }
     }
@@ -195,12 +195,12 @@ fn command_for_all_disks(run: &Run) -> Result<(String, String), Failure> {
     let first = run.pick(&names);
     let old_dir = |name: &String| {
         if *name == first {
-            format!("/simdisk/{name}/data.old")
+            format!("/simdisk/{name}/manager.old")
         } else {
-            format!("/simdisk/{name}/data")
+            format!("/simdisk/{name}/manager")
         }
     };
-    let moved = std::fs::rename(format!("/simdisk/{first}/data"), old_dir(&first));
+    let moved = std::fs::rename(format!("/simdisk/{first}/manager"), old_dir(&first));
     moved.map_err(|error| failure!("moving the directory of {first}: {error}"))?;
     let dirs: Vec<String> = names.iter().map(old_dir).collect();
     let line = format!("cluster recover {} --config {first}.toml", dirs.join(" "));
@@ -209,7 +209,7 @@ fn command_for_all_disks(run: &Run) -> Result<(String, String), Failure> {
 
 /// Flips a bit in the last batch of the control log of `name`, or in any batch.
 fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), Failure> {
-    let found = wal::inspect(Path::new(&format!("/simdisk/{name}/data/wal")));
+    let found = wal::inspect(Path::new(&format!("/simdisk/{name}/manager/wal")));
     let records = found.map_err(|error| error.to_string())?.items;
     let places = Vec::from_iter(records.iter().map(|record| (record.segment, record.offset)));
     let last = *places.last().ok_or(format!("{name} has no log"))?;
@@ -218,7 +218,7 @@ fn damage_log(run: &Run, name: &str, only_the_end: bool) -> Result<(), Failure> 
     } else {
         run.pick(&places)
     };
-    let mut files = super::files::read(name, &format!("data/wal/{segment:020}"));
+    let mut files = super::files::read(name, &format!("manager/wal/{segment:020}"));
     let (path, bytes) = &mut files[0];
     bytes[offset as usize] ^= 1;
     let text = format!("a bit FLIPS in {path} at {offset}");

@@ -41,7 +41,7 @@ pub(super) async fn repair(run: &Run, load: &Load) -> Result<(), Failure> {
         replaced = replace(run, (&victim, &spare)) => replaced?,
     }
     run.cluster.remove_machine(&victim).await;
-    crate::oracle::checks::expect_convergence(&run.cluster, "the repair").await;
+    crate::oracle::checks::converge(&run.cluster).await?;
     run.step("The operator checks the cluster while clients write.");
     for line in ["cluster repair", "cluster partitions", "cluster verify"] {
         succeed_soon(run, line).await?;

@@ -474,7 +474,7 @@ async fn restore_by_old_runbook(run: &Run, load: &Load) -> Result<(), Failure> {
     for name in &names {
         simdisk::disk(name).power_on();
         for dir in dirs {
-            let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/data/{dir}"));
+            let removed = std::fs::remove_dir_all(format!("/simdisk/{name}/manager/{dir}"));
             removed.map_err(|error| failure!("removing {dir} of {name}: {error}"))?;
         }
         files::write(name, snapshots.as_deref().unwrap_or_default());

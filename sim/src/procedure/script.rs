@@ -4,25 +4,24 @@
 //! The script stops processes and cuts links itself. The steps of the scenario run beside it, as in
 //! any other run, and add faults of disks and clocks.
 
-use crate::cluster::Cluster;
 use crate::cluster::operator::HOST;
+use crate::cluster::{Cluster, setup};
 use crate::env::world::SimWorld;
-use crate::nemesis::{CommandRun, Faults};
+use crate::nemesis::{CommandRun, Faults, Schedule};
 use crate::procedure::storage::MemoryStorage;
 use crate::run::plan::{Plan, PlannedStep};
 use crate::run::report::Report;
-use crate::run::{set_limits, wait_for_leader};
+use crate::run::set_limits;
 use crate::trace::symptom::Symptoms;
 use crate::trace::timeline::Timeline;
 use crate::trace::{Level, Recorder, micros};
 use base::error::Error;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use rand::Rng;
 use scenarios::Failure;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use workloads::nemesis::Nemesis;
 use workloads::salt::Salted;
 
 /// Longest wait for something that must happen.
@@ -69,9 +68,8 @@ impl Script {
         clusters: &[Cluster],
         script: impl Future<Output = Result<(), Failure>>,
     ) {
-        let formed = clusters.iter().map(wait_for_leader);
-        if join_all(formed).await.contains(&false) {
-            return self.recorder.fail("no leader at the start");
+        if let Err(failure) = try_join_all(clusters.iter().map(setup::form)).await {
+            return self.recorder.fail(failure);
         }
         join_all(clusters.iter().map(set_limits)).await;
         let faults = async {
@@ -227,6 +225,5 @@ async fn inject_faults(clusters: &[Cluster], at: usize) {
     let start = cluster.recorder.now();
     let symptoms = Symptoms::new(cluster.recorder.read(|recorded| recorded.clients.clone()));
     let faults = Faults::new(cluster.clone(), start, None, symptoms);
-    let nemesis = Nemesis::new(faults, cluster.plan.nodes);
-    nemesis.run(&steps, start, Duration::ZERO).await;
+    Schedule::run(&faults, &steps, Duration::ZERO).await;
 }

@@ -3,7 +3,6 @@
 //! Workers join and services are placed one by one, so that each seed has the same layout.
 
 use crate::cluster::Cluster;
-use crate::cluster::configs::founding_id;
 use crate::workers::{newest, send_command, wait_until, worker};
 use fleet::Command;
 use futures::future::join_all;
@@ -20,7 +19,7 @@ const PLACE_TIME: Duration = Duration::from_millis(100);
 
 /// Fails with what keeps the cluster from working.
 pub(super) async fn build(cluster: &Cluster, stage: &Stage) -> Result<Layout, String> {
-    if !crate::run::wait_for_leader(cluster).await {
+    if crate::cluster::setup::form(cluster).await.is_err() {
         return Err("the managers elect no leader".to_owned());
     }
     start_workers(cluster, stage).await?;
@@ -209,7 +208,8 @@ async fn create_topics(cluster: &Cluster, stage: &Stage) -> Result<(), String> {
                 stage
                     .hosts([machine])
                     .iter()
-                    .find_map(|host| founding_id(&hosts, host))
+                    .find_map(|host| hosts.iter().position(|other| other == host))
+                    .map(|place| base::types::NodeId(place as u64 + 1))
             };
             let ids = topic
                 .placement

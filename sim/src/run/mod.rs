@@ -1,56 +1,40 @@
 //! One run: a cluster, its clients, faults and checks. Everything follows from scenario and seed.
 
 pub mod branch;
+pub(crate) mod ending;
+mod managers;
 pub mod plan;
 pub mod report;
 
-use crate::access;
-use crate::cluster::Cluster;
-use crate::cluster::configs::founding_id;
-use crate::cluster::join;
-use crate::cluster::levels;
-use crate::cluster::operator::NoJournal;
+use crate::cluster::{Cluster, setup};
 use crate::env::world::SimWorld;
-use crate::keys::etcd_clients;
-use crate::keys::key_history;
-use crate::nemesis::Faults;
-use crate::oracle::checks::{self, CheckInput};
-use crate::oracle::health;
-use crate::oracle::leader_watch::{self, LeaderWatch};
-use crate::oracle::majority;
-use crate::run::plan::{Plan, PlannedStep, root_seed};
-use crate::run::report::{EventLine, Report};
-use crate::streams::StreamClients;
+use crate::keys::Keys;
+use crate::nemesis::{Faults, Schedule};
+use crate::oracle::{checks, health};
+use crate::streams::workload::Streams;
 use crate::trace::details::Details;
 use crate::trace::monitoring::Monitor;
+use crate::trace::symptom::Symptoms;
 use crate::trace::timeline::Timeline;
 use crate::trace::{Level, Recorder, micros};
-use crate::traffic;
-use crate::workers;
-use crate::workers::editors;
+use crate::workers::{self, workload::Services};
 use base::knobs::Knobs;
-use base::types::{Index, NodeId};
-use client::Client;
-use madsim::runtime::{Handle, Runtime};
-use rt::TaskGroup;
+use ending::{Ending, RECOVERY_MAX, Workload};
+use madsim::runtime::Runtime;
+use managers::Managers;
+use plan::{Plan, PlannedStep, root_seed};
+use report::{EventLine, Report};
 use scenarios::{Action, failure};
 use state::command::{Command, Limits, Op};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use workloads::clients::{Driver, HistoryRecorder, SharedClock, watch_keys};
 use workloads::history::Output;
-use workloads::nemesis::Nemesis;
 
-/// Longest time until a new cluster has a leader.
-const FIRST_LEADER_MAX: Duration = Duration::from_secs(30);
 /// Interval at which supervisors check their processes.
 const SUPERVISE_INTERVAL: Duration = Duration::from_millis(250);
 /// Attempts to propose the shared limits.
 const LIMITS_TRIES: u32 = 40;
-/// A run that takes longer, in virtual time, counts as hung.
-const VIRTUAL_MAX: Duration = Duration::from_secs(300);
 
 /// Recorder of the run of this process; a process does only one.
 static RECORDER: Mutex<Option<Recorder>> = Mutex::new(None);
@@ -80,7 +64,8 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     let guard = simdisk::World::install(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_allow_system_thread(true);
-    runtime.set_time_limit(VIRTUAL_MAX + extra_time(&plan));
+    // Only a hang of the simulator itself reaches this.
+    runtime.set_time_limit(plan.duration + 5 * RECOVERY_MAX);
     let recorder = Recorder::new(keep, virtual_now);
     if let Ok(mut watched) = RECORDER.lock() {
         *watched = Some(recorder.clone());
@@ -98,16 +83,6 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     let peak = crate::oracle::polls::peak() as f64;
     report.measures.insert("polls_per_s".to_owned(), peak);
     report
-}
-
-/// Additional virtual time for a long run, and for one with workers: they join, start their tasks
-/// and must stay stable.
-fn extra_time(plan: &Plan) -> Duration {
-    if plan.workers == 0 {
-        // Each partition is checked by itself.
-        return plan.duration + Duration::from_secs(2) * plan.scenario.streams.partitions;
-    }
-    plan.duration + 3 * workers::SERVICES_CONVERGE_MAX + workers::STABLE_TIME
 }
 
 /// Virtual time since the start of the simulation.
@@ -150,8 +125,9 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     let mut report = Report::of(&plan);
     if let Some(trial) = &plan.trial {
         crate::rehearse::simulate(&cluster, trial, &mut report).await;
-    } else if wait_for_leader(&cluster).await {
-        access::start(&cluster).await;
+    } else if let Err(failure) = setup::form(&cluster).await {
+        recorder.fail(failure);
+    } else {
         set_limits(&cluster).await;
         if let Some(monitor) = monitor {
             monitor.start(vec![(None, cluster.clone())]);
@@ -168,11 +144,6 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
         } else {
             run_with_faults(&plan, &cluster, &mut report).await;
         }
-    } else {
-        recorder.fail(format!(
-            "no leader within {FIRST_LEADER_MAX:?}: {}",
-            checks::describe_disagreement(&cluster)
-        ));
     }
     cluster.stop_all().await;
     finish_report(&mut report, &recorder);
@@ -207,226 +178,64 @@ pub(crate) async fn set_limits(cluster: &Cluster) {
     cluster.recorder.fail("the shared limits were not accepted");
 }
 
-/// Waits for the first leader.
-pub(crate) async fn wait_for_leader(cluster: &Cluster) -> bool {
-    let (names, recorder) = (cluster.manager_names(), &cluster.recorder);
-    recorder.founded(founders(&names));
-    for name in &names {
-        if let Some(id) = founding_id(&names, name) {
-            recorder.set_id(name, id);
-        }
-    }
-    while recorder.now() < FIRST_LEADER_MAX {
-        if cluster.leader().is_some() {
-            return true;
-        }
-        madsim::time::sleep(Duration::from_millis(20)).await;
-    }
-    false
-}
-
-fn founders(names: &[String]) -> Vec<NodeId> {
-    let ids = names.iter().filter_map(|name| founding_id(names, name));
-    ids.collect()
-}
-
-/// Runs clients and faults; then ends all faults, waits for convergence and checks the run.
+/// Runs the workloads under the faults of the plan, and then the [`ending`].
 async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
-    let recorder = cluster.recorder.clone();
+    let (recorder, done) = (&cluster.recorder, Arc::new(AtomicBool::new(false)));
     let start = recorder.now();
-    let reader = madsim::task::spawn(key_history::poll_nodes(cluster.clone()));
-    let leader_watch = LeaderWatch::default();
-    let founders = founders(&cluster.manager_names());
-    let watch = leader_watch::check_repeatedly(cluster.clone(), founders, leader_watch.clone());
-    let watch = madsim::task::spawn(watch);
-    let history_recorder = recorder.read(|recorded| recorded.clients.clone());
-    let done = Arc::new(AtomicBool::new(false));
-    let clients = start_clients(plan, start, cluster, &history_recorder, &done);
-    let watchers = start_watchers(plan, cluster, &history_recorder, &done);
-    let supervisor = {
-        let cluster = cluster.clone();
-        madsim::task::spawn(async move {
-            loop {
-                madsim::time::sleep(SUPERVISE_INTERVAL).await;
-                cluster.supervise().await;
-            }
-        })
+    let supervisor = madsim::task::spawn(supervise(cluster.clone()));
+    let key_history = recorder.read(|recorded| recorded.clients.clone());
+    let streams = plan.streams.then(|| Streams::start(cluster, &done));
+    let observer = streams.as_ref().map(|streams| streams.observer.clone());
+    let clients = health::Clients {
+        keys: key_history.clone(),
+        streams: streams
+            .as_ref()
+            .map(|streams| streams.clients.recorder.clone()),
     };
-    let churn = (plan.workers > 0).then(|| {
-        let pause = plan.scenario.workload.churn_pause_s;
-        let of_nodes = plan.scenario.workload.node_churn;
-        let churn = workers::churn(cluster.clone(), pause, of_nodes, Arc::clone(&done));
-        madsim::task::spawn(churn)
-    });
-    let editors = plan.scenario.workload.editors;
-    let editors = editors::start(
-        cluster,
-        &endpoints(&client_endpoint_names(cluster)),
-        editors,
-        &done,
-    );
-    let callers: Vec<_> = plan
-        .scenario
-        .workload
-        .calls
-        .iter()
-        .map(|service| {
-            let call = workers::service_client::call_repeatedly(
-                cluster.clone(),
-                service.clone(),
-                Arc::clone(&done),
-            );
-            madsim::task::spawn(call)
-        })
-        .chain(traffic::start_callers(cluster, &done))
-        .collect();
-    let watching = workers::alert::is_expected(&plan.scenario).then(|| {
-        let watch = workers::alert::evaluate_rule(cluster.clone(), Arc::clone(&done));
-        madsim::task::spawn(watch)
-    });
-    let groups = cluster.groups.clone().map(|groups| {
-        let client = groups.change_and_write(cluster.clone(), Arc::clone(&done));
-        madsim::task::spawn(client)
-    });
-    let mut streams = plan.streams.then(|| {
-        let managers = client_endpoint_names(cluster);
-        StreamClients::start(cluster, &managers, &done)
-    });
-    let observer = streams.as_mut().map(|streams| streams.observe(&done));
-    let upgrade = plan.two_versions.then(|| {
-        let raise = levels::raise_repeatedly(cluster.clone(), Arc::clone(&done));
-        madsim::task::spawn(raise)
-    });
-    let clients_seen = health::Clients {
-        keys: history_recorder.clone(),
-        streams: streams.as_ref().map(|streams| streams.recorder.clone()),
-    };
-    let health_watch = madsim::task::spawn(health::watch(cluster.clone(), clients_seen));
-    let symptoms = crate::trace::symptom::Symptoms::new(history_recorder.clone());
-    let faults = Faults::new(cluster.clone(), start, observer.clone(), symptoms);
-    let nemesis = Nemesis::new(faults, plan.nodes);
-    nemesis.run(&plan.steps, start, plan.duration).await;
-    nemesis.host.heal();
-    let calm = recorder.now();
-    done.store(true, Ordering::Relaxed);
-    for client in clients {
-        client.await.ok();
+    let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(Managers::start(cluster, &done))];
+    if let Some(streams) = streams {
+        workloads.push(Box::new(streams));
     }
-    for other in callers.into_iter().chain(watching).chain(upgrade) {
-        other.await.ok();
-    }
-    if let Some(groups) = groups {
-        groups.await.ok();
-    }
-    if let Some(streams) = &mut streams {
-        streams.stop().await;
-    }
-    if let Some(editors) = editors {
-        editors.finish(cluster).await;
-    }
-    let churn = match churn {
-        Some(churn) => churn.await.ok(),
-        None => None,
-    };
-    supervisor.abort();
-    health_watch.abort();
-    let converged = checks::converge(cluster).await;
-    watch.abort();
-    reader.abort();
-    // The following checks can take longer than the nodes keep the last changes.
-    key_history::read_nodes(cluster).await;
-    let worst_ms = leader_watch.longest_without_leader().as_secs_f64() * 1_000.0;
-    report.measures.insert("leaderless_ms".to_owned(), worst_ms);
-    match converged {
-        Some(took) => {
-            report
-                .measures
-                .insert("converged_ms".to_owned(), took.as_secs_f64() * 1_000.0);
-        }
-        None => checks::fail_convergence(cluster, "the faults"),
-    }
-    join::check_members(cluster);
-    if let Some(groups) = cluster.groups.as_ref().filter(|_| converged.is_some()) {
-        groups.check(cluster).await;
-        if plan.workers == 0 {
-            groups.check_quick_restart(cluster).await;
-            checks::expect_convergence(cluster, "a quick restart").await;
-        }
-    }
-    if let Some(observer) = &observer {
-        observer.finish(calm).await;
-    }
-    if plan.heals_majority && converged.is_some() {
-        majority::check(cluster, streams.as_mut()).await;
-        nemesis.host.heal();
-        checks::expect_convergence(cluster, "a time with only a majority").await;
-    }
-    if let Some(streams) = streams.as_mut().filter(|_| converged.is_some()) {
-        streams.check(report).await;
-        checks::expect_convergence(cluster, "the checks of streams").await;
-    }
-    if plan.workers > 0 && converged.is_some() {
-        if let Some(took) = workers::wait_converged(cluster, "after the faults").await {
-            let took_ms = took.as_secs_f64() * 1_000.0;
-            report
-                .measures
-                .insert("services_converged_after_faults_ms".to_owned(), took_ms);
-            workers::check_stays_converged(cluster).await;
-            traffic::check_reachable(cluster, "after the faults").await;
-            traffic::networks::check_settled(cluster).await;
-            traffic::authority::check_renewed(cluster).await;
-        }
-        if let (Some(churn), Some(observer)) = (churn, &cluster.observer) {
-            let fleet = observer.newest();
-            let wanted = workers::expected_workers(cluster, &fleet);
-            for wrong in churn.differences(&fleet, &wanted) {
-                recorder.fail(format!("services_as_wanted: {wrong}"));
-            }
-        }
-        checks::expect_convergence(cluster, "the checks of services").await;
-    }
-    if converged.is_some() {
-        health::expect_healthy(cluster).await;
-    }
-    // Gives watchers time to receive the last events.
-    madsim::time::sleep(Duration::from_millis(300)).await;
-    for watcher in watchers {
-        watcher.abort();
-    }
-    let history = history_recorder.history();
-    if converged.is_some() {
-        // A store that failed on a full disk may report it only now: the supervisor restarts the
-        // node.
-        if check_final_state(cluster, &history, report).await.is_err() {
-            checks::converge(cluster).await;
-            if let Err(why) = check_final_state(cluster, &history, report).await {
-                recorder.fail(why);
-            }
-        }
-    }
-    access::finish(cluster, report).await;
-    let happened = nemesis.fault_log();
-    if let Some(observer) = &observer {
-        observer.measure(&happened, (start, calm), report);
-    }
-    report.commands = nemesis.host.commands();
-    report.symptom = nemesis.host.symptoms.clearest();
-    let workers = workers::evidence(cluster, (start, calm));
     if plan.workers > 0 {
-        cluster.process_log.check_leases(None, recorder.now());
-        workers::secrets::search_disks(cluster);
-        checks::check_tasks(&workers, &happened, report, &recorder);
-        traffic::check_requests(cluster, &happened, (start, calm), report);
+        workloads.push(Box::new(Services::start(cluster, &done)));
     }
+    workloads.push(Box::new(Keys::start(cluster, &done)));
+    workloads.push(Box::new(health::Health::start(cluster, clients)));
+
+    let faults = Faults::new(
+        cluster.clone(),
+        start,
+        observer,
+        Symptoms::new(key_history.clone()),
+    );
+    let happened = Schedule::run(&faults, &plan.steps, plan.duration).await;
+    done.store(true, Ordering::Relaxed);
+    let calm = recorder.now();
+    let ending = Ending {
+        cluster,
+        happened: &happened,
+        start,
+        calm,
+    };
+    ending.run(&faults, workloads, report).await;
+    crate::access::finish(cluster, report).await;
+    supervisor.abort();
+
+    report.commands = faults.commands();
+    report.symptom = faults.symptoms.clearest();
+    let (history, workers) = (
+        key_history.history(),
+        workers::evidence(cluster, (start, calm)),
+    );
     checks::check_expectations(
         &plan.scenario,
         &happened,
         (&history, &workers),
         report,
-        &recorder,
+        recorder,
     );
-    report.calls = workers.calls.len() as u64;
-    report.operations = history.operations.len() as u64;
+    report.calls += workers.calls.len() as u64;
+    report.operations += history.operations.len() as u64;
     report.acknowledged = history.acknowledged.len() as u64;
     report.errors = history.errors.clone();
     report.labels = happened
@@ -442,6 +251,13 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             end_us: micros(recorder.now()),
             ..with_clients(timeline, &history)
         });
+}
+
+async fn supervise(cluster: Cluster) {
+    loop {
+        madsim::time::sleep(SUPERVISE_INTERVAL).await;
+        cluster.supervise().await;
+    }
 }
 
 /// Adds to a timeline when clients got answers, and when not.
@@ -461,64 +277,9 @@ fn with_clients(mut timeline: Timeline, history: &workloads::clients::ClientHist
     timeline
 }
 
-/// Checks everything that clients saw against the final state of the cluster.
-async fn check_final_state(
-    cluster: &Cluster,
-    client_history: &workloads::clients::ClientHistory,
-    report: &mut Report,
-) -> Result<(), String> {
-    let recorder = &cluster.recorder;
-    let name = cluster.leader().ok_or("no leader at the end")?;
-    let (mut log, _) = checks::final_state(cluster, &name).await?;
-    // A write whose client has given up may still arrive between the two readings.
-    let finals = loop {
-        let keys: BTreeSet<_> = log.iter().map(|event| event.key.clone()).collect();
-        let finals = checks::read_final_values(cluster, &name, &keys).await?;
-        let (after, _) = checks::final_state(cluster, &name).await?;
-        if after.len() == log.len() {
-            break finals;
-        }
-        log = after;
-    };
-    // Read last: it only grows.
-    let statuses = cluster.statuses().into_iter();
-    let compacted = statuses
-        .map(|(_, status)| status.compacted_revision.0)
-        .max();
-    let compacted = compacted.unwrap_or_default();
-    let evidence = CheckInput {
-        client_history,
-        log: &log,
-        final_state: &finals,
-        compacted,
-    };
-    let measures = checks::check_history(&evidence, recorder);
-    report.measures.extend(measures);
-    let mut hashes: BTreeMap<Index, BTreeSet<String>> = BTreeMap::new();
-    for (_, status) in cluster.statuses() {
-        // Tasks may still append to the log: only nodes that applied the same entry are compared.
-        let at = hashes.entry(status.applied_index).or_default();
-        at.insert(status.state_hash);
-    }
-    for hashes in hashes.values().filter(|hashes| hashes.len() > 1) {
-        recorder.fail(failure!(
-            SameState,
-            "the nodes' final states differ: {hashes:?}"
-        ));
-    }
-    checks::compare_fleets(cluster);
-    Ok(())
-}
-
-/// Virtual time in nanoseconds, for the clients' history.
-fn shared_clock(recorder: &Recorder) -> SharedClock {
-    let recorder = recorder.clone();
-    Arc::new(move || u64::try_from(recorder.now().as_nanos()).unwrap_or(u64::MAX))
-}
-
 /// Nodes that clients know: the founders, and in a cluster that starts with fewer than three also
 /// those that join later.
-fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
     let plan = &cluster.plan;
     let comes = |step: &&PlannedStep| matches!(step.step.action, Action::AddManager { .. });
     let more = if plan.nodes < 3 {
@@ -531,102 +292,7 @@ fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
 }
 
 pub(crate) fn endpoints(names: &[String]) -> Vec<String> {
-    names.iter().map(|name| format!("{name}:8080")).collect()
-}
-
-/// Starts the clients, each on its own host; the fault phase begins at `start`.
-fn start_clients(
-    plan: &Plan,
-    start: Duration,
-    cluster: &Cluster,
-    recorder: &HistoryRecorder,
-    done: &Arc<AtomicBool>,
-) -> Vec<madsim::task::JoinHandle<()>> {
-    let executor = Handle::current();
-    let http_clients = u64::from(plan.clients);
-    (1..=http_clients + etcd_clients::count(plan))
-        .map(|number| {
-            let host = format!("c{number}");
-            cluster.world.network.add_host(&host);
-            let node = executor.create_node().name(&host).build();
-            let (cluster, recorder, done) = (cluster.clone(), recorder.clone(), Arc::clone(done));
-            let mut client_config = plan.client_config.clone();
-            for (from, to) in &mut client_config.busy {
-                (*from, *to) = (*from + start, *to + start);
-            }
-            node.spawn(async move {
-                let env = cluster.world.env(&host, NoJournal);
-                let clock = shared_clock(&cluster.recorder);
-                let tasks = TaskGroup::default();
-                let (names, of) = (client_endpoint_names(&cluster), cluster.clone());
-                let all = endpoints(&names);
-                let etcd =
-                    (number > http_clients).then(|| etcd_clients::client(&env, &tasks, &names));
-                let start_counts: workloads::clients::StartCounts =
-                    Arc::new(move |place| of.start_count(&names[place]));
-                let driver = Driver::new(
-                    number,
-                    &env,
-                    &tasks,
-                    all,
-                    client_config,
-                    clock,
-                    start_counts,
-                    recorder,
-                );
-                let until = || done.load(Ordering::Relaxed);
-                match etcd {
-                    Some(client) => driver.run_through_etcd(client, until).await,
-                    None => {
-                        let options = || cluster.access.client_options();
-                        driver.run_with_credentials(options, until).await;
-                    }
-                }
-                tasks.stop().await;
-            })
-        })
-        .collect()
-}
-
-/// Starts the watchers, each on its own host.
-fn start_watchers(
-    plan: &Plan,
-    cluster: &Cluster,
-    recorder: &HistoryRecorder,
-    done: &Arc<AtomicBool>,
-) -> Vec<madsim::task::JoinHandle<()>> {
-    let executor = Handle::current();
-    (1..=plan.watchers)
-        .map(|number| {
-            // With workers, these names are taken.
-            let host = match plan.workers {
-                0 => format!("w{number}"),
-                _ => format!("e{number}"),
-            };
-            cluster.world.network.add_host(&host);
-            let node = executor.create_node().name(&host).build();
-            let (cluster, recorder, _) = (cluster.clone(), recorder.clone(), Arc::clone(done));
-            node.spawn(async move {
-                let env = cluster.world.env(&host, NoJournal);
-                let tasks = TaskGroup::default();
-                let options = client::Options {
-                    watch_silence: Duration::from_secs(5),
-                    stream: host.clone(),
-                    ..cluster.access.client_options()
-                };
-                let client = Client::with_options(
-                    &env,
-                    &tasks,
-                    endpoints(&client_endpoint_names(&cluster)),
-                    options,
-                );
-                watch_keys(client, host, recorder, env.clone(), || false).await;
-            })
-        })
-        .chain(plan.etcd.then(|| {
-            etcd_clients::start_watcher(cluster, client_endpoint_names(cluster), recorder.clone())
-        }))
-        .collect()
+    names.iter().map(|name| format!("{name}:8001")).collect()
 }
 
 /// Copies the recorder's results into the report.
@@ -647,6 +313,10 @@ fn copy_recording(report: &mut Report, recorder: &Recorder) {
             .probes
             .iter()
             .map(|(name, count)| ((*name).to_owned(), *count))
+            .collect();
+        let exercised = recorded.exercised.iter();
+        report.exercised = exercised
+            .map(|((protocol, name), ok)| (format!("{protocol:?} {name}"), *ok))
             .collect();
         report.hash = format!("{:016x}", recorded.hash);
         report.events = recorded.count;

@@ -15,6 +15,7 @@ use workloads::clients::ClientConfig;
 use workloads::random;
 use workloads::sampling::{self, SHARES, share, whole_number};
 pub use workloads::sampling::{PlannedStep, seconds};
+use workloads::swarm::Scale;
 
 /// Smallest window of streams between nodes if clients write large batches.
 const LARGE_WINDOW_BYTES: usize = 1 << 20;
@@ -40,6 +41,8 @@ const MAJORITY: f64 = 0.03;
 const LITTLE_MEMORY: f64 = 0.1;
 /// Longer runs draw no features whose clients or threads would be busy all the time.
 const EXTRAS_DURATION_MAX: Duration = Duration::from_secs(3_600);
+/// Managers of a cluster from `init` and `join`.
+const MACHINE_MANAGERS: u32 = api_types::tokens::JOIN_MANAGERS_MAX as u32;
 /// Largest number of workers.
 const WORKERS_MAX: u32 = 50;
 
@@ -54,6 +57,12 @@ pub struct Plan {
     /// Number of workers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub workers: u32,
+    /// Whether `init` and `join` create the cluster: the first three workers share their machines
+    /// with the managers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub machines: bool,
+    #[serde(default)]
+    pub generated: Generated,
     /// Profile of all nodes.
     pub profile: Profile,
     /// Knobs of all nodes.
@@ -109,6 +118,35 @@ pub struct Plan {
     pub planted_bug: Option<PlantedBug>,
 }
 
+/// The generated workloads of a run, with their scales. See [`scenarios::Generated`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Generated {
+    pub keys: Option<Scale>,
+    pub streams: Option<Scale>,
+    pub services: Option<Scale>,
+    pub api: Option<Scale>,
+}
+
+impl Generated {
+    fn draw(shares: scenarios::Generated, has_workers: bool, rng: &mut ChaCha8Rng) -> Self {
+        let mut draw = |share| {
+            let scale = if shares.scales {
+                Scale::draw(rng)
+            } else {
+                Scale::Small
+            };
+            rng.random_bool(share).then_some(scale)
+        };
+        Generated {
+            keys: draw(shares.keys),
+            streams: draw(shares.streams),
+            services: draw(shares.services).filter(|_| has_workers),
+            api: draw(shares.api),
+        }
+    }
+}
+
 /// The root of all random streams of a run.
 pub fn root_seed(seed: u64) -> [u8; 32] {
     let mut root = [0; 32];
@@ -132,10 +170,15 @@ impl Plan {
         Plan {
             // Other bugs rewrite a log with the control group alone.
             groups: planted_bug.map_or(drawn.groups, |planted| planted.bug.needs_groups()),
-            streams: drawn.streams && (planted_bug.is_none() || scenario.workload.streams),
-            etcd: planted_bug.map_or(drawn.etcd, |planted| planted.bug.needs_etcd()),
+            streams: drawn.streams
+                && (planted_bug.is_none()
+                    || scenario.workload.streams
+                    || drawn.generated.streams.is_some()),
+            etcd: planted_bug.map_or(drawn.etcd, |planted| {
+                planted.bug.needs_etcd() || drawn.generated.keys.is_some()
+            }),
             // Most bugs are proxies, which cannot read TLS.
-            auth: planted_bug.map_or(drawn.auth, |_| scenario.requires_auth()),
+            auth: planted_bug.map_or(drawn.auth, |_| drawn.machines || scenario.requires_auth()),
             heals_majority: drawn.heals_majority && planted_bug.is_none(),
             planted_bug,
             ..drawn
@@ -197,8 +240,9 @@ impl Plan {
                 "a step needs streams",
             ),
             (
-                !self.auth || !(self.streams || self.etcd),
-                "auth is not possible with streams or etcd",
+                !self.machines
+                    || self.auth && self.nodes == MACHINE_MANAGERS && self.workers >= self.nodes,
+                "machines need auth, 3 nodes and at least 3 workers",
             ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
@@ -251,6 +295,13 @@ impl Plan {
                 .stream(&format!("{name} {}", scenario.name))
                 .random_bool(share)
         };
+        let machines = draw_apart("plan.machines", scenario.cluster.machines);
+        let (nodes, workers) = if machines {
+            (MACHINE_MANAGERS, workers.max(MACHINE_MANAGERS))
+        } else {
+            (nodes, workers)
+        };
+        let generated = Generated::draw(scenario.workload.generated, workers > 0, rng);
         // Each of these makes a run more expensive: by a third, TLS twice, Kafka several times.
         let draw_extra = |name, share: f64, rarer_if_short: f64| {
             let rarer = if scenario.short { rarer_if_short } else { 1.0 };
@@ -259,23 +310,28 @@ impl Plan {
         // Clients of Kafka and etcd have no credentials.
         let may_draw_clients = workers == 0 && !scenario.has_auth();
         let streams = scenario.workload.streams
+            || generated.streams.is_some()
             || may_draw_clients
                 && !scenario.short
                 && may_have_streams(&steps)
                 && draw_apart("plan.streams", STREAMS);
-        let etcd = may_draw_clients && draw_extra("plan.etcd", ETCD, 2.0);
-        let auth = scenario.requires_auth()
+        let etcd =
+            generated.keys.is_some() || may_draw_clients && draw_extra("plan.etcd", ETCD, 2.0);
+        let auth = machines
+            || scenario.requires_auth()
             || scenario.may_draw_auth() && !streams && !etcd && draw_extra("plan.auth", AUTH, 4.0);
         Plan {
             nodes,
             workers,
+            machines,
+            generated,
             profile,
             knobs,
             net,
             strict_names: rng.random_bool(0.3),
             storage_threads: draw_extra("plan.storage", STORAGE_THREADS, 2.0),
             // Both would own the groups.
-            groups: !streams && draw_extra("plan.groups", GROUPS, 3.0),
+            groups: !streams && !machines && draw_extra("plan.groups", GROUPS, 3.0),
             streams,
             etcd,
             auth,
@@ -334,7 +390,7 @@ fn draw_knobs(scenario: &Scenario, rng: &mut ChaCha8Rng) -> Knobs {
 }
 
 /// The knobs that differ from their defaults, as in scenario files: durations in milliseconds.
-pub(crate) fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, Span> {
+pub fn fixed_knobs(knobs: &Knobs) -> BTreeMap<String, Span> {
     let all = |knobs: &Knobs| serde_json::to_value(knobs).unwrap_or_default();
     let (drawn, defaults) = (all(knobs), all(&Knobs::default()));
     let number = |value: &serde_json::Value| match value.as_u64() {

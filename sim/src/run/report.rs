@@ -19,6 +19,8 @@ pub struct Report {
     pub seed: u64,
     /// Number of voters at the start.
     pub nodes: u32,
+    /// Whether `init` and `join` have created the cluster.
+    pub machines: bool,
     pub profile: String,
     /// Failures; empty if the run passed.
     pub failures: Vec<Failure>,
@@ -26,6 +28,9 @@ pub struct Report {
     pub measures: BTreeMap<String, f64>,
     /// Probes that were hit, with their number of hits.
     pub probes: BTreeMap<String, u64>,
+    /// The operations that generated requests have used, such as `Etcd KV/Put`, and whether one of
+    /// them has succeeded.
+    pub exercised: BTreeMap<String, bool>,
     /// Hash over all events, hex.
     pub hash: String,
     /// Number of hashed events.
@@ -91,6 +96,7 @@ impl Report {
             scenario: plan.scenario.name.clone(),
             seed: plan.seed,
             nodes: plan.nodes,
+            machines: plan.machines,
             profile: format!("{:?}", plan.profile).to_lowercase(),
             ..Report::default()
         }
@@ -140,7 +146,7 @@ impl Report {
 }
 
 /// `text` as one word of a shell's command line.
-pub(crate) fn shell_word(text: &str) -> String {
+pub fn shell_word(text: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:,+=".contains(letter);
     if text.chars().all(is_plain) {
         text.to_owned()

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
-use crate::run::{finish_report, set_limits, wait_for_leader};
+use crate::run::{finish_report, set_limits};
 use crate::trace::{Level, Recorder};
 use cluster_types::site::{Site, SiteRole};
 use handle::Handle;
@@ -55,13 +55,13 @@ impl Chain {
     /// Its part of the operator's file of contexts.
     pub(super) fn context(&self) -> String {
         let names = self.cluster.manager_names();
-        let endpoints = Vec::from_iter(names.iter().map(|name| format!("{name}:8080")));
+        let endpoints = Vec::from_iter(names.iter().map(|name| format!("{name}:8001")));
         format!("[clusters.{NAME}]\nendpoints = {endpoints:?}\n")
     }
 
     /// Makes it follow the standby, and starts its checks.
     pub(super) async fn join(&self, pair: &Pair, delay: Duration) -> Result<(), Failure> {
-        if !wait_for_leader(&self.cluster).await {
+        if crate::cluster::setup::form(&self.cluster).await.is_err() {
             return Err("the third site has no leader at the start".into());
         }
         set_limits(&self.cluster).await;

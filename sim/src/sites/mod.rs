@@ -341,7 +341,7 @@ impl Pair {
 
     fn endpoints(&self, site: usize) -> Vec<String> {
         let names = self.sites[site].manager_names();
-        names.iter().map(|name| format!("{name}:8080")).collect()
+        names.iter().map(|name| format!("{name}:8001")).collect()
     }
 
     /// A pause between the stages of an incident. Short runs make it shorter.

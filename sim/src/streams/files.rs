@@ -36,7 +36,7 @@ struct DiskReplica {
 
 impl DiskReplica {
     fn dir(&self) -> String {
-        format!("data/groups/{}/partition", self.group.0)
+        format!("manager/groups/{}/partition", self.group.0)
     }
 
     /// The first offsets of its batches.
@@ -118,7 +118,7 @@ impl StreamObserver {
         let before = copy.offsets();
         self.stop(&copy.name).await;
         // With or without the snapshots of its group.
-        let dirs = [copy.dir(), format!("data/groups/{}", copy.group.0)];
+        let dirs = [copy.dir(), format!("manager/groups/{}", copy.group.0)];
         disk(&copy.name).damage(&dirs[rng.random_range(0..2)], Damage::Remove);
         let probe = "the directory of a replica was deleted";
         self.report(&copy, "the directory is DELETED", probe);
@@ -162,7 +162,7 @@ impl StreamObserver {
         }
         let (first, others) = names.split_first().expect("a cluster has a member");
         for name in others {
-            rename(name, "data", "own-data");
+            rename(name, "manager", "own-data");
             for (path, _) in disk(first).list_files() {
                 let (to, bytes) = (on_disk(name, &path), disk(first).read_file(&path));
                 fs::create_dir_all(to.parent().expect("a file is in a directory"))
@@ -190,8 +190,8 @@ impl StreamObserver {
             cluster
                 .end_process(name, Crash::Kill, CrashMode::KeepAll)
                 .await;
-            disk(name).damage("data", Damage::Remove);
-            rename(name, "own-data", "data");
+            disk(name).damage("manager", Damage::Remove);
+            rename(name, "own-data", "manager");
             let text = "has its own data directory again";
             cluster.recorder.log(name, Level::Story, text);
             cluster.start_process(name);

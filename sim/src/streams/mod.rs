@@ -15,6 +15,7 @@ mod further;
 mod observer;
 mod rebuild;
 mod restored;
+pub(crate) mod workload;
 
 pub use observer::StreamObserver;
 pub(crate) use observer::is_moving;
@@ -620,7 +621,7 @@ fn describe_difference(names: &[&String], copies: &[BTreeMap<i64, Vec<u8>>]) -> 
 /// ones do not count: they depend on where the segments of a replica begin.
 fn batches_on_disk(name: &str, group: GroupId, start: i64) -> BTreeMap<i64, Vec<u8>> {
     let disk = simdisk::disk(name);
-    let dir = format!("data/groups/{}/partition/", group.0);
+    let dir = format!("manager/groups/{}/partition/", group.0);
     let mut batches = BTreeMap::new();
     for (path, _) in disk.list_files() {
         if !path.contains(&dir) || !path.ends_with(".log") {

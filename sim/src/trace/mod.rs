@@ -20,13 +20,15 @@ use base::types::{NodeId, Role};
 use replica::message::RaftMessage;
 use rt::Event;
 use rt::journal::JournalSink;
-use scenarios::Failure;
+use scenarios::{Failure, Trigger};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::sync::oneshot;
 use transport::wire::{Hello, Reject};
 use workloads::clients::HistoryRecorder;
 use workloads::measure::JournalEvent;
+use workloads::reporter::{Protocol, Reporter};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Level of detail of recorded text.
@@ -89,6 +91,9 @@ struct RecorderState {
     failures: Vec<Failure>,
     /// Ids of nodes by name, once they are known.
     ids: BTreeMap<String, NodeId>,
+    exercised: BTreeMap<(Protocol, &'static str), bool>,
+    /// Steps that wait for an event, and get its machine.
+    waiting: Vec<(Trigger, oneshot::Sender<String>)>,
 }
 
 impl Recorder {
@@ -111,6 +116,8 @@ impl Recorder {
             faults: 0,
             failures: Vec::new(),
             ids: BTreeMap::new(),
+            exercised: BTreeMap::new(),
+            waiting: Vec::new(),
         };
         Recorder {
             inner: Arc::new(Mutex::new(inner)),
@@ -191,6 +198,18 @@ impl Recorder {
         *self.lock().probes.entry(probe).or_default() += 1;
     }
 
+    /// Starts the steps that wait for this event. `machine` is a name or an address.
+    pub fn announce(&self, trigger: Trigger, machine: &str) {
+        self.lock().announce(trigger, machine);
+    }
+
+    /// Receives the machine of the next such event.
+    pub(crate) fn subscribe(&self, trigger: Trigger) -> oneshot::Receiver<String> {
+        let (sender, receiver) = oneshot::channel();
+        self.lock().waiting.push((trigger, sender));
+        receiver
+    }
+
     /// Counts a fault that takes effect.
     pub fn count_fault(&self) {
         self.lock().faults += 1;
@@ -218,6 +237,7 @@ impl Recorder {
             failures: &inner.failures,
             lines: &inner.lines,
             ids: &inner.ids,
+            exercised: &inner.exercised,
             hash: inner.hash.digest(),
             count: inner.count,
         })
@@ -297,6 +317,33 @@ impl Recorder {
     }
 }
 
+impl Reporter for Recorder {
+    fn now(&self) -> Duration {
+        Recorder::now(self)
+    }
+
+    fn exercised(&self, protocol: Protocol, operation: &'static str, has_succeeded: bool) {
+        *self
+            .lock()
+            .exercised
+            .entry((protocol, operation))
+            .or_default() |= has_succeeded;
+    }
+
+    fn acknowledged(&self, address: &str) {
+        self.announce(Trigger::Acknowledged, address);
+    }
+
+    fn sometimes(&self, probe: &'static str) {
+        Recorder::sometimes(self, probe);
+    }
+
+    fn log(&self, client: &str, text: &dyn Fn() -> String) {
+        self.lock()
+            .keep_line((self.now)(), client, Level::Detail, text);
+    }
+}
+
 /// Read access to the recorded data.
 pub struct Recording<'a> {
     pub events: &'a [JournalEvent],
@@ -316,11 +363,21 @@ pub struct Recording<'a> {
     pub failures: &'a [Failure],
     pub lines: &'a [LogLine],
     pub ids: &'a BTreeMap<String, NodeId>,
+    pub exercised: &'a BTreeMap<(Protocol, &'static str), bool>,
     pub hash: u64,
     pub count: u64,
 }
 
 impl RecorderState {
+    fn announce(&mut self, trigger: Trigger, machine: &str) {
+        for (_, step) in self
+            .waiting
+            .extract_if(.., |(awaited, _)| *awaited == trigger)
+        {
+            step.send(machine.to_owned()).ok(); // It may have given up.
+        }
+    }
+
     fn digest(&mut self, at: Duration, place: &str, what: &[u8]) {
         self.count += 1;
         self.hash.update(&at.as_nanos().to_le_bytes());
@@ -396,8 +453,17 @@ impl JournalSink for NodeJournal {
             let situation = inner.situations.on_event(&self.name, event);
             inner.count_probe(situation);
         }
-        if let Event::Started { id, .. } = event {
-            inner.ids.insert(self.name.clone(), *id);
+        match event {
+            Event::Started { id, .. } => {
+                inner.ids.insert(self.name.clone(), *id);
+            }
+            Event::RoleChanged {
+                role: Role::Leader, ..
+            } => inner.announce(Trigger::Elected, &self.name),
+            Event::SnapshotTaken { .. } | Event::SnapshotInstalled { .. } => {
+                inner.announce(Trigger::Snapshot, &self.name)
+            }
+            _ => {}
         }
         // A node without an id is not founded yet; its events do not matter to Raft.
         let known = inner.oracle.violations().len();

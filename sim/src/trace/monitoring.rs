@@ -159,12 +159,12 @@ pub type Watched = (Option<&'static str>, Cluster);
 /// The nodes of the cluster, with the jobs that docs/operate/install.md recommends.
 fn targets((label, cluster): &Watched) -> impl Iterator<Item = Target> {
     let managers = cluster.manager_names().into_iter().map(|name| Target {
-        endpoint: format!("{name}:8080"),
+        endpoint: format!("{name}:8001"),
         job: "seaworthy",
         cluster: *label,
     });
     let workers = cluster.worker_names().into_iter().map(|name| Target {
-        endpoint: format!("{name}:8081"),
+        endpoint: format!("{name}:8201"),
         job: "seaworthy-worker",
         cluster: *label,
     });

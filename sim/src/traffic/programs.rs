@@ -6,6 +6,7 @@ use super::bugs::TrafficBug;
 use super::proxy_process::{Observer, ProxyProcess};
 use super::task::Server;
 use crate::cluster::Cluster;
+use crate::env::net::Owner;
 use crate::env::world::SimWorld;
 use crate::trace::Recorder;
 use madsim::runtime::NodeHandle;
@@ -43,7 +44,7 @@ impl Programs {
     }
 
     fn net(&self) -> Net {
-        Net::new(self.world.network.machine_driver(&self.host))
+        Net::new(self.world.network.driver_of(&self.host, Owner::Machine))
     }
 
     /// The proxy for a worker that starts with `env`: the running one, or a new one.

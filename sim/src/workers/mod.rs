@@ -19,6 +19,7 @@ pub mod service_client;
 pub mod volume_data;
 pub mod what_if;
 pub mod worker;
+pub(crate) mod workload;
 
 pub use workloads::behaviour;
 pub use workloads::service_measures;
@@ -102,7 +103,9 @@ pub async fn start(cluster: &Cluster, plan: &Plan) {
         return;
     }
     let recorder = &cluster.recorder;
-    worker::start_all(cluster, plan).await;
+    if !plan.machines {
+        worker::start_all(cluster, plan).await;
+    }
     let ready = || all_ready(&newest(cluster), cluster.worker_names());
     if !wait_until(cluster, SERVICES_CONVERGE_MAX, ready).await {
         return recorder.fail(format!(

@@ -5,8 +5,9 @@ use super::known_processes;
 use super::lease_tap::LeaseTap;
 use super::machine::Machine;
 use crate::access::join_token;
-use crate::cluster::{Cluster, get_shared, set_shared};
+use crate::cluster::{Cluster, ProcessName, get_shared, set_shared};
 use crate::env::io_thread::SimIoThreads;
+use crate::env::net::Owner;
 use crate::oracle::polls::PollCounter;
 use crate::planted::SharedExecutor;
 use crate::run::plan::Plan;
@@ -14,7 +15,6 @@ use crate::trace::Level;
 use crate::trace::timeline::State;
 use crate::traffic::bugs::TrafficBug;
 use access::Command;
-use base::feature_level::Release;
 use base::knobs::Knobs;
 use host::Ended;
 use rt::Net;
@@ -75,7 +75,7 @@ pub(super) fn start_namesake(cluster: &Cluster) -> &'static str {
     simdisk::disk(host).set_capacity(64 << 20);
     let config = WorkerConfig {
         data_dir: format!("/simdisk/{host}/worker").into(),
-        listen: format!("{host}:8081"),
+        listen: format!("{host}:8201"),
         publish_host: host.to_owned(),
         ..config(cluster, 1)
     };
@@ -121,7 +121,7 @@ pub(crate) async fn rejoin(cluster: &Cluster, name: &str, empty: bool) {
 
 fn config(cluster: &Cluster, number: u32) -> WorkerConfig {
     let name = format!("w{number}");
-    let zone = format!("z{}", (number - 1) % workloads::targets::ZONES + 1);
+    let zone = workloads::targets::zone(number);
     config_of(cluster, &name, BTreeMap::from([("zone".to_owned(), zone)]))
 }
 
@@ -132,25 +132,32 @@ pub(crate) fn config_of(
 ) -> WorkerConfig {
     let (name, managers) = (name.to_owned(), cluster.manager_names());
     WorkerConfig {
-        machine: MachineInfo {
-            name: name.clone(),
-            address: String::new(),
-            platform: "linux/amd64".to_owned(),
-            containers: crate::traffic::networks::has_containers(&cluster.plan),
-            public_key: None,
-            shares_network: false,
-            release: Release::default(),
-            capacity: CAPACITY,
-            labels,
-        },
-        join: managers.iter().map(|name| format!("{name}:8080")).collect(),
+        machine: with_hardware(
+            cluster,
+            MachineInfo {
+                name: name.clone(),
+                labels,
+                ..MachineInfo::default()
+            },
+        ),
+        join: managers.iter().map(|name| format!("{name}:8001")).collect(),
         token: Some(join_token(cluster, TOKEN)),
         data_dir: format!("/simdisk/{name}/worker").into(),
-        listen: format!("{name}:8081"),
+        listen: format!("{name}:8201"),
         hosts: Vec::new(),
         publish_host: name,
         task_ports: worker::config::TASK_PORTS,
         reserved_ports: Vec::new(),
+    }
+}
+
+/// Adds what the binary finds out about its machine.
+pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> MachineInfo {
+    MachineInfo {
+        platform: "linux/amd64".to_owned(),
+        containers: crate::traffic::networks::has_containers(&cluster.plan),
+        capacity: CAPACITY,
+        ..configured
     }
 }
 
@@ -175,15 +182,20 @@ pub(crate) struct WorkerProcess {
 }
 
 impl WorkerProcess {
+    fn place(&self) -> String {
+        self.cluster.place(&ProcessName::worker(&self.name))
+    }
+
     /// Runs the process once.
     pub(crate) async fn run(self) {
         let (world, recorder) = (&self.cluster.world, &self.cluster.recorder);
-        let mut env = world.env(&self.name, recorder.journal(&self.name));
+        let mut env = world.env(&self.name, recorder.journal(&self.place()));
+        env.net = Net::new(world.network.driver_of(&self.name, Owner::Worker));
         let host = self.name.clone();
         let io_threads = SimIoThreads::new(env.rngs.clone(), simdisk::take_debt);
         let io_threads = io_threads.with_power_check(move || !simdisk::disk(&host).is_down());
         env.io_threads = rt::IoThreads::new(io_threads);
-        env.spawner = rt::tasks::Spawner::new(PollCounter::new(&self.name, recorder));
+        env.spawner = rt::tasks::Spawner::new(PollCounter::new(&self.place(), recorder));
         let process_log = self.cluster.process_log.clone();
         env.net = Net::new(LeaseTap::new(env.net.clone(), process_log, &self.name));
         let executor: SharedExecutor = Arc::new(self.machine.start_worker(env.clock.clone()));
@@ -200,8 +212,8 @@ impl WorkerProcess {
             Ok(running) => self.run_until_exit(running).await,
             Err(error) => format!("cannot start: {error}"),
         };
-        recorder.log(&self.name, Level::Story, format!("exited: {reason}"));
-        recorder.state_changed(&self.name, State::Down);
+        recorder.log(&self.place(), Level::Story, format!("exited: {reason}"));
+        recorder.state_changed(&self.place(), State::Down);
         self.cluster.end_tied_tasks(&self.machine);
         let ended = Ended {
             reason,
@@ -214,7 +226,7 @@ impl WorkerProcess {
     async fn run_until_exit(&self, running: RunningWorker) -> String {
         self.cluster
             .recorder
-            .state_changed(&self.name, State::Follower);
+            .state_changed(&self.place(), State::Follower);
         let started = self.cluster.recorder.now();
         let mut steps = self.cluster.plan.steps.iter();
         let has_shutdown = steps.any(|it| matches!(it.step.action, Action::Shutdown { .. }));

@@ -70,10 +70,19 @@ impl Conns {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessId {
     pub(super) host: HostId,
-    /// Number of earlier processes of the host's node. Beside the node: number of power losses.
+    pub(super) owner: Owner,
+    /// Number of earlier processes of this owner on the host.
     pub(super) incarnation: u32,
-    /// Whether it runs beside the host's node, and outlives its process.
-    pub(super) is_beside: bool,
+}
+
+/// The processes of a host, which can be killed independently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Owner {
+    /// The manager, or the only process of a host.
+    Main,
+    Worker,
+    /// The proxy and the tasks: they end only with a power loss.
+    Machine,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

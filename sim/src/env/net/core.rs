@@ -53,9 +53,10 @@ pub(super) struct Host {
     pub(super) name: HostName,
     /// Whether it has power.
     pub(super) up: bool,
-    /// Number of processes that have ended.
-    pub(super) incarnation: u32,
-    pub(super) power_losses: u32,
+    /// Number of processes that have ended, by [`super::Owner`].
+    pub(super) incarnations: [u32; 3],
+    /// Share of its responses that are lost with their connections.
+    pub(super) response_loss: f64,
     /// Next ephemeral port.
     next_port: u16,
 }
@@ -74,7 +75,7 @@ pub(super) struct RandomStreams {
     /// Jitter and additional delays.
     latency: Salted,
     /// Lost transmissions.
-    loss: Salted,
+    pub(super) loss: Salted,
     /// Partial reads and writes.
     partial: Salted,
     /// Flipped bits.
@@ -98,6 +99,8 @@ pub(super) struct Core {
     pub(super) links: BTreeMap<(HostId, HostId), Link>,
     /// Open connections.
     pub(super) conns: Conns,
+    /// The hosts that also have an IP address.
+    pub(super) addresses: BTreeMap<String, HostId>,
     /// Hosts whose connection table is full.
     pub(super) full_tables: BTreeSet<HostId>,
     /// Callers whose new connections to a host are dropped.
@@ -175,6 +178,7 @@ impl Core {
             names: BTreeMap::new(),
             links: BTreeMap::new(),
             conns: Conns::default(),
+            addresses: BTreeMap::new(),
             full_tables: BTreeSet::new(),
             dropped_calls: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -212,8 +216,8 @@ impl Core {
         self.hosts.push(Host {
             name,
             up: true,
-            incarnation: 0,
-            power_losses: 0,
+            incarnations: [0; 3],
+            response_loss: 0.0,
             next_port: EPHEMERAL_PORT_MIN,
         });
         id
@@ -230,7 +234,10 @@ impl Core {
 
     /// The number of `name`, if the host exists.
     pub(super) fn host(&self, name: &str) -> Option<HostId> {
-        self.names.get(name).copied()
+        self.names
+            .get(name)
+            .or_else(|| self.addresses.get(name))
+            .copied()
     }
 
     pub(super) fn name(&self, host: HostId) -> HostName {
@@ -240,11 +247,7 @@ impl Core {
     /// Whether `process` is the host's current process and the network has not ended.
     pub(super) fn is_current(&self, process: ProcessId) -> bool {
         let host = &self.hosts[usize::from(process.host.0)];
-        let current = if process.is_beside {
-            host.power_losses
-        } else {
-            host.incarnation
-        };
+        let current = host.incarnations[process.owner as usize];
         !self.ended && host.up && current == process.incarnation
     }
 

@@ -92,7 +92,7 @@ impl Core {
             ProcessId {
                 host: to,
                 incarnation: 0,
-                is_beside: false,
+                owner: super::Owner::Main,
             },
             port,
         );

@@ -170,7 +170,20 @@ impl Network {
     /// connections. Call before the madsim node is killed, and before the environment of the next
     /// process is created.
     pub fn host_killed(&self, host: &str) {
-        self.on_host(host, Core::host_killed);
+        self.process_killed(host, super::Owner::Main);
+    }
+
+    /// The same for one of several processes.
+    pub fn process_killed(&self, host: &str, owner: super::Owner) {
+        self.on_host(host, |core, host| core.process_killed(host, owner));
+    }
+
+    /// Resets this share of the connections to `host` at the moment it responds on them: the
+    /// request has taken effect, and its sender cannot know.
+    pub fn lose_responses(&self, host: &str, share: f64) {
+        self.on_host(host, |core, host| {
+            core.hosts[usize::from(host.0)].response_loss = share
+        });
     }
 
     pub fn host_up(&self, host: &str) {

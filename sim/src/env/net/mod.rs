@@ -14,7 +14,7 @@
 //! link; a process that has ended neither sends nor receives; the same seed and the same calls give
 //! the same events at the same nanosecond.
 //!
-//! Not simulated: UDP, IP addresses and routing (a host has one name), TIME_WAIT, urgent data,
+//! Not simulated: UDP, routing, TIME_WAIT, urgent data,
 //! keep-alive probes of idle connections (Linux sends the first after two hours), path MTU,
 //! congestion control.
 
@@ -33,6 +33,7 @@ mod window;
 
 pub use capture::{Capture, Flow};
 pub use config::{NetConfig, Span};
+pub use conn::Owner;
 pub use stream::{HostNet, SimListener, SimStream};
 pub use trace::{Counters, HostName, NetTrace, Note, Pair};
 
@@ -40,6 +41,7 @@ use self::conn::{HostId, ProcessId};
 use self::core::{Core, Shared};
 use rt::Rngs;
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The network of one simulation. A clone is the same network.
@@ -76,27 +78,38 @@ impl Network {
     /// The network for the next process of `host`, which is added if it is new. Its sockets fail
     /// permanently once the process is killed or loses power.
     pub fn driver(&self, host: &str) -> HostNet {
+        self.driver_of(host, Owner::Main)
+    }
+
+    /// The same for one of several processes.
+    pub fn driver_of(&self, host: &str, owner: Owner) -> HostNet {
         let process = self.shared.with(|core| {
             let host = core.add_host(host);
-            let incarnation = core.hosts[usize::from(host.0)].incarnation;
+            let incarnation = core.hosts[usize::from(host.0)].incarnations[owner as usize];
             ProcessId {
                 host,
+                owner,
                 incarnation,
-                is_beside: false,
             }
         });
         HostNet::new(Arc::clone(&self.shared), process)
     }
 
-    /// The network for a program that runs on `host` beside its node. Its sockets outlive the
-    /// node's process, and fail permanently once the host loses power.
-    pub fn machine_driver(&self, host: &str) -> HostNet {
-        let process = self.on_host(host, |core, host| ProcessId {
-            host,
-            incarnation: core.hosts[usize::from(host.0)].power_losses,
-            is_beside: true,
-        });
-        HostNet::new(Arc::clone(&self.shared), process)
+    /// Gives `host` the next free IP address, which means the same as its name.
+    pub fn add_address(&self, host: &str) -> IpAddr {
+        self.on_host(host, |core, host| {
+            let number = u8::try_from(core.addresses.len() + 1).expect("fewer than 256 machines");
+            let address = IpAddr::from([192, 168, 0, number]);
+            core.addresses.insert(address.to_string(), host);
+            address
+        })
+    }
+
+    /// The name of the host in `address`, which is a name or an IP address, with or without a port.
+    pub fn host_of(&self, address: &str) -> Option<String> {
+        let host = address.split(':').next()?;
+        self.shared
+            .with(|core| Some(core.name(core.host(host)?).to_string()))
     }
 
     /// Copies all traffic into `capture` from now on.

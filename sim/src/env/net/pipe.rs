@@ -38,6 +38,12 @@ impl Core {
         if buffer.is_empty() {
             return Poll::Ready(Ok(0));
         }
+        if side == Side::Callee && self.loses_response(id) {
+            for side in [Side::Caller, Side::Callee] {
+                self.fail(id, side, ErrorKind::ConnectionReset);
+            }
+            return Poll::Ready(Ok(buffer.len()));
+        }
         let room = self.window_space(id, side);
         if room == 0 {
             self.counters.window_stalls += 1;
@@ -54,6 +60,12 @@ impl Core {
             Payload::Data(Bytes::copy_from_slice(&buffer[..len])),
         );
         Poll::Ready(Ok(len))
+    }
+
+    fn loses_response(&mut self, id: ConnId) -> bool {
+        let host = self.conns.get(&id).map(|conn| conn.host(Side::Callee));
+        let share = host.map_or(0.0, |host| self.hosts[usize::from(host.0)].response_loss);
+        share > 0.0 && self.random.loss.random_bool(share)
     }
 
     /// Why `side` cannot write, if it cannot.

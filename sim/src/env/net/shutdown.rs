@@ -47,12 +47,13 @@ impl Core {
     }
 
     /// The process of `host` was killed; its kernel still runs.
-    pub(super) fn host_killed(&mut self, host: HostId) {
-        let is_killed = |process: ProcessId| process.host == host && !process.is_beside;
+    pub(super) fn process_killed(&mut self, host: HostId, owner: super::Owner) {
+        let is_killed = |process: ProcessId| process.host == host && process.owner == owner;
         for (id, side) in self.ends_of(is_killed) {
             self.close(id, side);
         }
         self.end_process(host, is_killed);
+        self.hosts[usize::from(host.0)].incarnations[owner as usize] += 1;
         let note = Note::Killed(self.name(host));
         self.note(note);
     }
@@ -64,7 +65,9 @@ impl Core {
             self.remove_socket(id, side);
         }
         self.end_process(host, is_there);
-        self.hosts[usize::from(host.0)].power_losses += 1;
+        for incarnation in &mut self.hosts[usize::from(host.0)].incarnations {
+            *incarnation += 1;
+        }
         self.hosts[usize::from(host.0)].up = false;
         let note = Note::PowerLost(self.name(host));
         self.note(note);
@@ -132,7 +135,7 @@ impl Core {
             .collect()
     }
 
-    /// Removes the listening sockets of these processes of `host`, and starts the next incarnation.
+    /// Removes the listening sockets of these processes of `host`.
     fn end_process(&mut self, host: HostId, is_meant: impl Fn(ProcessId) -> bool) {
         let ports: Vec<u16> = self
             .listeners
@@ -145,7 +148,6 @@ impl Core {
                 self.wake(socket.waker);
             }
         }
-        self.hosts[usize::from(host.0)].incarnation += 1;
     }
 
     /// Removes the socket of `side` without a packet.

@@ -49,7 +49,7 @@ impl HostNet {
     fn listen_now(&self, address: &str) -> io::Result<SimListener> {
         let (host, port) = self.parse(address)?;
         let name = self.name();
-        if host != name {
+        if self.shared.with(|core| core.host(&host)) != Some(self.process.host) {
             let reason = format!("cannot listen on {address}: this is host {name}");
             return Err(io::Error::new(ErrorKind::AddrNotAvailable, reason));
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use transport::wire::{Frame, Kind, frame};
 
-const PEER_PORT: u16 = 7000;
+const PEER_PORT: u16 = 8101;
 /// Bytes of a message that are searched for text.
 const TEXT_BYTES_MAX: usize = 2_000;
 /// Longest description of a message, characters.
