@@ -345,7 +345,7 @@ fn sign(
     serial[0] = serial[0] & 0x7f | 0x40; // Positive, and always of the same length.
     let serial = SerialNumber::new(&serial).expect("16 bytes are a valid serial number");
     let builder = CertificateBuilder::new(profile, serial, validity, public);
-    let signed = builder.and_then(|builder| builder.build::<_, DerSignature>(&key.signer()));
+    let signed = builder.and_then(|builder| builder.build::<_, DerSignature>(key.signer()));
     let der = signed.expect("all parts are valid").to_der();
     let der = der.expect("a signed certificate has a DER form");
     Certificate::from_der(&der).expect("a certificate of our own can be parsed")

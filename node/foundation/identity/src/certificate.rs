@@ -6,9 +6,6 @@ use crate::name::Identity;
 use base16ct::lower::{decode_vec, encode_string};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use p256::ecdsa::signature::Verifier;
-use p256::ecdsa::{DerSignature, VerifyingKey};
-use p256::pkcs8::DecodePublicKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -129,16 +126,13 @@ impl Certificate {
 
     /// Whether `signature` (DER) of `message` was made with the holder's private key.
     pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
-        let Ok(parsed) = x509_cert::Certificate::from_der(self.der()) else {
-            return false;
-        };
-        let public = parsed.tbs_certificate().subject_public_key_info().to_der();
-        let key = public
-            .ok()
-            .and_then(|der| VerifyingKey::from_public_key_der(&der).ok());
-        let signature = DerSignature::from_bytes(signature).ok();
-        key.zip(signature)
-            .is_some_and(|(key, signature)| key.verify(message, &signature).is_ok())
+        // `ring` is several times faster than `p256`, and each request with a token needs this.
+        let (der, algorithm) = (self.der().into(), webpki::ring::ECDSA_P256_SHA256);
+        webpki::EndEntityCert::try_from(&der).is_ok_and(|holder| {
+            holder
+                .verify_signature(algorithm, message, signature)
+                .is_ok()
+        })
     }
 
     /// Whether `authority` is named as the issuer. The signature is not checked.

@@ -5,7 +5,6 @@
 //! the same numbers give the same certificates, in production and in simulation.
 
 use base16ct::lower::{decode_vec, encode_string};
-use p256::SecretKey;
 use p256::ecdsa::signature::Signer;
 use p256::ecdsa::{DerSignature, SigningKey};
 use p256::pkcs8::{DecodePrivateKey, EncodePrivateKey, EncodePublicKey};
@@ -17,9 +16,9 @@ use zeroize::Zeroizing;
 
 const KEY_BYTES: usize = 32;
 
-/// A private key. Wiped when dropped, never printed.
+/// A private key with its public key, which is expensive to derive. Wiped when dropped, never printed.
 #[derive(Clone)]
-pub struct PrivateKey(SecretKey);
+pub struct PrivateKey(Box<SigningKey>);
 
 /// SHA-256 of a public key, as DER (`SubjectPublicKeyInfo`). Names an authority in join tokens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +30,8 @@ impl PrivateKey {
         loop {
             rng.fill_bytes(&mut *bytes);
             // Fails with probability 2^-32: the number must be between 1 and the curve's order.
-            if let Ok(key) = SecretKey::from_slice(&*bytes) {
-                return PrivateKey(key);
+            if let Some(key) = Self::from_bytes(&*bytes) {
+                return key;
             }
         }
     }
@@ -43,7 +42,10 @@ impl PrivateKey {
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        SecretKey::from_slice(bytes).ok().map(PrivateKey)
+        SigningKey::from_slice(bytes)
+            .ok()
+            .map(Box::new)
+            .map(PrivateKey)
     }
 
     /// The key as PKCS#8, the format of TLS libraries.
@@ -56,12 +58,15 @@ impl PrivateKey {
     }
 
     pub fn from_der(der: &[u8]) -> Option<Self> {
-        SecretKey::from_pkcs8_der(der).ok().map(PrivateKey)
+        SigningKey::from_pkcs8_der(der)
+            .ok()
+            .map(Box::new)
+            .map(PrivateKey)
     }
 
     /// The public key as DER (`SubjectPublicKeyInfo`).
     pub(super) fn public_der(&self) -> Vec<u8> {
-        let document = self.0.public_key().to_public_key_der();
+        let document = self.0.verifying_key().to_public_key_der();
         document.expect("a P-256 key has a DER form").into_vec()
     }
 
@@ -69,8 +74,8 @@ impl PrivateKey {
         Fingerprint::of(&self.public_der())
     }
 
-    pub(super) fn signer(&self) -> SigningKey {
-        SigningKey::from(&self.0)
+    pub(super) fn signer(&self) -> &SigningKey {
+        &self.0
     }
 
     /// The signature of `message`, as DER. [`crate::Certificate::has_signed`] verifies it.

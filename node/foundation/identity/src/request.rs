@@ -72,7 +72,7 @@ impl SigningRequest {
                 .add_extension(&SubjectAltName(names))
                 .expect("host names have a DER form");
         }
-        let request = builder.build::<_, DerSignature>(&key.signer());
+        let request = builder.build::<_, DerSignature>(key.signer());
         let request = request.expect("signing with a valid key cannot fail");
         request.to_der().expect("a request has a DER form")
     }

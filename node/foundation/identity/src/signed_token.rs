@@ -105,12 +105,6 @@ fn parse(text: &str) -> Option<(&str, Claims, Signature)> {
     Some((signed, claims, signature))
 }
 
-/// Uses `ring`, which is several times faster than `p256`: each request with a token needs this.
 fn has_signed(root: &Certificate, message: &str, signature: &Signature) -> bool {
-    let (der, signature) = (root.der().into(), signature.to_der());
-    webpki::EndEntityCert::try_from(&der).is_ok_and(|root| {
-        let algorithm = webpki::ring::ECDSA_P256_SHA256;
-        let verified = root.verify_signature(algorithm, message.as_bytes(), signature.as_bytes());
-        verified.is_ok()
-    })
+    root.has_signed(message.as_bytes(), signature.to_der().as_bytes())
 }

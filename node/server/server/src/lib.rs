@@ -50,6 +50,8 @@ pub enum StartError {
 /// A running node.
 pub struct Running {
     pub handle: Handle,
+    /// The memory that requests have reserved.
+    pub budget: Budget,
     /// Groups besides the control group.
     pub groups: Groups,
     /// None without a listener for Kafka clients.
@@ -132,6 +134,7 @@ pub async fn start_with_remote(
     })?;
     let memory_bytes = config.limits.memory_bytes_or(rt::budget::DEFAULT_BYTES);
     let budget = Budget::new(&env.clock, memory_bytes);
+    let reserved = budget.clone();
     let http_listener = listen("HTTP listener (listen.http)", &config.listen.http).await?;
     let kafka_listener = match &config.listen.kafka {
         Some(address) => Some(listen("Kafka listener (listen.kafka)", address).await?),
@@ -296,6 +299,7 @@ pub async fn start_with_remote(
         drop(exit_sender.send(replica.run().await));
     });
     Ok(Running {
+        budget: reserved,
         handle,
         groups,
         broker,
