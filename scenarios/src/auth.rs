@@ -35,7 +35,7 @@ impl Scenario {
 
     /// Whether all clients of a run can have credentials.
     fn supports_auth(&self) -> bool {
-        !self.has_operator_script() && !self.workload.streams
+        !self.has_operator_script()
     }
 
     /// What does not fit the auth mode.
@@ -47,9 +47,7 @@ impl Scenario {
             )
         };
         if self.has_auth() && !self.supports_auth() {
-            return Some(
-                "clients of streams, sites and procedures have no credentials: auth must be off",
-            );
+            return Some("clients of sites and procedures have no credentials: auth must be off");
         }
         (self.step.iter().any(needs_auth) && !self.requires_auth())
             .then_some("a step needs certificates: set cluster.auth = \"required\"")
@@ -71,6 +69,6 @@ mod tests {
         let required = "[cluster]\nauth = \"required\"\n";
         assert!(Scenario::parse(&format!("{required}{step}")).is_ok());
         let streams = format!("{required}[workload]\nstreams = true\n");
-        assert!(problem(&streams).contains("no credentials"));
+        assert!(Scenario::parse(&streams).is_ok());
     }
 }

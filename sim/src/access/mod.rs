@@ -141,7 +141,6 @@ pub(crate) fn apply_override(plan: &mut Plan) {
         && !plan.machines
     {
         plan.auth = auth == Auth::Required;
-        plan.streams &= !plan.auth;
         plan.etcd &= !plan.auth;
     }
 }

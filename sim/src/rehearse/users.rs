@@ -193,12 +193,7 @@ impl Users {
     }
 
     fn kafka_client(&self) -> streams::client::Client {
-        let brokers = self
-            .cluster
-            .manager_names()
-            .iter()
-            .map(|it| crate::streams::address(it))
-            .collect();
+        let brokers = crate::streams::locator(&self.cluster, self.cluster.manager_names());
         let distance = self
             .cluster
             .plan

@@ -33,7 +33,7 @@ const STREAMS: f64 = 0.2;
 const ETCD: f64 = 0.15;
 /// Share of runs in which managers of two versions meet.
 const TWO_VERSIONS: f64 = 0.25;
-/// Share of runs without streams, etcd and sites in which the cluster requires authentication.
+/// Share of runs without etcd and sites in which the cluster requires authentication.
 const AUTH: f64 = 0.18;
 /// Share of short runs in which a minority of the managers stays broken for a while.
 const MAJORITY: f64 = 0.03;
@@ -307,7 +307,7 @@ impl Plan {
             let rarer = if scenario.short { rarer_if_short } else { 1.0 };
             drawn <= EXTRAS_DURATION_MAX && draw_apart(name, share / rarer)
         };
-        // Clients of Kafka and etcd have no credentials.
+        // Scenarios about authentication let weeks pass, which retention would notice.
         let may_draw_clients = workers == 0 && !scenario.has_auth();
         let streams = scenario.workload.streams
             || generated.streams.is_some()
@@ -319,7 +319,7 @@ impl Plan {
             generated.keys.is_some() || may_draw_clients && draw_extra("plan.etcd", ETCD, 2.0);
         let auth = machines
             || scenario.requires_auth()
-            || scenario.may_draw_auth() && !streams && !etcd && draw_extra("plan.auth", AUTH, 4.0);
+            || scenario.may_draw_auth() && !etcd && draw_extra("plan.auth", AUTH, 4.0);
         Plan {
             nodes,
             workers,

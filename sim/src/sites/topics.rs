@@ -175,11 +175,11 @@ async fn transact(pair: Pair, site: usize) {
         shared.get_or_insert_with(new).clone()
     };
     let names = pair.sites[site].manager_names();
-    let seeds = names.iter().map(|name| crate::streams::address(name));
+    let locator = crate::streams::locator(&pair.sites[site], names);
     let (env, state) = (pair.world.env(&name, NoJournal), pair.clone());
     let mut producer = TransactionalProducer {
         rng: pair.world.stream(&name),
-        client: workloads::streams::client::Client::new(&env, name, seeds.collect(), TIMEOUT),
+        client: workloads::streams::client::Client::new(&env, name, locator, TIMEOUT),
         recorder,
         next: RecordId {
             producer: site as u32,

@@ -40,7 +40,7 @@ use topics::Partition;
 use workloads::check;
 use workloads::salt::Salted;
 use workloads::streams::admin::Admin;
-use workloads::streams::client::Client;
+use workloads::streams::client::{Bootstrap, Client, Locator, PORT};
 use workloads::streams::committed::CommittedReader;
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish;
@@ -51,8 +51,6 @@ use workloads::streams::member::Member;
 use workloads::streams::producer::Producer;
 use workloads::streams::transactional::{PARTITIONS, TOPIC, TransactionalProducer};
 
-/// Port of the listener for Kafka clients.
-const PORT: u16 = 9092;
 /// How long a client waits for an answer.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time until a partition accepts a record after all faults.
@@ -77,6 +75,15 @@ pub fn address(name: &str) -> String {
     format!("{name}:{PORT}")
 }
 
+/// Leads clients to `hosts`, with the credentials that the operator has at that time.
+pub(crate) fn locator(cluster: &Cluster, hosts: Vec<String>) -> Locator {
+    let access = cluster.access.clone();
+    Arc::new(move || Bootstrap {
+        hosts: hosts.clone(),
+        options: access.client_options(),
+    })
+}
+
 fn is_done(done: &Arc<AtomicBool>) -> impl Fn() -> bool + use<> {
     let done = Arc::clone(done);
     move || done.load(Ordering::Relaxed)
@@ -86,8 +93,7 @@ fn is_done(done: &Arc<AtomicBool>) -> impl Fn() -> bool + use<> {
 pub struct StreamClients {
     pub(crate) recorder: StreamRecorder,
     cluster: Cluster,
-    /// Managers that clients know from the start.
-    seeds: Vec<String>,
+    locator: Locator,
     rng: Salted,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -109,7 +115,7 @@ impl StreamClients {
         StreamClients {
             recorder: StreamRecorder::new(move || clock.now()),
             cluster: cluster.clone(),
-            seeds: managers.iter().map(|name| address(name)).collect(),
+            locator: locator(cluster, managers.to_vec()),
             rng: cluster.world.stream("streams"),
             tasks: Vec::new(),
         }
@@ -260,7 +266,7 @@ impl StreamClients {
     fn client(&self, host: &str) -> (Client, Salted) {
         self.cluster.world.network.add_host(host);
         let env = self.cluster.world.env(host, NoJournal);
-        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), CLIENT_TIMEOUT);
+        let client = Client::new(&env, host.to_owned(), self.locator.clone(), CLIENT_TIMEOUT);
         (client, Salted::new(&env.rngs, "actions"))
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use topics::Partition;
 use workloads::nemesis::{FaultLog, Period};
 use workloads::salt::Salted;
-use workloads::streams::client::Client;
+use workloads::streams::client::{Client, Locator};
 use workloads::streams::history::{StreamRecorder, TopicPartition};
 use workloads::streams::load;
 use workloads::streams::measures::{MEASURES, Observations, ReplicaSample};
@@ -39,7 +39,7 @@ const PROBER: u32 = 20;
 pub struct StreamObserver {
     pub(super) cluster: Cluster,
     pub(super) recorder: StreamRecorder,
-    seeds: Vec<String>,
+    locator: Locator,
     seen: Arc<Mutex<Observations>>,
     is_finished: Arc<AtomicBool>,
 }
@@ -50,7 +50,7 @@ impl StreamClients {
         let observer = StreamObserver {
             cluster: self.cluster.clone(),
             recorder: self.recorder.clone(),
-            seeds: self.seeds.clone(),
+            locator: self.locator.clone(),
             seen: Arc::default(),
             is_finished: Arc::default(),
         };
@@ -142,7 +142,7 @@ impl StreamObserver {
     pub(super) fn client(&self, host: &str, timeout: Duration) -> (Client, Salted) {
         self.cluster.world.network.add_host(host);
         let env = self.cluster.world.env(host, NoJournal);
-        let client = Client::new(&env, host.to_owned(), self.seeds.clone(), timeout);
+        let client = Client::new(&env, host.to_owned(), self.locator.clone(), timeout);
         (client, Salted::new(&env.rngs, "actions"))
     }
 

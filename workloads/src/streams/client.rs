@@ -6,19 +6,35 @@
 use super::history::TopicPartition;
 use bytes::Bytes;
 use kafka::apis::{
-    API_VERSIONS, Api, FETCH, METADATA, OFFSET_COMMIT, OFFSET_FETCH, PRODUCE, TXN_OFFSET_COMMIT,
+    API_VERSIONS, Api, FETCH, METADATA, OFFSET_COMMIT, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE,
+    SASL_HANDSHAKE, TXN_OFFSET_COMMIT,
 };
-use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use kafka::messages::cluster::*;
 use kafka::wire::{Reader, Wire, Writer};
 use rt::{Clock, Env, Net, Stream};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
 use stream::topics::TopicId;
+use tls::{Expected, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Longest answer that a client accepts, bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// Port of the listener for Kafka clients.
+pub const PORT: u16 = 9092;
+
+/// What a client is configured with.
+pub struct Bootstrap {
+    pub hosts: Vec<String>,
+    /// With a CA, connections use TLS. With an API key too, they log in with SASL.
+    pub options: client::Options,
+}
+
+/// Is asked for each new connection, so that clients can follow a restore or a failover.
+pub type Locator = Arc<dyn Fn() -> Bootstrap + Send + Sync>;
 
 /// Why a request has no answer. It may have been executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +60,8 @@ pub struct Client {
     pub name: String,
     pub clock: Clock,
     net: Net,
-    /// Addresses that the client knows from the start.
-    seeds: Vec<String>,
+    tls: Tls,
+    pub locator: Locator,
     /// Counts the requests for metadata, which go to the brokers in turn.
     turn: usize,
     /// Longest wait for an answer.
@@ -60,12 +76,13 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(env: &Env, name: String, seeds: Vec<String>, timeout: Duration) -> Client {
+    pub fn new(env: &Env, name: String, locator: Locator, timeout: Duration) -> Client {
         Client {
             name,
             clock: env.clock.clone(),
             net: env.net.clone(),
-            seeds,
+            tls: Tls::new(env.clock.clone(), Arc::new(|_: &_| false)),
+            locator,
             turn: 0,
             uses_ids: false,
             commits_by_id: false,
@@ -142,37 +159,56 @@ impl Client {
 
     async fn try_send(&mut self, address: &str, key: i16, request: &impl Wire) -> Option<()> {
         if !self.connections.contains_key(address) {
-            let stream = self.net.connect(address).await.ok()?;
-            let connection = Connection {
-                stream,
-                sent: 0,
-                received: 0,
-            };
+            let connection = self.connect(address).await?;
             self.connections.insert(address.to_owned(), connection);
         }
         let version = self.version(key);
         let connection = self.connections.get_mut(address)?;
-        connection.sent += 1;
-        let api = Api::find(key)?;
-        let mut out = Writer::new(version, false);
-        0_i32.write(&mut out);
-        key.write(&mut out);
-        version.write(&mut out);
-        connection.sent.write(&mut out);
-        self.name.clone().write(&mut out);
-        out.is_flexible = api.is_flexible(version);
-        out.no_tags();
-        request.write(&mut out);
-        let length = i32::try_from(out.bytes.len() - 4).ok()?;
-        out.bytes[..4].copy_from_slice(&length.to_be_bytes());
-        connection.stream.write_all(&out.bytes).await.ok()?;
-        connection.stream.flush().await.ok()
+        send(connection, &self.name, key, version, request).await
+    }
+
+    async fn connect(&mut self, address: &str) -> Option<Connection> {
+        let options = (self.locator)().options;
+        let mut stream = self.net.connect(address).await.ok()?;
+        if let Some(authority) = options.authority {
+            (stream, _) = self
+                .tls
+                .connect(stream, Expected::Authority(authority))
+                .await
+                .ok()?;
+        }
+        let mut connection = Connection {
+            stream,
+            sent: 0,
+            received: 0,
+        };
+        let Some(key) = options.authority.and(options.api_key) else {
+            return Some(connection);
+        };
+        let id = key
+            .0
+            .strip_prefix("swk-")
+            .and_then(|rest| rest.split('-').next());
+        let handshake = SaslHandshakeRequest {
+            mechanism: "PLAIN".to_owned(),
+        };
+        let auth_bytes = format!("\0{}\0{}", id.unwrap_or("root"), key.0).into();
+        let login = SaslAuthenticateRequest { auth_bytes };
+        send(&mut connection, &self.name, SASL_HANDSHAKE, 1, &handshake).await?;
+        send(&mut connection, &self.name, SASL_AUTHENTICATE, 2, &login).await?;
+        receive::<SaslHandshakeResponse>(&mut connection, SASL_HANDSHAKE, 1).await?;
+        let response: SaslAuthenticateResponse =
+            receive(&mut connection, SASL_AUTHENTICATE, 2).await?;
+        (response.error_code == 0).then_some(connection)
     }
 
     /// Asks the next broker for the leaders of these topics, or of all topics for none.
     pub async fn refresh(&mut self, topics: &[String]) -> Result<MetadataResponse, NoAnswer> {
-        let known = self.brokers.values().chain(&self.seeds);
-        let known: Vec<String> = known.cloned().collect();
+        let seeds = (self.locator)()
+            .hosts
+            .into_iter()
+            .map(|host| format!("{host}:{PORT}"));
+        let known = Vec::from_iter(self.brokers.values().cloned().chain(seeds));
         self.turn += 1;
         let address = known[self.turn % known.len()].clone();
         let names = topics.iter().map(|name| MetadataRequestTopic::named(name));
@@ -238,6 +274,29 @@ impl Client {
     pub fn broker(&self, node: i32) -> Option<String> {
         self.brokers.get(&node).cloned()
     }
+}
+
+async fn send(
+    connection: &mut Connection,
+    name: &str,
+    key: i16,
+    version: i16,
+    request: &impl Wire,
+) -> Option<()> {
+    connection.sent += 1;
+    let mut out = Writer::new(version, false);
+    0_i32.write(&mut out);
+    key.write(&mut out);
+    version.write(&mut out);
+    connection.sent.write(&mut out);
+    name.to_owned().write(&mut out);
+    out.is_flexible = Api::find(key)?.is_flexible(version);
+    out.no_tags();
+    request.write(&mut out);
+    let length = i32::try_from(out.bytes.len() - 4).ok()?;
+    out.bytes[..4].copy_from_slice(&length.to_be_bytes());
+    connection.stream.write_all(&out.bytes).await.ok()?;
+    connection.stream.flush().await.ok()
 }
 
 async fn receive<A: Wire>(connection: &mut Connection, key: i16, version: i16) -> Option<A> {
