@@ -30,12 +30,7 @@ impl Scenario {
 
     /// Whether each seed decides the auth mode.
     pub fn may_draw_auth(&self) -> bool {
-        self.cluster.auth.is_none() && self.supports_auth() && !self.has_auth()
-    }
-
-    /// Whether all clients of a run can have credentials.
-    fn supports_auth(&self) -> bool {
-        !self.has_operator_script()
+        self.cluster.auth.is_none() && !self.has_auth()
     }
 
     /// What does not fit the auth mode.
@@ -46,9 +41,6 @@ impl Scenario {
                 Action::StealCertificate { .. } | Action::WithholdTokens { .. }
             )
         };
-        if self.has_auth() && !self.supports_auth() {
-            return Some("clients of sites and procedures have no credentials: auth must be off");
-        }
         (self.step.iter().any(needs_auth) && !self.requires_auth())
             .then_some("a step needs certificates: set cluster.auth = \"required\"")
     }

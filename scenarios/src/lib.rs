@@ -113,6 +113,10 @@ pub struct Scenario {
     /// What an operator sees.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub symptoms: String,
+    /// The condition of `cluster health` that the page must show, such as `no_leader`. Without one,
+    /// the page shows no health report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
     /// What the cluster does, and why.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub what_happens: String,
@@ -317,6 +321,10 @@ pub struct Generated {
     pub services: f64,
     /// All operations of the API, with varied permissions and invalid values.
     pub api: f64,
+    /// Backups to a storage that fails, and a restore at the end.
+    pub backups: f64,
+    /// A standby site, which takes over at the end.
+    pub standby: f64,
     /// Whether some seeds have more than a few clients and objects.
     pub scales: bool,
 }
@@ -343,15 +351,18 @@ pub struct Expectation {
     /// If set, applies only to runs with this profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
-    /// Maximum for any run.
+    /// Maximum for any run: a promise. Latencies that depend on luck get a quantile instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<f64>,
     /// Minimum for any run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<f64>,
-    /// Maximum median over the runs of a handbook page.
+    /// Maximum median over the runs of a sweep, and of a handbook page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub median_max: Option<f64>,
+    /// The same for the 99th percentile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub p99_max: Option<f64>,
     /// Unit on the page: `ms`, `writes`, ...
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub unit: String,
@@ -370,6 +381,14 @@ impl Expectation {
     /// Whether it has only a minimum, so that the smallest value is the worst.
     pub fn is_minimum(&self) -> bool {
         self.max.is_none() && self.min.is_some()
+    }
+
+    /// Its bounds for quantiles: the name, the share of runs that may exceed it, and the bound.
+    pub fn quantiles(&self) -> impl Iterator<Item = (&'static str, f64, f64)> {
+        let median = self.median_max.map(|bound| ("median", 0.5, bound));
+        median
+            .into_iter()
+            .chain(self.p99_max.map(|bound| ("99th percentile", 0.01, bound)))
     }
 
     /// The key of the measured value: `measure`, `measure@label` or `measure@label of service`.
@@ -529,7 +548,7 @@ impl Scenario {
             }
             if expectation.max.is_none()
                 && expectation.min.is_none()
-                && expectation.median_max.is_none()
+                && expectation.quantiles().next().is_none()
             {
                 return wrong(format!("expectation {} has no bound", expectation.id));
             }
@@ -539,6 +558,8 @@ impl Scenario {
             streams,
             services,
             api,
+            backups,
+            standby,
             ..
         } = self.workload.generated;
         let shares = [
@@ -548,6 +569,8 @@ impl Scenario {
             streams,
             services,
             api,
+            backups,
+            standby,
         ];
         if let Some(share) = shares.iter().find(|share| !(0.0..=1.0).contains(*share)) {
             return wrong(format!("a share of seeds must be 0 to 1, not {share}"));

@@ -25,6 +25,7 @@ pub mod nemesis;
 pub mod oracle;
 pub mod planted;
 pub mod procedure;
+mod recovery;
 pub mod rehearse;
 pub mod run;
 pub mod sites;

@@ -87,6 +87,10 @@ impl Access {
         }
     }
 
+    pub(crate) fn log_in_as(&self, other: &Access) {
+        self.lock().variables = other.variables();
+    }
+
     pub(crate) fn log_in(&self, key: &str, authority: &str) {
         self.set(API_KEY, key);
         self.set(AUTHORITY, authority);

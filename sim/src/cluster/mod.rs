@@ -12,6 +12,7 @@ pub mod levels;
 pub mod operator;
 mod processes;
 pub(crate) mod setup;
+pub(crate) mod shell;
 
 pub use processes::{NodeKind, ProcessName};
 
@@ -26,7 +27,7 @@ use crate::env::world::SimWorld;
 use crate::keys::key_history::KeyHistory;
 use crate::oracle::fleet::FleetObserver;
 use crate::oracle::frames;
-use crate::oracle::polls::PollCounter;
+use crate::oracle::idle::Resources;
 use crate::planted::{BugInjector, SharedExecutor};
 use crate::run::plan::Plan;
 use crate::trace::timeline::State;
@@ -84,6 +85,9 @@ pub struct Cluster {
     /// The versions of the managers.
     pub levels: Levels,
     pub access: Access,
+    /// Its standby, and the cluster that was restored from its backups.
+    pub(crate) copies: Arc<Mutex<Vec<Cluster>>>,
+    pub(crate) resources: Resources,
 }
 
 impl Cluster {
@@ -117,6 +121,8 @@ impl Cluster {
             lying_disks: Arc::default(),
             levels: Levels::new(plan),
             access: Access::default(),
+            copies: Arc::default(),
+            resources: Resources::default(),
         };
         cluster.recorder.follow_services(&cluster);
         if plan.machines {
@@ -174,7 +180,9 @@ impl Cluster {
         let (to_handle, to_exited) = (Arc::clone(&handle), Arc::clone(&exited));
         let newest = Arc::new(Mutex::new(Some(config.clone())));
         let (to_config, acme) = (Arc::clone(&newest), crate::traffic::authority::of(self));
+        let resources = self.resources.clone();
         let init = move || {
+            let resources = resources.clone();
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());
             let (injector, observer) = (injector.clone(), observer.clone());
             let (groups, acme) = (groups.clone(), acme.clone());
@@ -195,12 +203,13 @@ impl Cluster {
                 env.io_threads = rt::IoThreads::new(io_threads);
                 env.net = frames::with_frame_reader(env.net, &place, &recorder);
                 env.processes = world.hooks.processes(&env, &plan);
-                env.spawner = rt::tasks::Spawner::new(PollCounter::new(&place, &recorder));
+                env.spawner = resources.spawner(ProcessName::manager(&place), &place, &recorder);
                 let env = match injector {
                     Some(injector) => injector.manager_env(&place, env),
                     None => env,
                 };
                 let tell = |running: &server::Running| {
+                    resources.set_budget(&place, &running.budget);
                     acme.inspect(|acme| running.order_certificates(Arc::clone(acme)));
                     if let Some(observer) = observer {
                         let states = running.handle.subscribe_cluster();
@@ -488,7 +497,7 @@ impl Cluster {
 }
 
 /// Locks shared state.
-fn locked<T>(place: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(place: &Mutex<T>) -> MutexGuard<'_, T> {
     place
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -515,6 +524,8 @@ async fn run_manager(
     match starting.await {
         Ok(running) => {
             tell(&running);
+            // The supervisor starts it again.
+            running.handle.allow_restart();
             set_shared(&handle, Some(running.handle.clone()));
             let ended = running.ended().await;
             let code = u8::from(ended.poisoned);

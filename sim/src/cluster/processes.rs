@@ -42,7 +42,7 @@ impl NodeKind {
         format!("{host}/{}", self.dir())
     }
 
-    fn owner(self) -> Owner {
+    pub(crate) fn owner(self) -> Owner {
         match self {
             NodeKind::Manager => Owner::Main,
             NodeKind::Worker => Owner::Worker,
@@ -287,6 +287,16 @@ impl Cluster {
 
     /// Stops everything, so that nothing outlives the run.
     pub async fn stop_all(&self) {
+        for copy in std::mem::take(&mut *super::locked(&self.copies)) {
+            copy.kill_all();
+            self.recorder.absorb(&copy.recorder);
+        }
+        self.kill_all();
+        self.world.network.shutdown();
+        madsim::time::sleep(Duration::from_millis(2)).await;
+    }
+
+    fn kill_all(&self) {
         let all = Vec::from_iter(self.lock().values().map(|slot| slot.task_node));
         for name in self.all_names() {
             simdisk::disk(&name).freeze();
@@ -297,8 +307,6 @@ impl Cluster {
         if let Some(home) = &self.tasks_node {
             self.executor.kill(home.id());
         }
-        self.world.network.shutdown();
-        madsim::time::sleep(Duration::from_millis(2)).await;
     }
 
     /// What the trace calls a process: the name of its machine, unless a manager has that.

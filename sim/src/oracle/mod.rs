@@ -14,6 +14,7 @@ pub mod durable_logs;
 pub mod fleet;
 pub mod frames;
 pub mod health;
+pub(crate) mod idle;
 pub mod leader_watch;
 pub mod leadership;
 pub mod majority;

@@ -3,13 +3,14 @@
 //! A poll takes 50 to 100 ns of virtual time. So a retry without a pause ends by itself in a run,
 //! and no other checker notices it, although it would occupy a core of a real machine.
 
+use crate::cluster::locked;
 use crate::trace::Recorder;
 use rt::net::BoxFuture;
 use rt::tasks::SpawnerDriver;
 use std::collections::BTreeMap;
 use std::panic::Location;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Most polls of one process within a virtual second. The busiest scenario needs about 75,000.
@@ -41,6 +42,19 @@ struct Shared {
     recorder: Recorder,
     polls: AtomicU64,
     second: Mutex<Second>,
+    alive: Mutex<TaskCounts>,
+}
+
+/// Numbers of tasks, by the place where they were started.
+pub(crate) type TaskCounts = BTreeMap<&'static Location<'static>, usize>;
+
+/// Counts a task until it is dropped.
+struct Alive(Arc<Shared>, &'static Location<'static>);
+
+impl Drop for Alive {
+    fn drop(&mut self) {
+        *locked(&self.0.alive).entry(self.1).or_default() -= 1;
+    }
 }
 
 /// The samples of the current second.
@@ -62,7 +76,13 @@ impl PollCounter {
             recorder: recorder.clone(),
             polls: AtomicU64::new(0),
             second: Mutex::default(),
+            alive: Mutex::default(),
         }))
+    }
+
+    /// The tasks that have not ended.
+    pub(crate) fn alive(&self) -> TaskCounts {
+        locked(&self.0.alive).clone()
     }
 }
 
@@ -72,8 +92,10 @@ impl SpawnerDriver for PollCounter {
         mut work: BoxFuture<'static, ()>,
         place: &'static Location<'static>,
     ) -> BoxFuture<'static, ()> {
-        let shared = Arc::clone(&self.0);
+        *locked(&self.0.alive).entry(place).or_default() += 1;
+        let alive = Alive(Arc::clone(&self.0), place);
         Box::pin(std::future::poll_fn(move |context| {
+            let Alive(shared, _) = &alive;
             crate::run::branch::take_due();
             increment(&POLLS);
             if increment(&shared.polls).is_multiple_of(SAMPLE_EVERY) {
@@ -95,7 +117,7 @@ fn increment(counter: &AtomicU64) -> u64 {
 impl Shared {
     fn sample(&self, place: &'static Location<'static>) {
         let now = self.recorder.now();
-        let mut second = self.second.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut second = locked(&self.second);
         if now - second.began >= Duration::from_secs(1) {
             (second.began, second.samples) = (now, 0);
             second.by_task.clear();

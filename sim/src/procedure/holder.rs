@@ -97,7 +97,7 @@ fn connect(run: &Run, host: &str, tasks: &TaskGroup) -> Client {
     let options = Options {
         timeout: Duration::from_secs(5),
         sessions: false,
-        ..Options::default()
+        ..run.cluster.access.client_options()
     };
     let names = run.cluster.manager_names();
     let endpoints = names.iter().map(|name| format!("{name}:8001")).collect();

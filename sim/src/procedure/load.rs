@@ -86,7 +86,7 @@ async fn write_repeatedly(run: Run, load: Load, host: String, managers: Vec<Stri
     let options = Options {
         timeout: TIMEOUT,
         follow_leader: managers == run.cluster.manager_names(),
-        ..Options::default()
+        ..run.cluster.access.client_options()
     };
     let endpoints = managers.iter().map(|name| format!("{name}:8001")).collect();
     let env = run.cluster.world.env(&host, NoJournal);

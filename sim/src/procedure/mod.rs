@@ -1,7 +1,7 @@
 //! A run in which an operator follows a procedure with the production command line: a restore, a
 //! forced recovery, a rolling restart, an upgrade or an automatic repair.
 //!
-//! Reading order: [`simulate`], here; `operator`, the commands; `storage`, the backups; `load` and
+//! Reading order: [`simulate`], here; `operator`, the commands; `load` and
 //! `holder`, the clients; the procedures in `restore`, `recover`, `restart` and `repair`;
 //! `new_cluster`, the steps after a restore; `files`, copies of data directories; `checks`; `bugs`,
 //! planted ones.
@@ -14,13 +14,12 @@ mod files;
 mod holder;
 mod load;
 mod new_cluster;
-pub(crate) mod operator;
+mod operator;
 mod recover;
 mod repair;
 mod restart;
 mod restore;
 pub mod script;
-pub(crate) mod storage;
 
 pub(crate) use checks::read_keys;
 
@@ -115,7 +114,6 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
 impl Run {
     async fn carry_out(&self, procedure: Procedure) -> Result<(), Failure> {
         crate::workers::start(&self.cluster, &self.cluster.plan).await;
-        operator::prepare()?;
         self.progress().timeline.start_us = micros(self.now());
         let load = load::Load::start(self, "c", &self.cluster.manager_names());
         if !matches!(

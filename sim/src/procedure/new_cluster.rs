@@ -3,8 +3,8 @@
 
 use super::checks::{self, Promise};
 use super::load::{Load, Write};
-use super::operator::Printed;
 use super::{Run, bugs, holder};
+use crate::cluster::shell::Printed;
 use crate::trace::Level;
 use base::types::{Index, NodeId, Role};
 use handle::Status;
@@ -47,9 +47,8 @@ impl Run {
 
     /// Gives the machine of a stopped manager an empty disk.
     pub(super) fn replace_disk(&self, name: &str) {
-        simdisk::disk(name).wipe();
+        self.cluster.erase_manager(name);
         simdisk::disk(name).power_on();
-        self.recorder.clear_id(name);
         self.recorder.log(name, Level::Story, "gets an EMPTY disk");
     }
 

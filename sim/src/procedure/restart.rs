@@ -173,11 +173,7 @@ async fn one_at_a_time(
 ) -> Result<(), Failure> {
     let watch = async {
         loop {
-            let names = run.cluster.manager_names();
-            // As the program does for each process. Here the supervisor starts it again.
-            let handles = names.iter().filter_map(|name| run.cluster.handle(name));
-            handles.for_each(|handle| handle.allow_restart());
-            let mut down = names;
+            let mut down = run.cluster.manager_names();
             down.retain(|name| {
                 let condition = run
                     .cluster

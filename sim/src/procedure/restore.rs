@@ -3,8 +3,8 @@
 use super::checks::{self, Promise};
 use super::load::Load;
 use super::new_cluster::{NewCluster, OldCluster};
-use super::operator::{KEY_FILE, STORAGE, TERMINATED};
 use super::{Run, bugs, files};
+use crate::cluster::shell::{KEY_FILE, STORAGE, TERMINATED};
 use crate::run::report::Report;
 use crate::streams::{CLIENT_TIMEOUT, StreamClients};
 use crate::workers;

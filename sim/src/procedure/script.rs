@@ -8,7 +8,7 @@ use crate::cluster::operator::HOST;
 use crate::cluster::{Cluster, setup};
 use crate::env::world::SimWorld;
 use crate::nemesis::{CommandRun, Faults, Schedule};
-use crate::procedure::storage::MemoryStorage;
+use crate::recovery::storage::MemoryStorage;
 use crate::run::plan::{Plan, PlannedStep};
 use crate::run::report::Report;
 use crate::run::set_limits;

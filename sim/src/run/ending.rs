@@ -9,6 +9,7 @@ use super::report::Report;
 use crate::cluster::Cluster;
 use crate::nemesis::Faults;
 use crate::oracle::majority;
+use crate::recovery::Copy;
 use futures::future::{LocalBoxFuture, join_all};
 use madsim::time::{sleep, timeout};
 use scenarios::{Failure, failure};
@@ -38,6 +39,16 @@ pub(crate) trait Workload {
 
     /// Reads and keeps the final state. After an error, all workloads settle and read again.
     fn snapshot(&mut self) -> Attempt<'_> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Turns what it has copied of the cluster into another one. Called once, after the snapshot.
+    fn copy(&mut self) -> Option<LocalBoxFuture<'_, Result<Copy, Failure>>> {
+        None
+    }
+
+    /// Reads and keeps the state of such a copy, to be judged with the snapshot.
+    fn audit<'a>(&'a mut self, _copy: &'a Copy) -> Attempt<'a> {
         Box::pin(async { Ok(()) })
     }
 
@@ -104,7 +115,17 @@ impl Ending<'_> {
             }
             Ok(())
         })
-        .await
+        .await?;
+        for index in 0..workloads.len() {
+            let Some(copying) = workloads[index].copy() else {
+                continue;
+            };
+            let copy = copying.await?;
+            for workload in &mut *workloads {
+                eventually(async || workload.audit(&copy).await).await?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, setup};
 use crate::env::world::SimWorld;
 use crate::keys::Keys;
 use crate::nemesis::{Faults, Schedule};
-use crate::oracle::{checks, health};
+use crate::oracle::{checks, health, idle};
 use crate::streams::workload::Streams;
 use crate::trace::details::Details;
 use crate::trace::monitoring::Monitor;
@@ -181,6 +181,10 @@ pub(crate) async fn set_limits(cluster: &Cluster) {
 /// Runs the workloads under the faults of the plan, and then the [`ending`].
 async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     let (recorder, done) = (&cluster.recorder, Arc::new(AtomicBool::new(false)));
+    let copiers = match crate::recovery::start(cluster, &done).await {
+        Ok(copiers) => copiers,
+        Err(failure) => return recorder.fail(failure),
+    };
     let start = recorder.now();
     let supervisor = madsim::task::spawn(supervise(cluster.clone()));
     let key_history = recorder.read(|recorded| recorded.clients.clone());
@@ -201,6 +205,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     }
     workloads.push(Box::new(Keys::start(cluster, &done)));
     workloads.push(Box::new(health::Health::start(cluster, clients)));
+    workloads.extend(copiers);
 
     let faults = Faults::new(
         cluster.clone(),
@@ -219,6 +224,11 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     };
     ending.run(&faults, workloads, report).await;
     crate::access::finish(cluster, report).await;
+    if recorder.read(|recorded| recorded.failures.is_empty())
+        && let Err(leak) = idle::check(cluster).await
+    {
+        recorder.fail(leak);
+    }
     supervisor.abort();
 
     report.commands = faults.commands();

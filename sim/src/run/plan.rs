@@ -17,6 +17,11 @@ use workloads::sampling::{self, SHARES, share, whole_number};
 pub use workloads::sampling::{PlannedStep, seconds};
 use workloads::swarm::Scale;
 
+/// The figures of the handbook come from the seeds up to this one. In a scenario with a page, they
+/// draw no settings, so that its times are those of a user's cluster.
+pub const PAGE_SEED_MAX: u64 = 2_000;
+pub const DEFAULT_PROFILE: &str = "edge";
+
 /// Smallest window of streams between nodes if clients write large batches.
 const LARGE_WINDOW_BYTES: usize = 1 << 20;
 /// Window of streams if clients swap large values: one value fills it, but it is no bottleneck.
@@ -126,6 +131,8 @@ pub struct Generated {
     pub streams: Option<Scale>,
     pub services: Option<Scale>,
     pub api: Option<Scale>,
+    pub backups: bool,
+    pub standby: bool,
 }
 
 impl Generated {
@@ -143,6 +150,8 @@ impl Generated {
             streams: draw(shares.streams),
             services: draw(shares.services).filter(|_| has_workers),
             api: draw(shares.api),
+            backups: draw(shares.backups).is_some(),
+            standby: draw(shares.standby).is_some(),
         }
     }
 }
@@ -252,7 +261,10 @@ impl Plan {
     }
 
     pub fn draw(scenario: &Scenario, seed: u64, rng: &mut ChaCha8Rng) -> Plan {
-        let drawn = random::draw(scenario, rng);
+        let is_for_page =
+            scenario.handbook && !scenario.symptoms.is_empty() && seed <= PAGE_SEED_MAX;
+        let drawn = random::draw(scenario, rng)
+            .or_else(|| is_for_page.then(|| with_default_settings(scenario)));
         let scenario = drawn.as_ref().unwrap_or(scenario);
         let nodes = scenario.cluster.nodes[rng.random_range(0..scenario.cluster.nodes.len())];
         let profiles = &scenario.cluster.profiles;
@@ -329,7 +341,7 @@ impl Plan {
             knobs,
             net,
             strict_names: rng.random_bool(0.3),
-            storage_threads: draw_extra("plan.storage", STORAGE_THREADS, 2.0),
+            storage_threads: !is_for_page && draw_extra("plan.storage", STORAGE_THREADS, 2.0),
             // Both would own the groups.
             groups: !streams && !machines && draw_extra("plan.groups", GROUPS, 3.0),
             streams,
@@ -337,12 +349,18 @@ impl Plan {
             auth,
             heals_majority: scenario.short && draw_apart("plan.majority", MAJORITY),
             // Two fetches at a time, or one transaction that reads.
-            memory_bytes: if scenario.short && draw_apart("plan.memory", LITTLE_MEMORY) {
+            memory_bytes: if scenario.short
+                && !is_for_page
+                && draw_apart("plan.memory", LITTLE_MEMORY)
+            {
                 if streams { 64 << 20 } else { 4 << 20 }
             } else {
                 0
             },
-            two_versions: draw_apart("plan.versions", TWO_VERSIONS),
+            // A standby must be upgraded first; the scenarios of sites do that.
+            two_versions: !is_for_page
+                && !generated.standby
+                && draw_apart("plan.versions", TWO_VERSIONS),
             duration: drawn.max(last + Duration::from_secs(1)),
             clients: whole_number(&scenario.workload.clients, rng),
             client_config,
@@ -354,6 +372,32 @@ impl Plan {
             trial: None,
             planted_bug: None,
         }
+    }
+}
+
+/// The scenario with default knobs, on whole machines if it can run there, and with the default
+/// profile, except for those that its expectations name.
+fn with_default_settings(scenario: &Scenario) -> Scenario {
+    let mut cluster = scenario.cluster.clone();
+    (cluster.random_knobs, cluster.machines) = (0.0, cluster.machines.ceil());
+    if cluster
+        .profiles
+        .iter()
+        .any(|profile| profile == DEFAULT_PROFILE)
+    {
+        let named = Vec::from_iter(
+            scenario
+                .expect
+                .iter()
+                .flat_map(|expectation| &expectation.profile),
+        );
+        cluster
+            .profiles
+            .retain(|profile| profile == DEFAULT_PROFILE || named.contains(&profile));
+    }
+    Scenario {
+        cluster,
+        ..scenario.clone()
     }
 }
 

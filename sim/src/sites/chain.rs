@@ -26,7 +26,7 @@ pub(super) const EXPORT: &str = "north.jsonl";
 /// A clone is the same cluster.
 #[derive(Clone)]
 pub(super) struct Chain {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     state: Arc<Mutex<ChainState>>,
 }
 
@@ -50,13 +50,6 @@ impl Chain {
             cluster: Cluster::start(plan, NAME, world.clone(), recorder.for_other_cluster()),
             state: Arc::default(),
         }
-    }
-
-    /// Its part of the operator's file of contexts.
-    pub(super) fn context(&self) -> String {
-        let names = self.cluster.manager_names();
-        let endpoints = Vec::from_iter(names.iter().map(|name| format!("{name}:8001")));
-        format!("[clusters.{NAME}]\nendpoints = {endpoints:?}\n")
     }
 
     /// Makes it follow the standby, and starts its checks.

@@ -31,7 +31,7 @@ pub(super) fn start(pair: &Pair, site: usize) {
             retry: Retry::never(),
             sessions: false,
             follow_leader: false,
-            ..Options::default()
+            ..pair.sites[site].access.client_options()
         };
         let (env, tasks) = (pair.world.env(&host, NoJournal), TaskGroup::default());
         let client = Client::with_options(&env, &tasks, pair.endpoints(site), options);

@@ -2,11 +2,10 @@
 
 use super::bugs::SiteBug;
 use super::{LEASE, NAMES, Pair, topics, witness};
-use crate::cluster::operator::{HOST, NoJournal, OutputBuffer};
+use crate::cluster::operator::HOST;
+use crate::cluster::shell::{Printed, Shell};
 use crate::trace::Level;
-use cli::{Exit, HostCommand};
 use cluster_types::site::{Failover, SiteRole};
-use rt::TaskGroup;
 use scenarios::{Failure, failure};
 
 /// Attempts of a command that an election may interrupt.
@@ -15,65 +14,32 @@ const TRIES: u32 = 3;
 impl Pair {
     /// Runs `seaworthy <line>`; returns its output, or its error.
     pub(super) async fn command(&self, line: &str) -> Result<String, Failure> {
-        let context = |site: usize| {
-            format!(
-                "[clusters.{}]\nendpoints = {:?}\n",
-                NAMES[site],
-                self.endpoints(site)
-            )
-        };
-        let third = self.chain.as_ref().map(|chain| chain.context());
-        let contexts = ([0, 1].map(context).concat() + &third.unwrap_or_default()).into_bytes();
-        let storage = self.storage.open();
-        let (env, tasks) = (self.world.env(HOST, NoJournal), TaskGroup::default());
-        let (out, err, pair) = (
-            OutputBuffer::default(),
-            OutputBuffer::default(),
-            self.clone(),
-        );
-        let context = cli::Context::new(
-            env,
-            tasks.clone(),
-            Box::new(out.clone()),
-            Box::new(err.clone()),
-        )
-        .variables([("HOME".to_owned(), "/home".to_owned())].into())
-        .reader(Box::new(move |name| {
-            if name.ends_with("contexts.toml") {
-                Ok(contexts.clone())
-            } else if name == "token" {
-                witness::token().ok_or(std::io::ErrorKind::NotFound.into())
-            } else {
-                Err(std::io::ErrorKind::NotFound.into())
-            }
-        }))
-        .with_storage(Box::new(move |_, _, _| Ok(storage.clone())))
-        .with_host(Box::new(move |command| {
-            if let HostCommand::SavePrivate { path, text } = command {
-                if let Some(chain) = pair.chain.as_ref().filter(|_| path == super::chain::EXPORT) {
-                    chain.state().export = text.0;
-                    return Box::pin(async { Ok(Exit::Ok) });
-                }
-                pair.pair_state().export = match pair.bug {
-                    Some(SiteBug::ExportWithoutDeletions) => text.0.replace("\"delete\"", "null"),
-                    Some(SiteBug::ExportWithoutOffsets) => text.0.replace("\"offset\":", "\"at\":"),
-                    _ => text.0,
-                };
-            }
-            Box::pin(async { Ok(Exit::Ok) })
-        }));
+        let third = self.chain.as_ref().map(|chain| &chain.cluster);
+        let clusters = Vec::from_iter(self.sites.iter().chain(third));
+        let shell = Shell::new(&clusters, self.storage.open())
+            .with_file("token", witness::token().unwrap_or_default());
         self.recorder
             .log(HOST, Level::Story, format!("seaworthy {line}"));
-        let args = format!("seaworthy {line}");
         let began = self.recorder.now();
-        let exit = cli::run(args.split(' ').map(str::to_owned).collect(), &context).await;
-        tasks.stop().await;
-        // The warnings about TLS are the same in every run.
-        let output = if exit == 0 {
-            out.text()
-        } else {
-            out.text() + &err.text()
-        };
+        let Printed {
+            exit,
+            text: output,
+            json: files,
+        } = shell.run(line).await;
+        if let Some((chain, text)) = self
+            .chain
+            .as_ref()
+            .zip(files[super::chain::EXPORT].as_str())
+        {
+            chain.state().export = text.to_owned();
+        }
+        if let Some(text) = files["lost.jsonl"].as_str() {
+            self.pair_state().export = match self.bug {
+                Some(SiteBug::ExportWithoutDeletions) => text.replace("\"delete\"", "null"),
+                Some(SiteBug::ExportWithoutOffsets) => text.replace("\"offset\":", "\"at\":"),
+                _ => text.to_owned(),
+            };
+        }
         self.record_command(line, began, exit, &output);
         match exit {
             0 => Ok(output),

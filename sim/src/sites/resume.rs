@@ -7,7 +7,7 @@ use crate::cluster::operator::NoJournal;
 use base::error::Code;
 use base::types::{LeaseId, Revision};
 use client::watch::WatchUpdate;
-use client::{Client, Options, Range};
+use client::{Client, Range};
 use cluster_types::site::Failover;
 use rt::TaskGroup;
 use scenarios::{Failure, failure};
@@ -37,7 +37,12 @@ pub(super) async fn check(
     }
     let host = format!("client-{}-{}", NAMES[former], pair.wall_ms());
     let (env, tasks) = (pair.world.env(&host, NoJournal), TaskGroup::default());
-    let client = Client::with_options(&env, &tasks, pair.endpoints(primary), Options::default());
+    let client = Client::with_options(
+        &env,
+        &tasks,
+        pair.endpoints(primary),
+        pair.sites[primary].access.client_options(),
+    );
     if let Some(write) = write {
         resume_watch(pair, &client, &write).await?;
     }

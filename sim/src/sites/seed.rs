@@ -2,15 +2,14 @@
 
 use super::incidents::fall_behind;
 use super::{NAMES, Pair};
-use crate::procedure::operator::{STORAGE, TEMP_DIR, prepare};
+use crate::cluster::shell::STORAGE;
 use scenarios::{Failure, failure};
 
 /// Attempts to compact the history. A primary whose lease has ended refuses that (seed 20300).
 const ATTEMPTS_MAX: usize = 5;
 
 pub(super) async fn run(pair: &Pair, standby: usize) -> Result<(), Failure> {
-    prepare()?;
-    let place = format!("{STORAGE} --temp-dir {TEMP_DIR} --context");
+    let place = format!("{STORAGE} --context");
     let create = format!(
         "backup create --without-secrets {place} {}",
         NAMES[1 - standby]

@@ -81,7 +81,7 @@ fn client(pair: &Pair, host: &str, site: usize, tasks: &TaskGroup) -> Client {
     let options = Options {
         timeout: TIMEOUT,
         sessions: false,
-        ..Options::default()
+        ..pair.sites[site].access.client_options()
     };
     let env = pair
         .world

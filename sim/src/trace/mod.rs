@@ -130,6 +130,16 @@ impl Recorder {
         Recorder::new(self.lock().text_level, self.now)
     }
 
+    /// Takes over the hash, the lines and the failures of another cluster, which has ended.
+    pub(crate) fn absorb(&self, other: &Recorder) {
+        let (mut own, mut other) = (self.lock(), other.lock());
+        own.hash.update(&other.hash.digest().to_le_bytes());
+        own.failures.extend_from_slice(other.oracle.violations());
+        own.failures.append(&mut other.failures);
+        own.lines.append(&mut other.lines);
+        own.lines.sort_by_key(|line| line.at);
+    }
+
     pub fn now(&self) -> Duration {
         (self.now)()
     }

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::cluster::operator;
 use crate::oracle::health;
 use crate::run::plan::PlannedStep;
-use scenarios::Action;
+use api_types::conditions::{ConditionKind, HealthCondition};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use workloads::clients::HistoryRecorder;
 /// A page shows one of the runs up to this seed. Only these record their events and symptoms.
 pub const SHOWN_SEED_MAX: u64 = 100;
 /// When the operator looks, milliseconds after the fault began.
-const LOOKS_MS: [u64; 5] = [400, 2_000, 8_000, 45_000, 400_000];
+const LOOKS_MS: [u64; 6] = [400, 2_000, 8_000, 32_000, 45_000, 400_000];
 
 /// One look at the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,12 +35,6 @@ pub struct Symptom {
     pub error: Option<String>,
 }
 
-impl Symptom {
-    pub fn shows_a_problem(&self) -> bool {
-        self.exit != 0 || !self.alerts.is_empty()
-    }
-}
-
 /// The symptoms of one run. Clones share them.
 #[derive(Clone)]
 pub struct Symptoms {
@@ -58,14 +52,9 @@ impl Symptoms {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last look at the first fault that showed a problem; or, without one, the longest look.
+    /// The last look at the first fault that showed the scenario's condition.
     pub fn clearest(&self) -> Option<Symptom> {
-        let rank = |symptom: &&Symptom| {
-            let began = symptom
-                .shows_a_problem()
-                .then_some(std::cmp::Reverse(symptom.began));
-            (began, symptom.exit != 0, symptom.after)
-        };
+        let rank = |symptom: &&Symptom| (std::cmp::Reverse(symptom.began), symptom.after);
         self.lock().iter().max_by_key(rank).cloned()
     }
 
@@ -77,10 +66,10 @@ impl Symptoms {
         fault: impl Future<Output = ()>,
     ) {
         let (plan, step) = (&cluster.plan, &planned.step);
-        // Steps that happen only in some runs are not what the page is about.
-        let is_main = step.chance >= 1.0 || plan.scenario.short;
-        let is_fault = step.action.is_fault() && !matches!(step.action, Action::AddManager { .. });
-        if !(plan.scenario.handbook && plan.seed <= SHOWN_SEED_MAX && is_main && is_fault) {
+        if !(plan.scenario.condition.is_some()
+            && plan.seed <= SHOWN_SEED_MAX
+            && step.action.is_fault())
+        {
             return fault.await;
         }
         let is_over = Arc::new(AtomicBool::new(false));
@@ -103,7 +92,16 @@ impl Symptoms {
             let after = cluster.recorder.now() - began;
             let command = operator::run(&cluster, "cluster health");
             let ((exit, output), answer) = futures::join!(command, health::ask(&cluster));
-            let conditions = answer.into_iter().flat_map(|answer| answer.conditions);
+            let conditions = answer.map(|answer| answer.conditions).unwrap_or_default();
+            let wanted = cluster
+                .plan
+                .scenario
+                .condition
+                .as_deref()
+                .unwrap_or_default();
+            if !shows(wanted, &conditions, &output) {
+                continue;
+            }
             let error = self.keys.read(|history| {
                 let before = |code| errors_before.get(code).copied().unwrap_or(0);
                 let errors = history.errors.iter();
@@ -120,13 +118,27 @@ impl Symptoms {
                 after,
                 exit,
                 output,
-                alerts: conditions.map(|condition| condition.alert).collect(),
+                alerts: conditions
+                    .into_iter()
+                    .map(|condition| condition.alert)
+                    .collect(),
                 error,
             };
-            // The command may have seen the cluster after the repair.
-            if exit != 0 || !is_over.load(Ordering::Relaxed) {
-                self.lock().push(symptom);
-            }
+            self.lock().push(symptom);
         }
     }
+}
+
+/// Whether both the API and the command, which may have seen another moment, show a condition.
+fn shows(wanted: &str, conditions: &[HealthCondition], output: &str) -> bool {
+    let headline = output.lines().next_back().unwrap_or_default();
+    // Also if no manager responds.
+    if wanted == ConditionKind::NoLeader.info().name {
+        return headline.starts_with("no leader");
+    }
+    // Messages have times and counts.
+    let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
+    conditions.iter().any(|condition| {
+        condition.kind.info().name == wanted && words(output).contains(&words(&condition.message))
+    })
 }

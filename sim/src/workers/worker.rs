@@ -8,7 +8,6 @@ use crate::access::join_token;
 use crate::cluster::{Cluster, ProcessName, get_shared, set_shared};
 use crate::env::io_thread::SimIoThreads;
 use crate::env::net::Owner;
-use crate::oracle::polls::PollCounter;
 use crate::planted::SharedExecutor;
 use crate::run::plan::Plan;
 use crate::trace::Level;
@@ -195,7 +194,11 @@ impl WorkerProcess {
         let io_threads = SimIoThreads::new(env.rngs.clone(), simdisk::take_debt);
         let io_threads = io_threads.with_power_check(move || !simdisk::disk(&host).is_down());
         env.io_threads = rt::IoThreads::new(io_threads);
-        env.spawner = rt::tasks::Spawner::new(PollCounter::new(&self.place(), recorder));
+        let process = ProcessName::worker(&self.name);
+        env.spawner = self
+            .cluster
+            .resources
+            .spawner(process, &self.place(), recorder);
         let process_log = self.cluster.process_log.clone();
         env.net = Net::new(LeaseTap::new(env.net.clone(), process_log, &self.name));
         let executor: SharedExecutor = Arc::new(self.machine.start_worker(env.clock.clone()));

@@ -1,12 +1,14 @@
 //! The pure parts of the handbook: statistics, charts and checks; equal runs give equal bytes.
 
 use sim::run::report::{EventLine, Report};
+use sim::trace::symptom::Symptom;
 use sim::trace::timeline::{FaultInterval, FaultKind, State, StateChange, Timeline};
 use sim_tools::handbook::figures::Figures;
 use sim_tools::handbook::page::Page;
 use sim_tools::handbook::page_data::{percentile, summarise};
 use sim_tools::handbook::tracks::{Span, tracks};
 use sim_tools::handbook::{chart, files, page};
+use std::time::Duration;
 
 fn moment(at_us: u64, place: &str, state: State) -> StateChange {
     StateChange {
@@ -70,6 +72,15 @@ fn good(scenario: &scenarios::Scenario, seed: u64, value: f64) -> Report {
         measures: scenario.expect.iter().map(measure).collect(),
         hash: format!("{seed:032x}"),
         timeline: Some(timeline),
+        symptom: Some(Symptom {
+            fault: String::new(),
+            began: Duration::ZERO,
+            after: Duration::from_secs(2),
+            exit: 7,
+            output: "1 manager needs attention".into(),
+            alerts: [].into(),
+            error: None,
+        }),
         lines: vec![
             line(900_000, "n1", "LEADS term 2"),
             line(2_000_000, "storm", "— The <network> is cut."),
@@ -92,6 +103,15 @@ fn page_of(scenario: &scenarios::Scenario, runs: Vec<Report>) -> Page {
         scenario: scenario.clone(),
         figures: page::figures(&summarise(scenario, runs).unwrap(), "cccc"),
     }
+}
+
+#[test]
+fn no_page_is_written_unless_health_showed_its_condition() {
+    let scenario = scenarios::find("lost-majority").unwrap();
+    let mut runs = runs(&scenario, 4);
+    runs.iter_mut().for_each(|run| run.symptom = None);
+    let wrong = summarise(&scenario, runs).unwrap_err();
+    assert!(wrong[0].contains("`no_leader` in no run"), "{wrong:?}");
 }
 
 #[test]

@@ -149,9 +149,10 @@ fn missing_probe_fails_only_if_chance_cannot_explain_it() {
 }
 
 #[test]
-fn median_fails_only_if_chance_cannot_explain_it() {
-    let scenario = Scenario::parse("expect = [{ measure = 'm', median_max = 5 }]").unwrap();
-    let fails = |runs, above| {
+fn quantile_fails_only_if_chance_cannot_explain_it() {
+    let fails = |bound: &str, runs, above| {
+        let text = format!("expect = [{{ measure = 'm', {bound}_max = 5 }}]");
+        let scenario = Scenario::parse(&text).unwrap();
         let measure = |report: &mut Report| {
             let value = if report.seed <= above { 6.0 } else { 5.0 };
             report.measures.insert("m".to_owned(), value);
@@ -160,8 +161,9 @@ fn median_fails_only_if_chance_cannot_explain_it() {
             .scenario_problems()
             .is_empty()
     };
-    assert!(!fails(2, 2) && !fails(1_000, 550));
-    assert!(fails(30, 30) && fails(1_000, 600));
+    assert!(!fails("median", 2, 2) && !fails("median", 1_000, 550));
+    assert!(fails("median", 30, 30) && fails("median", 1_000, 600));
+    assert!(!fails("p99", 2, 2) && !fails("p99", 1_000, 25) && fails("p99", 1_000, 35));
 }
 
 #[test]

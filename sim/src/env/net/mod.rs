@@ -37,12 +37,23 @@ pub use conn::Owner;
 pub use stream::{HostNet, SimListener, SimStream};
 pub use trace::{Counters, HostName, NetTrace, Note, Pair};
 
-use self::conn::{HostId, ProcessId};
+use self::conn::{ConnId, HostId, ProcessId, Side};
 use self::core::{Core, Shared};
 use rt::Rngs;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::sync::Arc;
+
+/// One end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Socket {
+    pub peer: HostName,
+    /// The port that was called.
+    pub port: u16,
+    pub is_accepted: bool,
+    /// Whether the peer's FIN or RST has arrived.
+    pub is_closed_by_peer: bool,
+}
 
 /// The network of one simulation. A clone is the same network.
 ///
@@ -124,6 +135,29 @@ impl Network {
 
     pub fn open_connections(&self) -> usize {
         self.shared.with(|core| core.conns.len())
+    }
+
+    pub fn hosts(&self) -> Vec<HostName> {
+        self.shared
+            .with(|core| core.hosts.iter().map(|host| host.name.clone()).collect())
+    }
+
+    /// The connected sockets that a process holds.
+    pub fn sockets(&self, host: &str, owner: Owner) -> Vec<Socket> {
+        self.on_host(host, |core, host| {
+            let ends = core.ends_of(|process| process.host == host && process.owner == owner);
+            let socket = |(id, side): (ConnId, Side)| {
+                let conn = core.conns.get(&id)?;
+                let end = &conn.ends[side.index()];
+                Some(Socket {
+                    peer: core.name(conn.host(side.peer())),
+                    port: conn.ends[Side::Callee.index()].port,
+                    is_accepted: side == Side::Callee,
+                    is_closed_by_peer: end.eof || end.error.is_some(),
+                })
+            };
+            ends.into_iter().filter_map(socket).collect()
+        })
     }
 
     /// Ends the network and its pump. Call at the end of a run, after the nodes were killed;

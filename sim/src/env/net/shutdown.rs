@@ -124,7 +124,7 @@ impl Core {
         }
     }
 
-    fn ends_of(&self, is_meant: impl Fn(ProcessId) -> bool) -> Vec<(ConnId, Side)> {
+    pub(super) fn ends_of(&self, is_meant: impl Fn(ProcessId) -> bool) -> Vec<(ConnId, Side)> {
         let sides = [Side::Caller, Side::Callee];
         let ends = self
             .conns

@@ -11,15 +11,16 @@ use crate::runner::{Job, run_all};
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use scenarios::{Costs, Scenario};
+use sim::run::plan::PAGE_SEED_MAX;
 use sim::run::report::Report;
 use sim::trace::Level;
 use sim::trace::symptom::SHOWN_SEED_MAX;
 use std::path::PathBuf;
 
 /// Each time on the page of a short scenario comes from this many runs.
-const SHORT_RUNS: usize = 1_000;
+const SHORT_RUNS: usize = 200;
 /// A short scenario is run in batches of this size until it has enough runs, or ten times as many.
-const SHORT_BATCH: u64 = 250;
+const SHORT_BATCH: u64 = 100;
 /// Runs of a script, unless they take longer than [`SCRIPT_MS`] of processor time.
 const SCRIPT_RUNS: u64 = 16;
 const SCRIPT_MS: u64 = 30_000;
@@ -32,8 +33,8 @@ pub struct HandbookArgs {
     /// Measure only the pages of these scenarios (repeatable)
     #[arg(long = "scenario", value_name = "NAME", conflicts_with = "check")]
     scenarios: Vec<String>,
-    /// Runs per page, from seed 1 [default: up to 16; 1000 for each time of a short scenario]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Runs per page, from seed 1 [default: up to 16; 200 for each time of a short scenario]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=PAGE_SEED_MAX))]
     seeds: Option<u64>,
     /// Folder of the handbook
     #[arg(long, default_value = "docs/operate/handbook")]

@@ -194,12 +194,7 @@ fn symptom(seen: &Symptom) -> String {
             fault.trim_end_matches('.')
         ),
     };
-    // Writing to a string cannot fail.
-    if seen.shows_a_problem() {
-        out += &problems("cluster health", &seen.output, seen.exit);
-    } else {
-        out.push_str(":\n\n- `seaworthy cluster health` showed no problem.");
-    }
+    out += &problems("cluster health", &seen.output, seen.exit);
     // Without its hint.
     if let Some(error) = seen.error.as_ref().and_then(|it| it.split(" (").next()) {
         write!(out, "\n- Clients of keys got errors such as `{error}`.").ok();
@@ -374,13 +369,14 @@ fn measured(model: &Page) -> String {
     out
 }
 
-/// The bounds of an expectation, which every run must meet.
+/// The bounds of an expectation.
 fn bound(expectation: &Expectation) -> String {
     let unit = expectation.unit.as_str();
     let each = [
         (expectation.max, "at most"),
         (expectation.min, "at least"),
         (expectation.median_max, "median at most"),
+        (expectation.p99_max, "99 % at most"),
     ];
     let text = each.iter().filter_map(|(bound, text)| {
         bound.map(|bound| format!("{text} {}", format_amount(bound, unit)))
@@ -438,7 +434,7 @@ fn evidence(model: &PageData, run: &Report, commit: &str) -> String {
     let topologies = model
         .topologies()
         .into_iter()
-        .map(|((nodes, profile), runs)| format!("{runs} with {nodes} nodes, profile {profile}"))
+        .map(|((nodes, profile), runs)| format!("{runs} with {nodes}, profile {profile}"))
         .collect::<Vec<String>>()
         .join("; ");
     let set = match model.scenario.cluster.down_after_ms {

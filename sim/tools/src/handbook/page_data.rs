@@ -2,6 +2,7 @@
 //! expectation was not met.
 
 use scenarios::{Expectation, Scenario};
+use sim::run::plan::DEFAULT_PROFILE;
 use sim::run::report::Report;
 use std::collections::BTreeMap;
 
@@ -43,6 +44,14 @@ pub fn summarise(scenario: &Scenario, mut runs: Vec<Report>) -> Result<PageData,
     let Some(shown) = most_eventful_seed(scenario, &runs) else {
         return Err(vec![format!("{}: no runs", scenario.name)]);
     };
+    if let Some(condition) = &scenario.condition
+        && runs.iter().all(|run| run.symptom.is_none())
+    {
+        wrong.push(format!(
+            "{}: health showed `{condition}` in no run",
+            scenario.name
+        ));
+    }
     if !wrong.is_empty() {
         return Err(wrong);
     }
@@ -77,11 +86,18 @@ impl PageData {
     }
 
     /// Number of runs with each cluster size and profile.
-    pub fn topologies(&self) -> BTreeMap<(u32, &str), usize> {
+    pub fn topologies(&self) -> BTreeMap<(String, &str), usize> {
+        let nodes = |run: &Report| {
+            if run.machines {
+                "machines from `init` and `join`".to_owned()
+            } else {
+                format!("{} separate managers", run.nodes)
+            }
+        };
         count(
             self.runs
                 .iter()
-                .map(|run| (run.nodes, run.profile.as_str())),
+                .map(|run| (nodes(run), run.profile.as_str())),
         )
     }
 
@@ -111,7 +127,11 @@ fn failed(run: &Report) -> Option<String> {
 
 /// Evaluates one expectation over all runs.
 fn row(expectation: &Expectation, runs: &[Report]) -> Result<Row, String> {
-    let values = runs.iter().filter_map(|run| run.measure_of(expectation));
+    // Other profiles are run only for the expectations that name them.
+    let is_default = |run: &Report| run.profile == DEFAULT_PROFILE;
+    let wants_default = expectation.profile.is_none() && runs.iter().any(is_default);
+    let runs = runs.iter().filter(|run| is_default(run) || !wants_default);
+    let values = runs.filter_map(|run| run.measure_of(expectation));
     let mut values: Vec<f64> = values.collect();
     // From good to bad: small values are good, unless the expectation has only a minimum.
     values.sort_by(f64::total_cmp);
@@ -159,14 +179,17 @@ pub fn percentile(values: &[f64], share: f64) -> f64 {
 /// which the most labelled steps happened.
 fn most_eventful_seed(scenario: &Scenario, runs: &[Report]) -> Option<u64> {
     let rank = |run: &&Report| {
-        let symptom = run
-            .symptom
-            .as_ref()
-            .filter(|symptom| symptom.shows_a_problem());
+        let symptom = run.symptom.as_ref();
         let mut steps = scenario.step.iter();
         let fault = symptom.and_then(|symptom| steps.position(|step| step.text == symptom.fault));
         let labels = std::cmp::Reverse(run.labels.len());
-        (run.timeline.is_none(), fault.unwrap_or(usize::MAX), labels)
+        (
+            run.timeline.is_none(),
+            symptom.is_none(),
+            run.profile != DEFAULT_PROFILE,
+            fault,
+            labels,
+        )
     };
     runs.iter().min_by_key(rank).map(|run| run.seed)
 }

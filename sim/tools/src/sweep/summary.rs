@@ -1,6 +1,6 @@
 //! The summary of a sweep, and the checks that need many runs. Pure.
 //!
-//! Seeds are new for each commit, so these checks must not fail by bad luck: a probe or a median
+//! Each commit gives other runs, so these checks must not fail by bad luck: a probe or a quantile
 //! fails a sweep only if chance explains the result in fewer than one of a million sweeps.
 
 use scenarios::{Cost, Costs, Scenario};
@@ -33,9 +33,8 @@ struct Part {
     totals: Totals,
     /// Number of runs that hit each probe.
     probes: BTreeMap<String, u64>,
-    /// By the index of an expectation with a bound for its median: the number of runs that measured
-    /// it, and of those above the bound.
-    medians: BTreeMap<usize, (u64, u64)>,
+    /// The measured values of each expectation that has a bound for a quantile, by its index.
+    values: BTreeMap<usize, Vec<f64>>,
 }
 
 /// Sums over runs.
@@ -79,9 +78,9 @@ impl Summary {
         &self.failed
     }
 
-    /// Expected probes that no run has hit, and medians above their bounds.
+    /// Expected probes that no run has hit, and quantiles above their bounds.
     pub fn scenario_problems(&self) -> Vec<String> {
-        let of_part = |part: &Part| [part.missing_probes(), part.high_medians()].concat();
+        let of_part = |part: &Part| [part.missing_probes(), part.high_quantiles()].concat();
         self.parts.values().flat_map(of_part).collect()
     }
 
@@ -175,7 +174,7 @@ impl Part {
             scenario,
             totals: Totals::default(),
             probes: BTreeMap::new(),
-            medians: BTreeMap::new(),
+            values: BTreeMap::new(),
         }
     }
 
@@ -192,12 +191,11 @@ impl Part {
             *self.probes.entry(probe.clone()).or_default() += 1;
         }
         for (index, expectation) in self.scenario.expect.iter().enumerate() {
-            if let Some(bound) = expectation.median_max
-                && let Some(value) = report.measure_of(expectation)
-            {
-                let (measured, above) = self.medians.entry(index).or_default();
-                *measured += 1;
-                *above += u64::from(value > bound);
+            if expectation.quantiles().next().is_some() {
+                self.values
+                    .entry(index)
+                    .or_default()
+                    .extend(report.measure_of(expectation));
             }
         }
     }
@@ -216,24 +214,31 @@ impl Part {
             .collect()
     }
 
-    /// A sign test. If the true median keeps its bound, the share of R runs above it exceeds one
-    /// half by D with a chance below exp(-2 R D^2) (Hoeffding's inequality).
-    fn high_medians(&self) -> Vec<String> {
-        let is_high = |(measured, above): (u64, u64)| {
-            let excess = above as f64 / measured as f64 - 0.5;
-            excess > (LN_MILLION / (2 * measured) as f64).sqrt()
-        };
-        (self.medians.iter())
-            .filter(|(_, counts)| is_high(**counts))
-            .map(|(index, (measured, above))| {
-                let (name, expectation) = (&self.scenario.name, &self.scenario.expect[*index]);
-                let key = expectation.key();
-                format!(
-                    "{key} is above the bound of its median in {above} of {measured} runs of {name}"
-                )
-            })
-            .collect()
+    fn high_quantiles(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (index, values) in &self.values {
+            let (name, expectation) = (&self.scenario.name, &self.scenario.expect[*index]);
+            for (quantile, share, bound) in expectation.quantiles() {
+                let above = values.iter().filter(|value| **value > bound).count();
+                let (key, runs) = (expectation.key(), values.len());
+                if exceeds_share(above, runs, share) {
+                    problems.push(format!(
+                        "{key} is above the bound of its {quantile} in {above} of {runs} runs of {name}"
+                    ));
+                }
+            }
+        }
+        problems
     }
+}
+
+/// Whether chance cannot explain `count` of `runs`, if the true share is at most `share`. By
+/// Chernoff's bound, that chance is below exp(-runs * D), with the relative entropy D of the shares.
+fn exceeds_share(count: usize, runs: usize, share: f64) -> bool {
+    let seen = count as f64 / runs as f64;
+    let term = |seen: f64, true_share: f64| seen * (seen / true_share).max(f64::MIN_POSITIVE).ln();
+    let entropy = term(seen, share) + term(1.0 - seen, 1.0 - share);
+    seen > share && runs as f64 * entropy > LN_MILLION
 }
 
 impl Totals {

@@ -1,4 +1,5 @@
-//! The storage of backups: objects in memory. Each call takes a random time, and none fails.
+//! The storage of backups: objects in memory. Each call takes a random time, and may fail
+//! before or after it has taken effect.
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -19,12 +20,22 @@ pub(crate) struct MemoryStorage(Arc<Mutex<Objects>>);
 struct Objects {
     by_name: BTreeMap<String, Bytes>,
     rng: Salted,
+    failure_share: f64,
 }
 
 impl MemoryStorage {
     pub(crate) fn new(rng: Salted) -> Self {
         let by_name = BTreeMap::new();
-        MemoryStorage(Arc::new(Mutex::new(Objects { by_name, rng })))
+        MemoryStorage(Arc::new(Mutex::new(Objects {
+            by_name,
+            rng,
+            failure_share: 0.0,
+        })))
+    }
+
+    /// Makes this share of the calls fail from now on.
+    pub(crate) fn fail(&self, share: f64) {
+        self.objects().failure_share = share;
     }
 
     /// The storage as commands use it.
@@ -33,19 +44,19 @@ impl MemoryStorage {
     }
 
     /// The names of the backups of one cluster, the oldest one first.
-    pub(super) fn backups(&self) -> Vec<String> {
+    pub(crate) fn backups(&self) -> Vec<String> {
         let mut names: Vec<String> = self.objects().by_name.keys().cloned().collect();
         names.retain(|name| name.ends_with(backup::manifest::SUFFIX));
         names
     }
 
-    pub(super) fn remove(&self, name: &str) {
+    pub(crate) fn remove(&self, name: &str) {
         self.objects().by_name.remove(name);
     }
 
     /// Flips one bit of an object, or cuts off its end.
-    pub(super) fn damage(&self, name: &str) {
-        let Objects { by_name, rng } = &mut *self.objects();
+    pub(crate) fn damage(&self, name: &str) {
+        let Objects { by_name, rng, .. } = &mut *self.objects();
         let mut bytes = by_name[name].to_vec();
         let at = rng.random_range(0..bytes.len());
         if rng.random_bool(0.25) {
@@ -64,7 +75,18 @@ impl MemoryStorage {
         let storage = self.clone();
         Box::pin(async move {
             madsim::time::sleep(delay).await;
-            effect(&mut storage.objects().by_name)
+            let Objects {
+                by_name,
+                rng,
+                failure_share,
+            } = &mut *storage.objects();
+            if !rng.random_bool(*failure_share) {
+                return effect(by_name);
+            }
+            if rng.random_bool(0.5) {
+                effect(by_name)?;
+            }
+            Err(Error::Failed("503 Service Unavailable".to_owned()))
         })
     }
 

@@ -1,0 +1,109 @@
+//! Backups and a standby site as operations of an ordinary run.
+//!
+//! Both copy the cluster while its workloads and faults go on, and have faults of their own. At the
+//! ending, each becomes a cluster, as after a disaster. Every workload then audits that [`Copy`] with
+//! its usual model: it must have what was promised, and nothing that never existed.
+
+mod backups;
+mod standby;
+pub(crate) mod storage;
+
+use crate::cluster::shell::{Printed, Shell};
+use crate::cluster::{Cluster, locked, setup};
+use crate::run::ending::Workload;
+use crate::run::plan::{Generated, Plan};
+use crate::trace::Level;
+use scenarios::{Failure, failure};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+/// A cluster that was restored from backups, or a standby that has taken over.
+#[derive(Clone)]
+pub(crate) struct Copy {
+    pub(crate) cluster: Cluster,
+    /// It must have everything that was acknowledged before this time.
+    pub(crate) complete_until: Duration,
+}
+
+/// Sets up what the plan has of them, before the faults begin.
+pub(crate) async fn start(
+    source: &Cluster,
+    done: &Arc<AtomicBool>,
+) -> Result<Vec<Box<dyn Workload>>, Failure> {
+    let mut started: Vec<Box<dyn Workload>> = Vec::new();
+    if source.plan.generated.standby {
+        started.push(Box::new(standby::Standby::start(source, done).await?));
+    }
+    if source.plan.generated.backups {
+        started.push(Box::new(backups::Backups::start(source, done).await?));
+    }
+    Ok(started)
+}
+
+/// Starts another cluster with the settings of `source`. It has one manager, because its own
+/// replication is not what is tested here.
+async fn start_cluster(source: &Cluster, name: &str) -> Result<Cluster, Failure> {
+    let plan = Plan {
+        nodes: 1,
+        workers: 0,
+        machines: false,
+        streams: true,
+        two_versions: false,
+        generated: Generated::default(),
+        planted_bug: None,
+        ..Plan::clone(&source.plan)
+    };
+    let recorder = source.recorder.for_other_cluster();
+    let cluster = Cluster::start(&plan, name, source.world.clone(), recorder);
+    // The source may have been upgraded.
+    cluster
+        .levels
+        .install(&manager(&cluster), source.levels.of_workers());
+    locked(&source.copies).push(cluster.clone());
+    setup::form(&cluster).await?;
+    Ok(cluster)
+}
+
+fn manager(cluster: &Cluster) -> String {
+    cluster.manager_names().concat()
+}
+
+/// Cuts a copy off from its source, which the disaster would have destroyed.
+fn separate(source: &Cluster, copy: &Cluster) {
+    let machines = source.all_names();
+    let machines = Vec::from_iter(machines.iter().map(String::as_str));
+    source
+        .world
+        .network
+        .partition(&[&machines, &[&manager(copy)]]);
+}
+
+/// Runs a command, which is terminated when `stop` is ready. Any exit code but 0 is an error.
+async fn run_until(
+    source: &Cluster,
+    shell: &Shell,
+    line: &str,
+    stop: impl Future<Output = ()>,
+) -> Result<Printed, Failure> {
+    let recorder = &source.recorder;
+    recorder.log(&shell.host, Level::Story, format!("$ seaworthy {line}"));
+    let printed = shell.run_until(line, stop).await;
+    let Printed { exit, text, .. } = &printed;
+    recorder.log(
+        &shell.host,
+        Level::Story,
+        format!("exit {exit}: {}", text.trim()),
+    );
+    match exit {
+        0 => Ok(printed),
+        _ => Err(failure!(
+            "`{line}` exits with {exit}: {}",
+            text.replace('\n', " ")
+        )),
+    }
+}
+
+async fn run(source: &Cluster, shell: &Shell, line: &str) -> Result<Printed, Failure> {
+    run_until(source, shell, line, std::future::pending()).await
+}
