@@ -78,7 +78,6 @@ const FILES: &[(&str, &str)] = files![
     "lost-majority",
     "grown-then-cut",
     "refused-but-done",
-    "short-history",
     "large-values",
     "reads-at-handover",
     "removed-endpoint",

@@ -2,8 +2,7 @@
 //!
 //! Reading order: [`sampling`] draws steps and client settings from a seed, [`random`] draws a
 //! whole scenario, [`nemesis`] carries out its steps on the nodes that [`targets`] chooses,
-//! [`history`] has the types of a client history, [`clients`] the clients that
-//! produce it, [`check`] the checkers, [`verdict`] runs all checkers on one run, [`measure`]
+//! [`keys`] has the clients of keys and their model, [`check`] the other checkers, and [`measure`]
 //! computes the numbers that expectations refer to. [`streams`] has the clients of topics. For
 //! workers and tasks: [`behaviour`] says what a task does, [`ledger`] records which processes ran,
 //! [`samples`] what managers report, [`service_measures`] and [`concurrency`] compute the numbers.
@@ -16,9 +15,8 @@ pub mod behaviour;
 pub mod calls;
 pub mod check;
 pub mod churn;
-pub mod clients;
 pub mod concurrency;
-pub mod history;
+pub mod keys;
 pub mod ledger;
 pub mod measure;
 pub mod nemesis;
@@ -33,4 +31,3 @@ pub mod service_measures;
 pub mod streams;
 pub mod swarm;
 pub mod targets;
-pub mod verdict;

@@ -2,7 +2,7 @@
 //! and the times of acknowledged writes.
 //!
 //! Pure: no clock, no I/O. Times are relative to the start of the run. Measures from the history
-//! checks are in [`crate::verdict`], measures of tasks in [`crate::service_measures`].
+//! checks are in [`crate::keys::check`], measures of tasks in [`crate::service_measures`].
 
 use base::types::{NodeId, Role};
 use rt::Event as NodeEvent;

@@ -4,7 +4,7 @@
 //! means, so add new draws at the end of their caller. Network, disks and knobs are not drawn here,
 //! because only the simulation has them.
 
-use crate::clients::{ClientConfig, Kind};
+use crate::keys::{ClientConfig, Kind};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use scenarios::{Action, Scenario, Span, Step};

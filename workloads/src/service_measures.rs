@@ -4,11 +4,11 @@
 //! Pure: no clock, no I/O.
 
 use crate::calls::{self, Call};
+use crate::check::CheckResults;
 use crate::check::tasks;
 use crate::concurrency;
 use crate::ledger::{DONE, KILLED, LEASE_ENDED, STOPPED, TaskProcess};
 use crate::samples::{ObservedEvent, ServiceSample, UNSTABLE, wanted};
-use crate::verdict::CheckResults;
 use fleet::Fleet;
 use scenarios::{Failure, failure};
 use scheduler::model::Status;

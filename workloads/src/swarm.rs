@@ -53,6 +53,11 @@ impl<T: Clone> Swarm<T> {
         Swarm(enabled)
     }
 
+    /// Enables exactly these choices.
+    pub fn fixed(choices: impl IntoIterator<Item = (T, u32)>) -> Self {
+        Swarm(choices.into_iter().collect())
+    }
+
     /// # Panics
     /// If no choice has a weight.
     pub fn pick(&self, rng: &mut impl Rng) -> T {

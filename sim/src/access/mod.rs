@@ -145,7 +145,6 @@ pub(crate) fn apply_override(plan: &mut Plan) {
         && !plan.machines
     {
         plan.auth = auth == Auth::Required;
-        plan.etcd &= !plan.auth;
     }
 }
 

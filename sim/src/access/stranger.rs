@@ -107,9 +107,11 @@ pub(super) async fn check(cluster: &Cluster) {
             "stranger_accepted: no manager has ever refused it"
         ));
     }
-    let mut events = cluster.key_history.events().into_iter();
-    if let Some(event) = events.find(|event| event.key.0 == FORBIDDEN_KEY) {
-        let revision = event.revision;
+    if let Some(revision) = cluster
+        .key_history
+        .lock()
+        .first_write(FORBIDDEN_KEY.as_bytes())
+    {
         recorder.fail(failure!(
             Strangers,
             "stranger_accepted: revision {revision} is a write of a caller without rights"

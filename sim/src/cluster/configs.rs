@@ -38,7 +38,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             kafka: plan.streams.then(|| crate::streams::address(name)),
             advertise_kafka: None,
             kafka_listeners: None,
-            etcd: plan.etcd.then(|| crate::keys::etcd_clients::address(name)),
+            etcd: plan.etcd.then(|| crate::keys::etcd_address(name)),
             advertise_etcd: None,
         },
         client_tls: base::config::ClientTls::default(),

@@ -1,98 +1,116 @@
-//! The history of all key changes, read from the nodes during the run: the final checks need it
-//! from the first change on, and nodes with a short history compact it before the run ends.
+//! The log of all key changes, read from the nodes during the run: the final checks need it from
+//! the first change on, and nodes with a short history compact it before the run ends.
 
 use crate::cluster::Cluster;
-use base::error::Error;
-use base::types::Revision;
+use base::error::{Code, Error};
+use base::types::{Consistency, Revision};
 use bytes::Bytes;
 use handle::Handle;
 use kv::HistoryQuery;
+use kv::command::{Get, Selection};
+use madsim::time::{sleep, timeout};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use workloads::history::{Event, EventKind, Key, ValueId};
+use workloads::keys::ChangeLog;
+use workloads::keys::check::Snapshot;
 
-/// Poll interval: nodes keep more changes than clients make in that time.
+/// Nodes usually keep more changes than clients make in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest wait for a node's response; then the next node is asked.
 const NODE_TIMEOUT: Duration = Duration::from_millis(200);
+const UNBOUNDED: Bytes = Bytes::from_static(&[0]);
 
 /// The changes read so far. A clone shares them.
 #[derive(Clone, Default)]
-pub struct KeyHistory(Arc<Mutex<Vec<Event>>>);
+pub struct KeyHistory(Arc<Mutex<ChangeLog>>);
 
 impl KeyHistory {
-    fn lock(&self) -> MutexGuard<'_, Vec<Event>> {
-        self.0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    /// All changes so far, in order.
-    pub fn events(&self) -> Vec<Event> {
-        self.lock().clone()
-    }
-
-    /// The first revision that has not been read.
-    fn next_revision(&self) -> Revision {
-        Revision(self.lock().last().map_or(0, |event| event.revision) + 1)
-    }
-
-    /// Reads the changes that `handle` has and that are still missing here.
-    pub async fn read_new(&self, handle: &Handle) -> Result<(), Error> {
-        let mut from = self.next_revision();
-        while from <= handle.status().revision {
-            let query = HistoryQuery::new(from, Bytes::new(), Bytes::from_static(&[0]));
-            let batch = handle.history(query).await?;
-            let new = batch.events.into_iter().map(|event| {
-                let text = String::from_utf8_lossy(&event.kv.value).into_owned();
-                let kind = if event.deleted {
-                    EventKind::Delete
-                } else {
-                    EventKind::Put(value_id(&text))
-                };
-                Event {
-                    revision: event.kv.mod_revision,
-                    key: Key(String::from_utf8_lossy(&event.kv.key).into_owned()),
-                    kind,
-                }
-            });
-            // Another task may have read them meanwhile.
-            let mut events = self.lock();
-            let last = events.last().map_or(0, |event| event.revision);
-            events.extend(new.filter(|event| event.revision > last));
-            from = Revision(batch.through.0 + 1);
-        }
-        Ok(())
+    pub fn lock(&self) -> MutexGuard<'_, ChangeLog> {
+        base::sync::lock(&self.0)
     }
 }
 
 /// Reads new changes until it is dropped.
-pub async fn poll_nodes(cluster: Cluster) {
+pub(super) async fn poll_nodes(cluster: Cluster) {
     loop {
-        madsim::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         read_nodes(&cluster).await;
     }
 }
 
 /// Reads new changes, first from the nodes with the newest revision.
-pub async fn read_nodes(cluster: &Cluster) {
-    let mut statuses = cluster.statuses();
-    statuses.sort_by_key(|(_, status)| std::cmp::Reverse(status.revision));
-    for (name, _) in statuses {
-        let Some(handle) = cluster.handle(&name) else {
-            continue;
-        };
-        // A node that does not respond is asked again later; changes that all nodes have
-        // compacted fail the final checks.
-        let read = madsim::time::timeout(NODE_TIMEOUT, cluster.key_history.read_new(&handle));
-        if let Ok(Ok(())) = read.await {
+pub(super) async fn read_nodes(cluster: &Cluster) {
+    let mut handles = Vec::from_iter(
+        cluster
+            .manager_names()
+            .iter()
+            .filter_map(|name| cluster.handle(name)),
+    );
+    handles.sort_by_key(|handle| std::cmp::Reverse(handle.borrow_status().revision));
+    for handle in handles {
+        if let Ok(Ok(())) = timeout(NODE_TIMEOUT, read_new(cluster, &handle)).await {
             break;
         }
     }
 }
 
-pub fn value_id(text: &str) -> ValueId {
-    text.trim_end()
-        .parse()
-        .map_or_else(|_| ValueId::of_bytes(text.as_bytes()), ValueId)
+async fn read_new(cluster: &Cluster, handle: &Handle) -> Result<(), Error> {
+    let (log, recorder) = (&cluster.key_history, &cluster.recorder);
+    let (latest, compacted) = {
+        let status = handle.borrow_status();
+        (status.revision.0 as i64, status.compacted_revision.0 as i64)
+    };
+    loop {
+        let last = log.lock().last();
+        if last >= latest {
+            return Ok(());
+        }
+        log.lock().record_compacted(latest, compacted);
+        if compacted > 1 {
+            recorder.sometimes("history was compacted");
+        }
+        let query = HistoryQuery::new(Revision(last as u64 + 1), UNBOUNDED, UNBOUNDED);
+        match handle.history(query).await {
+            Ok(batch) => {
+                let changes = batch.events.into_iter().map(|event| convert(event.kv));
+                log.lock()
+                    .extend(changes.collect(), batch.through.0 as i64, recorder.now());
+            }
+            Err(error) if error.code == Code::Compacted => {
+                let all = read_all(handle, Consistency::Local).await?;
+                recorder.sometimes("changes were compacted before the checker read them");
+                log.lock().skip_to(all.revision, all.kvs, recorder.now());
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// All keys at one revision, without the leases.
+pub(super) async fn read_all(handle: &Handle, consistency: Consistency) -> Result<Snapshot, Error> {
+    let query = Get {
+        key: UNBOUNDED,
+        range_end: UNBOUNDED,
+        // A selection has no pages.
+        selection: Some(Selection::default()),
+        ..Get::default()
+    };
+    let (found, fresh) = handle.read(query, consistency, None).await?;
+    Ok(Snapshot {
+        revision: fresh.revision.0 as i64,
+        kvs: found.kvs.into_iter().map(convert).collect(),
+        leases: Vec::new(),
+    })
+}
+
+/// Not the product's conversion, which is under test.
+fn convert(kv: kv::command::KeyValue) -> workloads::keys::KeyValue {
+    workloads::keys::KeyValue {
+        key: kv.key,
+        value: kv.value,
+        version: kv.version as i64,
+        create_revision: kv.create_revision as i64,
+        mod_revision: kv.mod_revision as i64,
+        lease: kv.lease as i64,
+    }
 }

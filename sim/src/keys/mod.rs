@@ -1,225 +1,219 @@
-//! Clients of the key-value store.
+//! Runs the clients of [`workloads::keys`] against a simulated cluster.
 
-pub mod etcd_clients;
 pub mod key_history;
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
-use crate::oracle::checks::{self, CheckInput};
 use crate::run::ending::{Attempt, Ending, Workload};
-use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::run::{client_endpoint_names, endpoints};
-use crate::trace::Recorder;
+use base::types::Consistency;
 use client::Client;
-use futures::future::LocalBoxFuture;
-use futures::future::join_all;
-use madsim::runtime::Handle;
+use futures::future::{LocalBoxFuture, join_all};
+use handle::Handle;
 use madsim::task::JoinHandle;
-use rt::TaskGroup;
-use std::collections::{BTreeMap, BTreeSet};
+use rt::{Env, TaskGroup};
+use scenarios::{Failure, failure};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use workloads::clients::{Driver, HistoryRecorder, SharedClock, watch_keys};
-use workloads::history::{Entry, Event, Key};
+use workloads::keys::Profile;
+use workloads::keys::check::{self, Snapshot};
+use workloads::keys::clients::{ETCD_PORT, Group, Target};
+use workloads::keys::history::{HistoryRecorder, Process};
 
 pub(crate) struct Keys {
     cluster: Cluster,
     history: HistoryRecorder,
-    clients: Vec<JoinHandle<()>>,
-    watchers: Vec<JoinHandle<()>>,
-    snapshot: Option<(Vec<Event>, BTreeMap<Key, Entry>)>,
+    groups: Vec<Arc<Group>>,
+    polling: JoinHandle<()>,
+    /// When the last request ended.
+    stopped: Duration,
+    snapshot: Option<Snapshot>,
+}
+
+pub(crate) fn etcd_address(manager: &str) -> String {
+    format!("{manager}:{ETCD_PORT}")
 }
 
 impl Keys {
-    pub(crate) fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
+    pub(crate) fn start(cluster: &Cluster) -> Self {
         let history = cluster.recorder.read(|recorded| recorded.clients.clone());
-        let clients = start_clients(
-            &cluster.plan,
-            cluster.recorder.now(),
-            cluster,
-            &history,
-            done,
-        );
-        let mut watchers = start_watchers(&cluster.plan, cluster, &history, done);
-        watchers.push(madsim::task::spawn(key_history::poll_nodes(
-            cluster.clone(),
-        )));
+        let (mut groups, mut clients, mut watchers) = (Vec::new(), 1.., 1..);
+        for profile in profiles(cluster) {
+            let rng = cluster.world.stream(&format!("keys.group{}", groups.len()));
+            let (target, reporter) = (
+                Arc::new(cluster.clone()),
+                Arc::new(cluster.recorder.clone()),
+            );
+            let group = Group::new(profile.clone(), target, history.clone(), reporter, rng);
+            for (index, number) in (0..profile.hosts).zip(&mut clients) {
+                let group = Arc::clone(&group);
+                on_new_host(cluster, &format!("c{number}"), move |env| {
+                    group.start_clients(number, env, index == 0)
+                });
+            }
+            for (_, number) in (0..profile.watchers).zip(&mut watchers) {
+                let group = Arc::clone(&group);
+                on_new_host(cluster, &format!("watcher{number}"), move |env| {
+                    group.start_watcher(number, env)
+                });
+            }
+            groups.push(group);
+        }
         Keys {
             cluster: cluster.clone(),
             history,
-            clients,
-            watchers,
+            groups,
+            polling: madsim::task::spawn(key_history::poll_nodes(cluster.clone())),
+            stopped: Duration::ZERO,
             snapshot: None,
         }
+    }
+
+    fn leader(&self) -> Result<Handle, Failure> {
+        let leader = self
+            .cluster
+            .leader()
+            .and_then(|name| self.cluster.handle(&name));
+        Ok(leader.ok_or("no leader at the end")?)
+    }
+
+    async fn leases(&self) -> Result<Vec<i64>, Failure> {
+        let leases = self.leader()?.leases(None).await;
+        let leases = leases.map_err(|error| failure!("reading the leases: {error}"))?;
+        Ok(leases.iter().map(|lease| lease.id.0 as i64).collect())
     }
 }
 
 impl Workload for Keys {
     fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async { drop(join_all(self.clients.drain(..)).await) })
-    }
-
-    fn serves<'a>(&'a mut self, majority: &'a [String]) -> Attempt<'a> {
         Box::pin(async {
-            Ok(commit(&self.cluster, majority)
-                .await
-                .then_some(())
-                .ok_or("no write of keys")?)
+            join_all(self.groups.iter().map(|group| group.stop())).await;
+            self.stopped = self.cluster.recorder.now();
         })
     }
 
+    /// Commits an entry that changes no key.
+    fn serves<'a>(&'a mut self, majority: &'a [String]) -> Attempt<'a> {
+        Box::pin(async {
+            let (env, tasks) = (
+                self.cluster.world.env(HOST, NoJournal),
+                TaskGroup::default(),
+            );
+            let client = Client::with_options(
+                &env,
+                &tasks,
+                endpoints(majority),
+                self.cluster.access.client_options(),
+            );
+            let granted = client.grant_lease(3_600_000).await;
+            tasks.stop().await;
+            granted
+                .map(drop)
+                .map_err(|error| failure!("no write of keys: {error}"))
+        })
+    }
+
+    /// Leases whose time is over have expired, and open watches have all their events.
     fn settle(&mut self) -> Attempt<'_> {
-        Box::pin(async { Ok(()) })
+        Box::pin(async {
+            let (cluster, leases) = (&self.cluster, self.leases().await?);
+            key_history::read_nodes(cluster).await;
+            let (history, log) = (self.history.lock(), cluster.key_history.lock());
+            if let Some(id) = check::overdue_lease(&history, &leases, self.stopped) {
+                return Err(failure!(Leases, "lease {id} does not expire"));
+            }
+            // A client needs seconds to notice that its manager has lost power.
+            let is_running = |(name, starts): &Process| cluster.start_count(name) == *starts;
+            history
+                .watches
+                .iter()
+                .filter(|watch| !watch.sources.is_empty() && watch.sources.iter().all(is_running))
+                .try_for_each(|watch| check::missing_event(watch, &log))
+        })
     }
 
     fn snapshot(&mut self) -> Attempt<'_> {
         Box::pin(async {
-            let cluster = &self.cluster;
-            // Gives watchers time to receive the last events.
-            madsim::time::sleep(Duration::from_millis(300)).await;
-            let name = cluster.leader().ok_or("no leader at the end")?;
-            let (log, _) = checks::final_state(cluster, &name).await?;
-            let keys: BTreeSet<_> = log.iter().map(|event| event.key.clone()).collect();
-            let finals = checks::read_final_values(cluster, &name, &keys).await?;
-            // A write whose client has given up may still arrive between the two readings.
-            if checks::final_state(cluster, &name).await?.0.len() != log.len() {
-                return Err("keys still change".into());
+            let before = self.leases().await?;
+            let read = key_history::read_all(&self.leader()?, Consistency::Linearizable).await;
+            let mut snapshot = read.map_err(|error| failure!("reading the keys: {error}"))?;
+            snapshot.leases = [before, self.leases().await?].concat();
+            key_history::read_nodes(&self.cluster).await;
+            if self.cluster.key_history.lock().last() < snapshot.revision {
+                return Err("no manager returns the latest changes of keys".into());
             }
-            self.snapshot = Some((log, finals));
+            self.snapshot = Some(snapshot);
             Ok(())
         })
     }
 
     fn judge(self: Box<Self>, _: &Ending<'_>, report: &mut Report) {
-        self.watchers.iter().for_each(JoinHandle::abort);
-        let Some((log, final_state)) = &self.snapshot else {
+        self.polling.abort();
+        self.groups.iter().for_each(|group| group.close());
+        let Some(snapshot) = &self.snapshot else {
             return;
         };
-        let statuses = self.cluster.statuses().into_iter();
-        let compacted = statuses
-            .map(|(_, status)| status.compacted_revision.0)
-            .max();
-        let evidence = CheckInput {
-            client_history: &self.history.history(),
-            log,
-            final_state,
-            compacted: compacted.unwrap_or_default(),
-        };
-        report
-            .measures
-            .extend(checks::check_history(&evidence, &self.cluster.recorder));
+        let results = check::check(
+            &self.history.lock(),
+            &self.cluster.key_history.lock(),
+            snapshot,
+        );
+        let recorder = &self.cluster.recorder;
+        results
+            .failures
+            .into_iter()
+            .for_each(|failure| recorder.fail(failure));
+        results
+            .probes
+            .into_iter()
+            .for_each(|probe| recorder.sometimes(probe));
+        report.measures.extend(results.measures);
     }
 }
 
-/// Commits an entry that changes no key: the histories of clients know all of those.
-async fn commit(cluster: &Cluster, core: &[String]) -> bool {
-    let (env, tasks) = (cluster.world.env(HOST, NoJournal), TaskGroup::default());
-    let endpoints = core.iter().map(|name| format!("{name}:8001")).collect();
-    let client = Client::with_options(&env, &tasks, endpoints, cluster.access.client_options());
-    let granted = client.grant_lease(3_600_000).await;
-    tasks.stop().await;
-    granted.is_ok()
+impl Target for Cluster {
+    fn managers(&self) -> Vec<String> {
+        client_endpoint_names(self)
+    }
+
+    fn credentials(&self) -> client::Options {
+        self.access.client_options()
+    }
+
+    fn start_count(&self, manager: &str) -> u64 {
+        Cluster::start_count(self, manager)
+    }
 }
 
-/// Virtual time in nanoseconds, for the clients' history.
-fn shared_clock(recorder: &Recorder) -> SharedClock {
-    let recorder = recorder.clone();
-    Arc::new(move || u64::try_from(recorder.now().as_nanos()).unwrap_or(u64::MAX))
+/// The clients that the scenario describes, and those that the seed adds.
+fn profiles(cluster: &Cluster) -> Vec<Profile> {
+    let (plan, start) = (&cluster.plan, cluster.recorder.now());
+    let mut config = plan.client_config.clone();
+    for (from, to) in &mut config.busy {
+        (*from, *to) = (*from + start, *to + start);
+    }
+    let mut profiles = vec![Profile::measured(&config, plan.clients, plan.watchers)];
+    if let Some(scale) = plan.generated.keys {
+        let scale = plan.scenario.workload.generated.scales.then_some(scale);
+        let mut swarm = Profile::swarm(
+            &config,
+            scale,
+            &mut cluster.world.rngs().stream("keys.swarm"),
+        );
+        swarm.has_roles &= plan.auth;
+        profiles.push(swarm);
+    } else if plan.etcd {
+        profiles.push(Profile::etcd(&config, plan.clients.div_ceil(3)));
+    }
+    profiles
 }
 
-/// Starts the clients, each on its own host; the fault phase begins at `start`.
-fn start_clients(
-    plan: &Plan,
-    start: Duration,
-    cluster: &Cluster,
-    recorder: &HistoryRecorder,
-    done: &Arc<AtomicBool>,
-) -> Vec<madsim::task::JoinHandle<()>> {
-    let executor = Handle::current();
-    let http_clients = u64::from(plan.clients);
-    (1..=http_clients + etcd_clients::count(plan))
-        .map(|number| {
-            let host = format!("c{number}");
-            cluster.world.network.add_host(&host);
-            let node = executor.create_node().name(&host).build();
-            let (cluster, recorder, done) = (cluster.clone(), recorder.clone(), Arc::clone(done));
-            let mut client_config = plan.client_config.clone();
-            for (from, to) in &mut client_config.busy {
-                (*from, *to) = (*from + start, *to + start);
-            }
-            node.spawn(async move {
-                let env = cluster.world.env(&host, NoJournal);
-                let clock = shared_clock(&cluster.recorder);
-                let tasks = TaskGroup::default();
-                let (names, of) = (client_endpoint_names(&cluster), cluster.clone());
-                let all = endpoints(&names);
-                let etcd =
-                    (number > http_clients).then(|| etcd_clients::client(&env, &tasks, &names));
-                let start_counts: workloads::clients::StartCounts =
-                    Arc::new(move |place| of.start_count(&names[place]));
-                let driver = Driver::new(
-                    number,
-                    &env,
-                    &tasks,
-                    all,
-                    client_config,
-                    clock,
-                    start_counts,
-                    recorder,
-                );
-                let until = || done.load(Ordering::Relaxed);
-                match etcd {
-                    Some(client) => driver.run_through_etcd(client, until).await,
-                    None => {
-                        let options = || cluster.access.client_options();
-                        driver.run_with_credentials(options, until).await;
-                    }
-                }
-                tasks.stop().await;
-            })
-        })
-        .collect()
-}
-
-/// Starts the watchers, each on its own host.
-fn start_watchers(
-    plan: &Plan,
-    cluster: &Cluster,
-    recorder: &HistoryRecorder,
-    done: &Arc<AtomicBool>,
-) -> Vec<madsim::task::JoinHandle<()>> {
-    let executor = Handle::current();
-    (1..=plan.watchers)
-        .map(|number| {
-            // With workers, these names are taken.
-            let host = match plan.workers {
-                0 => format!("w{number}"),
-                _ => format!("e{number}"),
-            };
-            cluster.world.network.add_host(&host);
-            let node = executor.create_node().name(&host).build();
-            let (cluster, recorder, _) = (cluster.clone(), recorder.clone(), Arc::clone(done));
-            node.spawn(async move {
-                let env = cluster.world.env(&host, NoJournal);
-                let tasks = TaskGroup::default();
-                let options = client::Options {
-                    watch_silence: Duration::from_secs(5),
-                    stream: host.clone(),
-                    ..cluster.access.client_options()
-                };
-                let client = Client::with_options(
-                    &env,
-                    &tasks,
-                    endpoints(&client_endpoint_names(&cluster)),
-                    options,
-                );
-                watch_keys(client, host, recorder, env.clone(), || false).await;
-            })
-        })
-        .chain(plan.etcd.then(|| {
-            etcd_clients::start_watcher(cluster, client_endpoint_names(cluster), recorder.clone())
-        }))
-        .collect()
+fn on_new_host(cluster: &Cluster, host: &str, start: impl FnOnce(Env) + Send + 'static) {
+    let env = cluster.world.env(host, NoJournal);
+    let node = madsim::runtime::Handle::current()
+        .create_node()
+        .name(host)
+        .build();
+    node.spawn(async move { start(env) });
 }

@@ -69,8 +69,7 @@ impl Faults {
             Ok(target) => self.resolve_target(&target).concat(),
             Err(_) if name == "revision" => {
                 // The checks need the changes that they have not read yet.
-                let read = self.cluster.key_history.events();
-                read.last().map_or(0, |event| event.revision).to_string()
+                self.cluster.key_history.lock().last().to_string()
             }
             Err(_) => format!("{{{name}}}"),
         };

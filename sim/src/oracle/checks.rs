@@ -1,26 +1,20 @@
 //! Checks at the end of a run, and the measures that the scenario expects.
 
 use crate::cluster::Cluster;
-use crate::keys::key_history::value_id;
 use crate::nemesis::CommandRun;
 use crate::run::ending::eventually;
 use crate::run::report::Report;
 use crate::trace::Recorder;
 use crate::workers::service_measures::{self, Evidence};
 use base::types::Role;
-use bytes::Bytes;
 use handle::{Condition, Status};
 use scenarios::{Failure, Scenario, failure};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use workloads::clients::ClientHistory;
-use workloads::history::{Entry, Event, EventKind, Key};
+use workloads::keys::history::History;
 pub use workloads::measure::MEASURES;
 use workloads::measure::{self, RunObservations};
 use workloads::nemesis::FaultLog;
 use workloads::streams::measures::MEASURES as STREAM_MEASURES;
-use workloads::verdict;
-pub use workloads::verdict::CheckInput;
 
 /// Succeeds if all members run, follow one leader, and have applied the same log.
 pub fn agreement(cluster: &Cluster) -> Result<(), Failure> {
@@ -102,85 +96,6 @@ pub fn describe_disagreement(cluster: &Cluster) -> String {
     parts.join("; ")
 }
 
-/// The log of all changes, and the final values, according to `name`.
-pub async fn final_state(
-    cluster: &Cluster,
-    name: &str,
-) -> Result<(Vec<Event>, BTreeMap<Key, Entry>), String> {
-    let handle = cluster.handle(name).ok_or("the node is not running")?;
-    let read = cluster.key_history.read_new(&handle).await;
-    read.map_err(|error| format!("reading the final history: {error}"))?;
-    let log = cluster.key_history.events();
-    let entries = replay(&log);
-    Ok((log, entries))
-}
-
-/// Final values according to the log.
-fn replay(log: &[Event]) -> BTreeMap<Key, Entry> {
-    let mut entries: BTreeMap<Key, Entry> = BTreeMap::new();
-    for event in log {
-        match event.kind {
-            EventKind::Delete => {
-                entries.remove(&event.key);
-            }
-            EventKind::Put(value) => {
-                let before = entries.get(&event.key).copied();
-                let entry = Entry {
-                    value,
-                    version: before.map_or(1, |entry| entry.version + 1),
-                    create_revision: before.map_or(event.revision, |entry| entry.create_revision),
-                    mod_revision: event.revision,
-                };
-                entries.insert(event.key.clone(), entry);
-            }
-        }
-    }
-    entries
-}
-
-/// Final values according to linearizable reads.
-pub async fn read_final_values(
-    cluster: &Cluster,
-    name: &str,
-    keys: &BTreeSet<Key>,
-) -> Result<BTreeMap<Key, Entry>, String> {
-    let handle = cluster.handle(name).ok_or("the node is not running")?;
-    let mut finals = BTreeMap::new();
-    for key in keys {
-        let query = kv::command::Get {
-            key: Bytes::copy_from_slice(key.0.as_bytes()),
-            ..kv::command::Get::default()
-        };
-        let consistency = base::types::Consistency::Linearizable;
-        let (done, _) = handle
-            .read(query, consistency, None)
-            .await
-            .map_err(|error| format!("reading {key} at the end: {error}"))?;
-        if let Some(kv) = done.kvs.first() {
-            let entry = Entry {
-                value: value_id(&String::from_utf8_lossy(&kv.value)),
-                version: kv.version,
-                create_revision: kv.create_revision,
-                mod_revision: kv.mod_revision,
-            };
-            finals.insert(key.clone(), entry);
-        }
-    }
-    Ok(finals)
-}
-
-/// Checks the clients' history; returns the measures that result from it.
-pub fn check_history(evidence: &CheckInput<'_>, recorder: &Recorder) -> BTreeMap<String, f64> {
-    let judged = verdict::check_history(evidence);
-    for failure in judged.failures {
-        recorder.fail(failure);
-    }
-    for probe in judged.probes {
-        recorder.sometimes(probe);
-    }
-    judged.measures
-}
-
 /// How long after a fault a slot may still have two tasks: a new leader is elected, the worker
 /// finds a manager that responds (8 s until it drops a dead connection, a pause of 5 s, a call of 3
 /// s) and registers; then a process gets its grace period of 10 s.
@@ -213,7 +128,7 @@ pub fn check_tasks(
 pub fn check_expectations(
     scenario: &Scenario,
     happened: &FaultLog,
-    (history, evidence): (&ClientHistory, &Evidence),
+    (history, evidence): (&History, &Evidence),
     report: &mut Report,
     recorder: &Recorder,
 ) {
@@ -304,7 +219,7 @@ fn slowest(
 fn compute(
     name: &str,
     span: Option<(Duration, Duration)>,
-    history: &ClientHistory,
+    history: &History,
     recorder: &Recorder,
 ) -> Option<f64> {
     assert!(MEASURES.contains(&name), "unknown measure '{name}'");

@@ -18,8 +18,7 @@ use rt::TaskGroup;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
-use workloads::clients::HistoryRecorder;
-use workloads::history::{Input, Output};
+use workloads::keys::history::HistoryRecorder;
 use workloads::streams::history::{StreamRecorder, TopicPartition};
 
 /// The time that health may be wrong. It shrinks with the timers of a short run.
@@ -72,17 +71,14 @@ impl Clients {
     /// Looks only at requests that began after `from`.
     fn failures(&self, cluster: &Cluster, from: Duration) -> Failures {
         let mut ended: Vec<(Duration, Requests, bool)> = Vec::new();
-        self.keys.read(|history| {
-            let newest = history.operations.iter().rev();
-            let newest =
-                newest.map(|operation| (Duration::from_nanos(operation.call_ns), operation));
-            for (began, operation) in newest.take_while(|(began, _)| *began >= from) {
-                if matches!(operation.input, Input::Put { .. }) {
-                    let has_failed = matches!(operation.output, Output::Unknown | Output::Refused);
-                    ended.push((began, Requests::Keys, has_failed));
-                }
+        for operation in self.keys.lock().operations.iter().rev() {
+            if operation.returned < from {
+                break;
             }
-        });
+            if operation.is_measured && operation.is_put() && operation.called >= from {
+                ended.push((operation.called, Requests::Keys, operation.has_failed()));
+            }
+        }
         if let Some(streams) = &self.streams {
             let history = streams.edit();
             let exists = |name: &str, at: Duration| {

@@ -4,7 +4,6 @@
 //! Edits keep the length wherever another part of the message depends on it. Request bodies pass
 //! unchanged.
 
-use super::etcd_bugs;
 use bytes::{Bytes, BytesMut};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -36,24 +35,6 @@ pub(super) enum ClientApiBug {
     KeptTokens,
     /// Range reads at an old revision read the current one.
     CurrentRevision,
-    /// A watch that is refused because its start was compacted begins at the current revision.
-    SkipCompacted,
-    /// A write that is refused because its session was evicted is done without a session.
-    EvictedSession,
-    /// Ranges of etcd's clients are serializable.
-    EtcdSerializable,
-    /// Deletions are hidden from etcd's watchers.
-    EtcdHiddenDeletes,
-}
-
-impl ClientApiBug {
-    /// The port whose connections are edited.
-    pub(super) fn port(self) -> u16 {
-        match self {
-            Self::EtcdSerializable | Self::EtcdHiddenDeletes => crate::keys::etcd_clients::PORT,
-            _ => 8001,
-        }
-    }
 }
 
 /// A node's network with a proxy for client connections.
@@ -78,7 +59,7 @@ impl NetDriver for ClientProxy {
         let address = address.to_owned();
         Box::pin(async move {
             let listener = inner.listen(&address).await?;
-            if !address.ends_with(&format!(":{}", bug.port())) {
+            if !address.ends_with(":8001") {
                 return Ok(listener);
             }
             Ok(Box::new(ProxyListener {
@@ -109,7 +90,6 @@ impl Listener for ProxyListener {
             bug: self.bug,
             leads: Arc::clone(&self.leads),
             changes: 0,
-            second_try: None,
         };
         let accepted = self.listener.accept();
         Box::pin(async move {
@@ -134,19 +114,10 @@ async fn pass(node: DuplexStream, wire: Stream, mut editor: ConnectionEditor) ->
     let (mut from_wire, mut to_wire) = tokio::io::split(wire);
     let (mut answers, mut requests) = (BytesMut::new(), BytesMut::new());
     loop {
-        if editor.second_try.is_some() {
-            // A read takes only what fits, and a refusal must be seen in one piece.
-            answers.reserve(PIPE_BYTES);
-        }
         tokio::select! {
             biased; // Responses first: the client waits for them.
             count = from_node.read_buf(&mut answers) => {
                 if count? == 0 { return Ok(()) }
-                if let Some(request) = editor.take_second_try(&answers) {
-                    answers.clear();
-                    to_node.write_all(&request).await?;
-                    continue;
-                }
                 editor.edit_answer(&mut answers);
                 to_wire.write_all(&answers.split()).await?;
                 to_wire.flush().await?;
@@ -168,36 +139,21 @@ struct ConnectionEditor {
     leads: Arc<AtomicBool>,
     /// Number of changes sent to watchers so far.
     changes: u64,
-    /// What the node gets in place of the last request, if it refuses that one.
-    second_try: Option<BytesMut>,
 }
 
 impl ConnectionEditor {
     /// Takes bytes that can be forwarded: the complete head of a request, edited, or anything else
     /// unchanged.
     fn take_request(&mut self, from: &mut BytesMut) -> Option<Bytes> {
-        if self.bug == ClientApiBug::EtcdSerializable {
-            etcd_bugs::make_serializable(from);
-        }
         let begins = |method: &&[u8]| from.iter().zip(*method).all(|(a, b)| a == b);
         if from.is_empty() {
             return None;
         }
         if !METHODS.iter().any(begins) {
-            if let Some(request) = &mut self.second_try {
-                request.extend_from_slice(from);
-            }
             return Some(from.split().freeze());
         }
         let end = find(from, HEAD_END)? + HEAD_END.len();
         let head = from.split_to(end);
-        self.second_try = match self.bug {
-            ClientApiBug::SkipCompacted if head.starts_with(b"GET /v1/watch?") => {
-                Some(without_number(head.clone(), b"from=").into())
-            }
-            ClientApiBug::EvictedSession => Some(hide_session(head.clone()).into()),
-            _ => None,
-        };
         Some(match self.bug {
             ClientApiBug::LocalReads if self.leads.load(Ordering::Relaxed) => make_local_read(head),
             ClientApiBug::NoSession => hide_session(head),
@@ -209,22 +165,9 @@ impl ConnectionEditor {
         })
     }
 
-    /// The request to send instead, if `answer` is a refusal that a node with the bug omits. The
-    /// node writes such a short response in one piece.
-    fn take_second_try(&mut self, answer: &[u8]) -> Option<BytesMut> {
-        let code: &[u8] = match self.bug {
-            ClientApiBug::SkipCompacted => b"\"code\":\"compacted\"",
-            ClientApiBug::EvictedSession => b"\"code\":\"session_unknown\"",
-            _ => return None,
-        };
-        let is_refused = answer.starts_with(b"HTTP/1.1 4") && find(answer, code).is_some();
-        self.second_try.take_if(|_| is_refused)
-    }
-
     /// Edits a part of the responses in place.
     fn edit_answer(&mut self, piece: &mut BytesMut) {
         match self.bug {
-            ClientApiBug::EtcdHiddenDeletes => etcd_bugs::hide_deletes(piece),
             ClientApiBug::ZeroAge => zero_age(piece),
             ClientApiBug::HiddenChanges => self.hide_changes(piece),
             _ => {}

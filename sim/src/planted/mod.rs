@@ -19,7 +19,6 @@
 mod access_bugs;
 mod client_proxy;
 mod data_dir;
-mod etcd_bugs;
 mod executor;
 mod injector;
 mod kafka_bugs;
@@ -177,7 +176,6 @@ impl TryFrom<PlantedBugText> for PlantedBug {
 /// all.
 pub fn all() -> impl Iterator<Item = &'static Bug> {
     BUGS.iter()
-        .chain(&etcd_bugs::ETCD_BUGS)
         .chain(&WORKER_BUGS)
         .chain(traffic_bugs::TRAFFIC_BUGS)
         .chain(&access_bugs::ACCESS_BUGS)
@@ -189,7 +187,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.
-static BUGS: [Bug; 31] = [
+static BUGS: [Bug; 29] = [
     Bug {
         name: "canary",
         description: "nothing is wrong except the expectation",
@@ -460,24 +458,6 @@ static BUGS: [Bug; 31] = [
         crash_mode: None,
     },
     Bug {
-        name: "skip-compacted-history",
-        description: "a watch whose next changes were compacted continues at the current revision, without an error",
-        injected_how: "client proxy: a watch that is refused as compacted is sent again without its start revision",
-        injection: Injection::ClientApi(ClientApiBug::SkipCompacted),
-        scenarios: &["short-history"],
-        checkers: &[Checker::Watches],
-        crash_mode: None,
-    },
-    Bug {
-        name: "write-in-evicted-session",
-        description: "a write whose session was evicted is applied as a new write",
-        injected_how: "client proxy: a write that is refused for its unknown session is sent again without the session",
-        injection: Injection::ClientApi(ClientApiBug::EvictedSession),
-        scenarios: &["short-history"],
-        checkers: &[Checker::Sessions],
-        crash_mode: None,
-    },
-    Bug {
         name: "short-lease-units",
         description: "a lease is counted in units that are too short",
         injected_how: "clock: the nodes' clocks run 10 % too fast",
@@ -511,11 +491,6 @@ impl Bug {
                     PeerProtocolBug::MixedGroups | PeerProtocolBug::SameStart
                 )
         )
-    }
-
-    /// Whether clients must use etcd's protocol.
-    pub fn needs_etcd(&self) -> bool {
-        matches!(self.injection, Injection::ClientApi(bug) if bug.port() == crate::keys::etcd_clients::PORT)
     }
 }
 

@@ -29,7 +29,7 @@ use state::command::{Command, Limits, Op};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use workloads::history::Output;
+use workloads::keys::history::{History, Outcome};
 
 /// Interval at which supervisors check their processes.
 const SUPERVISE_INTERVAL: Duration = Duration::from_millis(250);
@@ -203,7 +203,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     if plan.workers > 0 {
         workloads.push(Box::new(Services::start(cluster, &done)));
     }
-    workloads.push(Box::new(Keys::start(cluster, &done)));
+    workloads.push(Box::new(Keys::start(cluster)));
     workloads.push(Box::new(health::Health::start(cluster, clients)));
     workloads.extend(copiers);
 
@@ -234,7 +234,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     report.commands = faults.commands();
     report.symptom = faults.symptoms.clearest();
     let (history, workers) = (
-        key_history.history(),
+        key_history.lock().clone(),
         workers::evidence(cluster, (start, calm)),
     );
     checks::check_expectations(
@@ -271,16 +271,20 @@ async fn supervise(cluster: Cluster) {
 }
 
 /// Adds to a timeline when clients got answers, and when not.
-fn with_clients(mut timeline: Timeline, history: &workloads::clients::ClientHistory) -> Timeline {
+fn with_clients(mut timeline: Timeline, history: &History) -> Timeline {
     timeline.acknowledged_us = history
         .acknowledged
         .iter()
         .map(|(_, at)| at / 1_000)
         .collect();
-    for operation in &history.operations {
-        match (&operation.output, operation.return_ns) {
-            (Output::Unknown, _) => timeline.unknown_us.push(operation.call_ns / 1_000),
-            (Output::Refused, Some(at)) => timeline.refused_us.push(at / 1_000),
+    let measured = history
+        .operations
+        .iter()
+        .filter(|operation| operation.is_measured);
+    for write in measured.filter(|operation| operation.is_write()) {
+        match write.outcome {
+            Outcome::Unknown => timeline.unknown_us.push(micros(write.called)),
+            Outcome::Refused => timeline.refused_us.push(micros(write.returned)),
             _ => {}
         }
     }

@@ -11,7 +11,7 @@ use scenarios::{Action, Scenario, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use workloads::clients::ClientConfig;
+use workloads::keys::ClientConfig;
 use workloads::random;
 use workloads::sampling::{self, SHARES, share, whole_number};
 pub use workloads::sampling::{PlannedStep, seconds};
@@ -38,7 +38,7 @@ const STREAMS: f64 = 0.2;
 const ETCD: f64 = 0.15;
 /// Share of runs in which managers of two versions meet.
 const TWO_VERSIONS: f64 = 0.25;
-/// Share of runs without etcd and sites in which the cluster requires authentication.
+/// Share of runs without sites in which the cluster requires authentication.
 const AUTH: f64 = 0.18;
 /// Share of short runs in which a minority of the managers stays broken for a while.
 const MAJORITY: f64 = 0.03;
@@ -183,9 +183,6 @@ impl Plan {
                 && (planted_bug.is_none()
                     || scenario.workload.streams
                     || drawn.generated.streams.is_some()),
-            etcd: planted_bug.map_or(drawn.etcd, |planted| {
-                planted.bug.needs_etcd() || drawn.generated.keys.is_some()
-            }),
             // Most bugs are proxies, which cannot read TLS.
             auth: planted_bug.map_or(drawn.auth, |_| drawn.machines || scenario.requires_auth()),
             heals_majority: drawn.heals_majority && planted_bug.is_none(),
@@ -273,7 +270,7 @@ impl Plan {
             "wan" => Profile::Wan,
             _ => Profile::Edge,
         };
-        let knobs = draw_knobs(scenario, rng);
+        let mut knobs = draw_knobs(scenario, rng);
         let mut net = draw_net(profile, rng);
         if let Some(span) = &scenario.cluster.link_kb_s {
             net.bytes_per_s = u64::from(whole_number(span, rng)) << 10;
@@ -314,6 +311,10 @@ impl Plan {
             (nodes, workers)
         };
         let generated = Generated::draw(scenario.workload.generated, workers > 0, rng);
+        if let Some(scale) = generated.keys {
+            // The checker must read a burst of changes before it is compacted.
+            knobs.history_revisions = knobs.history_revisions.max([0, 60, 250][scale as usize]);
+        }
         // Each of these makes a run more expensive: by a third, TLS twice, Kafka several times.
         let draw_extra = |name, share: f64, rarer_if_short: f64| {
             let rarer = if scenario.short { rarer_if_short } else { 1.0 };
@@ -327,11 +328,10 @@ impl Plan {
                 && !scenario.short
                 && may_have_streams(&steps)
                 && draw_apart("plan.streams", STREAMS);
-        let etcd =
-            generated.keys.is_some() || may_draw_clients && draw_extra("plan.etcd", ETCD, 2.0);
+        let etcd = generated.keys.is_some() || workers == 0 && draw_extra("plan.etcd", ETCD, 2.0);
         let auth = machines
             || scenario.requires_auth()
-            || scenario.may_draw_auth() && !etcd && draw_extra("plan.auth", AUTH, 4.0);
+            || scenario.may_draw_auth() && draw_extra("plan.auth", AUTH, 4.0);
         Plan {
             nodes,
             workers,

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use transport::wire::{Hello, Reject};
-use workloads::clients::HistoryRecorder;
+use workloads::keys::history::HistoryRecorder;
 use workloads::measure::JournalEvent;
 use workloads::reporter::{Protocol, Reporter};
 use xxhash_rust::xxh3::Xxh3;

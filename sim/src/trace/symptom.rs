@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use workloads::clients::HistoryRecorder;
+use workloads::keys::history::HistoryRecorder;
 
 /// A page shows one of the runs up to this seed. Only these record their events and symptoms.
 pub const SHOWN_SEED_MAX: u64 = 100;

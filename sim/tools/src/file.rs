@@ -10,7 +10,7 @@ use base::knobs::Knobs;
 use clap::Args;
 use scenarios::{Error, Scenario};
 use std::path::{Path, PathBuf};
-use workloads::clients::Kind;
+use workloads::keys::Kind;
 
 /// A commented scenario file with the most important settings.
 pub const TEMPLATE: &str = include_str!("template.toml");

@@ -140,6 +140,11 @@ fn fewer_clients(plan: &Plan, offer: Offer<'_>) {
     for clients in smaller_counts(plan.clients) {
         offer(&|candidate| candidate.clients = clients);
     }
+    for scale in [None, Some(workloads::swarm::Scale::Small)] {
+        if scale < plan.generated.keys {
+            offer(&|candidate| candidate.generated.keys = scale);
+        }
+    }
     if plan.watchers > 0 {
         offer(&|candidate| candidate.watchers = 0);
     }

@@ -10,12 +10,10 @@ pub use services::{Service, ServiceLogs};
 use crate::trace::timeline::Timeline;
 use crate::trace::{Recording, micros};
 use rt::Event;
-use scenarios::{Checker, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use workloads::check::{Counterexample, counterexample};
-use workloads::history::{Consistency, History, Input, Operation};
+use workloads::keys::history::{Operation, Outcome};
 
 /// What the page needs besides the lines of a report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,7 +28,6 @@ pub struct Details {
     /// Messages after this time are missing: there were too many.
     pub messages_end_us: Option<u64>,
     pub operations: Vec<ClientOperation>,
-    pub counterexample: Option<Counterexample>,
     /// The time of the last line.
     pub end_us: u64,
     pub services: BTreeMap<String, Service>,
@@ -50,9 +47,7 @@ impl Details {
     /// The details of a run that has ended; none unless it captured its traffic.
     pub(crate) fn of(recording: &Recording<'_>) -> Option<Details> {
         let (flows, full_at) = recording.capture?.take();
-        let history = History {
-            operations: recording.clients.history().operations,
-        };
+        let history = recording.clients.lock();
         let terms = recording
             .events
             .iter()
@@ -62,8 +57,6 @@ impl Details {
                 }
                 _ => None,
             });
-        let is_violation = |failure: &Failure| failure.checker == Some(Checker::Linearizable);
-        let is_violated = recording.failures.iter().any(is_violation);
         let ids = recording.ids.iter();
         let end = recording
             .lines
@@ -79,26 +72,17 @@ impl Details {
             messages: messages::messages(&flows),
             messages_end_us: full_at.map(micros),
             operations: history.operations.iter().map(client_operation).collect(),
-            counterexample: is_violated.then(|| counterexample(&history)).flatten(),
         })
     }
 }
 
 fn client_operation(operation: &Operation) -> ClientOperation {
-    let consistency = match operation.input {
-        Input::Get { consistency, .. } => match consistency {
-            Consistency::Linearizable => "linearizable ",
-            Consistency::Bounded => "bounded ",
-            Consistency::Local => "local ",
-        },
-        _ => "",
-    };
     ClientOperation {
         client: operation.client,
         id: operation.id,
-        call_us: operation.call_ns / 1_000,
-        return_us: operation.return_ns.map(|at| at / 1_000),
-        request: format!("{consistency}{}", operation.input),
-        answer: operation.output.to_string(),
+        call_us: micros(operation.called),
+        return_us: (operation.outcome != Outcome::Unknown).then(|| micros(operation.returned)),
+        request: operation.request_text(),
+        answer: operation.outcome.to_string(),
     }
 }

@@ -15,11 +15,10 @@ const marked = failures.flatMap((failure) => failure.events);
 
 /** Checkers of histories run at the end, so the operations that they name say more than their time. */
 function locate(name, texts) {
-  const example = name === "linearizability" ? run.details?.counterexample : null;
   const find = (keys) => keys.map((key) => operationsByKey.get(key.join())).filter(Boolean);
   const named = [...texts[0].matchAll(/client (\d+) op (\d+)/g)].map((found) => found.slice(1));
-  let wrong = find(example?.wrong ?? named.slice(-1));
-  const context = find(example?.context ?? named.slice(0, -1));
+  let wrong = find(named.slice(-1));
+  const context = find(named.slice(0, -1));
   if (wrong.length === 0) {
     const line = events.find((one) => one.text === `FAILED: ${texts[0]}`);
     wrong = [writeNamedIn(texts[0]) ?? line ?? events.at(-1)].filter(Boolean);
@@ -28,7 +27,7 @@ function locate(name, texts) {
   for (const answer of wrong.map(answerOf)) if (answer) answer.isWrong = true;
   const all = [...new Set([...context.map(writeReadBy).filter(Boolean), ...context, ...wrong])].sort((a, b) => a.at - b.at);
   const [first] = wrong;
-  return { name, texts, reason: example && plain(example.reason), events: all, first, at: first?.end ?? first?.at ?? 0 };
+  return { name, texts, events: all, first, at: first?.end ?? first?.at ?? 0 };
 }
 
 /** The write of the value that a read returned. */
@@ -41,7 +40,7 @@ function writeReadBy(read) {
 /** The write of a change that a watcher has missed, such as `of "k1" at 17`. */
 function writeNamedIn(text) {
   const revision = text.match(/of "[^"]*" at (\d+)/)?.[1];
-  const answer = new RegExp(`→ (deleted at |then at )?revision ${revision}\\b`);
+  const answer = new RegExp(`→ (written|deleted|then|else).*, at revision ${revision}$`);
   return revision && events.find((one) => one.key && answer.test(one.text));
 }
 
@@ -66,7 +65,7 @@ function showVerdict() {
 }
 
 function failureCard(failure) {
-  const { name, texts, reason, first, at } = failure;
+  const { name, texts, first, at } = failure;
   const onclick = () => {
     goToFailure(failure);
     byId("run").scrollIntoView();
@@ -77,7 +76,7 @@ function failureCard(failure) {
     "div",
     { className: "failure" },
     element("h2", {}, `${title}, at ${seconds(at)}`, first && element("button", { onclick }, "Show")),
-    element("p", {}, reason ?? texts[0].split("\n")[0]),
+    element("p", {}, plain(texts[0].split("\n")[0])),
     first?.key && historyPicture(failure.events),
     element("p", {}, `Latest faults until then: ${latest.map(describeFault).join("; ") || "none"}.`),
     element(

@@ -37,8 +37,7 @@ const plain = (text) =>
   text.replace(/\bv(\d+)/g, "value $1").replace(/(created|put|deleted|then|else) at (\d+)/g, "$1 at revision $2");
 
 const nodes = new Set(timeline?.state_changes.map((change) => change.place));
-/** The hosts of watchers have names like those of workers. */
-const placeAt = (index) => (nodes.has(run.texts[index]) ? run.texts[index] : run.texts[index].replace(/^[we](\d+)$/, "watcher$1"));
+const placeAt = (index) => run.texts[index];
 
 /** Each has `kind`, `at`, `place` and `text`. Messages and operations may have an `end`. */
 const events = [

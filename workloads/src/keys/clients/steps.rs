@@ -1,0 +1,295 @@
+//! What a client does in one turn: a single request, or several that belong together.
+
+use super::Host;
+use super::http::Route;
+use crate::keys::generator::{BATCH_KEYS_MAX, BATCH_VALUE_BYTES_MAX, Generator};
+use crate::keys::history::{Api, Lease, Operation, Outcome, Reply, Request, Response, Role};
+use crate::keys::{Kind, prefix_end};
+use api_types::Call;
+use api_types::access::ApiKeyRequest;
+use api_types::operations::{CloseSession, CreateApiKey, OpenSession};
+use api_types::params::SESSION_ID;
+use base::config::TokenText;
+use base::sync::lock;
+use base::types::SessionId;
+use etcd::messages as pb;
+use futures::future::join_all;
+use scenarios::failure;
+use std::sync::Arc;
+
+/// Each request of a burst over HTTP needs a connection of its own.
+const HTTP_BURST_MAX: u32 = 4;
+
+impl Host {
+    pub(super) async fn run(self: Arc<Self>) {
+        let config = &self.group.profile.config;
+        while self.is_running() {
+            self.step().await;
+            let pause = self.draw(|draw| draw.within(config.pause.0..=config.pause.1));
+            self.pause(pause * config.pause_factor(self.group.reporter.now()))
+                .await;
+        }
+    }
+
+    async fn step(self: &Arc<Self>) {
+        if self.draw(|draw| draw.rare("other manager")) {
+            *lock(&self.manager) = None;
+        }
+        let (kind, api) = self.draw(|draw| (draw.kind(), draw.api()));
+        match kind {
+            Kind::Lease => self.spawn(Host::hold_lease),
+            Kind::Lock => self.start_election(),
+            Kind::Pages => self.pages(api).await,
+            Kind::Burst => self.burst(api).await,
+            Kind::Session => self.session().await,
+            Kind::Maintenance => self.maintenance().await,
+            Kind::OtherLease if self.option("renew many") => self.renew_many().await,
+            _ => drop(self.single(kind, api).await),
+        }
+    }
+
+    async fn single(&self, kind: Kind, api: Api) -> Outcome {
+        let role = self.draw(Generator::role);
+        let route = match kind {
+            Kind::BoundedGet | Kind::LocalGet | Kind::Swap => Route::Direct(self.any_manager()),
+            // A reader may not open a session.
+            _ if role != Role::Reader && (kind == Kind::SessionPut || self.option("session")) => {
+                Route::LibrarySession
+            }
+            _ if self.option("direct") => Route::Direct(self.usual_manager()),
+            _ => Route::Library,
+        };
+        self.send(self.draw(|draw| draw.operation(kind, api, role)), route)
+            .await
+    }
+
+    /// Requests that arrive together share log entries, read batches and watch responses.
+    async fn burst(&self, api: Api) {
+        let count_max = if api == Api::Http {
+            HTTP_BURST_MAX
+        } else {
+            self.group.profile.burst_max
+        };
+        let kinds = [
+            Kind::Put,
+            Kind::Txn,
+            Kind::Get,
+            Kind::Delete,
+            Kind::Range,
+            Kind::OtherLease,
+        ];
+        let (count, variety) =
+            self.draw(|draw| (draw.within(2..=count_max), draw.within(1..=kinds.len())));
+        let request = |_| self.single(self.draw(|draw| draw.pick(&kinds[..variety])), api);
+        join_all((0..count).map(request)).await;
+    }
+
+    /// Reads a range in growing pages, all at the revision of the first or at an old one.
+    async fn pages(&self, api: Api) {
+        let mut page = self.draw(|draw| {
+            let (key, range_end) = draw.span();
+            let revisions = [0, draw.revision()];
+            pb::RangeRequest {
+                key,
+                range_end,
+                limit: draw.within(1..=4),
+                revision: draw.pick(&revisions),
+                ..Default::default()
+            }
+        });
+        let is_old = page.revision > 0;
+        while let Outcome::Ok(response) = self
+            .request(api, Request::Kv(pb::Operation::Range(page.clone())))
+            .await
+        {
+            self.sometimes(if is_old {
+                "a range was read at an old revision"
+            } else {
+                "a range was read page by page"
+            });
+            let Reply::Range {
+                kvs, more: true, ..
+            } = response.reply
+            else {
+                return;
+            };
+            let Some(last) = kvs.last() else { return };
+            page.key = [&last.key[..], &[0]].concat().into();
+            page.limit *= 2;
+            if page.revision == 0 {
+                page.revision = response.revision.unwrap_or(0);
+            }
+            if !self.pause_up_to(30).await {
+                return;
+            }
+        }
+    }
+
+    pub(super) async fn grant(&self, api: Api) -> Option<Lease> {
+        match self.single(Kind::Lease, api).await {
+            Outcome::Ok(Response {
+                reply: Reply::Lease(lease),
+                ..
+            }) => Some(lease),
+            _ => None,
+        }
+    }
+
+    async fn hold_lease(self: Arc<Self>) {
+        // Few of etcd's leases, which last two seconds or more, expire within a short run.
+        let api = if self.option("short lease") {
+            Api::Http
+        } else {
+            self.draw(Generator::api)
+        };
+        let Some(lease) = self.grant(api).await else {
+            return;
+        };
+        // Nobody overwrites this key, so its deletion shows when the lease has ended.
+        let put = pb::PutRequest {
+            key: format!("k{}-{:x}", lease.id % 2, lease.id).into(),
+            value: self.draw(|draw| draw.value(0)),
+            lease: lease.id,
+            ..Default::default()
+        };
+        self.request(api, Request::Kv(pb::Operation::Put(put)))
+            .await;
+        for _ in 0..self.draw(|draw| draw.within(0..4)) {
+            // Late renewals race with the expiry.
+            let percent = self.draw(|draw| {
+                let late = draw.within(85..115);
+                draw.pick(&[30, 60, late])
+            });
+            if !self.pause(lease.ttl * percent / 100).await {
+                return;
+            }
+            let api = if lease.fits_etcd() {
+                self.draw(Generator::api)
+            } else {
+                Api::Http
+            };
+            self.request(api, Request::Renew(lease)).await;
+        }
+    }
+
+    async fn session(&self) {
+        let Ok(opened) = self
+            .call(Role::Admin, &Route::Library, Call::<OpenSession>::new())
+            .await
+        else {
+            return;
+        };
+        self.write_twice(opened.id, 2).await;
+        // A number below that of an applied write is stale.
+        if matches!(self.write_twice(opened.id, 3).await, Outcome::Ok(_)) {
+            self.write_in_vain(opened.id, self.draw(|draw| draw.within(1..3)))
+                .await;
+        }
+        let close = Call::<CloseSession>::new().with(&SESSION_ID, opened.id);
+        if self.call(Role::Admin, &Route::Library, close).await.is_ok() {
+            self.write_in_vain(opened.id, 4).await;
+        }
+    }
+
+    /// Sends one write to two managers, at once or in turn. Both must give the same response.
+    async fn write_twice(&self, session: SessionId, seq: u64) -> Outcome {
+        let mut operation = self.draw(|draw| {
+            let kind = draw.pick(&[Kind::Put, Kind::Swap, Kind::Delete, Kind::Txn, Kind::Lease]);
+            draw.operation(kind, Api::Http, Role::Admin)
+        });
+        // Sessions do not store the responses of reads.
+        if !self.is_running()
+            || matches!(operation.request, Request::Kv(_)) && !operation.is_write()
+        {
+            return Outcome::Refused;
+        }
+        self.begin(&mut operation);
+        let routes = [self.usual_manager(), self.any_manager()]
+            .map(|manager| Route::Session(manager, session, seq));
+        let [first, second] = routes
+            .each_ref()
+            .map(|route| Box::pin(self.send_http(&operation, route)));
+        let outcomes = if self.option("concurrent retry") {
+            futures::future::join(first, second).await
+        } else {
+            (first.await, second.await)
+        };
+        let agree = match &outcomes {
+            (Outcome::Ok(a), Outcome::Ok(b)) => {
+                a.revision == b.revision
+                    && (a.is_replayed || b.is_replayed)
+                    && (a.reply == b.reply || a.is_partial || b.is_partial)
+            }
+            (Outcome::Ok(_), Outcome::Rejected(_)) | (Outcome::Rejected(_), Outcome::Ok(_)) => {
+                false
+            }
+            _ => true,
+        };
+        if !agree {
+            let (request, (a, b)) = (operation.request_text(), &outcomes);
+            self.violation(failure!(
+                Sessions,
+                "a retry got another response: {request}\n  {a}\n  {b}"
+            ));
+        }
+        let outcome = match outcomes {
+            (first, Outcome::Refused)
+            | (first @ (Outcome::Ok(_) | Outcome::Rejected(_)), Outcome::Unknown) => first,
+            (_, second) => second,
+        };
+        self.finish(operation, outcome)
+    }
+
+    async fn write_in_vain(&self, session: SessionId, seq: u64) {
+        let put = self.draw(|draw| draw.operation(Kind::Put, Api::Http, Role::Admin));
+        let route = Route::Session(self.usual_manager(), session, seq);
+        if self.is_running()
+            && let outcome @ Outcome::Ok(_) = self.send(put, route).await
+        {
+            self.violation(failure!(
+                Sessions,
+                "session {session} accepted the stale or late write {seq}: {outcome}"
+            ));
+        }
+    }
+
+    /// Writes so much in one revision that watch responses need fragments, and queues overflow.
+    pub(super) async fn write_bulk(self: Arc<Self>) {
+        self.pause_up_to(2_000).await;
+        let puts = || {
+            self.draw(|draw| draw.puts("large-", 0..BATCH_KEYS_MAX, BATCH_VALUE_BYTES_MAX * 3 / 4))
+        };
+        let delete = pb::DeleteRangeRequest {
+            key: "large-".into(),
+            range_end: prefix_end(b"large-"),
+            prev_kv: false,
+        };
+        for write in [puts(), puts(), pb::Operation::DeleteRange(delete)] {
+            let operation = Operation {
+                api: Api::Etcd,
+                request: Request::Kv(write),
+                ..Operation::default()
+            };
+            self.send(operation, Route::Library).await;
+        }
+    }
+
+    pub(super) async fn create_api_keys(self: Arc<Self>) {
+        for (role, user, grant) in [
+            (Role::Tenant, "keys-tenant", "operate:key/k1"),
+            (Role::Reader, "keys-reader", "read:key/k"),
+        ] {
+            let request = ApiKeyRequest {
+                user: user.to_owned(),
+                grants: vec![grant.to_owned()],
+                ttl_ms: None,
+                member: None,
+            };
+            let call = Call::<CreateApiKey>::new().body(&request);
+            if let Ok(created) = self.call(Role::Admin, &Route::Library, call).await {
+                lock(&self.group.api_keys).insert(role, TokenText(created.key));
+                self.draw(|draw| draw.roles.push(role));
+            }
+        }
+    }
+}

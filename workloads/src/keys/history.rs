@@ -1,0 +1,322 @@
+//! What the clients have sent and received, in one form for both APIs.
+//!
+//! Requests use etcd's messages, which can express nearly everything that the HTTP API can. An
+//! [`Operation`] is one logical request, however often it was retried. All times are virtual.
+
+use super::prefix_end;
+use base::sync::lock;
+use bytes::Bytes;
+use client::WriteOptions;
+use etcd::messages::{self as pb, KeyValue};
+use scenarios::Failure;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// Collects the history of all clients of a run. Clones share it.
+#[derive(Clone, Default)]
+pub struct HistoryRecorder(Arc<Mutex<History>>);
+
+impl HistoryRecorder {
+    pub fn lock(&self) -> MutexGuard<'_, History> {
+        lock(&self.0)
+    }
+
+    pub fn read<T>(&self, look: impl FnOnce(&History) -> T) -> T {
+        look(&self.lock())
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    /// In the order in which they ended.
+    pub operations: Vec<Operation>,
+    pub watches: Vec<Watch>,
+    /// Responses that are wrong in any state of the cluster.
+    pub violations: Vec<Failure>,
+    /// Acknowledged writes of the measured clients: time of request and response, nanoseconds.
+    pub acknowledged: Vec<(u64, u64)>,
+    /// Errors of the measured clients, by code.
+    pub errors: BTreeMap<String, u64>,
+    /// The message of the first error of each code.
+    pub first_errors: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Operation {
+    /// The number of the client's host.
+    pub client: u64,
+    pub id: u64,
+    pub called: Duration,
+    /// When the client had the response, or gave up.
+    pub returned: Duration,
+    pub is_measured: bool,
+    pub api: Api,
+    pub role: Role,
+    pub request: Request,
+    /// Preconditions of a put or delete over HTTP.
+    pub conditions: WriteOptions,
+    /// Most keys that a range delete over HTTP removes.
+    pub delete_limit: Option<u64>,
+    /// Makes a read over HTTP a bounded one.
+    pub max_age: Option<Duration>,
+    /// The process that has responded, if the client knows it.
+    pub source: Option<Process>,
+    pub outcome: Outcome,
+}
+
+/// A manager's name, and how often it has been started.
+pub type Process = (String, u64);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Api {
+    #[default]
+    Http,
+    Etcd,
+}
+
+/// The API key of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    #[default]
+    Admin,
+    /// Reads the keys with the prefix `k`.
+    Reader,
+    /// Reads and writes the keys with the prefix `k1`.
+    Tenant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub enum Request {
+    Kv(pb::Operation),
+    Compact(i64),
+    /// The cluster chooses the id if it is zero.
+    Grant(Lease),
+    Renew(Lease),
+    Revoke(Lease),
+    TimeToLive {
+        lease: Lease,
+        with_keys: bool,
+    },
+    #[default]
+    Leases,
+    /// The checksum of all keys at a revision.
+    Hash(i64),
+    /// For a lock if it has no value.
+    Campaign(pb::CampaignRequest),
+    Unlock(Bytes),
+    Proclaim(pb::LeaderKey, Bytes),
+    Resign(pb::LeaderKey),
+    Leader(Bytes),
+    /// The next message to an observer of an election, whose last one had the revision `after`.
+    Observe {
+        name: Bytes,
+        after: Option<i64>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    pub id: i64,
+    pub ttl: Duration,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Outcome {
+    Ok(Response),
+    /// Not applied, for a reason that the model must confirm.
+    Rejected(Rejection),
+    /// Not applied, because the cluster was unavailable.
+    Refused,
+    /// It may have been applied, or may still be.
+    #[default]
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejection {
+    Invalid,
+    Forbidden,
+    Precondition,
+    KeyNotFound,
+    Compacted,
+    FutureRevision,
+    LeaseNotFound,
+    LeaseExists,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Response {
+    /// The revision after the request, if the response states it.
+    pub revision: Option<i64>,
+    /// How stale a read may be, if the response states it.
+    pub age: Option<Duration>,
+    /// It is the stored response of a session.
+    pub is_replayed: bool,
+    /// The session has stored it without its records.
+    pub is_partial: bool,
+    pub reply: Reply,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Reply {
+    #[default]
+    Done,
+    Range {
+        kvs: Vec<KeyValue>,
+        more: bool,
+        count: i64,
+    },
+    Put {
+        prev: Option<KeyValue>,
+        /// Version and create revision; only over HTTP.
+        written: Option<(i64, i64)>,
+    },
+    Delete {
+        deleted: i64,
+        prev: Vec<KeyValue>,
+        more: bool,
+    },
+    Txn {
+        succeeded: bool,
+        /// Each with the revision in its header; zero if it has none.
+        steps: Vec<(i64, Reply)>,
+    },
+    Lease(Lease),
+    TimeToLive {
+        lease: Lease,
+        left: Duration,
+        keys: Vec<Bytes>,
+    },
+    Leases(Vec<i64>),
+    Hash(u32),
+    /// A lock has only the key.
+    Elected(pb::LeaderKey),
+    Leader(Option<KeyValue>),
+}
+
+/// One watch. A client that resumes it begins another one.
+#[derive(Clone, Debug, Default)]
+pub struct Watch {
+    pub api: Api,
+    pub role: Role,
+    /// Its start revision is filled in when the first response tells it.
+    pub request: pb::WatchCreateRequest,
+    /// The processes that may be serving it; none once it has ended.
+    pub sources: Vec<Process>,
+    pub updates: Vec<(Duration, Update)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Update {
+    /// A deletion has version zero. Over HTTP, `prev` has only its `mod_revision`.
+    Event {
+        kv: KeyValue,
+        prev: Option<KeyValue>,
+    },
+    /// The client has all events up to this revision, and may resume after it.
+    Complete(i64),
+    Rejected(Rejection),
+}
+
+impl Operation {
+    pub fn response(&self) -> Option<&Response> {
+        match &self.outcome {
+            Outcome::Ok(response) => Some(response),
+            _ => None,
+        }
+    }
+
+    pub fn revision(&self) -> Option<i64> {
+        self.response()?.revision
+    }
+
+    pub fn has_failed(&self) -> bool {
+        matches!(self.outcome, Outcome::Refused | Outcome::Unknown)
+    }
+
+    pub(super) fn may_be_applied(&self) -> bool {
+        matches!(self.outcome, Outcome::Ok(_) | Outcome::Unknown)
+    }
+
+    pub fn is_put(&self) -> bool {
+        matches!(self.request, Request::Kv(pb::Operation::Put(_)))
+    }
+
+    /// Whether it is a put, a delete, or a transaction with one of them.
+    pub fn is_write(&self) -> bool {
+        let writes = |leaf: &&pb::Operation| !matches!(leaf, pb::Operation::Range(_));
+        matches!(&self.request, Request::Kv(request) if leaves(request).iter().any(writes))
+    }
+
+    /// Whether the client accepts a stale response.
+    pub(super) fn is_serializable(&self) -> bool {
+        let accepts = |step: &pb::Operation| matches!(step, pb::Operation::Range(range) if range.serializable);
+        match &self.request {
+            Request::Kv(pb::Operation::Txn(txn)) => {
+                let mut all = steps(&txn.success).chain(steps(&txn.failure)).peekable();
+                all.peek().is_some() && all.all(accepts)
+            }
+            Request::Kv(request) => accepts(request),
+            Request::Hash(_) | Request::Observe { after: Some(_), .. } => true,
+            _ => false,
+        }
+    }
+}
+
+impl Outcome {
+    pub(super) fn ok(revision: Option<i64>, reply: Reply) -> Outcome {
+        Outcome::Ok(Response {
+            revision,
+            reply,
+            ..Response::default()
+        })
+    }
+}
+
+impl Reply {
+    pub(super) fn has_changes(&self) -> bool {
+        match self {
+            Reply::Put { .. } | Reply::Delete { deleted: 1.., .. } => true,
+            Reply::Txn { steps, .. } => steps.iter().any(|(_, step)| step.has_changes()),
+            _ => false,
+        }
+    }
+}
+
+impl Role {
+    pub(super) fn may_read(self, start: &[u8], end: &[u8]) -> bool {
+        let prefix: &[u8] = match self {
+            Role::Admin => return true,
+            Role::Reader => b"k",
+            Role::Tenant => b"k1",
+        };
+        start.starts_with(prefix) && end != [0] && *end <= *prefix_end(prefix)
+    }
+
+    pub(super) fn may_write(self, start: &[u8], end: &[u8]) -> bool {
+        self != Role::Reader && self.may_read(start, end)
+    }
+}
+
+pub(super) fn steps(branch: &[pb::RequestOp]) -> impl Iterator<Item = &pb::Operation> {
+    branch.iter().filter_map(|step| step.request.as_ref())
+}
+
+pub(super) fn branch(steps: impl IntoIterator<Item = pb::Operation>) -> Vec<pb::RequestOp> {
+    let wrap = |step| pb::RequestOp {
+        request: Some(step),
+    };
+    steps.into_iter().map(wrap).collect()
+}
+
+/// The ranges, puts and deletes in all branches of a request.
+pub(super) fn leaves(request: &pb::Operation) -> Vec<&pb::Operation> {
+    match request {
+        pb::Operation::Txn(txn) => {
+            let all = steps(&txn.success).chain(steps(&txn.failure));
+            all.flat_map(leaves).collect()
+        }
+        leaf => vec![leaf],
+    }
+}
