@@ -207,9 +207,11 @@ impl Relay {
         let mut slot = locking.await.map_err(|_| NO_TASK)?;
         let mut failed = BTreeSet::new();
         for _ in 0..TRIES_MAX {
+            // Dropping a connection locks the pool, so that must not be locked meanwhile.
+            let now = proxy.clock.now();
+            slot.retain(|open| call.shared.pool().may_reuse(open.place.choice.task, now));
             let turn = {
                 let mut pool = call.shared.pool();
-                slot.retain(|open| pool.may_reuse(open.place.choice.task, proxy.clock.now()));
                 slot.iter()
                     .rposition(|open| pool.takes_turn(open.place.choice.task, call.destination.1))
             };

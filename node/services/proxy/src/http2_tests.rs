@@ -249,6 +249,20 @@ async fn new_requests_go_to_a_new_task_while_a_stream_stays_with_the_old_one() {
     world.tasks.finish().await;
 }
 
+/// The request drops the last reference to the old connection, which locks the pool.
+#[tokio::test]
+async fn a_request_after_the_exit_of_its_former_task_does_not_deadlock() {
+    let mut world = World::new().await;
+    let (mut old, mut client) = begin(&mut world).await;
+    let mut first = call(&mut client, &mut old).await;
+    old.tasks.stop().await;
+    assert_eq!(status(&mut first.client.1).await, "14", "unavailable");
+    let mut new = Task::start(&world).await;
+    world.publish(&[new.port]);
+    world.change(|_| {}).await;
+    call(&mut client, &mut new).await;
+}
+
 #[tokio::test]
 async fn http2_does_not_open_the_breaker_of_a_task_without_it() {
     let mut world = World::new().await;
