@@ -115,6 +115,12 @@ pub enum Checker {
     KnownProcesses,
     /// Faults that a proxy can hide cost no call.
     Calls,
+    /// Requests and responses arrive unchanged, at a task of the right service.
+    Delivery,
+    /// A connection to a task lasts as long as the task, the proxies and the network.
+    Connections,
+    /// A worker starts and reports only what is on its disk.
+    WorkerDurability,
     /// A POST reaches at most one task.
     AtMostOnce,
     /// After the faults, each service answers on each worker.
@@ -267,6 +273,9 @@ impl Checker {
             Checker::Drain => "drains complete",
             Checker::KnownProcesses => "known processes",
             Checker::Calls => "no failed calls",
+            Checker::Delivery => "delivery of requests",
+            Checker::Connections => "lasting connections",
+            Checker::WorkerDurability => "durable worker state",
             Checker::AtMostOnce => "POST at most once",
             Checker::Reachable => "reachable services",
             Checker::RouteCertificates => "certificates of routes",

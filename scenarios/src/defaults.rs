@@ -49,9 +49,7 @@ impl Default for Workload {
             churn_pause_s: zero(),
             node_churn: false,
             what_if: false,
-            editors: 0,
             streams: false,
-            calls: Vec::new(),
             callers: Vec::new(),
         }
     }

@@ -29,7 +29,7 @@ pub use streams::{Replica, Streams, Topic};
 pub use sweep::{Cost, Costs, Sweep};
 pub use traffic::{Caller, Entrance, RequestFault};
 
-use defaults::{client_timeout, half, is_none, is_nothing, is_yes, one, yes, zero};
+use defaults::{client_timeout, half, is_nothing, is_yes, one, yes, zero};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -294,16 +294,10 @@ pub struct Workload {
     /// predictions of `cluster what-if`. Needs workers and `streams`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub what_if: bool,
-    /// Number of clients that edit the same services through the API.
-    #[serde(default, skip_serializing_if = "is_none")]
-    pub editors: u32,
     /// Whether Kafka clients write and read topics in every run. Other scenarios without workers
     /// have them in a share of the runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streams: bool,
-    /// Services that users call all the time. Users find the copies through the cluster's API.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub calls: Vec<String>,
     /// Users who call services through the proxies of the workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub callers: Vec<Caller>,
@@ -518,19 +512,17 @@ impl Scenario {
             }
         }
         for expectation in &self.expect {
-            let called =
-                |name: &String| self.workload.calls.contains(name) || self.caller(name).is_some();
             let of_calls = expectation.measure.starts_with("call");
             let known = |name: &String| {
                 if of_calls {
-                    called(name)
+                    self.caller(name).is_some()
                 } else {
                     self.service_table(name).is_some()
                 }
             };
             if let Some(name) = expectation.service.as_ref().filter(|name| !known(name)) {
                 return wrong(format!(
-                    "expectation {} refers to service '{name}', which does not exist or is not in workload.calls or workload.callers",
+                    "expectation {} refers to service '{name}', which does not exist or is not in workload.callers",
                     expectation.id
                 ));
             }

@@ -7,7 +7,7 @@
 //! - `run`: the plan of a seed, the course of a run, and its ending.
 //! - `env`: clocks, network and I/O threads. `cluster`: machines and their processes.
 //! - `nemesis`: faults, and commands of operators.
-//! - `keys`, `streams`, `workers`, `traffic`, `access`: the workloads.
+//! - `keys`, `streams`, `stacks`, `workers`, `traffic`, `access`: the workloads.
 //! - `procedure`: backups, restores, restarts and upgrades. `sites`: failovers between clusters.
 //! - `trace` records a run, and `oracle` checks the nodes against their disks and each other.
 //! - `planted`: bugs that the checkers must find. `rehearse`: a user's own cluster in an outage.
@@ -29,6 +29,7 @@ mod recovery;
 pub mod rehearse;
 pub mod run;
 pub mod sites;
+mod stacks;
 pub mod streams;
 pub mod trace;
 pub mod traffic;

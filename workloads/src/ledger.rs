@@ -5,7 +5,10 @@
 //! All times are from one clock, since the start of the run.
 
 use base::types::TaskId;
+use service::Spec;
 use service::spec::Amounts;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Reason: the process got a stop signal and ended.
@@ -19,7 +22,7 @@ pub const LEASE_ENDED: &str = "its lease has ended";
 pub const KILLED: &str = "killed";
 
 /// One process of a task.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskProcess {
     /// Host of the worker.
     pub host: String,
@@ -51,6 +54,29 @@ pub struct TaskProcess {
     pub ended: Option<Duration>,
     /// Why it ended.
     pub reason: String,
+}
+
+/// What the worker has given a process.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    pub spec: Arc<Spec>,
+    /// The version and the value of each secret, by the name of its file.
+    pub secrets: BTreeMap<String, (u64, String)>,
+    /// Empty if it got none.
+    pub first_signal: &'static str,
+    /// Whether its machine was shutting down at that signal.
+    pub has_seen_shutdown: bool,
+}
+
+impl Launch {
+    pub fn new(spec: Arc<Spec>, secrets: BTreeMap<String, (u64, String)>) -> Self {
+        Launch {
+            spec,
+            secrets,
+            first_signal: "",
+            has_seen_shutdown: false,
+        }
+    }
 }
 
 impl TaskProcess {

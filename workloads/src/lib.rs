@@ -7,7 +7,7 @@
 //! workers and tasks: [`behaviour`] says what a task does, [`ledger`] records which processes ran,
 //! [`samples`] what managers report, [`service_measures`] and [`concurrency`] compute the numbers.
 //! [`calls`] has what users of services saw, and [`requests`] what reached their tasks.
-//! [`salt`] has the random streams of clients.
+//! [`stacks`] generates Compose files. [`salt`] has the random streams of clients.
 //! The checkers are pure: no clock, no random numbers, no I/O. The same history always gives the
 //! same verdict with the same text.
 
@@ -26,8 +26,8 @@ pub mod requests;
 pub mod salt;
 pub mod samples;
 pub mod sampling;
-pub mod service_edits;
 pub mod service_measures;
+pub mod stacks;
 pub mod streams;
 pub mod swarm;
 pub mod targets;

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Names of the measures, in the order in which the docs describe them.
-pub const MEASURES: [&str; 30] = [
+pub const MEASURES: [&str; 27] = [
     "worker_down_ms",
     "workers_down",
     "services_converged_ms",
@@ -46,9 +46,6 @@ pub const MEASURES: [&str; 30] = [
     "call_ms",
     "call_gap_ms",
     "calls_retried_until_ms",
-    "alerts",
-    "alert_ms",
-    "alert_cleared_ms",
     "slot_tasks",
     "task_starts_after",
     "rollouts_failed",
@@ -79,9 +76,6 @@ pub struct Evidence {
     pub calls: Vec<Call>,
     /// Largest number of tasks of one slot, ended ones included.
     pub slot_tasks: usize,
-    /// When the alert on waiting tasks was raised (`true`) or cleared; `None` if it was not
-    /// watched.
-    pub alerts: Option<Vec<(Duration, bool)>>,
     /// Specification of each service at the end.
     pub specs: BTreeMap<String, Arc<Spec>>,
     /// Capacity of each machine, if known.
@@ -183,16 +177,6 @@ impl Evidence {
                     _ => None,
                 });
                 watched.reduce(f64::min)
-            }
-            "alerts" => {
-                let raised = self.alerts.as_ref()?.iter();
-                Some(raised.filter(|(at, on)| *on && within(*at)).count() as f64)
-            }
-            "alert_ms" | "alert_cleared_ms" => {
-                let wanted = measure == "alert_ms";
-                let mut changes = self.alerts.as_ref()?.iter();
-                let first = changes.find(|(at, on)| *at >= begin && *on == wanted);
-                Some(millis(first.map_or(self.end, |(at, _)| *at) - begin))
             }
             _ => None,
         }

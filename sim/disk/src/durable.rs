@@ -93,28 +93,49 @@ impl Disk {
 
     /// Names of the files in directory `path` that would be complete after a power loss now.
     pub(crate) fn durable_files(&self, path: &[String]) -> Vec<String> {
-        let durable = |dir: Ino| match &self.inodes.get(&dir)?.node {
+        let entries = self
+            .durable_lookup(path)
+            .and_then(|dir| self.durable_entries(dir));
+        let whole = entries
+            .into_iter()
+            .flatten()
+            .filter(|(_, ino)| self.whole_file(**ino).is_some());
+        whole.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(crate) fn durable_tree(&self, path: &[String]) -> BTreeMap<String, Vec<u8>> {
+        let mut open = Vec::from_iter(self.durable_lookup(path).map(|top| (Vec::new(), top)));
+        let mut files = BTreeMap::new();
+        while let Some((path, ino)) = open.pop() {
+            for (name, entry) in self.durable_entries(ino).into_iter().flatten() {
+                open.push(([&path[..], &[name.as_str()]].concat(), *entry));
+            }
+            if let Some(file) = self.whole_file(ino) {
+                let mut bytes = vec![0; file.len as usize];
+                file.read(0, &mut bytes);
+                files.insert(path.join("/"), bytes);
+            }
+        }
+        files
+    }
+
+    fn durable_lookup(&self, path: &[String]) -> Option<Ino> {
+        path.iter().try_fold(ROOT, |dir, name| {
+            self.durable_entries(dir)?.get(name).copied()
+        })
+    }
+
+    fn durable_entries(&self, dir: Ino) -> Option<&BTreeMap<String, Ino>> {
+        match &self.inodes.get(&dir)?.node {
             Node::Dir { durable, .. } => Some(durable),
             Node::File(_) => None,
-        };
-        let mut names = durable(ROOT);
-        for part in path {
-            names = names
-                .and_then(|names| names.get(part))
-                .and_then(|dir| durable(*dir));
         }
-        let whole = |ino: &Ino| {
-            self.file(*ino).is_ok_and(|file| {
-                file.dirty.is_empty()
-                    && file.lost_by_sync.is_empty()
-                    && file.durable_len == file.len
-            })
-        };
-        let files = names.into_iter().flatten();
-        files
-            .filter(|(_, ino)| whole(ino))
-            .map(|(name, _)| name.clone())
-            .collect()
+    }
+
+    fn whole_file(&self, ino: Ino) -> Option<&FileData> {
+        self.file(ino).ok().filter(|file| {
+            file.dirty.is_empty() && file.lost_by_sync.is_empty() && file.durable_len == file.len
+        })
     }
 }
 

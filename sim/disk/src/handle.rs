@@ -443,6 +443,11 @@ impl DiskHandle {
         self.with(|d| d.durable_files(&Self::parts(path)))
     }
 
+    /// The contents of all such files at or below `path`, by their paths from there.
+    pub fn durable_tree(self, path: &str) -> BTreeMap<String, Vec<u8>> {
+        self.with(|d| d.durable_tree(&Self::parts(path)))
+    }
+
     /// Every file with its length, sorted by path; without faults and costs.
     pub fn list_files(self) -> Vec<(String, u64)> {
         let len = |d: &Disk, ino| d.file(ino).map_or(0, |f| f.len);
@@ -450,6 +455,20 @@ impl DiskHandle {
             d.files("")
                 .into_iter()
                 .map(|(path, ino)| (path, len(d, ino)))
+                .collect()
+        })
+    }
+
+    /// Every file with those of its pages that are not all zeros; without faults and costs.
+    pub fn written_bytes(self) -> Vec<(String, Vec<u8>)> {
+        let written = |d: &Disk, ino| {
+            let pages = d.file(ino).into_iter().flat_map(|file| file.pages.values());
+            Vec::from_iter(pages.filter(|page| !page.is_zeros()).map(|page| &page[..])).concat()
+        };
+        self.with(|d| {
+            d.files("")
+                .into_iter()
+                .map(|(path, ino)| (path, written(d, ino)))
                 .collect()
         })
     }

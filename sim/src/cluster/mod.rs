@@ -32,10 +32,9 @@ use crate::planted::{BugInjector, SharedExecutor};
 use crate::run::plan::Plan;
 use crate::trace::timeline::State;
 use crate::trace::{Level, Recorder};
-use crate::workers::alert::AlertHistory;
+use crate::traffic::caller::CallLog;
 use crate::workers::machine::Machine;
 use crate::workers::process_log::ProcessLog;
-use crate::workers::service_client::CallLog;
 use crate::workers::worker::WorkerProcess;
 use base::config::{Config, TokenText};
 use base::types::Role;
@@ -67,8 +66,6 @@ pub struct Cluster {
     /// Outcomes of calls to services.
     pub calls: CallLog,
     pub traffic: crate::traffic::Traffic,
-    /// History of the alert on waiting tasks.
-    pub alerts: AlertHistory,
     /// madsim node of the tasks' processes; only with workers.
     tasks_node: Option<Arc<NodeHandle>>,
     pub plan: Arc<Plan>,
@@ -109,8 +106,7 @@ impl Cluster {
             groups: plan.groups.then(|| GroupOwner::new(recorder.clone())),
             process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease),
             calls: CallLog::default(),
-            traffic: crate::traffic::Traffic::default(),
-            alerts: AlertHistory::default(),
+            traffic: crate::traffic::Traffic::new(recorder.clone()),
             tasks_node: home,
             recorder,
             plan: Arc::new(plan.clone()),
@@ -344,18 +340,6 @@ impl Cluster {
     pub fn with_injector(&self, tend: impl FnOnce(&BugInjector)) {
         if let Some(injector) = &self.injector {
             tend(injector);
-        }
-    }
-
-    /// The process of a worker has ended: kills the tasks that are tied to it, unless the planted
-    /// bug prevents that.
-    pub fn end_tied_tasks(&self, machine: &Machine) {
-        if self
-            .injector
-            .as_ref()
-            .is_none_or(BugInjector::has_watchdogs)
-        {
-            machine.worker_ended();
         }
     }
 

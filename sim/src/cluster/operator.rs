@@ -70,8 +70,12 @@ pub(crate) fn must_repeat(cluster: &Cluster, code: u8, leader_before: Option<&st
 /// that were removed and still run come first: the operator has not changed the list. The
 /// operator exports the API key and the authority that a command prints.
 pub async fn run(cluster: &Cluster, line: &str) -> (u8, String) {
+    let (line, input) = split_input(line, &cluster.world.env(HOST, NoJournal));
+    run_with_input(cluster, line, input).await
+}
+
+pub(crate) async fn run_with_input(cluster: &Cluster, line: &str, input: Vec<u8>) -> (u8, String) {
     let env = cluster.world.env(HOST, NoJournal);
-    let (line, input) = split_input(line, &env);
     let tasks = TaskGroup::default();
     let paper = OutputBuffer::default();
     let mut names = cluster.manager_names();

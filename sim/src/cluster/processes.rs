@@ -155,7 +155,7 @@ impl Cluster {
         if let Some(machine) = self.machine(name) {
             match how {
                 Crash::PowerLoss => machine.power_lost(),
-                Crash::Kill | Crash::Stop => self.end_tied_tasks(&machine),
+                Crash::Kill | Crash::Stop => machine.worker_ended(),
             }
         }
         madsim::time::sleep(Duration::from_millis(1)).await;

@@ -13,6 +13,8 @@ use tokio::sync::watch;
 use workloads::check;
 use workloads::samples::{Observations, ObservedEvent, ServiceSample};
 
+type Listener = Box<dyn Fn(&ClusterState, &ClusterState) + Send>;
+
 #[derive(Default)]
 struct ObservedStates {
     /// The last state of each manager.
@@ -22,6 +24,7 @@ struct ObservedStates {
     /// Number of notes that were already reported as probes.
     reported_notes: usize,
     availability: check::Availability,
+    listener: Option<Listener>,
 }
 
 /// Checks fleet states. A clone is the same checker.
@@ -48,6 +51,11 @@ impl FleetObserver {
     /// The newest fleet state that any manager published.
     pub fn newest(&self) -> Arc<ClusterState> {
         Arc::clone(&self.lock().observations.newest)
+    }
+
+    /// Calls `listener` with the old and the new state whenever the newest one changes.
+    pub(crate) fn on_change(&self, listener: Listener) {
+        self.lock().listener = Some(listener);
     }
 
     /// The next states are those of a restored cluster: they do not follow from the last ones.
@@ -111,6 +119,9 @@ impl FleetObserver {
         }
         if state.index > seen.observations.newest.index {
             let old = seen.observations.record(self.recorder.now(), &state);
+            if let Some(listener) = &seen.listener {
+                listener(&old, &state);
+            }
             let new_events = state.events.range((old.index + 1, 0)..);
             lines.extend(new_events.map(|(_, event)| format!("{}: {}", event.kind, event.message)));
         }

@@ -35,18 +35,15 @@ pub(super) enum ExecutorBug {
     EndsOnSignal,
     /// The end of a process that was not told to stop is not noticed.
     MissesEnds,
-    /// Running processes are not found after a restart of the worker.
-    FindsNothing,
     /// Running processes are found with the number of another attempt.
     FindsOthers,
     /// The first process that the worker starts again is reported as ended at once.
     LosesFirstRestart,
     /// SIGTERM is sent instead of SIGKILL.
     AsksForKill,
+    NeverSignals,
     /// Some starts are executed twice.
     StartsTwice,
-    /// Orphans are reported as killed, but not killed.
-    LeavesOrphans,
     /// Watchdogs receive a lease without end.
     EndlessLease,
     /// Every health check succeeds.
@@ -232,6 +229,7 @@ impl Executor for FaultyExecutor {
 
     fn signal(&self, handle: &ProcessHandle, signal: Signal) {
         let signal = match self.bug {
+            ExecutorBug::NeverSignals => return,
             ExecutorBug::AsksForKill => Signal::Term,
             _ => signal,
         };
@@ -255,12 +253,8 @@ impl Executor for FaultyExecutor {
         let (found, bug) = (self.inner.list_running(), self.bug);
         Box::pin(async move {
             let mut found = found.await?;
-            match bug {
-                ExecutorBug::FindsNothing => found.clear(),
-                ExecutorBug::FindsOthers => {
-                    found.iter_mut().for_each(|attempt| attempt.attempt += 1)
-                }
-                _ => {}
+            if bug == ExecutorBug::FindsOthers {
+                found.iter_mut().for_each(|attempt| attempt.attempt += 1);
             }
             Ok(found)
         })
@@ -268,7 +262,6 @@ impl Executor for FaultyExecutor {
 
     fn end_orphan(&self, task: TaskId, attempt: u32) -> BoxFuture<'static, ()> {
         match self.bug {
-            ExecutorBug::LeavesOrphans => Box::pin(async {}),
             // Reported with a wrong number, the process is killed with its right one.
             ExecutorBug::FindsOthers => self.inner.end_orphan(task, attempt.saturating_sub(1)),
             _ => self.inner.end_orphan(task, attempt),

@@ -3,10 +3,9 @@
 
 use super::client_proxy::ClientProxy;
 use super::data_dir::{self, NodeDataDir};
-use super::executor::{ExecutorBug, FaultyExecutor, SharedExecutor};
+use super::executor::{FaultyExecutor, SharedExecutor};
 use super::kafka_proxy::BrokerProxy;
 use super::peer_proxy::{PeerProxy, PeerProxyState};
-use super::worker_proxy::{WorkerProxy, WorkerProxyState};
 use super::{Injection, PlantedBug, partition_files};
 use crate::env::clock::Clocks;
 use crate::trace::{Level, Recorder};
@@ -16,7 +15,7 @@ use rand::Rng;
 use rt::journal::{Event, JournalSink};
 use rt::{Env, Journal, Net};
 use scenarios::Crash;
-use simdisk::{CrashMode, Damage, Fault, OpKind, Rule};
+use simdisk::{CrashMode, Fault, OpKind, Rule};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,8 +23,6 @@ use workloads::salt::Salted;
 
 /// A worker's state file on its machine's disk; also the prefix of its temporary file.
 const WORKER_FILE: &str = "worker/worker.state";
-/// Size to which the file is truncated when it is torn.
-const TORN_BYTES: u64 = 40;
 
 /// The planted bug of one run. A clone is the same bug.
 #[derive(Clone)]
@@ -33,9 +30,6 @@ pub struct BugInjector {
     injection: Injection,
     /// What a power loss leaves on disk, if the bug needs a fixed behaviour.
     crash_mode: Option<CrashMode>,
-    /// Whether each crash tears the worker's state file; also part of the bug's scenario without
-    /// the bug.
-    tears_worker_file: bool,
     /// Sizes of the nodes' files.
     knobs: Knobs,
     recorder: Recorder,
@@ -51,8 +45,6 @@ struct NodeState {
     leads: Arc<AtomicBool>,
     /// Shared state of the proxies on peer connections.
     peer_proxy: Arc<Mutex<PeerProxyState>>,
-    /// Shared state of the proxies of a worker.
-    worker_proxy: Arc<Mutex<WorkerProxyState>>,
     /// How the last process ended, until the next one starts.
     ended: Option<Crash>,
 }
@@ -66,8 +58,6 @@ impl BugInjector {
                 Injection::Nothing
             },
             crash_mode: planted.bug.crash_mode,
-            tears_worker_file: planted.bug.injection
-                == Injection::Executor(ExecutorBug::LeavesOrphans),
             knobs: knobs.clone(),
             recorder: recorder.clone(),
             nodes: Arc::default(),
@@ -121,32 +111,12 @@ impl BugInjector {
                 let faulty = FaultyExecutor::new(executor, bug, name, &env);
                 (env, Arc::new(faulty))
             }
-            // Watchdogs that kill nothing must ignore leases, too.
-            Injection::NoWatchdogs => {
-                let faulty = FaultyExecutor::new(executor, ExecutorBug::EndlessLease, name, &env);
-                (env, Arc::new(faulty))
-            }
-            Injection::WorkerProtocol(bug) => {
-                let heard = self
-                    .nodes()
-                    .entry(name.to_owned())
-                    .or_default()
-                    .worker_proxy
-                    .clone();
-                let net = Net::new(WorkerProxy::new(env.net.clone(), bug, heard));
-                (Env { net, ..env }, executor)
-            }
             _ => (env, executor),
         }
     }
 
-    /// Whether processes that are tied to a worker's process end with it.
-    pub fn has_watchdogs(&self) -> bool {
-        self.injection != Injection::NoWatchdogs
-    }
-
     /// Called when the services have converged, at the start of the fault phase.
-    pub fn on_workers_ready(&self, workers: &[String], clocks: &Clocks) {
+    pub fn on_workers_ready(&self, workers: &[String]) {
         for name in workers {
             match self.injection {
                 Injection::UnsyncedVolumeCopy => {
@@ -157,10 +127,6 @@ impl BugInjector {
                     self.log(name, "writes its state file without a sync from now on");
                     let lie = Rule::always(OpKind::Sync, WORKER_FILE, Fault::Lie);
                     simdisk::disk(name).inject(lie);
-                }
-                Injection::WorkerClockDrift { ppm } => {
-                    self.log(name, "has a slow clock from now on");
-                    clocks.set_drift(name, ppm);
                 }
                 _ => {}
             }
@@ -200,11 +166,6 @@ impl BugInjector {
             .get_mut(name)
             .and_then(|spot| spot.ended.take());
         let Some(ended) = ended else { return };
-        let torn = Damage::Truncate(TORN_BYTES);
-        if self.tears_worker_file && simdisk::disk(name).damage(WORKER_FILE, torn) {
-            self.recorder
-                .log(name, Level::Story, "its state file is TORN");
-        }
         let data_dir = NodeDataDir::of(name, &self.knobs);
         let what = match (self.injection, ended) {
             (Injection::LostHardState, Crash::PowerLoss) => {

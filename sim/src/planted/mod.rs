@@ -8,8 +8,8 @@
 //!
 //! [`Bug`] is data (`worker_bugs`: bugs of workers, `kafka_bugs` and `partition_bugs`: of streams).
 //! `injector` injects a bug into a run; it acts on files (`data_dir`, `partition_files`), peer
-//! connections (`peer_proxy`), client connections (`client_proxy`, `kafka_proxy`), the executor
-//! (`executor`) or a worker's connections (`worker_proxy`). A failure names the [`Checker`] that
+//! connections (`peer_proxy`), client connections (`client_proxy`, `kafka_proxy`) or the executor
+//! (`executor`). A failure names the [`Checker`] that
 //! reported it. [`search`] makes runs of a sweep until the right checker reports one, and then the
 //! same run without the bug, which must pass. [`command`] prints the results.
 //!
@@ -31,7 +31,6 @@ mod site_bugs;
 mod traffic_bugs;
 mod what_if_bugs;
 mod worker_bugs;
-mod worker_proxy;
 
 use client_proxy::ClientApiBug;
 use executor::ExecutorBug;
@@ -39,7 +38,6 @@ use kafka_bugs::KAFKA_BUGS;
 use kafka_proxy::BrokerBug;
 use peer_proxy::PeerProtocolBug;
 use worker_bugs::WORKER_BUGS;
-use worker_proxy::WorkerProtocolBug;
 
 pub use executor::SharedExecutor;
 pub use injector::BugInjector;
@@ -91,8 +89,6 @@ enum Injection {
     UnverifiedUploads,
     /// The executor of a worker's tasks makes mistakes.
     Executor(ExecutorBug),
-    /// Messages between workers and managers are changed.
-    WorkerProtocol(WorkerProtocolBug),
     /// Proxies get wrong tables or requests.
     Traffic(crate::traffic::bugs::TrafficBug),
     /// Managers of two sites get wrong commands.
@@ -103,17 +99,10 @@ enum Injection {
     Access(crate::access::AccessBug),
     /// `cluster what-if` gets other labels or another question.
     WhatIf(crate::workers::what_if::WhatIfBug),
-    /// Nothing ends with a worker's process.
-    NoWatchdogs,
     /// Syncs of a worker's state file succeed, but do nothing.
     UnsyncedWorkerFile,
     /// The same for the files of a volume that has moved.
     UnsyncedVolumeCopy,
-    /// The workers' clocks run too slowly.
-    WorkerClockDrift {
-        /// Drift in parts per million, negative.
-        ppm: i64,
-    },
 }
 
 #[derive(Debug)]

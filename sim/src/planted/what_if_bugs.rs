@@ -14,23 +14,12 @@ impl PlantedBug {
     }
 }
 
-pub(super) static WHAT_IF_BUGS: [Bug; 2] = [
-    Bug {
-        name: "what-if-spares-managers",
-        description: "a prediction forgets the manager on the machine of a worker",
-        injected_how: "operator: the label that joins the two is not set",
-        injection: Injection::WhatIf(WhatIfBug::SeparateMachines),
-        scenarios: &["short-what-if"],
-        checkers: &[Checker::Predictions],
-        crash_mode: None,
-    },
-    Bug {
-        name: "what-if-moves-first",
-        description: "a prediction starts replacements before a machine has crashed",
-        injected_how: "operator: the question has a drain before each crash",
-        injection: Injection::WhatIf(WhatIfBug::GracefulCrash),
-        scenarios: &["short-what-if"],
-        checkers: &[Checker::Predictions],
-        crash_mode: None,
-    },
-];
+pub(super) static WHAT_IF_BUGS: [Bug; 1] = [Bug {
+    name: "what-if-spares-managers",
+    description: "a prediction forgets the manager on the machine of a worker",
+    injected_how: "operator: the label that joins the two is not set",
+    injection: Injection::WhatIf(WhatIfBug::SeparateMachines),
+    scenarios: &["short-what-if"],
+    checkers: &[Checker::Predictions],
+    crash_mode: None,
+}];

@@ -11,6 +11,7 @@ use crate::env::world::SimWorld;
 use crate::keys::Keys;
 use crate::nemesis::{Faults, Schedule};
 use crate::oracle::{checks, health, idle};
+use crate::stacks::GeneratedStacks;
 use crate::streams::workload::Streams;
 use crate::trace::details::Details;
 use crate::trace::monitoring::Monitor;
@@ -136,9 +137,7 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
             injector.on_cluster_ready(&cluster.manager_names(), &cluster.world.clocks)
         });
         workers::start(&cluster, &plan).await;
-        cluster.with_injector(|injector| {
-            injector.on_workers_ready(&cluster.worker_names(), &cluster.world.clocks)
-        });
+        cluster.with_injector(|injector| injector.on_workers_ready(&cluster.worker_names()));
         if scenario.workload.what_if {
             crate::workers::what_if::run(&cluster, &mut report).await;
         } else {
@@ -185,6 +184,7 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         Ok(copiers) => copiers,
         Err(failure) => return recorder.fail(failure),
     };
+    let stacks = GeneratedStacks::start(cluster, &done).await;
     let start = recorder.now();
     let supervisor = madsim::task::spawn(supervise(cluster.clone()));
     let key_history = recorder.read(|recorded| recorded.clients.clone());
@@ -199,6 +199,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
     let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(Managers::start(cluster, &done))];
     if let Some(streams) = streams {
         workloads.push(Box::new(streams));
+    }
+    if let Some(stacks) = stacks {
+        workloads.push(Box::new(stacks));
     }
     if plan.workers > 0 {
         workloads.push(Box::new(Services::start(cluster, &done)));

@@ -32,9 +32,6 @@ const DUE_SLACK: Duration = Duration::from_secs(2);
 const DECISION_AGE_MAX: Duration = Duration::from_secs(10);
 /// The rate limit: three orders without a certificate take at least this long.
 const THREE_ORDERS_MIN: Duration = Duration::from_secs(60);
-/// Longest time without faults until all proxies have new certificates. The faults of a run leave
-/// time for two failed orders in a row.
-const RENEWED_MAX: Duration = Duration::from_secs(120);
 const STEP: Duration = Duration::from_millis(500);
 
 /// What the authority has seen.
@@ -132,10 +129,9 @@ pub async fn fail(cluster: &Cluster, only_orders: bool, span: Duration) {
     madsim::time::sleep(span).await;
 }
 
-/// Waits until each proxy has a certificate from after the faults for each host.
-pub async fn check_renewed(cluster: &Cluster) {
+/// Whether each proxy has a certificate from after the faults for each host.
+pub fn check_renewed(cluster: &Cluster) -> Result<(), scenarios::Failure> {
     cluster.traffic.state().authority.is_calm = true;
-    let end = cluster.recorder.now() + RENEWED_MAX;
     let has = |worker: &str, host: &str| {
         let state = cluster.traffic.state();
         let mut new = state
@@ -150,15 +146,15 @@ pub async fn check_renewed(cluster: &Cluster) {
     };
     for host in hosts(cluster) {
         for worker in cluster.worker_names() {
-            while !has(&worker, &host) {
-                if cluster.recorder.now() >= end {
-                    let wrong = failure!(RouteCertificates, "not_renewed: {host} on {worker}");
-                    return cluster.recorder.fail(wrong);
-                }
-                madsim::time::sleep(STEP).await;
+            if !has(&worker, &host) {
+                return Err(failure!(
+                    RouteCertificates,
+                    "not_renewed: {host} on {worker}"
+                ));
             }
         }
     }
+    Ok(())
 }
 
 fn hosts(cluster: &Cluster) -> BTreeSet<String> {

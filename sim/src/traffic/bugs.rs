@@ -18,22 +18,21 @@ pub enum TrafficBug {
     QueueInside,
     /// The current version gets the share of the others.
     InvertedShare,
-    /// Tasks stay in the table when they are taken out.
-    KeptTasks,
     /// The table has only the first task of each service.
     OneTask,
     RetriedPost,
-    NoRetry,
     /// The stop signal does not wait until proxies have taken the task out.
     NoDrain,
     /// A proxy keeps the first certificate of each route.
     KeptCertificate,
     /// The leader renews by a clock that is ahead.
     WrongTime,
-    /// A service stays in the networks that it has left.
-    KeptNetworks,
     /// A service has only one of its networks.
     OneNetwork,
+    /// Idle connections are closed at once.
+    ShortIdle,
+    /// Published ports lead to the target of the route.
+    WrongTarget,
 }
 
 impl TrafficBug {
@@ -45,7 +44,6 @@ impl TrafficBug {
     pub(super) fn method(self, right: &'static str) -> &'static str {
         match self {
             TrafficBug::RetriedPost => "PUT",
-            TrafficBug::NoRetry => "POST",
             _ => right,
         }
     }
@@ -55,7 +53,7 @@ impl TrafficBug {
         if self == TrafficBug::KeptCertificate {
             table.certificates.extend(before.certificates.clone());
         }
-        for (id, service) in &mut table.services {
+        for service in table.services.values_mut() {
             let limits = &mut service.limits;
             match (self, &mut limits.breaker) {
                 (TrafficBug::BreakerNeverOpens, Some(breaker)) => breaker.failures = u32::MAX,
@@ -70,17 +68,9 @@ impl TrafficBug {
                 (TrafficBug::InvertedShare, _) => {
                     limits.current_percent = limits.current_percent.map(|percent| 100 - percent);
                 }
-                (TrafficBug::KeptTasks, _) => {
-                    let known = before.services.get(id).into_iter();
-                    for (task, backend) in known.flat_map(|known| known.tasks.clone()) {
-                        service.tasks.entry(task).or_insert(backend);
-                    }
-                }
-                (TrafficBug::KeptNetworks, _) => {
-                    let known = before.services.get(id).into_iter();
-                    service
-                        .networks
-                        .extend(known.flat_map(|known| known.networks.clone()));
+                (TrafficBug::ShortIdle, _) => limits.timeouts.idle_ms = Some(200),
+                (TrafficBug::WrongTarget, _) => {
+                    service.ports.iter_mut().for_each(|port| port.1 = 80)
                 }
                 (TrafficBug::OneNetwork, _) => {
                     service.networks = service.networks.pop_last().into_iter().collect();

@@ -2,26 +2,46 @@
 //! their service. Their host is never cut off.
 
 use super::bugs::TrafficBug;
-use super::http::{Connection, Head, Order};
+use super::exchange::{Link, Order};
+use super::http::Connection;
 use super::lock;
 use crate::cluster::Cluster;
 use crate::trace::Level;
 use madsim::task::JoinHandle;
 use rt::{Clock, Net};
-use scenarios::{Caller, Entrance, failure};
+use scenarios::{Caller, Entrance, Failure, failure};
 use service::Spec;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use workloads::calls::Call;
+use workloads::stacks::{self, Destination};
 
 pub(crate) const HOST: &str = "users";
 /// Calls that take this long are logged.
 const SLOW_CALL: Duration = Duration::from_millis(500);
-/// Longest time without faults until a call succeeds: a breaker may have just opened, for 30 s.
-const REACHABLE_MAX: Duration = Duration::from_secs(45);
-const REACHABLE_PAUSE: Duration = Duration::from_millis(250);
+
+/// All calls of a run, in the order in which they ended. A clone shares them.
+#[derive(Clone, Default)]
+pub struct CallLog(Arc<Mutex<Vec<Call>>>);
+
+impl CallLog {
+    pub fn all(&self) -> Vec<Call> {
+        lock(&self.0).clone()
+    }
+
+    /// The latest calls, as far back as they all began after `from`.
+    pub(crate) fn since(&self, from: Duration) -> Vec<Call> {
+        let calls = lock(&self.0);
+        let newest = calls.iter().rev().take_while(|call| call.began >= from);
+        newest.cloned().collect()
+    }
+
+    pub(crate) fn add(&self, call: Call) {
+        lock(&self.0).push(call);
+    }
+}
 
 /// Starts all callers. They end after `done`, with their last call.
 pub fn start_callers(cluster: &Cluster, done: &Arc<AtomicBool>) -> Vec<JoinHandle<()>> {
@@ -29,21 +49,20 @@ pub fn start_callers(cluster: &Cluster, done: &Arc<AtomicBool>) -> Vec<JoinHandl
     clients(cluster).into_iter().map(start).collect()
 }
 
-/// Waits until each caller gets an answer through each of its workers.
-pub async fn check_reachable(cluster: &Cluster, when: &str) {
-    let end = cluster.recorder.now() + REACHABLE_MAX;
+/// Whether each caller gets a response through each of its workers.
+pub async fn check_reachable(cluster: &Cluster) -> Result<(), Failure> {
     for client in clients(cluster) {
         for worker in &client.workers {
-            while let Err(why) = client.try_once(worker, None).await {
-                if cluster.recorder.now() >= end {
-                    let service = &client.caller.service;
-                    return cluster.recorder.fail(failure!(Reachable, "service_unreachable: {when}, {service} did not answer on {worker} within {REACHABLE_MAX:?}: {why}"
-                    ));
-                }
-                madsim::time::sleep(REACHABLE_PAUSE).await;
-            }
+            let (result, service) = (client.try_once(worker, None).await, &client.caller.service);
+            result.map_err(|why| {
+                failure!(
+                    Reachable,
+                    "service_unreachable: {service} on {worker}: {why}"
+                )
+            })?;
         }
     }
+    Ok(())
 }
 
 fn clients(cluster: &Cluster) -> Vec<Client> {
@@ -66,10 +85,7 @@ pub(crate) struct Client {
     net: Net,
     clock: Clock,
     workers: Vec<String>,
-    port: u16,
-    method: &'static str,
-    host: String,
-    prefix: String,
+    order: Arc<Order>,
     /// Open connections without a request, by worker and number.
     idle: Mutex<BTreeMap<(String, usize), Connection>>,
 }
@@ -82,12 +98,22 @@ impl Client {
 
     /// None if `spec` lacks the entrance of this caller.
     pub(crate) fn of(cluster: &Cluster, caller: &Caller, spec: Spec) -> Option<Self> {
-        let (port, host, prefix) = match caller.through {
-            Entrance::Port => (spec.ports.first()?.host, spec.name, String::new()),
+        let (entrance, port, host, prefix) = match caller.through {
+            Entrance::Port => (
+                stacks::Entrance::Port,
+                spec.ports.first()?.host,
+                spec.name,
+                String::new(),
+            ),
             Entrance::Route => {
                 let route = spec.routes.first()?;
                 let host = route.host.replace('*', "any");
-                (route.port(), host, route.path.clone())
+                (
+                    stacks::Entrance::Route,
+                    route.port(),
+                    host,
+                    route.path.clone(),
+                )
             }
         };
         let method = if caller.post { "POST" } else { "GET" };
@@ -101,10 +127,19 @@ impl Client {
             } else {
                 caller.workers.clone()
             },
-            port,
-            method: TrafficBug::of(&cluster.plan).map_or(method, |bug| bug.method(method)),
-            host,
-            prefix,
+            order: Arc::new(Order {
+                to: Destination {
+                    entrance,
+                    host,
+                    port,
+                    prefix,
+                    ..Destination::default()
+                },
+                method: TrafficBug::of(&cluster.plan).map_or(method, |bug| bug.method(method)),
+                is_post: caller.post,
+                needs_upstreams: caller.needs_upstreams,
+                ..Order::default()
+            }),
             idle: Mutex::default(),
         })
     }
@@ -177,22 +212,16 @@ impl Client {
     async fn send(&self, worker: &str, kept: Option<usize>) -> std::io::Result<u16> {
         let key = kept.map(|number| (worker.to_owned(), number));
         let mut idle = key.as_ref().and_then(|key| lock(&self.idle).remove(key));
-        let mut connection = match idle.take_if(Connection::is_open) {
+        let connection = match idle.take_if(Connection::is_open) {
             Some(connection) => connection,
-            None => Connection::open(&self.net, &format!("{worker}:{}", self.port)).await?,
+            None => {
+                Connection::open(&self.net, &format!("{worker}:{}", self.order.to.port)).await?
+            }
         };
-        let head = Head {
-            method: self.method,
-            host: &self.host,
-            prefix: &self.prefix,
-        };
-        let order = Order {
-            id: self.cluster.traffic.next_id(),
-            is_post: self.caller.post,
-            needs_upstreams: self.caller.needs_upstreams,
-        };
-        let status = connection.call(head, order).await?;
-        if let Some(key) = key {
+        let (traffic, mut link) = (&self.cluster.traffic, Link::Http1(connection));
+        let id = traffic.register(Arc::clone(&self.order));
+        let status = traffic.exchange(&mut link, id).await?.status;
+        if let (Some(key), Link::Http1(connection)) = (key, link) {
             lock(&self.idle).insert(key, connection);
         }
         Ok(status)

@@ -1,25 +1,33 @@
 //! Traffic of services: callers send HTTP requests through the production proxies to simulated
-//! tasks. Only scenarios with `workload.callers` have any of it.
+//! tasks. Only runs with `workload.callers` or generated stacks have any of it.
 //!
 //! ```text
 //!   caller --> proxy of a worker --> task --> proxy of its worker --> task of an upstream
 //! ```
 //!
-//! Reading order: `http`, the messages; `caller`; `programs`, what runs on a machine beside its
-//! worker, with `task` and `proxy_process`; [`authority`] and [`networks`], which check the tables
-//! of proxies; [`bugs`]. This file has what they share, the steps of scenarios, and the checks.
+//! Reading order: `exchange`, one request, over `http` or `http2`; `caller` and `pool`, who send
+//! them; `programs`, what runs on a machine beside its worker, with `task`, `proxy_process` and
+//! `bridge`; [`authority`] and [`networks`], which check the tables of proxies; [`bugs`]. This file
+//! has what they share, the steps of scenarios, and the checks.
 
 pub mod authority;
+mod bridge;
 pub mod bugs;
 pub(crate) mod caller;
+mod exchange;
 mod http;
+mod http2;
 pub mod networks;
+mod pool;
 mod programs;
 mod proxy_process;
 mod task;
 
 pub use caller::{check_reachable, start_callers};
+pub(crate) use exchange::{Order, Shape, payload};
+pub(crate) use pool::Pool;
 pub use programs::Programs;
+pub(crate) use task::Program;
 pub use workloads::requests::MEASURES;
 
 use crate::cluster::Cluster;
@@ -30,19 +38,36 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use scenarios::RequestFault;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use task::Server;
+use tokio::sync::Notify;
 use workloads::ledger::TaskProcess;
 use workloads::nemesis::{FaultLog, Period};
 use workloads::requests::{self, Request};
 
 /// What the callers and tasks of a run share. A clone is the same.
-#[derive(Clone, Default)]
-pub struct Traffic(Arc<Mutex<State>>);
+#[derive(Clone)]
+pub struct Traffic {
+    state: Arc<Mutex<State>>,
+    recorder: Recorder,
+    hung_up: Arc<Notify>,
+}
 
 #[derive(Default)]
 struct State {
     last_id: u64,
+    /// Each request by its id, with the processes that it has reached.
+    orders: BTreeMap<u64, (Arc<Order>, Vec<usize>)>,
+    /// The running processes, by their index in the process log.
+    servers: BTreeMap<usize, Arc<Server>>,
+    /// When a machine last went down with its proxy.
+    proxy_ended: Option<Duration>,
+    /// When a worker last started.
+    worker_started: Duration,
+    /// From when on the network or a timeout may break any connection.
+    breaks_from: Option<Duration>,
     /// In the order of their arrival.
     requests: Vec<Request>,
     /// Calls per second that steps have set, by caller.
@@ -66,13 +91,54 @@ struct Fault {
 }
 
 impl Traffic {
+    pub fn new(recorder: Recorder) -> Self {
+        Traffic {
+            state: Arc::default(),
+            recorder,
+            hung_up: Arc::default(),
+        }
+    }
+
+    pub(crate) fn servers(&self) -> Vec<Arc<Server>> {
+        self.state().servers.values().cloned().collect()
+    }
+
+    pub(crate) fn allow_breaks(&self, from: Duration) {
+        let known = &mut self.state().breaks_from;
+        *known = Some(known.unwrap_or(from).min(from));
+    }
+
+    /// Whether nothing has happened that may break a connection to `process`.
+    fn is_intact(&self, process: usize, opened: Duration) -> bool {
+        let state = self.state();
+        state.servers.contains_key(&process)
+            && state.proxy_ended < Some(opened)
+            && state
+                .breaks_from
+                .is_none_or(|from| self.recorder.now() < from)
+    }
+
+    /// Tasks close all their connections. This takes the place of TCP keepalive, which would end
+    /// those whose peer has lost power.
+    pub(crate) fn hang_up(&self) {
+        self.hung_up.notify_waiters();
+    }
+
+    async fn until_hang_up(&self, serving: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+        tokio::select! {
+            biased; // Any order.
+            () = self.hung_up.notified() => Ok(()),
+            result = serving => result,
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.0)
+        lock(&self.state)
     }
 
     /// The proxy of `host` gets a table.
-    fn observe(&self, host: &str, table: &Arc<proxy::Table>, recorder: &Recorder) {
-        let mut state = self.state();
+    fn observe(&self, host: &str, table: &Arc<proxy::Table>) {
+        let (mut state, recorder) = (self.state(), &self.recorder);
         state.authority.observe(table, recorder.now());
         networks::check_table(&state, host, table, recorder);
         state.tables.insert(host.to_owned(), Arc::clone(table));

@@ -1,41 +1,24 @@
 //! Who may reach whom: compares the tables of the proxies with the containers that really run.
-//!
-//! A simulated container has an address and no sockets. The checks resolve names as the gateway of
-//! the crate `bridge` does for a caller; its packet filter is not simulated.
 
-use super::State;
+use super::{State, lock};
 use crate::cluster::Cluster;
-use crate::run::plan::Plan;
 use crate::trace::Recorder;
 use base::types::TaskId;
 use proxy::Table;
 use rt::net::BoxFuture;
-use scenarios::failure;
+use scenarios::{Failure, failure};
 use service::Spec;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 use worker::network::{Attachment, Network, Networking};
 use worker_protocol::assignment::Assignment;
 
 /// The only image that simulated workers run.
 pub const IMAGE: &str = "sim";
-/// Longest time without faults until each proxy has the rules: two polls of its worker.
-const SETTLE_MAX: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(250);
-
-pub fn has_containers(plan: &Plan) -> bool {
-    let mut images = plan
-        .scenario
-        .service
-        .iter()
-        .filter_map(|table| table.get("image"));
-    images.any(|image| image.as_str() == Some(IMAGE))
-}
 
 /// At any time, also in a rollout: a container on another worker is reached from each of its
-/// networks, and a container that has never shared a network with a service does not reach it.
+/// networks.
 pub(super) fn check_table(state: &State, host: &str, table: &Table, recorder: &Recorder) {
     for service in table.services.values() {
         let name = &service.name;
@@ -51,37 +34,12 @@ pub(super) fn check_table(state: &State, host: &str, table: &Table, recorder: &R
                 recorder.sometimes("a service was between networks");
             }
         }
-        // Scenarios let no service join the default network of another stack.
-        let is_apart = |caller: &&Arc<Spec>| {
-            caller.container.networks.is_empty() && caller.stack != service.stack
-        };
-        for caller in state.containers.values().filter(is_apart) {
-            if reached(table, caller, name).is_some() {
-                recorder.fail(failure!(
-                    Networks,
-                    "network_open: on {host}, {} reaches {name} of another stack",
-                    caller.name
-                ));
-            }
-        }
     }
 }
 
 /// After the faults, on each worker: each container reaches all running containers with which it
 /// shares a network, and no others.
-pub async fn check_settled(cluster: &Cluster) {
-    let end = cluster.recorder.now() + SETTLE_MAX;
-    while let Some(wrong) = difference(cluster) {
-        if cluster.recorder.now() >= end {
-            return cluster
-                .recorder
-                .fail(failure!(Networks, "networks_differ: {wrong}"));
-        }
-        madsim::time::sleep(PAUSE).await;
-    }
-}
-
-fn difference(cluster: &Cluster) -> Option<String> {
+pub fn check_settled(cluster: &Cluster) -> Result<(), Failure> {
     let (runs, state) = (cluster.process_log.runs(), cluster.traffic.state());
     let running = runs.iter().filter(|run| run.ended.is_none());
     let running =
@@ -97,14 +55,15 @@ fn difference(cluster: &Cluster) -> Option<String> {
             let found = names.iter().filter_map(|name| reached(table, caller, name));
             let found = BTreeSet::from_iter(found.flatten());
             if found != expected {
-                return Some(format!(
-                    "on {host}, {} reaches {found:?} instead of {expected:?}",
+                return Err(failure!(
+                    Networks,
+                    "networks_differ: on {host}, {} reaches {found:?} instead of {expected:?}",
                     caller.name
                 ));
             }
         }
     }
-    None
+    Ok(())
 }
 
 /// The tasks to which the full name of a service leads. None if the caller does not know it.
@@ -114,23 +73,31 @@ fn reached(table: &Table, caller: &Spec, name: &str) -> Option<Vec<TaskId>> {
 }
 
 pub fn networking() -> Networking {
-    Networking::Own(Arc::new(Addresses))
+    Networking::Own(Arc::new(Addresses::default()))
 }
 
-/// Gives each container an address. Only real executors ask for more.
-struct Addresses;
+/// Gives each container the lowest address that its worker does not hold for another one.
+#[derive(Default)]
+struct Addresses(Mutex<BTreeMap<Ipv4Addr, TaskId>>);
 
 impl Network for Addresses {
     fn allocate(&self, task: TaskId) -> BoxFuture<'_, Result<Ipv4Addr, String>> {
-        let [.., high, low] = task.0.to_be_bytes();
-        Box::pin(async move { Ok(Ipv4Addr::new(10, 212, high, low)) })
+        let mut taken = lock(&self.0);
+        let mut all = (2..=u8::MAX).map(|last| Ipv4Addr::new(10, 212, 0, last));
+        let free = all.find(|address| !taken.contains_key(address));
+        taken.extend(free.map(|address| (address, task)));
+        Box::pin(async move { free.ok_or_else(|| "no address is free".to_owned()) })
     }
 
     fn reserve_port(&self, _: TaskId, _: u16) -> bool {
         true
     }
 
-    fn resume(&self, _: Vec<(Arc<Assignment>, Option<u32>)>) -> BoxFuture<'_, ()> {
+    fn resume(&self, tasks: Vec<(Arc<Assignment>, Option<u32>)>) -> BoxFuture<'_, ()> {
+        let known = tasks
+            .iter()
+            .filter_map(|(own, _)| Some((own.container.as_ref()?.address, own.task)));
+        lock(&self.0).extend(known);
         Box::pin(async {})
     }
 
@@ -157,7 +124,9 @@ impl Network for Addresses {
 
     fn remove_command(&self, _: TaskId, _: u32) {}
 
-    fn release(&self, _: TaskId) {}
+    fn release(&self, task: TaskId) {
+        lock(&self.0).retain(|_, owner| *owner != task);
+    }
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})

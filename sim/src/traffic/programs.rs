@@ -1,112 +1,118 @@
 //! What runs on a machine beside its worker, and uses the network: the proxy and the tasks. They
 //! outlive the worker's process, but not a power loss.
 
-use super::Traffic;
+use super::bridge::Bridge;
 use super::bugs::TrafficBug;
-use super::proxy_process::{Observer, ProxyProcess};
-use super::task::Server;
+use super::proxy_process::ProxyProcess;
+use super::task::{Program, Server};
+use super::{Pool, Traffic, lock};
 use crate::cluster::Cluster;
-use crate::env::net::Owner;
 use crate::env::world::SimWorld;
-use crate::trace::Recorder;
 use madsim::runtime::NodeHandle;
 use rt::{Clock, Env, Net, Spawner};
+use scenarios::{Failure, failure};
 use std::sync::{Arc, Mutex};
+use tokio::sync::Semaphore;
 use worker::ProxyHandle;
-use worker_protocol::assignment::Assignment;
-use workloads::behaviour::Behaviour;
 
 pub struct Programs {
     host: String,
     world: SimWorld,
-    recorder: Recorder,
     traffic: Traffic,
     /// The madsim node on which they run.
     node: Arc<NodeHandle>,
     bug: Option<TrafficBug>,
-    proxy: Mutex<Option<ProxyProcess>>,
+    bridge: Bridge,
 }
 
 impl Programs {
     /// None if the run has no callers.
     pub fn of(cluster: &Cluster, host: &str, node: &Arc<NodeHandle>) -> Option<Self> {
         let plan = &cluster.plan;
-        let has_callers = plan.trial.is_some() || !plan.scenario.workload.callers.is_empty();
+        let has_callers = plan.trial.is_some()
+            || plan.generated.services.is_some()
+            || !plan.scenario.workload.callers.is_empty();
         has_callers.then(|| Programs {
             host: host.to_owned(),
             world: cluster.world.clone(),
-            recorder: cluster.recorder.clone(),
             traffic: cluster.traffic.clone(),
             node: Arc::clone(node),
             bug: TrafficBug::of(&cluster.plan),
-            proxy: Mutex::default(),
+            bridge: Bridge::new(
+                host,
+                cluster.world.network.clone(),
+                cluster.recorder.clone(),
+            ),
         })
-    }
-
-    fn net(&self) -> Net {
-        Net::new(self.world.network.driver_of(&self.host, Owner::Machine))
     }
 
     /// The proxy for a worker that starts with `env`: the running one, or a new one.
     pub fn proxy(&self, env: &Env) -> Arc<dyn ProxyHandle> {
-        let mut proxy = super::lock(&self.proxy);
+        self.traffic.state().worker_started = self.traffic.recorder.now();
+        let mut proxy = lock(&self.bridge.proxy);
         proxy.take_if(|proxy| proxy.has_ended());
         let running = proxy.get_or_insert_with(|| {
             let env = Env {
-                net: self.net(),
+                net: Net::new(self.bridge.clone()),
                 spawner: Spawner::default(),
                 ..env.clone()
             };
-            let (traffic, host, recorder) = (
-                self.traffic.clone(),
-                self.host.clone(),
-                self.recorder.clone(),
-            );
-            let observer: Observer =
-                Arc::new(move |table| traffic.observe(&host, table, &recorder));
-            ProxyProcess::start(&env, &self.host, &self.node, self.bug, observer)
+            ProxyProcess::start(&env, &self.host, &self.node, self.bug, self.traffic.clone())
         });
         Arc::new(running.clone())
     }
 
     /// Lets the process of a task answer requests, until it has `ended`.
-    pub fn serve(
-        &self,
-        assignment: &Assignment,
-        attempt: u32,
-        behaviour: &Behaviour,
-        ended: impl Future<Output = ()> + Send + 'static,
-    ) {
-        if assignment.container.is_some() {
-            let spec = Arc::clone(&assignment.spec);
-            self.traffic
-                .state()
-                .containers
-                .insert(assignment.task, spec);
-            return;
+    pub(crate) fn serve(&self, program: Program, ended: impl Future<Output = ()> + Send + 'static) {
+        let (own, process, mut state) =
+            (&program.assignment, program.process, self.traffic.state());
+        if own.container.is_some() {
+            state.containers.insert(own.task, Arc::clone(&own.spec));
         }
-        let stream = format!("requests.{}.{attempt}", assignment.task);
-        let server = Server {
+        let stream = format!("requests.{}.{}", own.task, program.attempt);
+        let server = Arc::new(Server {
             traffic: self.traffic.clone(),
-            recorder: self.recorder.clone(),
-            net: self.net(),
+            bridge: self.bridge.clone(),
             clock: Clock::new(self.world.clocks.start(&self.host)),
             rng: Mutex::new(self.world.stream(&stream)),
-            assignment: assignment.clone(),
-            attempt,
-            behaviour: behaviour.clone(),
-        };
+            threads: Semaphore::new(program.behaviour.capacity.unwrap_or(u16::MAX).into()),
+            pool: Pool::default(),
+            program,
+        });
+        state.servers.insert(process, Arc::clone(&server));
         drop(self.node.spawn(async move {
             tokio::select! {
                 biased; // A process that has ended sends nothing more.
                 () = ended => {}
                 () = server.run() => {}
             }
+            server.traffic.state().servers.remove(&process);
         }));
     }
 
+    /// Whether the proxy has released all connections, after their clients have closed them. One to
+    /// a machine that has lost power may stay: TCP keepalive is not simulated.
+    pub(crate) fn check_idle(&self) -> Result<(), Failure> {
+        let may_linger = self.traffic.state().proxy_ended.is_some();
+        for service in self
+            .bridge
+            .running_proxy()
+            .iter()
+            .flat_map(|proxy| proxy.counts())
+        {
+            let open: u64 = service.tasks.iter().map(|task| task.open).sum();
+            if !may_linger && open + service.waiting > 0 {
+                let (host, name) = (&self.host, service.name);
+                return Err(failure!(
+                    "connection_left_behind: {host} has {open} to {name}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     pub fn power_lost(&self) {
-        if let Some(proxy) = &*super::lock(&self.proxy) {
+        if let Some(proxy) = &*lock(&self.bridge.proxy) {
             proxy.kill();
         }
     }

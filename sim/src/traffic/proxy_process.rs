@@ -3,9 +3,11 @@
 //! This takes the place of the crate `bridge`, and passes tables on by the same rules. Not
 //! simulated: the control socket, and the handover of listeners to a new proxy.
 
+use super::Traffic;
 use super::bugs::TrafficBug;
 use api_types::traffic::WorkerTraffic;
 use madsim::runtime::NodeHandle;
+use proxy::tunnel::Auth;
 use proxy::{Limits, Proxy, Table, WorkerState};
 use rt::Env;
 use rt::net::BoxFuture;
@@ -16,17 +18,15 @@ use worker::ProxyHandle;
 /// The limit for file descriptors.
 const OPEN_FILES: u64 = 65_536;
 
-/// Sees each table that the proxy gets.
-pub(super) type Observer = Arc<dyn Fn(&Arc<Table>) + Send + Sync>;
-
 /// A clone is the same process.
 #[derive(Clone)]
 pub(super) struct ProxyProcess {
-    proxy: Proxy,
+    pub(super) proxy: Proxy,
     tables: watch::Sender<Arc<Table>>,
     has_ended: watch::Sender<bool>,
     bug: Option<TrafficBug>,
-    observer: Observer,
+    host: String,
+    traffic: Traffic,
 }
 
 impl ProxyProcess {
@@ -35,7 +35,7 @@ impl ProxyProcess {
         host: &str,
         node: &NodeHandle,
         bug: Option<TrafficBug>,
-        observer: Observer,
+        traffic: Traffic,
     ) -> Self {
         let tasks = env.tasks();
         let proxy = Proxy::new(env, &tasks, host.to_owned(), Limits::default());
@@ -53,11 +53,13 @@ impl ProxyProcess {
             tables,
             has_ended,
             bug,
-            observer,
+            host: host.to_owned(),
+            traffic,
         }
     }
 
     pub(super) fn kill(&self) {
+        self.traffic.state().proxy_ended = Some(self.traffic.recorder.now());
         self.has_ended.send_replace(true);
     }
 
@@ -75,7 +77,7 @@ impl ProxyProcess {
         if let Some(bug) = self.bug {
             bug.falsify(Arc::make_mut(&mut table), &self.proxy.table());
         }
-        (self.observer)(&table);
+        self.traffic.observe(&self.host, &table);
         self.tables.send_replace(table);
     }
 }
@@ -91,6 +93,17 @@ impl ProxyHandle for ProxyProcess {
                 }
             }
         })
+    }
+
+    fn follow_auth(&self, mut auth: watch::Receiver<Auth>) {
+        let tunnels = self.proxy.tunnels().clone();
+        auth.mark_changed();
+        drop(madsim::task::spawn(async move {
+            while auth.changed().await.is_ok() {
+                let installed = tunnels.install(auth.borrow_and_update().clone());
+                installed.expect("the worker has valid credentials");
+            }
+        }));
     }
 
     fn problems(&self) -> Vec<String> {

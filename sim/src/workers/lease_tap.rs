@@ -77,9 +77,15 @@ struct TappedStream {
 
 impl TappedStream {
     fn inspect(&mut self, bytes: &[u8]) {
+        // Of ciphertext, only the arrival matters.
+        let plain = if self.is_encrypted == Some(true) {
+            &bytes[..bytes.len().min(1)]
+        } else {
+            bytes
+        };
         self.process_log
             .secrets
-            .check_received(&self.host, &mut self.secret_tail, bytes);
+            .check_received(&self.host, &mut self.secret_tail, plain);
         if let Some(first) = bytes.first()
             && *self.is_encrypted.get_or_insert(*first == TLS_HANDSHAKE)
         {

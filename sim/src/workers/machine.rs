@@ -11,13 +11,15 @@
 //! ([`Behaviour`]); the rest is random, from one stream per machine.
 
 use super::process_log::ProcessLog;
-use super::volume_data::Dirs;
+use super::state_file;
+use super::volume_data::Place;
 use crate::cluster::Cluster;
-use crate::traffic::{Programs, networks};
+use crate::traffic::{Program, Programs, networks};
 use base::types::TaskId;
 use madsim::runtime::NodeHandle;
 use rand::Rng;
 use rt::net::BoxFuture;
+use rt::processes::{Freezing, Frozen};
 use rt::{Clock, Instant};
 use service::spec::RestartCondition;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +33,7 @@ use worker::task::types::{ExecutorError, ProcessHandle, Signal};
 use worker_protocol::assignment::Assignment;
 use worker_protocol::report::Exit;
 use workloads::behaviour::{Behaviour, End};
-use workloads::ledger::{self, DONE, LEASE_ENDED, STOPPED, TaskProcess};
+use workloads::ledger::{self, DONE, LEASE_ENDED, Launch, STOPPED, TaskProcess};
 use workloads::salt::Salted;
 
 /// Longest time until a watchdog has killed the processes tied to a worker.
@@ -73,6 +75,8 @@ struct ProcessTable {
     recorded_exits: BTreeMap<TaskId, (u32, Exit)>,
     /// Jobs whose process has succeeded by itself. They must not run again.
     succeeded: BTreeSet<TaskId>,
+    /// Tasks that have logs and other files outside of their volumes.
+    with_data: BTreeSet<TaskId>,
     last_number: u64,
     /// Number of starts of the worker's process.
     worker_starts: u64,
@@ -99,7 +103,7 @@ struct Process {
     is_job: bool,
     /// Its index in the process log.
     log_index: usize,
-    volumes: Dirs,
+    volumes: Vec<Place>,
     /// Its exit status, once it has exited.
     ended: watch::Sender<Option<Exit>>,
 }
@@ -118,6 +122,7 @@ impl Machine {
                 uncollected_exits: BTreeMap::new(),
                 recorded_exits: BTreeMap::new(),
                 succeeded: BTreeSet::new(),
+                with_data: BTreeSet::new(),
                 last_number: 0,
                 worker_starts: 0,
                 fails_until: Duration::ZERO,
@@ -146,6 +151,7 @@ impl Machine {
             machine: self.clone(),
             worker_start: table.worker_starts,
             clock,
+            networking: networks::networking(),
         }
     }
 
@@ -250,6 +256,10 @@ impl Machine {
             .collect()
     }
 
+    pub fn tasks_with_data(&self) -> Vec<TaskId> {
+        self.table().with_data.iter().copied().collect()
+    }
+
     /// A random part of `longest`.
     fn random_delay(&self, longest: Duration) -> Duration {
         let longest_us = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
@@ -283,13 +293,16 @@ impl Machine {
             table
                 .recorded_exits
                 .insert(process.task, (process.attempt, exit));
-            if why == DONE && process.is_job {
+            if why == DONE && process.is_job && !table.is_shutting_down {
                 table.succeeded.insert(process.task);
             }
         }
         drop(table);
         if why == STOPPED {
-            self.0.process_log.volumes.write(&process.volumes);
+            self.0
+                .process_log
+                .volumes
+                .write(&process.volumes, bytes::Bytes::new());
         }
         self.0.process_log.process_ended(process.log_index, why);
         process.ended.send_replace(Some(exit));
@@ -302,14 +315,20 @@ impl Machine {
         attempt: u32,
         behaviour: Behaviour,
         parent: u64,
-        volumes: Dirs,
+        volumes: Vec<Place>,
+        secrets: &[SecretFile],
     ) -> ProcessHandle {
+        let secrets = secrets.iter().map(|file| {
+            let value = String::from_utf8_lossy(&file.value).into_owned();
+            (file.target.clone(), (file.version, value))
+        });
+        let launch = Launch::new(Arc::clone(&assignment.spec), secrets.collect());
         let (spec, from) = (
             &assignment.spec,
             madsim::time::TimeHandle::current().elapsed(),
         );
         let alone = spec.volumes.iter().filter(|mount| !mount.shared);
-        let place = self.0.process_log.process_started(TaskProcess {
+        let run = TaskProcess {
             host: self.0.host.clone(),
             task: assignment.task,
             attempt,
@@ -331,7 +350,8 @@ impl Machine {
             declared_dead: None,
             ended: None,
             reason: String::new(),
-        });
+        };
+        let place = self.0.process_log.process_started(run, launch);
         if self.table().succeeded.contains(&assignment.task) {
             self.0.process_log.fail(format!(
                 "job_runs_twice: task {} of {} has succeeded, and is started again",
@@ -354,10 +374,20 @@ impl Machine {
         if let Some(programs) = self.programs() {
             let mut ended = process.ended.subscribe();
             let ended = async move { ended.changed().await.unwrap_or(()) };
-            programs.serve(assignment, attempt, &process.behaviour, ended);
+            let program = Program {
+                process: place,
+                started: from,
+                assignment: assignment.clone(),
+                attempt,
+                behaviour: process.behaviour.clone(),
+                volumes: process.volumes.clone(),
+                data: self.0.process_log.volumes.clone(),
+            };
+            programs.serve(program, ended);
         }
         let number = {
             let mut table = self.table();
+            table.with_data.insert(assignment.task);
             table.last_number += 1;
             let number = table.last_number;
             table.processes.insert(number, process);
@@ -382,7 +412,14 @@ impl Machine {
         let Some((place, behaviour)) = signalled else {
             return;
         };
-        self.0.process_log.stop_requested(place);
+        let name = match signal {
+            Signal::Kill => "SIGKILL",
+            Signal::Term => "SIGTERM",
+            Signal::Stop(signal) => signal.name(),
+        };
+        self.0
+            .process_log
+            .stop_requested(place, name, self.is_shutting_down());
         match signal {
             Signal::Kill => {
                 self.end_process_after(number, Duration::from_micros(500), KILLED, ledger::KILLED)
@@ -455,6 +492,7 @@ pub struct SimExecutor {
     worker_start: u64,
     /// The machine's clock as that process sees it.
     clock: Clock,
+    networking: worker::network::Networking,
 }
 
 impl SimExecutor {
@@ -496,7 +534,7 @@ fn temporary_error(message: &str) -> ExecutorError {
 
 impl Executor for SimExecutor {
     fn networking(&self) -> worker::network::Networking {
-        networks::networking()
+        self.networking.clone()
     }
 
     fn prepare(
@@ -532,8 +570,11 @@ impl Executor for SimExecutor {
                 return Err(temporary_error("the worker's lease has ended"));
             }
             let machine = &this.machine.0;
+            if let Err(failure) = state_file::check_start(&machine.host, assignment.task, attempt) {
+                machine.process_log.fail(failure);
+            }
             let volumes = machine.process_log.volumes.open(&machine.host, &assignment);
-            let volumes = volumes.map_err(|error| temporary_error(&error.to_string()))?;
+            let volumes = volumes.map_err(|error| temporary_error(&error))?;
             machine
                 .process_log
                 .secrets
@@ -544,6 +585,7 @@ impl Executor for SimExecutor {
                 behaviour,
                 this.worker_start,
                 volumes,
+                &secrets,
             );
             if let (true, Ok(number)) = (is_tied, handle.0.parse()) {
                 this.machine.start_watchdog(number, this.clock.clone());
@@ -653,11 +695,42 @@ impl Executor for SimExecutor {
         })
     }
 
-    fn remove_data(&self, _: TaskId) -> BoxFuture<'static, ()> {
+    fn freeze(&self, _: &[TaskId], limit: Duration) -> Freezing {
+        let freeze: Box<dyn Frozen> =
+            Box::new(Freeze(self.clock.clone(), self.clock.now().plus(limit)));
+        Box::pin(async { Ok(freeze) })
+    }
+
+    fn tasks_with_data(&self) -> BoxFuture<'static, Vec<TaskId>> {
+        Box::pin(std::future::ready(self.machine.tasks_with_data()))
+    }
+
+    fn remove_data(&self, task: TaskId) -> BoxFuture<'static, ()> {
+        if self.machine.tasks().contains(&task) {
+            self.machine
+                .0
+                .process_log
+                .fail(format!("removed_while_running: the files of task {task}"));
+        }
+        self.machine.table().with_data.remove(&task);
         Box::pin(async {})
     }
 
     fn tidy(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})
+    }
+}
+
+/// A freeze with its deadline. It need not suspend anybody: the final pass of a snapshot is one job
+/// of an I/O thread, and no task runs during that.
+struct Freeze(Clock, Instant);
+
+impl Frozen for Freeze {
+    fn time_left(&self) -> Duration {
+        self.1.since(self.0.now())
+    }
+
+    fn thaw(self: Box<Self>) -> std::io::Result<()> {
+        Ok(())
     }
 }

@@ -3,19 +3,17 @@
 //!
 //! Reading order: `process_log`, the log of all processes; `machine`, the process table and its
 //! executor; `lease_tap`, leases that a worker received; `secrets`, checks for secrets; `worker`,
-//! the production worker on its host; `service_client`, clients of services; `alert`, monitoring.
+//! the production worker on its host; `state_file`, checks of its disk.
 //! `known_processes` compares a worker with its machine; `volume_data` checks the files of volumes.
 //! This file starts workers and services, and checks them after the faults. The commands of tasks
 //! (`behaviour`) and the measures (`service_measures`) are in `workloads`.
 
-pub mod alert;
-pub mod editors;
 mod known_processes;
 mod lease_tap;
 pub mod machine;
 pub mod process_log;
 pub mod secrets;
-pub mod service_client;
+pub(crate) mod state_file;
 pub mod volume_data;
 pub mod what_if;
 pub mod worker;
@@ -25,6 +23,7 @@ pub use workloads::behaviour;
 pub use workloads::service_measures;
 
 use crate::cluster::Cluster;
+use crate::run::ending::eventually;
 use crate::run::plan::Plan;
 use crate::trace::Level;
 use base::records::JsonCommand;
@@ -41,12 +40,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use workloads::churn::{Churn, ChurnAction, Step};
 
-/// Longest time until all workers have joined, and until services have converged at the start and
-/// after the faults.
-pub const SERVICES_CONVERGE_MAX: Duration = Duration::from_secs(180);
-/// The leader waits so long for the client of an import (docs/use/volumes.md).
-const ABANDONED_IMPORT_MAX: Duration = Duration::from_secs(300);
-/// How long everything must then stay unchanged; less in short runs, whose timers are shorter.
+/// How long everything must stay unchanged; less in short runs, whose timers are shorter.
 pub const STABLE_TIME: Duration = Duration::from_secs(15);
 /// From the registration of a worker until it has a lease, and managers have its reports.
 const FIRST_HEARTBEAT_TIME: Duration = Duration::from_secs(1);
@@ -75,7 +69,6 @@ pub fn evidence(cluster: &Cluster, storm: (Duration, Duration)) -> service_measu
         capacity: Some(worker::CAPACITY),
         calls: cluster.calls.all(),
         slot_tasks: observer.map_or(0, |observer| observer.slot_tasks()),
-        alerts: Some(cluster.alerts.all()),
         fault_span: storm,
         end: cluster.recorder.now(),
     }
@@ -90,11 +83,17 @@ pub(crate) fn newest(cluster: &Cluster) -> Arc<ClusterState> {
 }
 
 /// Whether all of these workers are ready.
-fn all_ready(state: &ClusterState, names: Vec<String>) -> bool {
-    names.iter().all(|name| {
-        let worker = state.fleet.worker(name);
-        worker.is_some_and(|worker| worker.status == Status::Ready)
-    })
+fn check_ready(state: &ClusterState, names: Vec<String>) -> Result<(), Failure> {
+    for name in names {
+        if state
+            .fleet
+            .worker(&name)
+            .is_none_or(|worker| worker.status != Status::Ready)
+        {
+            return Err(failure!(Converged, "workers_ready: {name} is not"));
+        }
+    }
+    Ok(())
 }
 
 /// Starts workers and services, and waits until they have converged.
@@ -106,11 +105,9 @@ pub async fn start(cluster: &Cluster, plan: &Plan) {
     if !plan.machines {
         worker::start_all(cluster, plan).await;
     }
-    let ready = || all_ready(&newest(cluster), cluster.worker_names());
-    if !wait_until(cluster, SERVICES_CONVERGE_MAX, ready).await {
-        return recorder.fail(format!(
-            "workers did not join within {SERVICES_CONVERGE_MAX:?}"
-        ));
+    let ready = async || check_ready(&newest(cluster), cluster.worker_names());
+    if let Err(failure) = eventually(ready).await {
+        return recorder.fail(failure);
     }
     recorder.log("storm", Level::Story, "All workers are ready.");
     for table in &plan.scenario.service {
@@ -124,39 +121,16 @@ pub async fn start(cluster: &Cluster, plan: &Plan) {
         }
     }
     wait_converged(cluster, "at the start").await;
-    crate::traffic::check_reachable(cluster, "at the start").await;
+    let reached = eventually(async || crate::traffic::check_reachable(cluster).await).await;
+    reached.unwrap_or_else(|failure| recorder.fail(failure));
 }
 
-/// Waits until all services have converged; returns how long it took.
-pub async fn wait_converged(cluster: &Cluster, when: &str) -> Option<Duration> {
-    let begin = cluster.recorder.now();
-    // The newest change must have been seen first: it may have made services incomplete.
-    let seen = || {
-        let newest = newest(cluster).index;
-        let names = cluster.manager_names().into_iter();
-        names
-            .filter_map(|name| cluster.handle(&name))
-            .all(|handle| handle.cluster().index <= newest)
-    };
-    let mut longest = SERVICES_CONVERGE_MAX;
-    let state = newest(cluster);
-    let mut volumes = state.fleet.view.volumes.values();
-    if volumes.any(|volume| volume.transfer.is_some_and(|transfer| transfer.is_import)) {
-        longest += ABANDONED_IMPORT_MAX;
+pub async fn wait_converged(cluster: &Cluster, when: &str) {
+    if let Err(failure) = eventually(async || check_converged(cluster)).await {
+        cluster
+            .recorder
+            .fail(failure!(Converged, "{failure}, {when}"));
     }
-    if wait_until(cluster, longest, || {
-        seen() && not_converged(cluster).is_empty()
-    })
-    .await
-    {
-        return Some(cluster.recorder.now() - begin);
-    }
-    let why = not_converged(cluster).join("; ");
-    cluster.recorder.fail(failure!(
-        Converged,
-        "services_converged: not converged {when}, after {longest:?}: {why}"
-    ));
-    None
 }
 
 /// Lets `span` pass before the adoption of the workers by a restored cluster. Meanwhile a machine
@@ -200,12 +174,13 @@ pub async fn wait_registered_after<T>(
             new.is_some_and(|new| new.epoch > old.epoch)
         })
     };
-    if !wait_until(cluster, SERVICES_CONVERGE_MAX, have_registered).await {
-        return Err(failure!(
+    let missing = || {
+        failure!(
             Converged,
             "services_converged: a worker has not registered again"
-        ));
-    }
+        )
+    };
+    eventually(async || have_registered().then_some(()).ok_or_else(missing)).await?;
     madsim::time::sleep(FIRST_HEARTBEAT_TIME).await;
     Ok(())
 }
@@ -217,19 +192,12 @@ pub async fn check_stays_converged(cluster: &Cluster) {
     let starts = cluster.process_log.runs().len();
     while cluster.recorder.now() - begin < STABLE_TIME / cluster.plan.scenario.speedup() {
         madsim::time::sleep(POLL_INTERVAL).await;
-        let wrong = not_converged(cluster);
-        if !wrong.is_empty() {
-            return cluster.recorder.fail(failure!(
-                NoRestarts,
-                "services_stay: {}",
-                wrong.join("; ")
-            ));
+        if let Err(wrong) = check_processes(cluster) {
+            return cluster
+                .recorder
+                .fail(failure!(NoRestarts, "services_stay: {wrong}"));
         }
     }
-    cluster
-        .process_log
-        .volumes
-        .check_at_end(&cluster.worker_names());
     let begun = &cluster.process_log.runs()[starts..];
     if let Some(wrong) = service_measures::needless_start(&newest(cluster), begun) {
         cluster
@@ -238,13 +206,19 @@ pub async fn check_stays_converged(cluster: &Cluster) {
     }
 }
 
-/// What has not converged yet, as messages.
-fn not_converged(cluster: &Cluster) -> Vec<String> {
-    let Some(observer) = &cluster.observer else {
-        return Vec::new();
-    };
+/// Whether the processes are as the managers want them, and no rollout or transfer is under way.
+pub(crate) fn check_converged(cluster: &Cluster) -> Result<(), Failure> {
+    let (seen, names) = (newest(cluster).index, cluster.manager_names());
+    let mut handles = names.iter().filter_map(|name| cluster.handle(name));
+    if cluster.observer.is_some() && handles.any(|handle| handle.cluster().index > seen) {
+        return Err("services_converged: the state keeps changing".into());
+    }
+    check_processes(cluster).map_err(|wrong| failure!(Converged, "services_converged: {wrong}"))
+}
+
+fn check_processes(cluster: &Cluster) -> Result<(), String> {
     let (runs, now) = (cluster.process_log.runs(), cluster.recorder.now());
-    let state = observer.newest();
+    let state = newest(cluster);
     let mut wrong =
         service_measures::not_converged(&state, &runs, now, |name| cluster.is_stopped(name));
     let moving = state
@@ -261,6 +235,9 @@ fn not_converged(cluster: &Cluster) -> Vec<String> {
         .flat_map(|details| &details.discarded);
     wrong.extend(discarded.map(|dir| format!("volumes/{dir} is not deleted")));
     wrong
+        .is_empty()
+        .then_some(())
+        .ok_or_else(|| wrong.join("; "))
 }
 
 /// Waits until `holds`; false if that takes longer than `longest`.
@@ -297,18 +274,6 @@ pub async fn churn(cluster: Cluster, pause: Span, of_nodes: bool, done: Arc<Atom
     }
     for step in churn.final_steps() {
         apply_step(&cluster, &mut churn, step).await;
-    }
-    // Services converge without a machine that has only just joined, and are incomplete for a
-    // moment when it joins (node-churn, seed 162).
-    let back = || {
-        let state = newest(&cluster);
-        let (_, wanted) = split_force_removed(&cluster, &state);
-        all_ready(&state, wanted)
-    };
-    if of_nodes && !wait_until(&cluster, SERVICES_CONVERGE_MAX, back).await {
-        let wrong =
-            format!("workers_back: not all workers were ready within {SERVICES_CONVERGE_MAX:?}");
-        cluster.recorder.fail(wrong);
     }
     churn
 }

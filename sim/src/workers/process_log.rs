@@ -3,13 +3,12 @@
 use super::secrets::SecretChecker;
 use super::volume_data::VolumeData;
 use crate::trace::{Level, Recorder};
-use base::types::TaskId;
-use scenarios::{Failure, failure};
+use scenarios::{Failure, Trigger, failure};
 use service::spec::Amounts;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use workloads::ledger::TaskProcess;
+use workloads::ledger::{Launch, TaskProcess};
 
 /// A worker's clock may lose one part in this many (docs/use/orchestration.md, section 3).
 const DRIFT: u32 = 100;
@@ -19,6 +18,8 @@ const DRIFT: u32 = 100;
 pub struct ProcessLog {
     /// The processes, in the order in which they started.
     processes: Arc<Mutex<Vec<TaskProcess>>>,
+    /// In the same order.
+    launches: Arc<Mutex<Vec<Launch>>>,
     /// When each worker's host last received a lease.
     grants: Arc<Mutex<BTreeMap<String, Duration>>>,
     /// Length of a lease by the slowest clock.
@@ -36,6 +37,7 @@ impl ProcessLog {
     pub fn new(recorder: Recorder, lease: Duration) -> Self {
         ProcessLog {
             processes: Arc::default(),
+            launches: Arc::default(),
             grants: Arc::default(),
             lease: lease + lease / DRIFT,
             capacities: Arc::default(),
@@ -111,10 +113,9 @@ impl ProcessLog {
         }
     }
 
-    /// The newest process of a task.
-    pub fn newest_process(&self, task: TaskId) -> Option<TaskProcess> {
-        let runs = self.lock();
-        runs.iter().rev().find(|run| run.task == task).cloned()
+    pub fn launches(&self) -> Vec<(TaskProcess, Launch)> {
+        let launches = base::sync::lock(&self.launches).clone();
+        self.runs().into_iter().zip(launches).collect()
     }
 
     pub fn runs(&self) -> Vec<TaskProcess> {
@@ -130,7 +131,9 @@ impl ProcessLog {
     /// Adds a process that starts, and returns its index. Fails the run if a volume gets a second
     /// writer (U-9), if a task with a lease runs twice or without it, or if the machine is
     /// overcommitted.
-    pub fn process_started(&self, run: TaskProcess) -> usize {
+    pub fn process_started(&self, run: TaskProcess, launch: Launch) -> usize {
+        base::sync::lock(&self.launches).push(launch);
+        self.recorder.announce(Trigger::TaskStarted, &run.host);
         let text = format!(
             "{} starts ({}, version {})",
             describe(&run),
@@ -218,12 +221,16 @@ impl ProcessLog {
         }
     }
 
-    pub fn fail(&self, why: String) {
+    pub fn fail(&self, why: impl Into<Failure>) {
         self.recorder.fail(why);
     }
 
     /// A process was told to stop.
-    pub fn stop_requested(&self, place: usize) {
+    pub fn stop_requested(&self, place: usize, signal: &'static str, is_shutdown: bool) {
+        let launch = &mut base::sync::lock(&self.launches)[place];
+        if launch.first_signal.is_empty() {
+            (launch.first_signal, launch.has_seen_shutdown) = (signal, is_shutdown);
+        }
         let now = self.recorder.now();
         self.lock()[place].stop_requested.get_or_insert(now);
     }

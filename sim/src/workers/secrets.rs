@@ -17,16 +17,15 @@ use scenarios::failure;
 use secrets::Plaintext;
 use service::Spec;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::BufRead;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use worker::files::secret_files::SecretFile;
 use worker_protocol::assignment::Assignment;
+use workloads::stacks::SECRET_MARK as MARK;
 
-/// Prefix of every value.
-pub const MARK: &str = "clear.text.of.";
 /// Attempts to create a secret, and the pause between two.
 const ATTEMPTS: (u32, Duration) = (40, Duration::from_millis(500));
-const ZERO_PAGE: [u8; 4_096] = [0; 4_096];
 /// A worker that has received nothing for this long counts as isolated.
 const ISOLATED_AFTER: Duration = Duration::from_secs(5);
 /// Time-out of an attempt.
@@ -65,14 +64,8 @@ impl SecretChecker {
 
     /// Fails the run if `bytes`, from `place`, contain a value.
     pub fn search(&self, place: &str, bytes: &[u8]) {
-        // Some files are mostly pages that were never written, and no value contains a zero byte:
-        // only runs between zeros are searched.
-        let pages = bytes.chunks(ZERO_PAGE.len()).rev();
-        let unwritten = pages.take_while(|page| **page == ZERO_PAGE[..page.len()]);
-        let end = bytes.len() - unwritten.map(<[u8]>::len).sum::<usize>();
-        let mut runs = bytes[..end].split(|byte| *byte == 0);
-        let is_in = |run: &[u8]| self.shapes.iter().any(|shape| contains(run, shape));
-        if runs.any(is_in) && lock(&self.reported).insert(place.to_owned()) {
+        let is_in = self.shapes.iter().any(|shape| contains(bytes, shape));
+        if is_in && lock(&self.reported).insert(place.to_owned()) {
             self.recorder.fail(failure!(
                 NoPlaintextSecrets,
                 "secrets_in_clear: {place} contains the value of a secret"
@@ -134,6 +127,10 @@ impl SecretChecker {
     /// Checks one secret of a task.
     fn check_secret(&self, host: &str, assignment: &Assignment, file: &SecretFile) {
         let (name, version) = (&file.secret, file.version);
+        // `apply` reuses the names of uploads, and the API workload sets arbitrary values.
+        if service::stack_of_upload(name).is_some() || name.starts_with("api") {
+            return;
+        }
         let value = &*file.value;
         if !value.starts_with(format!("{MARK}{name}.").as_bytes()) {
             let what = format!("the value of version {version} of {name} was never set");
@@ -178,12 +175,11 @@ impl SecretChecker {
 /// Whether `bytes` contain `shape`.
 fn contains(bytes: &[u8], shape: &[u8]) -> bool {
     let mut rest = bytes;
-    while let Some(place) = rest.iter().position(|byte| *byte == shape[0]) {
-        rest = &rest[place..];
-        if rest.starts_with(shape) {
+    // This uses `memchr`.
+    while rest.skip_until(shape[0]).is_ok_and(|skipped| skipped > 0) {
+        if rest.starts_with(&shape[1..]) {
             return true;
         }
-        rest = &rest[1..];
     }
     false
 }
@@ -218,9 +214,7 @@ pub fn search_disks(cluster: &Cluster) {
         }
     }
     for host in cluster.all_names() {
-        let disk = simdisk::disk(&host);
-        for (path, _) in disk.list_files() {
-            let bytes = disk.read_file(&path).unwrap_or_default();
+        for (path, bytes) in simdisk::disk(&host).written_bytes() {
             safe.search(&format!("{path} of {host}"), &bytes);
         }
     }

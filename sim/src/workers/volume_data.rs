@@ -1,7 +1,8 @@
-//! The files that tasks with the label `sim.data` keep in their volumes, on the simulated disks.
+//! The files that tasks of generated stacks keep in their volumes, on the simulated disks.
 //!
-//! A task syncs one more file when it starts, and one when it stops gracefully. Each later task
-//! must find them all. A copy that was made too early lacks the last one.
+//! A task syncs a record when it starts, when it stops gracefully, and before it acknowledges a
+//! POST. A copy that was made too early lacks the last one. Checks read only what would survive a
+//! power loss, so a missing sync is found without one.
 
 #![expect(
     clippy::disallowed_methods,
@@ -10,130 +11,165 @@
 )]
 
 use crate::trace::Recorder;
+use crate::traffic::payload;
 use base::sync::lock;
-use scenarios::failure;
-use std::collections::{BTreeMap, BTreeSet};
+use bytes::Bytes;
+use scenarios::{Failure, failure};
+use state::ClusterState;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use worker::files::volumes;
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+use worker::files::volumes::{FILES, make};
 use worker_protocol::assignment::Assignment;
+use workloads::stacks::volumes::Volumes;
+use workloads::stacks::{EDIT_LABEL, is_own};
 
-const LABEL: &str = "sim.data";
+/// The file that each write changes in place. Snapshots copy one of this size in two passes.
+const TABLE_BYTES: usize = 9 << 10;
 
-/// The volumes of a task, each with the directory of its files.
-pub type Dirs = Vec<(String, PathBuf)>;
+/// Where a copy of a volume is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub host: String,
+    pub dir: String,
+}
+
+impl Place {
+    fn files(&self) -> String {
+        format!("worker/volumes/{}/{FILES}", self.dir)
+    }
+}
+
+/// Where the cluster keeps each volume that has files.
+pub(crate) fn places(state: &ClusterState) -> BTreeMap<String, Place> {
+    let view = &state.fleet.view;
+    let own = view.volumes.values().filter(|volume| is_own(&volume.name));
+    let places = own.filter_map(|volume| {
+        let host = view.workers.get(&volume.worker?)?.name.clone();
+        let dir = format!("{}.{}", volume.name, volume.copy?);
+        Some((volume.name.clone(), Place { host, dir }))
+    });
+    places.collect()
+}
 
 #[derive(Clone)]
 pub struct VolumeData {
-    /// For each volume, the number of its synced files, and where its last task has started.
-    written: Arc<Mutex<BTreeMap<String, (usize, PathBuf)>>>,
+    model: Arc<Mutex<Volumes>>,
     recorder: Recorder,
 }
 
 impl VolumeData {
     pub fn new(recorder: Recorder) -> Self {
-        VolumeData {
-            written: Arc::default(),
-            recorder,
-        }
+        let model = Arc::default();
+        VolumeData { model, recorder }
+    }
+
+    pub(crate) fn model(&self) -> MutexGuard<'_, Volumes> {
+        lock(&self.model)
     }
 
     /// Prepares and checks the volumes of a task that starts on `host`.
-    pub fn open(&self, host: &str, assignment: &Assignment) -> io::Result<Dirs> {
-        if !assignment.spec.labels.contains_key(LABEL) {
-            return Ok(Dirs::new());
+    pub fn open(&self, host: &str, assignment: &Assignment) -> Result<Vec<Place>, String> {
+        if !assignment.spec.labels.contains_key(EDIT_LABEL) || !is_own(&assignment.spec.name) {
+            return Ok(Vec::new());
         }
-        let worker = PathBuf::from(format!("/simdisk/{host}/worker"));
-        volumes::make(&worker, assignment).map_err(|error| io::Error::other(error.message))?;
-        let mut dirs = Dirs::new();
-        for mount in &assignment.spec.volumes {
-            let copy = assignment.volume_dir(&mount.volume);
-            let dir = worker.join("volumes").join(copy).join(volumes::FILES);
-            self.check(&mount.volume, &dir)?;
-            dirs.push((mount.volume.clone(), dir));
-        }
-        self.write(&dirs);
-        Ok(dirs)
+        let worker = format!("/simdisk/{host}/worker");
+        make(worker.as_ref(), assignment).map_err(|error| error.message)?;
+        let places = Vec::from_iter(assignment.spec.volumes.iter().map(|mount| Place {
+            host: host.to_owned(),
+            dir: assignment.volume_dir(&mount.volume),
+        }));
+        places.iter().for_each(|place| self.check(place));
+        self.write(&places, "started".into());
+        Ok(places)
     }
 
-    /// Adds a file to each volume whose disk takes it.
-    pub fn write(&self, dirs: &Dirs) {
-        let mut written = lock(&self.written);
-        for (name, dir) in dirs {
-            let (count, _) = written.entry(name.clone()).or_default();
-            let (path, contents) = file(name, dir, *count);
-            *count += usize::from(write_durably(&path, &contents).is_ok());
-        }
-    }
-
-    /// After the faults: each volume is whole, and these `hosts` have no other copy.
-    pub fn check_at_end(&self, hosts: &[String]) {
-        let written = lock(&self.written).clone();
-        for (name, (_, dir)) in written {
-            if let Err(error) = self.check(&name, &dir) {
-                self.recorder
-                    .fail(format!("cannot read volume {name}: {error}"));
-            }
-            let mut copies = BTreeSet::new();
-            for host in hosts {
-                let listed = fs::read_dir(format!("/simdisk/{host}/worker/volumes"));
-                copies.extend(
-                    listed
-                        .into_iter()
-                        .flatten()
-                        .flatten()
-                        .map(|entry| entry.path()),
+    /// Adds a record to each volume. Returns whether it is durable.
+    pub fn write(&self, places: &[Place], record: Bytes) -> bool {
+        let mut is_durable = true;
+        for place in places {
+            let number = self.model().writes(&place.dir).len() / 2;
+            // A tar header has room for 100 bytes of a path.
+            let name = format!("{}/{number:0width$}", number % 2, width = number % 3 * 55);
+            let table = payload(self.recorder.now().as_nanos() as u64, TABLE_BYTES);
+            for (name, contents) in [(name, record.clone()), ("0/table".to_owned(), table)] {
+                let path = format!("/simdisk/{}/{}/{name}", place.host, place.files());
+                let written = write_durably(path.as_ref(), &contents).ok();
+                is_durable &= written.is_some();
+                self.report(
+                    self.model()
+                        .write(&place.dir, (name, written.map(|()| contents))),
                 );
             }
-            copies.retain(|path| path.file_stem().is_some_and(|stem| stem == name.as_str()));
-            if copies.len() > 1 {
-                self.recorder.fail(failure!(
-                    VolumeData,
-                    "volume_left_behind: volume {name} is in {copies:?}"
-                ));
+        }
+        simdisk::clear_debt();
+        is_durable
+    }
+
+    /// A new copy must be complete and durable when the cluster switches to it.
+    pub(crate) fn follow(&self, old: &ClusterState, new: &ClusterState) {
+        let (mut old, new) = (places(old), places(new));
+        for (name, place) in &new {
+            let before = old.remove(name);
+            if before.as_ref() == Some(place) {
+                continue;
             }
+            if before
+                .as_ref()
+                .is_some_and(|before| before.host != place.host)
+            {
+                self.recorder.sometimes("a volume moved to another worker");
+            }
+            let before = before.as_ref().map(|before| &*before.dir);
+            self.report(self.model().relocate(name, before, Some(&place.dir)));
+            self.check(place);
+        }
+        for (name, place) in &old {
+            self.recorder.sometimes("a volume was removed");
+            self.report(self.model().relocate(name, Some(&place.dir), None));
         }
     }
 
-    fn check(&self, name: &str, dir: &Path) -> io::Result<()> {
-        let (count, last) = lock(&self.written).get(name).cloned().unwrap_or_default();
-        for number in 0..count {
-            let (path, contents) = file(name, dir, number);
-            match fs::read(&path) {
-                Ok(found) if found == contents => {}
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => self.recorder.fail(failure!(
-                    VolumeData,
-                    "volume_data_lost: {path:?} is missing or differs; the last writer had {last:?}"
-                )),
-            }
-        }
-        lock(&self.written).insert(name.to_owned(), (count, dir.to_owned()));
-        if count > 0 && last != dir {
-            self.recorder
-                .sometimes("a task found its files after a move");
-        }
-        Ok(())
+    pub(crate) fn check(&self, place: &Place) {
+        let found = simdisk::disk(&place.host).durable_tree(&place.files());
+        self.report(self.model().check(&place.dir, &found));
+    }
+
+    fn report(&self, result: Result<(), Failure>) {
+        result.unwrap_or_else(|failure| self.recorder.fail(failure));
     }
 }
 
-/// The first file of the volume `large` takes more than one part of an archive.
-fn file(volume: &str, dir: &Path, number: usize) -> (PathBuf, Vec<u8>) {
-    let length = match (volume, number) {
-        ("large", 0) => worker_protocol::volume::PART_BYTES_MAX,
-        _ => 1 + number * 1_777 % 6_000,
-    };
-    (
-        dir.join(format!("{}/{number}", number % 2)),
-        vec![1 + (number % 255) as u8; length],
-    )
+/// Whether `host` has deleted all copies that are no longer a volume.
+pub(crate) fn check_deleted(host: &str, state: &ClusterState) -> Result<(), Failure> {
+    let places = places(state);
+    for (path, _) in simdisk::disk(host).list_files() {
+        let Some((_, below)) = path.split_once("worker/volumes/") else {
+            continue;
+        };
+        let is_current = |place: &Place| place.host == host && path.contains(&place.files());
+        if is_own(below) && !places.values().any(is_current) {
+            return Err(failure!(
+                VolumeData,
+                "volume_left_behind: {host} has {path}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn write_durably(path: &Path, contents: &[u8]) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
-    fs::write(path, contents)?;
+    let mut options = File::options();
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    file.write_all(contents)?;
+    file.set_len(contents.len() as u64)?;
     // The file, its directory, and the top of the volume. The worker answers for the rest.
     path.ancestors()
         .take(3)

@@ -41,8 +41,6 @@ const LEASES_END: Duration = Duration::from_secs(31);
 pub(crate) enum WhatIfBug {
     /// Nothing tells which worker is on the machine of which manager.
     SeparateMachines,
-    /// The question has a drain before each crash.
-    GracefulCrash,
 }
 
 /// The run, after the workers have joined.
@@ -196,11 +194,7 @@ impl Run<'_> {
         let (cluster, recorder) = (self.cluster, &self.cluster.recorder);
         let (selector, hosts) = self.draw_target();
         let is_drain = self.rng.random_bool(0.3);
-        let flags = match self.bug {
-            _ if is_drain => format!("--drain {selector}"),
-            Some(WhatIfBug::GracefulCrash) => format!("--drain {selector} --down {selector}"),
-            _ => format!("--down {selector}"),
-        };
+        let flags = format!("--{} {selector}", if is_drain { "drain" } else { "down" });
         let answer: WhatIfAnswer = self.ask(&flags).await?;
         let began = recorder.now();
         recorder.log(

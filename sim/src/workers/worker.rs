@@ -154,7 +154,7 @@ pub(crate) fn config_of(
 pub(crate) fn with_hardware(cluster: &Cluster, configured: MachineInfo) -> MachineInfo {
     MachineInfo {
         platform: "linux/amd64".to_owned(),
-        containers: crate::traffic::networks::has_containers(&cluster.plan),
+        containers: cluster.plan.generated.services.is_some(),
         capacity: CAPACITY,
         ..configured
     }
@@ -217,7 +217,7 @@ impl WorkerProcess {
         };
         recorder.log(&self.place(), Level::Story, format!("exited: {reason}"));
         recorder.state_changed(&self.place(), State::Down);
-        self.cluster.end_tied_tasks(&self.machine);
+        self.machine.worker_ended();
         let ended = Ended {
             reason,
             poisoned: false,
@@ -244,6 +244,7 @@ impl WorkerProcess {
             biased; // A worker that has exited needs no signal.
             () = running.ended() => return "by itself".to_owned(),
             () = self.sigterm.notified() => {}
+            () = running.restart_requested(), if self.cluster.plan.machines => {}
             () = check => {}
         }
         let signalled = self.cluster.recorder.now();

@@ -1,11 +1,11 @@
-//! The operators and users of services in a run, and their part of its ending.
+//! The workers of a run with the services, callers and churn of its scenario. Its checks of
+//! processes and requests also cover the generated workload, [`crate::stacks`].
 
-use super::{alert, editors, secrets, service_client};
+use super::secrets;
 use crate::cluster::Cluster;
 use crate::oracle::checks;
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
-use crate::run::{client_endpoint_names, endpoints};
 use crate::traffic;
 use fleet::{Command, PutCondition};
 use futures::future::LocalBoxFuture;
@@ -24,7 +24,6 @@ const PROBE: &str = "majority";
 pub(crate) struct Services {
     cluster: Cluster,
     clients: Vec<JoinHandle<()>>,
-    editors: Option<editors::Editors>,
     churning: JoinHandle<Churn>,
     churn: Option<Churn>,
     converged: Option<Duration>,
@@ -39,25 +38,9 @@ impl Services {
             workload.node_churn,
             Arc::clone(done),
         );
-        let managers = endpoints(&client_endpoint_names(cluster));
-        let mut clients = Vec::from_iter(traffic::start_callers(cluster, done));
-        for service in &workload.calls {
-            clients.push(spawn(service_client::call_repeatedly(
-                cluster.clone(),
-                service.clone(),
-                Arc::clone(done),
-            )));
-        }
-        if alert::is_expected(&cluster.plan.scenario) {
-            clients.push(spawn(alert::evaluate_rule(
-                cluster.clone(),
-                Arc::clone(done),
-            )));
-        }
         Services {
             cluster: cluster.clone(),
-            clients,
-            editors: editors::start(cluster, &managers, workload.editors, done),
+            clients: traffic::start_callers(cluster, done),
             churning: spawn(churn),
             churn: None,
             converged: None,
@@ -69,9 +52,6 @@ impl Workload for Services {
     fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
         Box::pin(async {
             join_all(self.clients.drain(..)).await;
-            if let Some(editors) = self.editors.take() {
-                editors.finish(&self.cluster).await;
-            }
             self.churn = (&mut self.churning).await.ok();
         })
     }
@@ -97,31 +77,33 @@ impl Workload for Services {
                 return Err("no task of a new service".into());
             }
             let name = PROBE.to_owned();
-            super::send_command(&self.cluster, Command::ServiceRemove { name, condition }).await;
-            Ok(())
+            let removed = handle
+                .command(&Command::ServiceRemove { name, condition }, None)
+                .await;
+            removed
+                .map(drop)
+                .map_err(|error| failure!("no removal: {error}"))
         })
     }
 
     fn settle(&mut self) -> Attempt<'_> {
         Box::pin(async {
-            let wrong = super::not_converged(&self.cluster).join("; ");
-            if !wrong.is_empty() {
-                return Err(failure!(Converged, "services_converged: {wrong}"));
-            }
-            self.converged.get_or_insert(self.cluster.recorder.now());
-            Ok(())
+            let (cluster, state) = (&self.cluster, super::newest(&self.cluster));
+            super::check_ready(&state, super::split_force_removed(cluster, &state).1)?;
+            super::check_converged(cluster)?;
+            self.converged.get_or_insert(cluster.recorder.now());
+            traffic::networks::check_settled(cluster)?;
+            traffic::authority::check_renewed(cluster)
         })
     }
 
     fn snapshot(&mut self) -> Attempt<'_> {
         Box::pin(async {
-            let cluster = &self.cluster;
-            if !cluster.process_log.runs().is_empty() {
-                super::check_stays_converged(cluster).await;
+            traffic::check_reachable(&self.cluster).await?;
+            // A generated request with an unknown outcome can still change a service.
+            if !self.cluster.plan.scenario.service.is_empty() {
+                super::check_stays_converged(&self.cluster).await;
             }
-            traffic::check_reachable(cluster, "after the faults").await;
-            traffic::networks::check_settled(cluster).await;
-            traffic::authority::check_renewed(cluster).await;
             Ok(())
         })
     }
@@ -141,12 +123,17 @@ impl Workload for Services {
         let period = (ending.start, ending.calm);
         cluster.process_log.check_leases(None, recorder.now());
         secrets::search_disks(cluster);
+        let mut happened = ending.happened.clone();
+        if cluster.plan.heals_majority {
+            happened.faults.push((ending.calm, recorder.now()));
+        }
         checks::check_tasks(
             &super::evidence(cluster, period),
-            ending.happened,
+            &happened,
             report,
             recorder,
         );
         traffic::check_requests(cluster, ending.happened, period, report);
+        cluster.traffic.hang_up();
     }
 }

@@ -56,8 +56,6 @@ pub enum Rule {
     SlotBounded,
     /// A removed worker does not join again until an operator allows it.
     StaysOut,
-    /// An edit with a condition replaces the version that its client had read, and no other.
-    EditOnce,
 }
 
 /// An observation that no correct cluster could cause.

@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use crate::oracle::fleet::FleetObserver;
 use crate::trace::micros;
+use crate::traffic::caller::CallLog;
 use crate::workers::process_log::ProcessLog;
-use crate::workers::service_client::CallLog;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,0 +1,160 @@
+//! The generated workload for services: Compose stacks, their operators, and their users.
+//!
+//! ```text
+//!   deployer --apply--> managers --> workers --> containers --> volumes
+//!   users --route or port--> proxy --> web --name--> proxy --tunnel--> db
+//! ```
+//!
+//! Reading order: `operator`, with `transfers` for volumes; `repair`, what it does after the
+//! faults; `users`. The model is [`workloads::stacks`], and tasks are in [`crate::traffic`].
+
+mod operator;
+mod repair;
+mod transfers;
+mod users;
+
+use crate::cluster::Cluster;
+use crate::run::ending::{Attempt, Ending, Workload};
+use crate::run::plan::PlannedStep;
+use crate::run::report::Report;
+use crate::workers::{self, newest, state_file, volume_data};
+use futures::future::{LocalBoxFuture, join_all};
+use madsim::task::{JoinHandle, spawn_local};
+use operator::Operator;
+use rand::Rng;
+use scenarios::{Action, Failure, failure};
+use scheduler::model::Status;
+use service::Desired;
+use state::ClusterState;
+use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use users::Users;
+use workloads::stacks::Observed;
+
+pub(crate) struct GeneratedStacks {
+    operator: Rc<Operator>,
+    users: Rc<Users>,
+    clients: Vec<JoinHandle<()>>,
+    observed: Arc<Mutex<Observed>>,
+}
+
+impl GeneratedStacks {
+    /// None if the plan has no generated services. The faults must begin when this returns.
+    pub(crate) async fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Option<Self> {
+        let (plan, scale) = (&cluster.plan, cluster.plan.generated.services?);
+        let is_pause = |it: &PlannedStep| matches!(it.step.action, Action::Pause { .. });
+        let observed = Arc::new(Mutex::new(Observed {
+            has_pauses: plan.heals_majority || plan.steps.iter().any(is_pause),
+            ..Observed::default()
+        }));
+        follow_states(cluster, Arc::clone(&observed));
+        let operator = Rc::new(Operator::new(cluster, scale));
+        // In the other runs, faults hit the first deployment.
+        if operator.rng().random_bool(0.7) {
+            operator.apply_unapplied().await;
+        }
+        for planned in &plan.steps {
+            use Action::{CutOff, LoseResponses, Partition};
+            if let Partition { .. } | CutOff { .. } | LoseResponses { .. } = planned.step.action {
+                cluster
+                    .traffic
+                    .allow_breaks(cluster.recorder.now() + planned.at);
+            }
+        }
+        let users = Rc::new(Users::new(Rc::clone(&operator), scale));
+        let clients = vec![
+            spawn_local(Rc::clone(&operator).run(scale, Arc::clone(done))),
+            spawn_local(Rc::clone(&users).run(Arc::clone(done))),
+        ];
+        Some(GeneratedStacks {
+            operator,
+            users,
+            clients,
+            observed,
+        })
+    }
+
+    /// Whether the workers keep nothing of former tasks, volumes and connections.
+    fn check_cleaned_up(&self) -> Result<(), Failure> {
+        let cluster = &self.operator.cluster;
+        let state = newest(cluster);
+        for host in cluster.worker_names() {
+            volume_data::check_deleted(&host, &state)?;
+            let machine = cluster.machine(&host).ok_or("a worker has no machine")?;
+            let mut kept = state_file::tasks(&host).chain(machine.tasks_with_data());
+            if let Some(task) = kept.find(|task| state.fleet.view.tasks.get(task).is_none()) {
+                return Err(failure!("task_left_behind: {host} keeps task {task}"));
+            }
+            machine
+                .programs()
+                .map_or(Ok(()), |programs| programs.check_idle())?;
+        }
+        Ok(())
+    }
+}
+
+/// Compares each change of the replicated state with the disks, at the instant of its commit.
+fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
+    let (volumes, recorder) = (
+        cluster.process_log.volumes.clone(),
+        cluster.recorder.clone(),
+    );
+    let follow = move |old: &ClusterState, new: &ClusterState| {
+        volumes.follow(old, new);
+        state_file::check_reports(old, new).unwrap_or_else(|failure| recorder.fail(failure));
+        let (mut observed, view) = (base::sync::lock(&observed), &new.fleet.view);
+        observed.has_lost_workers |= view.workers.values().any(|it| it.status == Status::Down);
+        for id in old.fleet.view.tasks.keys() {
+            if view
+                .tasks
+                .get(id)
+                .is_none_or(|task| task.desired != Desired::Run)
+            {
+                observed.unwanted.entry(*id).or_insert(recorder.now());
+            }
+        }
+    };
+    let observer = cluster.observer.as_ref();
+    observer
+        .expect("the plan has workers")
+        .on_change(Box::new(follow));
+}
+
+impl Workload for GeneratedStacks {
+    fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {
+            join_all(self.clients.drain(..)).await;
+        })
+    }
+
+    fn settle(&mut self) -> Attempt<'_> {
+        Box::pin(async {
+            let cluster = &self.operator.cluster;
+            self.users.close();
+            self.operator.repair().await?;
+            workers::check_converged(cluster)?;
+            self.operator
+                .model()
+                .check_converged(&cluster.process_log.launches())?;
+            self.check_cleaned_up()
+        })
+    }
+
+    fn snapshot(&mut self) -> Attempt<'_> {
+        Box::pin(self.users.check_reachable())
+    }
+
+    fn judge(self: Box<Self>, ending: &Ending<'_>, _: &mut Report) {
+        let (cluster, log) = (ending.cluster, &ending.cluster.process_log);
+        for place in volume_data::places(&newest(cluster)).values() {
+            log.volumes.check(place);
+        }
+        let observed = base::sync::lock(&self.observed);
+        for failure in self.operator.model().check(&log.launches(), &observed) {
+            cluster.recorder.fail(failure);
+        }
+        self.users.close();
+        self.operator.disconnect();
+    }
+}

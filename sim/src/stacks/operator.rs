@@ -1,0 +1,440 @@
+//! The operators of the generated stacks. One edits and applies the files, while another one works
+//! on workers and volumes. Both use the HTTP API.
+
+use super::transfers::Archive;
+use crate::cluster::Cluster;
+use crate::cluster::operator::{self, HOST, NoJournal};
+use crate::run::{client_endpoint_names, endpoints};
+use crate::trace::Level;
+use api_types::etag::{ETag, IfMatch};
+use api_types::nodes::LabelsRequest;
+use api_types::operations::*;
+use api_types::params::{IF_MATCH, NODE, SECRET, SERVICE};
+use api_types::secrets::{SecretRequest, SecretValue};
+use api_types::services::ScaleRequest;
+use api_types::switches::AdmitRequest;
+use api_types::{Call, Operation};
+use base::error::Code;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::{Client, ClientRequest, Options, ResponseOf};
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use rt::TaskGroup;
+use serde_json::json;
+use service::Spec;
+use service::spec::{OnFailure, Order};
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use workloads::reporter::{Protocol, Reporter};
+use workloads::salt::Salted;
+use workloads::stacks::{PASSWORD, Role, SECRET_MARK, Stacks};
+use workloads::swarm::{Scale, Swarm};
+
+/// The label that keeps some services off a worker.
+pub(super) const LABEL: &str = "tier";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Edit,
+    Break,
+    Toggle,
+    MovePort,
+    Scale,
+    Restart,
+    Pause,
+    RollBack,
+    Rebalance,
+    Recreate,
+    Password,
+    Limits,
+    Lease,
+    Canary,
+    Switch,
+    Drain,
+    Label,
+    RestartWorker,
+    Crash,
+    Move,
+    Export,
+    Import,
+}
+
+const OF_SERVICES: [(Step, u32); 15] = [
+    (Step::Edit, 5),
+    (Step::Break, 2),
+    (Step::Toggle, 2),
+    (Step::MovePort, 1),
+    (Step::Scale, 3),
+    (Step::Restart, 2),
+    (Step::Pause, 1),
+    (Step::RollBack, 2),
+    (Step::Rebalance, 1),
+    (Step::Recreate, 2),
+    (Step::Password, 2),
+    (Step::Limits, 3),
+    (Step::Lease, 1),
+    (Step::Canary, 1),
+    (Step::Switch, 1),
+];
+const OF_WORKERS: [(Step, u32); 7] = [
+    (Step::Drain, 1),
+    (Step::Label, 1),
+    (Step::RestartWorker, 1),
+    (Step::Crash, 2),
+    (Step::Move, 3),
+    (Step::Export, 2),
+    (Step::Import, 2),
+];
+
+pub(super) struct Operator {
+    pub(super) cluster: Cluster,
+    model: RefCell<Stacks>,
+    rng: RefCell<Salted>,
+    client: RefCell<Option<(Client, TaskGroup)>>,
+    /// Stacks whose last `apply` has not succeeded.
+    pub(super) unapplied: RefCell<BTreeSet<&'static str>>,
+    /// Whether the cluster may differ from a file that was applied with success: a write with an
+    /// unknown outcome can take effect at any later time, and a rollout can be rolled back.
+    pub(super) may_drift: Cell<bool>,
+    /// The imports whose last part was acknowledged.
+    pub(super) uploaded: RefCell<BTreeSet<u64>>,
+    pub(super) archive: RefCell<Option<Archive>>,
+}
+
+pub(super) fn service<O: Operation>(name: &str) -> Call<O> {
+    Call::new().with(&SERVICE, name)
+}
+
+pub(super) fn node<O: Operation>(name: &str) -> Call<O> {
+    Call::new().with(&NODE, name)
+}
+
+impl Operator {
+    pub(super) fn new(cluster: &Cluster, scale: Scale) -> Self {
+        let mut rng = cluster.world.stream("stacks");
+        let model = Stacks::draw(scale, cluster.worker_names(), &mut *rng);
+        Operator {
+            cluster: cluster.clone(),
+            unapplied: model.names().into(),
+            model: model.into(),
+            rng: rng.into(),
+            client: RefCell::default(),
+            may_drift: Cell::default(),
+            uploaded: RefCell::default(),
+            archive: RefCell::default(),
+        }
+    }
+
+    pub(super) fn model(&self) -> RefMut<'_, Stacks> {
+        self.model.borrow_mut()
+    }
+
+    /// Random numbers for one step.
+    pub(super) fn rng(&self) -> ChaCha8Rng {
+        ChaCha8Rng::from_rng(&mut **self.rng.borrow_mut())
+    }
+
+    pub(super) async fn run(self: Rc<Self>, scale: Scale, done: Arc<AtomicBool>) {
+        let pause_max = Duration::from_millis([1_400, 900, 600][scale as usize]);
+        let pause = async || {
+            madsim::time::sleep(self.rng().random_range(Duration::ZERO..pause_max)).await;
+            !done.load(Ordering::Relaxed)
+        };
+        let deployer = async {
+            let steps = Swarm::draw(&[], &OF_SERVICES, &mut self.rng());
+            self.apply_unapplied().await;
+            while pause().await {
+                self.step(steps.pick(&mut self.rng())).await;
+                self.apply_unapplied().await;
+            }
+        };
+        let administrator = async {
+            let steps = Swarm::draw(&[], &OF_WORKERS, &mut self.rng());
+            while pause().await {
+                self.step(steps.pick(&mut self.rng())).await;
+            }
+        };
+        futures::join!(deployer, administrator);
+    }
+
+    /// None if a request has failed, or the step is not possible now.
+    async fn step(&self, step: Step) -> Option<()> {
+        let (cluster, rng) = (&self.cluster, &mut self.rng());
+        let chosen = self.model().pick(rng);
+        let (name, stack) = (&chosen.name(), chosen.stack);
+        let worker = &cluster.worker_names().into_iter().choose(rng)?;
+        cluster
+            .recorder
+            .log(HOST, Level::Story, format!("{step:?} ({name}, {worker})"));
+        match step {
+            Step::Edit | Step::Break => {
+                self.edit(stack)
+                    .define(stack, chosen.role, step == Step::Break, rng)
+            }
+            Step::Toggle => self.edit(stack).toggle(stack, *Role::ALL.choose(rng)?, rng),
+            Step::MovePort => self.edit(stack).move_port(name),
+            Step::Scale => {
+                let replicas = self.model().scale(name, rng)?;
+                let scaled = self
+                    .call(service::<ScaleService>(name).body(&ScaleRequest { replicas }))
+                    .await;
+                self.unapplied
+                    .borrow_mut()
+                    .extend(scaled.is_none().then_some(stack));
+            }
+            Step::Restart => drop(self.call(self.disturb::<RestartService>(name)).await?),
+            Step::Rebalance => drop(self.call(self.disturb::<RebalanceService>(name)).await?),
+            Step::Pause | Step::RollBack => {
+                // Both need a rollout.
+                self.edit(stack).define(stack, chosen.role, false, rng);
+                self.apply_unapplied().await;
+                madsim::time::sleep(Duration::from_millis(rng.random_range(0..500))).await;
+                if step == Step::Pause {
+                    self.call(service::<PauseService>(name)).await?;
+                } else {
+                    self.may_drift.set(true);
+                    self.call(service::<RollBackService>(name)).await?;
+                }
+            }
+            Step::Recreate if rng.random() => {
+                self.edit(stack);
+                self.call(self.disturb::<RemoveService>(name)).await?;
+            }
+            Step::Recreate => {
+                self.edit(stack).disturb_all();
+                self.command(&format!("stack rm {stack}"), String::new())
+                    .await;
+                self.remove_volume(rng).await?;
+            }
+            Step::Password => {
+                self.set_password().await?;
+                self.edit(stack).define(stack, chosen.role, false, rng);
+            }
+            Step::Limits if !chosen.role.is_job() => {
+                self.update(name, |spec| self.draw_limits(spec, rng))
+                    .await?
+            }
+            Step::Lease if !chosen.role.is_job() => {
+                self.model().disturbed.insert(name.clone());
+                self.update(name, |spec| {
+                    spec.lease ^= true;
+                    spec.update.ramp = None;
+                })
+                .await?;
+            }
+            Step::Canary if !chosen.role.is_job() => {
+                self.model().disturbed.insert(name.clone());
+                self.may_drift.set(true);
+                self.update(name, |spec| draw_canary(spec, rng)).await?;
+            }
+            Step::Limits | Step::Lease | Step::Canary => {}
+            Step::Switch => {
+                let percent = *[0, 50, 100].choose(rng)?;
+                self.call(service::<AdmitCalls>(name).body(&AdmitRequest { percent }))
+                    .await?;
+                self.call(service::<ResetServiceBreakers>(name)).await?;
+                self.call(service::<ShowServiceTraffic>(name)).await?;
+                self.call(service::<ResumeCalls>(name)).await?;
+            }
+            Step::Drain => {
+                self.model().disturb_all();
+                self.call(node::<DrainNode>(worker)).await?;
+                madsim::time::sleep(Duration::from_millis(rng.random_range(0..1_500))).await;
+                self.call(node::<ActivateNode>(worker)).await?;
+            }
+            Step::Label => {
+                self.model().disturb_all();
+                self.label(worker, rng.random_bool(0.6).then_some("slow"))
+                    .await?;
+            }
+            Step::RestartWorker => drop(self.call(node::<RestartWorker>(worker)).await?),
+            Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
+            Step::Move => self.move_volume(worker, rng).await?,
+            Step::Export => self.export(rng).await?,
+            Step::Import => self.import(rng).await?,
+        }
+        Some(())
+    }
+
+    /// The model, for a change to the file of `stack`.
+    pub(super) fn edit(&self, stack: &'static str) -> RefMut<'_, Stacks> {
+        self.unapplied.borrow_mut().insert(stack);
+        self.model()
+    }
+
+    fn disturb<O: Operation>(&self, name: &str) -> Call<O> {
+        self.model().disturbed.insert(name.to_owned());
+        service(name)
+    }
+
+    /// Returns the output of a command that has failed.
+    pub(super) async fn apply_unapplied(&self) -> Option<String> {
+        let needs_password = self.model().needs_password();
+        if needs_password
+            && self.model().passwords.is_empty()
+            && self.set_password().await.is_none()
+        {
+            return Some("the password is not accepted".to_owned());
+        }
+        let mut failed = None;
+        for stack in self.unapplied.take() {
+            let file = self.model().file(stack);
+            Reporter::log(&self.cluster.recorder, HOST, &|| file.clone());
+            let rolls_back = self
+                .model()
+                .wanted
+                .values()
+                .any(|service| service.rolls_back);
+            self.may_drift.set(self.may_drift.get() || rolls_back);
+            if let Some(output) = self.command("apply -f -", file).await {
+                self.edit(stack);
+                failed = Some(output);
+            }
+        }
+        failed
+    }
+
+    /// Runs the CLI. Returns its output if it fails.
+    async fn command(&self, line: &str, input: String) -> Option<String> {
+        let line = format!("{line} --timeout 1500ms --wait-timeout 1500ms");
+        let (code, output) = operator::run_with_input(&self.cluster, &line, input.into()).await;
+        let recorder = &self.cluster.recorder;
+        if code == 0 {
+            recorder.acknowledged("");
+            return None;
+        } else if code == cli::Exit::Usage.code() {
+            recorder.fail(format!("file_refused: {output}"));
+        }
+        self.may_drift.set(true);
+        Some(output)
+    }
+
+    async fn set_password(&self) -> Option<()> {
+        let text = format!("{SECRET_MARK}{PASSWORD}.{}", self.rng().random::<u64>());
+        let value = STANDARD.encode(&text);
+        let written = if crate::workers::newest(&self.cluster)
+            .fleet
+            .secrets
+            .contains_key(PASSWORD)
+        {
+            let call = Call::<UpdateSecret>::new().with(&SECRET, PASSWORD);
+            self.call(call.body(&SecretValue { value })).await?
+        } else {
+            let (name, stack) = (PASSWORD.to_owned(), None);
+            self.call(Call::<CreateSecret>::new().body(&SecretRequest { name, value, stack }))
+                .await?
+        };
+        self.model().passwords.insert(written.version, text);
+        Some(())
+    }
+
+    pub(super) async fn label(&self, worker: &str, value: Option<&str>) -> Option<()> {
+        let labels = [(LABEL.to_owned(), value.map(str::to_owned))].into();
+        self.call(node::<LabelNode>(worker).body(&LabelsRequest { labels }))
+            .await
+            .map(drop)
+    }
+
+    /// Changes settings for which Compose has no keys.
+    pub(super) async fn update(&self, name: &str, change: impl FnOnce(&mut Spec)) -> Option<()> {
+        let mut found = self.call(service::<ShowService>(name)).await?.service;
+        change(&mut found.spec);
+        let (id, version) = (found.id, found.version);
+        let call =
+            service::<PutService>(name).with(&IF_MATCH, IfMatch::Version(ETag { id, version }));
+        self.call(call.body(&found.spec)).await.map(drop)
+    }
+
+    fn draw_limits(&self, spec: &mut Spec, rng: &mut impl Rng) {
+        let choices = [
+            json!({ "connections_max": rng.random_range(1..6), "waiting_max": rng.random_range(0..4) }),
+            json!({ "rate_max": rng.random_range(2..30), "shed": {} }),
+            json!({ "breaker": { "failures": 2, "open_ms": 300, "probes": 1, "successes": 1 } }),
+            json!({ "outliers": { "errors": 2, "ejection_ms": 500 } }),
+            json!({ "timeouts": { "connect_ms": 300, "response_ms": 200, "idle_ms": 700 } }),
+            json!({ "retry": (!spec.routes.is_empty()).then(|| json!({ "delay_ms": 10 })) }),
+            json!({ "current_percent": spec.update.ramp.is_none().then_some(50) }),
+        ];
+        let chosen = choices.iter().filter(|_| rng.random_bool(0.4));
+        let keys = chosen
+            .filter_map(|keys| keys.as_object().cloned())
+            .flatten();
+        spec.traffic = serde_json::from_value(keys.collect()).expect("the limits are valid");
+        if spec.traffic.timeouts.idle_ms.is_some() {
+            self.cluster
+                .traffic
+                .allow_breaks(self.cluster.recorder.now());
+        }
+    }
+
+    /// Sends a valid request. Faults and the other operator can make it fail all the same.
+    pub(super) async fn call<O: Operation>(&self, call: Call<O>) -> Option<ResponseOf<O>> {
+        let (client, recorder) = (self.client(), &self.cluster.recorder);
+        let request = ClientRequest::from(call.clone());
+        let result = Box::pin(client.call(call)).await;
+        Reporter::log(recorder, HOST, &|| {
+            format!("{request}: {:?}", result.as_ref().map(drop))
+        });
+        recorder.exercised(Protocol::Http, O::ID.route().name, result.is_ok());
+        match &result {
+            Ok(_) if request.is_write() => recorder.acknowledged(""),
+            Err(error) if error.outcome_unknown => self.may_drift.set(true),
+            Err(error) if error.code == Code::InvalidArgument => {
+                recorder.fail(format!("request_refused: {request}: {error}"));
+            }
+            _ => {}
+        }
+        result.ok()
+    }
+
+    fn client(&self) -> Client {
+        let mut client = self.client.borrow_mut();
+        let (client, _) = client.get_or_insert_with(|| {
+            let (cluster, tasks) = (&self.cluster, TaskGroup::default());
+            let options = Options {
+                timeout: Duration::from_secs(3),
+                ..cluster.access.client_options()
+            };
+            let (env, managers) = (
+                cluster.world.env(HOST, NoJournal),
+                client_endpoint_names(cluster),
+            );
+            (
+                Client::with_options(&env, &tasks, endpoints(&managers), options),
+                tasks,
+            )
+        });
+        client.clone()
+    }
+
+    /// The next request takes the endpoints and the credentials that the cluster has then.
+    pub(super) fn disconnect(&self) {
+        if let Some((_, tasks)) = self.client.take() {
+            drop(madsim::task::spawn(async move { tasks.stop().await }));
+        }
+    }
+}
+
+/// Starts a rollout in steps: of the traffic if two versions can run at once, or else of the tasks.
+fn draw_canary(spec: &mut Spec, rng: &mut impl Rng) {
+    let has_ramp = !spec.is_always_stop_first() && rng.random();
+    spec.restarts += 1;
+    spec.traffic.current_percent = None;
+    let update = &mut spec.update;
+    (update.order, update.surge_max, update.on_failure) =
+        (Order::StartFirst, 1, OnFailure::Rollback);
+    update.canary_window_ms = 300;
+    update.canary_percent = Vec::from_iter((!has_ramp).then_some(50));
+    update.ramp = has_ramp.then(|| service::ramp::Ramp {
+        steps_percent: vec![50],
+        hold_ms: 1_000,
+        errors_max_percent: 50,
+        calls_min: 0,
+    });
+}

@@ -1,0 +1,90 @@
+//! What the operator does after the faults: it takes back what keeps services from running, and
+//! finishes interrupted work. It does nothing that the cluster must do by itself.
+
+use super::operator::{LABEL, Operator, node, service};
+use crate::workers::newest;
+use api_types::operations::{ActivateNode, AdmitCalls, ContinueService};
+use api_types::switches::AdmitRequest;
+use scenarios::{Failure, failure};
+use service::spec::Traffic;
+use service::status::{Availability, Phase};
+use workloads::stacks::{Definition, EDIT_LABEL, is_own};
+
+impl Operator {
+    /// An error if a request has failed.
+    pub(super) async fn repair(&self) -> Result<(), Failure> {
+        let wanted = self.model().wanted.clone();
+        let requests = async {
+            self.repair_workers().await?;
+            self.repair_volumes().await?;
+            for service in wanted.values() {
+                self.repair_service(service).await?;
+            }
+            Some(())
+        };
+        requests
+            .await
+            .ok_or("stack_differs: the operator's requests fail")?;
+        let (state, stacks) = (newest(&self.cluster), self.model().names());
+        for found in state
+            .fleet
+            .view
+            .services
+            .values()
+            .filter(|_| self.may_drift.get())
+        {
+            let name = &found.current.spec.name;
+            if is_own(name) && !found.removing && !wanted.contains_key(name) {
+                self.unapplied.borrow_mut().extend(&stacks);
+            }
+        }
+        let failed = self.apply_unapplied().await;
+        failed.map_or(Ok(()), |output| {
+            Err(failure!(Converged, "apply_fails: {output}"))
+        })
+    }
+
+    async fn repair_workers(&self) -> Option<()> {
+        for worker in newest(&self.cluster).fleet.view.workers.values() {
+            if worker.availability == Availability::Drain {
+                self.call(node::<ActivateNode>(&worker.name)).await?;
+            }
+            if worker.labels.contains_key(LABEL) {
+                self.label(&worker.name, None).await?;
+            }
+        }
+        Some(())
+    }
+
+    async fn repair_service(&self, wanted: &Definition) -> Option<()> {
+        let (state, name, stack) = (newest(&self.cluster), &wanted.name(), wanted.stack);
+        let found = state.fleet.service(name).filter(|found| !found.removing);
+        let is_as_wanted = found.is_some_and(|found| {
+            let spec = &found.current.spec;
+            spec.labels.get(EDIT_LABEL) == Some(&wanted.edit.to_string())
+                && spec.replicas == wanted.replicas
+        });
+        if wanted.is_broken {
+            self.edit(stack)
+                .define(stack, wanted.role, false, &mut self.rng());
+        } else if !is_as_wanted && self.may_drift.get() {
+            self.edit(stack);
+        }
+        let Some(found) = found else {
+            return Some(());
+        };
+        if found.rollout.phase == Phase::Paused {
+            self.call(service::<ContinueService>(name)).await?;
+        }
+        if found.admitted.is_some() {
+            self.call(service::<AdmitCalls>(name).body(&AdmitRequest { percent: 100 }))
+                .await?;
+        }
+        // The last requests come all at once.
+        if found.current.spec.traffic != Traffic::default() {
+            self.update(name, |spec| spec.traffic = Traffic::default())
+                .await?;
+        }
+        Some(())
+    }
+}

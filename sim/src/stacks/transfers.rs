@@ -1,0 +1,186 @@
+//! The operator's work on volumes: moves, exports, imports and removals.
+
+use super::operator::Operator;
+use crate::workers::newest;
+use crate::workers::volume_data::{Place, VolumeData, places};
+use api_types::operations::*;
+use api_types::params::{ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, VOLUME};
+use api_types::volumes::{ImportRequest, MoveRequest};
+use api_types::{Call, Operation};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use rand::Rng;
+use rand::seq::IteratorRandom;
+use scenarios::failure;
+use std::io::{self, Read};
+use std::time::Duration;
+use worker_protocol::volume::PART_BYTES_MAX;
+use workloads::stacks::volumes::{Files, Write};
+use workloads::stacks::{STACKS, is_own};
+
+/// An export, with the writes that it contains.
+pub(super) type Archive = (Bytes, Vec<Write>);
+
+fn volume<O: Operation>(name: &str) -> Call<O> {
+    Call::new().with(&VOLUME, name)
+}
+
+impl Operator {
+    fn data(&self) -> &VolumeData {
+        &self.cluster.process_log.volumes
+    }
+
+    fn pick_volume(&self, rng: &mut impl Rng) -> Option<(String, Place)> {
+        places(&newest(&self.cluster)).into_iter().choose(rng)
+    }
+
+    pub(super) async fn move_volume(&self, worker: &str, rng: &mut impl Rng) -> Option<()> {
+        let (name, _) = self.pick_volume(rng)?;
+        self.start_move(&name, worker).await?;
+        madsim::time::sleep(Duration::from_millis(rng.random_range(0..900))).await;
+        let transfer = self
+            .call(volume::<ShowVolume>(&name))
+            .await?
+            .volume
+            .transfer;
+        self.cancel(&name, transfer.filter(|_| rng.random_bool(0.3))?.id.0)
+            .await
+    }
+
+    async fn start_move(&self, name: &str, worker: &str) -> Option<()> {
+        self.model().disturb_volumes();
+        let (node, size_bytes) = (Some(worker.to_owned()), None);
+        self.call(volume::<MoveVolume>(name).body(&MoveRequest { node, size_bytes }))
+            .await
+            .map(drop)
+    }
+
+    async fn cancel(&self, name: &str, id: u64) -> Option<()> {
+        self.call(volume::<CancelTransfer>(name).with(&ARCHIVE, id))
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn remove_volume(&self, rng: &mut impl Rng) -> Option<()> {
+        let (name, _) = self.pick_volume(rng)?;
+        self.data().model().removable.insert(name.clone());
+        self.call(volume::<RemoveVolume>(&name)).await.map(drop)
+    }
+
+    /// An archive must show its volume at one instant between the first request and the last.
+    pub(super) async fn export(&self, rng: &mut impl Rng) -> Option<()> {
+        let (name, place) = self.pick_volume(rng)?;
+        let count = self.data().model().writes(&place.dir).len();
+        let start =
+            volume::<StartExport>(&name).with_some(&DUMP, rng.random_bool(0.2).then_some(true));
+        let (id, mut bytes) = (self.call(start).await?.id, Vec::new());
+        // Otherwise it is not known which copy the export reads.
+        places(&newest(&self.cluster))
+            .get(&name)
+            .filter(|now| **now == place)?;
+        loop {
+            let read = volume::<ReadExport>(&name).with(&ARCHIVE, id);
+            let part = self
+                .call(read.with(&FROM_OFFSET, bytes.len() as u64))
+                .await?;
+            if rng.random_bool(0.2) {
+                continue; // As if the response were lost.
+            }
+            bytes.extend(STANDARD.decode(part.data_base64).unwrap_or_default());
+            if part.last {
+                break;
+            }
+        }
+        let files = unpack(&bytes).ok();
+        let writes =
+            files.and_then(|files| self.data().model().exported(&place.dir, count, &files));
+        let recorder = &self.cluster.recorder;
+        match writes {
+            Some(_) => recorder.sometimes("a volume was exported"),
+            None => recorder.fail(failure!(
+                VolumeData,
+                "export_differs: {place:?} never had these files"
+            )),
+        }
+        self.archive.replace(Some((bytes.into(), writes?)));
+        Some(())
+    }
+
+    /// Replaces the files of a volume by the last export of any volume.
+    pub(super) async fn import(&self, rng: &mut impl Rng) -> Option<()> {
+        if self.archive.borrow().is_none() {
+            self.export(rng).await?;
+        }
+        let ((bytes, writes), (name, _)) = (self.archive.take()?, self.pick_volume(rng)?);
+        self.model().disturb_volumes();
+        let request = ImportRequest {
+            node: None,
+            replace: true,
+        };
+        let id = self
+            .call(volume::<StartImport>(&name).body(&request))
+            .await?
+            .id;
+        self.data().model().import(format!("{name}.{id}"), writes);
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let end = bytes
+                .len()
+                .min(offset + rng.random_range(1..=bytes.len().min(PART_BYTES_MAX)));
+            let write = volume::<WriteImport>(&name).with(&ARCHIVE, id);
+            let write = write
+                .with(&FROM_OFFSET, offset as u64)
+                .with(&LAST_PART, end == bytes.len());
+            let write = write.body(&bytes.slice(offset..end));
+            for _ in 0..rng.random_range(1..=2) {
+                if self.call(write.clone()).await.is_none() || rng.random_bool(0.03) {
+                    return self.cancel(&name, id).await;
+                }
+            }
+            offset = end;
+        }
+        self.cluster.recorder.sometimes("a volume was imported");
+        self.uploaded.borrow_mut().insert(id);
+        Some(())
+    }
+
+    pub(super) async fn repair_volumes(&self) -> Option<()> {
+        let state = newest(&self.cluster);
+        let view = &state.fleet.view;
+        for volume in view.volumes.values().filter(|volume| is_own(&volume.name)) {
+            // The leader would wait five minutes for the rest.
+            if let Some(import) = volume.transfer.filter(|transfer| transfer.is_import)
+                && !self.uploaded.borrow().contains(&import.copy.0)
+            {
+                self.cancel(&volume.name, import.copy.0).await?;
+            }
+        }
+        // While no service mounts two volumes together, one can move without the other.
+        for stack in STACKS {
+            let db = state.fleet.service(&format!("{stack}-db"));
+            let mounts = db.iter().flat_map(|db| &db.current.spec.volumes);
+            let volumes = mounts.filter_map(|mount| view.volumes.get(&mount.volume));
+            let homes = volumes.filter(|volume| volume.transfer.is_none());
+            let homes = Vec::from_iter(homes.filter_map(|it| Some((&it.name, it.worker?))));
+            if let [(name, from), (_, to)] = homes[..]
+                && from != to
+            {
+                self.start_move(name, &view.worker_name(to)).await?;
+            }
+        }
+        Some(())
+    }
+}
+
+fn unpack(archive: &[u8]) -> io::Result<Files> {
+    let mut files = Files::new();
+    for entry in tar::Archive::new(archive).entries()? {
+        let mut entry = entry?;
+        if entry.header().entry_type().is_file() {
+            let path = entry.path()?.to_string_lossy().replace("./", "");
+            entry.read_to_end(files.entry(path).or_default())?;
+        }
+    }
+    Ok(files)
+}

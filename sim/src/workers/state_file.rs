@@ -1,0 +1,96 @@
+//! "Durable before acknowledged" for workers: what one starts or reports must be in the state file
+//! that a power loss would leave (docs/internals/formats/worker-v1.md).
+
+use base::types::TaskId;
+use scenarios::{Failure, failure};
+use serde::Deserialize;
+use service::{Desired, State};
+use state::ClusterState;
+use std::collections::BTreeMap;
+
+const HEADER_BYTES: usize = 24;
+
+#[derive(Default, Deserialize)]
+struct StateFile {
+    tasks: BTreeMap<TaskId, SavedTask>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SavedTask {
+    state: State,
+    attempts: u32,
+}
+
+fn durable(host: &str, name: &str) -> Option<Vec<u8>> {
+    simdisk::disk(host)
+        .durable_tree(&format!("worker/{name}"))
+        .remove("")
+}
+
+fn saved_tasks(host: &str) -> BTreeMap<TaskId, SavedTask> {
+    let bytes = durable(host, "worker.state").unwrap_or_default();
+    let file = serde_json::from_slice::<StateFile>(bytes.get(HEADER_BYTES..).unwrap_or_default());
+    file.unwrap_or_default().tasks
+}
+
+/// A process is about to exist. The next worker must know it, and be able to open its secrets.
+pub(super) fn check_start(host: &str, task: TaskId, attempt: u32) -> Result<(), Failure> {
+    let saved = saved_tasks(host).remove(&task);
+    if saved.as_ref().is_none_or(|saved| saved.attempts < attempt) {
+        return Err(failure!(
+            WorkerDurability,
+            "started_before_durable: task {task}.{attempt} is {saved:?} on the disk of {host}"
+        ));
+    }
+    for name in [secrets::keyfile::NAME, identity::credentials_file::NAME] {
+        let exists = simdisk::disk(host)
+            .read_file(&format!("worker/{name}"))
+            .is_some();
+        if exists && durable(host, name).is_none() {
+            return Err(failure!(
+                WorkerDurability,
+                "started_before_durable: {name} of {host}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the reports that the managers have applied between two states.
+pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<(), Failure> {
+    let (view, mut files) = (&new.fleet.view, BTreeMap::new());
+    for task in view.tasks.values() {
+        // Managers set these states themselves, and a worker forgets tasks that are removed.
+        let is_reported = !matches!(
+            task.state,
+            State::Pending | State::Assigned | State::Stopped
+        ) && task.desired == Desired::Run
+            && old
+                .fleet
+                .view
+                .tasks
+                .get(&task.id)
+                .is_none_or(|old| old.state != task.state);
+        let Some(worker) = task.worker.filter(|_| is_reported) else {
+            continue;
+        };
+        let host = view.worker_name(worker);
+        let saved = files
+            .entry(worker)
+            .or_insert_with(|| saved_tasks(&host))
+            .get(&task.id);
+        if saved.is_none_or(|saved| saved.state.rank() < task.state.rank()) {
+            let (id, state) = (task.id, task.state);
+            return Err(failure!(
+                WorkerDurability,
+                "reported_before_durable: task {id} is {state}, but {saved:?} on the disk of {host}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The tasks of which `host` has a record.
+pub(crate) fn tasks(host: &str) -> impl Iterator<Item = TaskId> {
+    saved_tasks(host).into_keys()
+}

@@ -1,0 +1,265 @@
+//! Compares the processes that really ran with the files that asked for them.
+
+use super::{Definition, PASSWORD, Role, Stacks, is_own};
+use crate::ledger::{DONE, KILLED, Launch, STOPPED, TaskProcess};
+use base::types::TaskId;
+use scenarios::{Failure, failure};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A grace period can begin while the process is still being started, which takes up to 60 ms.
+const START_MAX: Duration = Duration::from_millis(70);
+
+/// What else has happened in a run.
+#[derive(Default)]
+pub struct Observed {
+    /// When managers first wanted each task to stop.
+    pub unwanted: BTreeMap<TaskId, Duration>,
+    pub has_lost_workers: bool,
+    /// Timers run on while a worker is suspended, so its signals may come late and all at once.
+    pub has_pauses: bool,
+}
+
+type Process = (TaskProcess, Launch);
+
+macro_rules! ensure {
+    ($holds:expr, $($failure:tt)+) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err(failure!($($failure)+));
+        }
+    };
+}
+
+impl Stacks {
+    /// Checks how each process has started and stopped.
+    pub fn check(&self, all: &[Process], observed: &Observed) -> Vec<Failure> {
+        let check = |process: &Process| {
+            let service = self.definition_of(&process.1);
+            let service = service.ok_or("process_differs: it has no known revision")?;
+            self.check_start(service, process)?;
+            self.check_dependency(service, process.0.started, all)?;
+            self.check_stop(service, process, observed)
+        };
+        let own = all.iter().filter(|(run, _)| is_own(&run.service));
+        let failures = own.filter_map(|process @ (run, _)| {
+            let mut failure: Failure = check(process).err()?;
+            failure.text += &format!(": task {}.{} of {}", run.task, run.attempt, run.service);
+            Some(failure)
+        });
+        failures.collect()
+    }
+
+    /// Whether exactly the processes of the files run, and their jobs are done.
+    pub fn check_converged(&self, all: &[Process]) -> Result<(), Failure> {
+        let runs = || all.iter().filter(|(run, _)| run.ended.is_none());
+        for (run, launch) in runs().filter(|(run, _)| is_own(&run.service)) {
+            let revision = self.definition_of(launch).map(|service| service.revision);
+            let wanted = self.wanted.get(&run.service).filter(|it| !it.role.is_job());
+            let is_wanted = wanted.is_some_and(|wanted| Some(wanted.revision) == revision);
+            ensure!(
+                is_wanted,
+                Converged,
+                "stack_differs: {} runs revision {revision:?}",
+                run.service
+            );
+        }
+        for (name, service) in &self.wanted {
+            let own = || runs().filter(|(run, _)| run.service == *name);
+            let (found, wanted) = match service.role {
+                Role::Cron => continue,
+                Role::Migrate => {
+                    let is_done = self.since(service, all).any(has_succeeded);
+                    (usize::from(is_done), 1)
+                }
+                Role::Agent => {
+                    let hosts = BTreeSet::from_iter(own().map(|(run, _)| &run.host));
+                    (hosts.len(), self.workers.len())
+                }
+                _ => (own().count(), service.replicas as usize),
+            };
+            ensure!(
+                found == wanted,
+                Converged,
+                "stack_differs: {name} has {found} of {wanted} processes"
+            );
+        }
+        Ok(())
+    }
+
+    fn definition_of(&self, launch: &Launch) -> Option<&Definition> {
+        let revision: usize = launch.spec.env.get("REVISION")?.parse().ok()?;
+        self.revisions.get(revision)
+    }
+
+    /// The processes of this revision of a service, and of its later ones.
+    fn since<'a>(
+        &self,
+        service: &Definition,
+        all: &'a [Process],
+    ) -> impl Iterator<Item = &'a TaskProcess> {
+        let is_later =
+            |it: &Definition| it.name() == service.name() && it.revision >= service.revision;
+        let found = all
+            .iter()
+            .filter(move |(_, launch)| self.definition_of(launch).is_some_and(is_later));
+        found.map(|(run, _)| run)
+    }
+
+    fn check_start(&self, service: &Definition, (run, launch): &Process) -> Result<(), Failure> {
+        let (spec, stack) = (&launch.spec, service.stack);
+        let volumes = service.volumes.iter().map(|name| match *name {
+            "shard" => format!("{stack}-shard-{}", run.slot),
+            name => format!("{stack}-{name}"),
+        });
+        for (what, is_right) in [
+            ("name", spec.name == service.name()),
+            ("command", spec.command == service.command),
+            ("networks", spec.networks() == service.full_networks()),
+            (
+                "volumes",
+                volumes.eq(spec.volumes.iter().map(|mount| &*mount.volume)),
+            ),
+            ("health check", spec.health.is_some() == service.has_health),
+            ("worker", service.avoids.as_ref() != Some(&run.host)),
+        ] {
+            ensure!(is_right, "process_differs: wrong {what}");
+        }
+        let config = launch.secrets.get("/etc/config").map(|(_, value)| value);
+        ensure!(
+            config == service.config.as_ref(),
+            Secrets,
+            "secrets_right: its config is {config:?}"
+        );
+        let password = launch.secrets.get(PASSWORD);
+        let is_right = match (password, service.password_min) {
+            (Some((version, value)), Some(oldest)) => {
+                *version >= oldest && self.passwords.get(version).is_none_or(|set| set == value)
+            }
+            (password, oldest) => password.is_none() && oldest.is_none(),
+        };
+        ensure!(
+            is_right,
+            Secrets,
+            "secrets_right: its password is {password:?}"
+        );
+        Ok(())
+    }
+
+    fn check_dependency(
+        &self,
+        service: &Definition,
+        started: Duration,
+        all: &[Process],
+    ) -> Result<(), Failure> {
+        let Some((needed, condition)) = service.needs else {
+            return Ok(());
+        };
+        let is_met = self
+            .since(&self.revisions[needed], all)
+            .any(|run| match condition {
+                "service_started" => run.started <= started,
+                "service_healthy" => run.started + run.ready_after <= started,
+                _ => has_succeeded(run) && run.ended <= Some(started),
+            });
+        ensure!(is_met, "started_too_early: before {condition}");
+        Ok(())
+    }
+
+    fn check_stop(
+        &self,
+        service: &Definition,
+        (run, launch): &Process,
+        observed: &Observed,
+    ) -> Result<(), Failure> {
+        // The end of a lease is a reason to stop, and to cut the grace period short.
+        let Some(signalled) = run.stop_requested.filter(|_| !run.needs_lease) else {
+            return Ok(());
+        };
+        let signal = launch.first_signal;
+        ensure!(
+            signal == service.stop_signal,
+            "no_grace_period: its first signal was {signal}"
+        );
+        if let Some(killed) = run
+            .ended
+            .filter(|_| run.reason == KILLED && !observed.has_pauses)
+        {
+            let grace = killed - signalled;
+            let is_whole = grace + START_MAX >= Duration::from_millis(service.grace_ms);
+            ensure!(is_whole, "no_grace_period: it was killed after {grace:?}");
+        }
+        if service.is_broken || launch.has_seen_shutdown {
+            return Ok(());
+        }
+        let was_told = observed
+            .unwanted
+            .get(&run.task)
+            .is_some_and(|at| *at <= signalled);
+        ensure!(
+            was_told,
+            NoRestarts,
+            "needless_stop: by its worker, at {signalled:?}"
+        );
+        let has_reason = observed.has_lost_workers || self.disturbed.contains(&run.service);
+        ensure!(
+            has_reason,
+            NoRestarts,
+            "needless_stop: by the managers, at {signalled:?}"
+        );
+        Ok(())
+    }
+}
+
+fn has_succeeded(run: &TaskProcess) -> bool {
+    [DONE, STOPPED].contains(&run.reason.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::swarm::Scale;
+    use rand::SeedableRng;
+
+    /// The failures of a correct `web` process after `doctor` has changed it.
+    fn failures(doctor: impl Fn(&mut Definition, &mut Process)) -> String {
+        let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+        let mut stacks = Stacks::draw(Scale::Small, vec!["n1".to_owned()], &mut rng);
+        stacks.disturb_all();
+        let web = &mut stacks.revisions[stacks.wanted["shop-web"].revision];
+        (web.config, web.password_min, web.needs, web.has_health) = (None, None, None, false);
+        let mut spec = service::Spec::new("shop-web", &[]);
+        spec.command.clone_from(&web.command);
+        spec.container.networks = web.full_networks();
+        spec.env
+            .insert("REVISION".to_owned(), web.revision.to_string());
+        let run = TaskProcess {
+            service: web.name(),
+            stop_requested: Some(Duration::from_secs(1)),
+            ended: Some(Duration::from_secs(2)),
+            reason: KILLED.to_owned(),
+            ..TaskProcess::default()
+        };
+        let mut observed = Observed::default();
+        observed.unwanted.insert(run.task, Duration::from_secs(1));
+        let mut process = (run, Launch::new(spec.into(), BTreeMap::new()));
+        process.1.first_signal = web.stop_signal;
+        doctor(web, &mut process);
+        assert!(stacks.check_converged(&[]).is_err());
+        stacks
+            .check(&[process], &observed)
+            .into_iter()
+            .map(|failure| failure.text)
+            .collect()
+    }
+
+    #[test]
+    fn each_deviation_from_the_file_is_found() {
+        assert_eq!(failures(|_, _| {}), "");
+        assert!(failures(|web, _| web.networks.clear()).contains("wrong networks"));
+        assert!(failures(|web, _| web.password_min = Some(1)).contains("secrets_right"));
+        assert!(failures(|web, _| web.needs = Some((0, "service_started"))).contains("too_early"));
+        assert!(failures(|web, _| web.grace_ms = 2_000).contains("no_grace_period"));
+        assert!(failures(|_, (run, _)| run.task = TaskId(9)).contains("needless_stop"));
+    }
+}

@@ -1,0 +1,124 @@
+//! The model of volumes: for each copy, the writes that it must contain, in order.
+//!
+//! A copy is a directory `NAME.ID` on one worker. A move makes a new copy with all writes of the
+//! old one. An export is a prefix of the writes, and its import rewinds the volume to that prefix.
+
+use bytes::Bytes;
+use scenarios::{Failure, failure};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Contents by path.
+pub type Files = BTreeMap<String, Vec<u8>>;
+/// A path with its new contents. After a failed write, it may have any.
+pub type Write = (String, Option<Bytes>);
+
+#[derive(Default)]
+pub struct Volumes {
+    /// By directory.
+    copies: BTreeMap<String, Vec<Write>>,
+    /// Directories whose files were copied to their successors.
+    moved: BTreeSet<String>,
+    /// Volumes that the operator has tried to remove.
+    pub removable: BTreeSet<String>,
+}
+
+impl Volumes {
+    /// The operator begins to upload `writes` to the new directory `dir`.
+    pub fn import(&mut self, dir: String, writes: Vec<Write>) {
+        self.copies.insert(dir, writes);
+    }
+
+    /// The cluster has given the volume `name` another directory, its first one, or none.
+    pub fn relocate(
+        &mut self,
+        name: &str,
+        old: Option<&str>,
+        new: Option<&str>,
+    ) -> Result<(), Failure> {
+        match new {
+            None if self.removable.contains(name) => {}
+            None => return Err(failure!(VolumeData, "volume_data_lost: {name} is gone")),
+            Some(imported) if self.copies.contains_key(imported) => {}
+            Some(new) => {
+                let writes = old.map_or(&[][..], |old| self.writes(old)).to_vec();
+                self.copies.insert(new.to_owned(), writes);
+                self.moved.extend(old.map(str::to_owned));
+            }
+        }
+        Ok(())
+    }
+
+    /// A task has written to `dir`.
+    pub fn write(&mut self, dir: &str, write: Write) -> Result<(), Failure> {
+        let writes = self
+            .copies
+            .get_mut(dir)
+            .filter(|_| !self.moved.contains(dir));
+        let lost = || {
+            failure!(
+                VolumeData,
+                "volume_data_lost: {dir} is not the volume, and gets a write"
+            )
+        };
+        writes.ok_or_else(lost)?.push(write);
+        Ok(())
+    }
+
+    pub fn writes(&self, dir: &str) -> &[Write] {
+        self.copies.get(dir).map_or(&[], Vec::as_slice)
+    }
+
+    /// Checks that `found` is the result of all writes to `dir`, and of nothing else.
+    pub fn check(&self, dir: &str, found: &Files) -> Result<(), Failure> {
+        difference(self.writes(dir), found).map_or(Ok(()), |path| {
+            let bytes = found.get(path).map(Vec::len);
+            Err(failure!(
+                VolumeData,
+                "volume_data_lost: {dir} has {bytes:?} bytes in {path}"
+            ))
+        })
+    }
+
+    /// The writes in an archive, if it shows `dir` at some time after its first `count` writes.
+    pub fn exported(&self, dir: &str, count: usize, archive: &Files) -> Option<Vec<Write>> {
+        let writes = self.writes(dir);
+        let mut prefixes = (count..=writes.len()).map(|count| &writes[..count]);
+        let found = prefixes.find(|prefix| difference(prefix, archive).is_none());
+        found.map(<[Write]>::to_vec)
+    }
+}
+
+/// A path whose contents do not follow from `writes`.
+fn difference<'a>(writes: &'a [Write], found: &'a Files) -> Option<&'a String> {
+    let mut expected = BTreeMap::new();
+    expected.extend(writes.iter().map(|(path, contents)| (path, contents)));
+    let mut paths = expected.keys().copied().chain(found.keys());
+    paths.find(|path| match expected.get(path) {
+        Some(Some(contents)) => found.get(*path).is_none_or(|found| found != contents),
+        Some(None) => false,
+        None => true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_all_writes_and_nothing_else() {
+        let write = |text: &'static str| ("a".to_owned(), Some(Bytes::from(text)));
+        let files = |text: &str| Files::from([("a".to_owned(), text.into())]);
+        let mut volumes = Volumes::default();
+        volumes.relocate("v", None, Some("v.1")).unwrap();
+        assert!(volumes.check("v.1", &files("left over")).is_err());
+        volumes.write("v.1", write("old")).unwrap();
+        volumes.write("v.1", write("new")).unwrap();
+        assert!(volumes.exported("v.1", 1, &files("old")).is_some());
+        assert!(volumes.exported("v.1", 2, &files("old")).is_none());
+        volumes.relocate("v", Some("v.1"), Some("v.2")).unwrap();
+        assert!(volumes.check("v.2", &files("new")).is_ok());
+        assert!(volumes.check("v.2", &files("old")).is_err());
+        assert!(volumes.write("v.1", write("late")).is_err());
+        assert!(volumes.relocate("v", Some("v.2"), None).is_err());
+    }
+}
