@@ -126,6 +126,8 @@ pub struct Profile {
     pub(super) may_disrupt: bool,
     /// Whether one client writes revisions that exceed the size of a watch response.
     pub(super) has_bulk: bool,
+    /// Whether each client begins by writing many keys.
+    pub(super) starts_full: bool,
     /// Most requests of a burst, and most watches of a stream.
     pub(super) burst_max: u32,
 }
@@ -145,6 +147,7 @@ impl Profile {
             has_roles: false,
             may_disrupt: false,
             has_bulk: false,
+            starts_full: false,
             burst_max: 1,
         }
     }
@@ -163,7 +166,7 @@ impl Profile {
         let optional = [
             (Kind::Get, 4),
             (Kind::Delete, 4),
-            (Kind::Txn, 10),
+            (Kind::Txn, 8),
             (Kind::SessionPut, 2),
             (Kind::BoundedGet, 2),
             (Kind::LocalGet, 2),
@@ -171,7 +174,6 @@ impl Profile {
             (Kind::Pages, 2),
             (Kind::Range, 8),
             (Kind::Fill, 2),
-            (Kind::Burst, 4),
             (Kind::OtherLease, 4),
             (Kind::Session, 1),
             (Kind::Compact, 1),
@@ -191,11 +193,12 @@ impl Profile {
                 value_len: 0,
                 ..config.clone()
             },
-            kinds: Swarm::draw(&[(Kind::Put, 4)], &optional, rng),
+            kinds: Swarm::draw(&[(Kind::Put, 2), (Kind::Burst, 4)], &optional, rng),
             etcd_share: [0.2, 0.6, 0.9][rng.random_range(0..3)],
             has_options: true,
             has_roles: rng.random_bool(0.4),
             may_disrupt: scale.is_some(),
+            starts_full: scale.is_some() && rng.random(),
             has_bulk: scale > Some(Scale::Small) && rng.random_bool(0.1),
         }
     }

@@ -100,6 +100,8 @@ pub enum Request {
     },
     #[default]
     Leases,
+    /// With the id of the key.
+    RevokeApiKey(Role, String),
     /// The checksum of all keys at a revision.
     Hash(i64),
     /// For a lock if it has no value.

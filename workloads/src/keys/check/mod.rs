@@ -7,6 +7,7 @@
 //! - `changes`: each revision is the effect of one request, or of the end of `leases`. No request
 //!   has two effects, and a refused one has none.
 //! - `watches`: each watch gets exactly the changes of its keys.
+//! - `revocations`: a revoked API key reads nothing newer, and soon writes nothing.
 //!
 //! Only what is certainly wrong is reported.
 
@@ -16,6 +17,7 @@ mod leases;
 pub(super) mod model;
 mod order;
 mod responses;
+mod revocations;
 #[cfg(test)]
 mod tests;
 mod watches;
@@ -24,13 +26,14 @@ pub use leases::overdue_lease;
 pub use watches::missing_event;
 
 use super::display::record;
-use super::history::{History, Operation};
+use super::history::{History, Operation, Request, Role};
 use super::{ChangeLog, is_own};
 use crate::check::CheckResults;
 use etcd::messages::KeyValue;
 use leases::Leases;
 use order::Order;
 use scenarios::{Checker, Failure, failure};
+use std::collections::BTreeMap;
 
 /// The measures that count the failures of a checker.
 const COUNTS: [(Checker, &str); 7] = [
@@ -57,11 +60,20 @@ struct Judge<'a> {
     log: &'a ChangeLog,
     order: Order<'a>,
     leases: Leases<'a>,
+    revocations: BTreeMap<Role, &'a Operation>,
 }
 
 /// The log must reach the revision of the snapshot.
 pub fn check(history: &History, log: &ChangeLog, snapshot: &Snapshot) -> CheckResults {
+    let revocations = history
+        .operations
+        .iter()
+        .filter_map(|operation| match operation.request {
+            Request::RevokeApiKey(role, _) => Some((role, operation)),
+            _ => None,
+        });
     let judge = Judge {
+        revocations: revocations.collect(),
         history,
         log,
         order: Order::of(history, log),

@@ -20,7 +20,11 @@ pub(super) fn expect(holds: bool, expected: &str) -> Verdict {
 
 impl Judge<'_> {
     pub(super) fn response(&self, operation: &Operation) -> Result<(), Failure> {
-        if operation.has_failed() {
+        self.respects_revocation(operation)?;
+        let is_denied = operation.outcome == Outcome::Rejected(Rejection::Forbidden);
+        if operation.has_failed()
+            || is_denied && self.may_be_revoked(operation.role, operation.returned)
+        {
             return Ok(());
         }
         let has_changes = operation
@@ -123,6 +127,7 @@ impl Judge<'_> {
             Request::Kv(request) => self.kv(revision, operation, request),
             Request::Compact(through) => self.compaction(revision, operation, *through),
             Request::Hash(at) => self.hash(revision, operation, *at),
+            Request::RevokeApiKey(..) => Ok(()),
             Request::Leases => self.lease_list(operation),
             request => match super::leases::lease_of(request) {
                 Some(lease) => self.lease(revision, operation, lease),

@@ -213,6 +213,19 @@ fn a_watch_gets_each_event_once_and_in_full() {
 }
 
 #[test]
+fn a_revoked_api_key_is_refused() {
+    let revoked = first_failure(|history| {
+        let revocation = Operation {
+            request: Request::RevokeApiKey(Role::Admin, "id".to_owned()),
+            outcome: Outcome::ok(Some(0), Reply::Done),
+            ..Operation::default()
+        };
+        history.operations.insert(0, revocation);
+    });
+    assert_eq!(revoked, Some(Checker::Strangers));
+}
+
+#[test]
 fn the_final_state_follows_from_the_log() {
     let (history, log) = example();
     let checker = |revision| {

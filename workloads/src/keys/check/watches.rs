@@ -44,7 +44,7 @@ impl Judge<'_> {
         for (at, update) in &watch.updates {
             let is_denied = *update == Update::Rejected(Rejection::Forbidden);
             expect(
-                is_denied != is_permitted,
+                is_denied != is_permitted || is_denied && self.may_be_revoked(watch.role, *at),
                 "is not treated as its permissions say",
             )?;
             let compacted = log.compacted_max(self.order.revision_max(*at));
@@ -53,6 +53,10 @@ impl Judge<'_> {
                 Update::Event { kv, .. } if kv.mod_revision > log.last() => break,
                 Update::Event { kv, .. } if log.has_gap(kv.mod_revision, kv.mod_revision) => {}
                 Update::Event { kv, prev } => {
+                    expect(
+                        self.may_see(watch.role, kv.mod_revision),
+                        "has outlived its API key",
+                    )?;
                     let next = wanted.next();
                     if next != Some(kv) {
                         let next = records(next.cloned().as_slice());

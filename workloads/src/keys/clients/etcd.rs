@@ -126,7 +126,9 @@ impl Host {
                     call!("Election/Leader", &pb::LeaderRequest { name: name.clone() });
                 ok(leader.header, Reply::Leader(leader.kv))
             }
-            Request::Observe { .. } => unreachable!("an observer records its own messages"),
+            Request::Observe { .. } | Request::RevokeApiKey(..) => {
+                unreachable!("{request:?} is no unary call")
+            }
         })
     }
 

@@ -219,7 +219,7 @@ impl Host {
 
     /// The name is the id of an API key. The password, and so the token, is the key itself.
     async fn log_in(&self, channel: &Channel) {
-        let Some(key) = self.credentials(self.draw(|draw| draw.role())).api_key else {
+        let Some(key) = self.credentials(Role::Admin).api_key else {
             return;
         };
         let name = identity::api_key::id_of(&key.0)

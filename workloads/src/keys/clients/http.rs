@@ -246,6 +246,10 @@ impl Host {
                     .with(&params::LEASE_ID, LeaseId(lease.id as u64));
                 written(self.call(role, route, call).await?, Reply::Done)
             }
+            Request::RevokeApiKey(_, id) => {
+                let call = Call::<ops::RevokeApiKey>::new().with(&params::API_KEY, id.clone());
+                written(self.call(role, route, call).await?, Reply::Done)
+            }
             other => unreachable!("the HTTP API has no {other:?}"),
         })
     }
@@ -289,6 +293,10 @@ fn range_call(get: &pb::RangeRequest) -> Call<ops::GetRange> {
         ([_, .., 0], _) => {
             let after = get.key.slice(..get.key.len() - 1);
             with_span(Call::new(), &after, &get.range_end).with(&params::AFTER_KEY, after)
+        }
+        // A cursor before the range must not extend it.
+        ([b'k', _, ..], _) if get.limit > 1 => {
+            with_span(Call::new(), &get.key, &get.range_end).with(&params::AFTER_KEY, "k")
         }
         _ => with_span(Call::new(), &get.key, &get.range_end),
     };

@@ -87,7 +87,7 @@ impl Group {
             host.spawn(Host::run);
         }
         if is_first && self.profile.has_roles {
-            host.spawn(Host::create_api_keys);
+            host.spawn(Host::manage_api_keys);
         }
         if is_first && self.profile.has_bulk {
             host.spawn(Host::write_bulk);
@@ -97,6 +97,10 @@ impl Group {
     pub fn start_watcher(self: &Arc<Self>, number: u64, env: Env) {
         let host = Host::new(self, number, env);
         self.tasks.spawn(async move {
+            // Their API keys do not exist at once.
+            if host.group.profile.has_roles {
+                host.pause_up_to(1_000).await;
+            }
             match host.draw(Generator::api) {
                 Api::Http => host.watch_http().await,
                 Api::Etcd => host.watch_etcd().await,

@@ -23,6 +23,9 @@ const HTTP_BURST_MAX: u32 = 4;
 impl Host {
     pub(super) async fn run(self: Arc<Self>) {
         let config = &self.group.profile.config;
+        if self.group.profile.starts_full {
+            self.single(Kind::Fill, Api::Etcd).await;
+        }
         while self.is_running() {
             self.step().await;
             let pause = self.draw(|draw| draw.within(config.pause.0..=config.pause.1));
@@ -182,12 +185,16 @@ impl Host {
         self.write_twice(opened.id, 2).await;
         // A number below that of an applied write is stale.
         if matches!(self.write_twice(opened.id, 3).await, Outcome::Ok(_)) {
-            self.write_in_vain(opened.id, self.draw(|draw| draw.within(1..3)))
+            self.write_in_vain(Role::Admin, opened.id, self.draw(|draw| draw.within(1..3)))
                 .await;
+        }
+        // A session belongs to its user.
+        if self.draw(|draw| draw.roles.contains(&Role::Tenant)) {
+            self.write_in_vain(Role::Tenant, opened.id, 4).await;
         }
         let close = Call::<CloseSession>::new().with(&SESSION_ID, opened.id);
         if self.call(Role::Admin, &Route::Library, close).await.is_ok() {
-            self.write_in_vain(opened.id, 4).await;
+            self.write_in_vain(Role::Admin, opened.id, 4).await;
         }
     }
 
@@ -240,15 +247,15 @@ impl Host {
         self.finish(operation, outcome)
     }
 
-    async fn write_in_vain(&self, session: SessionId, seq: u64) {
-        let put = self.draw(|draw| draw.operation(Kind::Put, Api::Http, Role::Admin));
+    async fn write_in_vain(&self, role: Role, session: SessionId, seq: u64) {
+        let put = self.draw(|draw| draw.operation(Kind::Put, Api::Http, role));
         let route = Route::Session(self.usual_manager(), session, seq);
         if self.is_running()
             && let outcome @ Outcome::Ok(_) = self.send(put, route).await
         {
             self.violation(failure!(
                 Sessions,
-                "session {session} accepted the stale or late write {seq}: {outcome}"
+                "session {session} accepted write {seq} of {role:?}: {outcome}"
             ));
         }
     }
@@ -274,7 +281,9 @@ impl Host {
         }
     }
 
-    pub(super) async fn create_api_keys(self: Arc<Self>) {
+    /// Creates the API keys of the roles, and may revoke one while it is in use.
+    pub(super) async fn manage_api_keys(self: Arc<Self>) {
+        let mut revocations = Vec::new();
         for (role, user, grant) in [
             (Role::Tenant, "keys-tenant", "operate:key/k1"),
             (Role::Reader, "keys-reader", "read:key/k"),
@@ -289,7 +298,12 @@ impl Host {
             if let Ok(created) = self.call(Role::Admin, &Route::Library, call).await {
                 lock(&self.group.api_keys).insert(role, TokenText(created.key));
                 self.draw(|draw| draw.roles.push(role));
+                revocations.push(Request::RevokeApiKey(role, created.id));
             }
+        }
+        if !revocations.is_empty() && self.pause_up_to(7_000).await {
+            self.request(Api::Http, self.draw(|draw| draw.pick(&revocations)))
+                .await;
         }
     }
 }
