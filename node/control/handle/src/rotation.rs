@@ -14,6 +14,7 @@ use base::types::{Consistency, NodeId};
 use scheduler::model::Status as WorkerStatus;
 use state::ClusterState;
 use state::command::Outcome;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use worker_protocol::{Call, Reply};
 
@@ -100,11 +101,23 @@ impl Handle {
         if let Reply::LastContacts { workers } = answer {
             let current = cluster.access.settings.authority.as_ref();
             let current = current.map_or(0, |authority| authority.data_key);
-            let workers = workers.iter();
-            // A heartbeat may be older than the authority.
-            let workers = workers.filter(|contact| contact.authority != current);
+            let proven = BTreeMap::from_iter(
+                workers
+                    .iter()
+                    .map(|contact| (contact.worker, contact.authority)),
+            );
             let workers =
-                workers.filter_map(|contact| cluster.fleet.view.workers.get(&contact.worker));
+                cluster
+                    .fleet
+                    .view
+                    .workers
+                    .values()
+                    .filter(|worker| match proven.get(&worker.id) {
+                        // A heartbeat may be older than the authority.
+                        Some(authority) => *authority != current,
+                        // A new leader has no contacts yet. That proves nothing.
+                        None => worker.status != WorkerStatus::Down,
+                    });
             missing.extend(workers.map(|worker| worker.name.clone()));
         }
         Ok(missing)

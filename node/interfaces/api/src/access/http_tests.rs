@@ -555,7 +555,7 @@ async fn keys_end_by_the_time_of_the_log() {
 
 /// They would be refused by the others, and never get a new certificate.
 #[tokio::test]
-async fn rotation_does_not_end_while_a_manager_has_no_new_certificate() {
+async fn rotation_does_not_end_while_a_node_has_no_new_certificate() {
     let world = TestServer::new().await;
     let mut rng = rt::Rngs::from_seed([9; 32]).stream("test");
     let data_key = DataKey::generate(&mut rng);
@@ -609,6 +609,18 @@ async fn rotation_does_not_end_while_a_manager_has_no_new_certificate() {
     );
     assert!(is_rotating());
     publish(true);
+    // The leader has not heard from this worker, as just after its election.
+    world.cluster(|cluster| {
+        let worker = scheduler::model::Worker {
+            id: WorkerId(3),
+            name: "w3".to_owned(),
+            status: scheduler::model::Status::Ready,
+            ..Default::default()
+        };
+        cluster.fleet.view.workers.insert(worker.id, worker);
+    });
+    let (_, auth) = world.json("GET", "/v1/auth", "").await;
+    assert_eq!(auth["rotation_waits_for"], serde_json::json!(["w3"]));
     let (status, answer) = finish().await;
     assert_eq!(status, 200, "{answer}");
     assert!(!is_rotating());
