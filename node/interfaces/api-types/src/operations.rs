@@ -218,13 +218,13 @@ operations! {
         Read, Read(Service), [SERVICE, LIMIT, CONTINUE, ON_NODE, IN_STATE], [NotFound];
     /// Lists tasks, including recently ended ones.
     ListTasks: GET "/v1/tasks" -> Json<TasksAnswer>,
-        Read, Read(Service), [LIMIT, CONTINUE, OF_SERVICE, ON_NODE, IN_STATE], [];
+        Read, Read(Service), [LIMIT, CONTINUE, OF_SERVICE, ON_NODE, IN_STATE], [NotFound];
     /// Watches tasks. Streams server-sent events: `put` with a task, `delete`, `progress` and
     /// `error`.
     WatchTasks: GET "/v1/watch/tasks" -> Events,
         Stream, Read(Service),
         [AFTER_INDEX, LAST_EVENT_ID, OF_SERVICE, ON_NODE, CONSISTENCY, MAX_AGE_MS],
-        [Compacted, NotLeader, Timeout, TooStale];
+        [NotFound, Compacted, NotLeader, Timeout, TooStale];
     /// Returns a task.
     ShowTask: GET "/v1/tasks/{id}" -> Json<TaskAnswer>,
         Read, Read(Service), [TASK], [NotFound];
@@ -243,7 +243,7 @@ operations! {
         [NotFound, Conflict, Unreachable];
     /// Returns the processor time and memory of tasks, read from their workers.
     ShowUsage: GET "/v1/usage" -> Json<UsageAnswer>,
-        Read, Read(Service), [OF_SERVICE, ON_NODE], [];
+        Read, Read(Service), [OF_SERVICE, ON_NODE], [NotFound];
 
     // Nodes, volumes, secrets, tokens and events.
 
@@ -365,11 +365,12 @@ operations! {
         Write, Admin + Tokens, [API_KEY], [NotFound, Conflict];
     /// Lists the newest events, or the next ones after a log entry, oldest first.
     ListEvents: GET "/v1/events" -> Json<EventsAnswer>,
-        Read, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, EVENTS_LIMIT], [];
+        Read, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, EVENTS_LIMIT], [NotFound];
     /// Streams events as server-sent events, each named by its kind. Also sends `gap`, `progress`
     /// and `error` events.
     FollowEvents: GET "/v1/events/follow" -> Events,
-        Stream, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, LAST_EVENT_ID], [];
+        Stream, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, LAST_EVENT_ID],
+        [NotFound];
     /// Lists the newest entries of the audit log, or the next ones after a log entry, oldest first.
     ListAudit: GET "/v1/audit" -> Json<EventsAnswer>,
         Read, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, EVENTS_LIMIT], [];
