@@ -88,12 +88,23 @@ pub(crate) fn identify<'a>(
 
 /// Who sends a request; empty without a valid credential.
 pub(crate) fn user(call: &ApiRequest) -> String {
+    if let Some(user) = call.user.get() {
+        return user.clone();
+    }
     let cluster = call.api.handle.cluster();
-    match identify(&cluster, call).map(|caller| caller.credential) {
-        Ok(Credential::ApiKey(key) | Credential::Derived { key, .. }) => key.user.to_string(),
-        Ok(Credential::AdminKey(manager)) => format!("admin of {manager}"),
-        Ok(Credential::JoinToken(token)) => format!("{} token", token.role),
-        Ok(Credential::None) | Err(_) => String::new(),
+    identify(&cluster, call)
+        .map(|caller| caller.user())
+        .unwrap_or_default()
+}
+
+impl Caller<'_> {
+    pub(super) fn user(&self) -> String {
+        match &self.credential {
+            Credential::ApiKey(key) | Credential::Derived { key, .. } => key.user.to_string(),
+            Credential::AdminKey(manager) => format!("admin of {manager}"),
+            Credential::JoinToken(token) => format!("{} token", token.role),
+            Credential::None => String::new(),
+        }
     }
 }
 

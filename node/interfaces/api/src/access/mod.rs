@@ -224,6 +224,7 @@ pub(crate) fn forbidden(missing: &MissingRight) -> Error {
 
 fn authorize(cluster: &ClusterState, call: &ApiRequest) -> Result<Scope, Error> {
     let caller = identify(cluster, call)?;
+    call.user.get_or_init(|| caller.user());
     let Some(role) = role_of(call) else {
         return Ok(Scope::Everything);
     };

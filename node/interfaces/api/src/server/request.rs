@@ -32,7 +32,7 @@ use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use serde::de::DeserializeOwned;
 use state::ClusterState;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -75,6 +75,8 @@ pub(crate) struct ApiRequest {
     query: BTreeMap<String, Bytes>,
     headers: HeaderMap,
     pub(crate) connected: Arc<Connected>,
+    /// Set by the permission check. The credential may end before the request is committed.
+    pub(crate) user: OnceLock<String>,
     /// Empty when the route has no body.
     pub(crate) body: Bytes,
     /// Memory reserved for the body until the request is answered.
@@ -194,6 +196,7 @@ impl ApiRequest {
             connected,
             headers,
             body: Bytes::new(),
+            user: OnceLock::new(),
             _body_memory: None,
         };
         call.check_params()?;
@@ -209,6 +212,7 @@ impl ApiRequest {
             path: self.path.clone(),
             query: self.query.clone(),
             headers: self.headers.clone(),
+            user: self.user.clone(),
             connected: Arc::clone(&self.connected),
             memory: self.memory.clone(),
             body: Bytes::new(),
