@@ -15,7 +15,8 @@ use api_types::params::API_KEY;
 use base::error::{Code, Error};
 use base::sync::lock;
 use identity::api_key::{ApiKey, ApiKeyText};
-use identity::{Grants, MissingRight, UserName};
+use identity::rights::Right;
+use identity::{Grant, Grants, MissingRight, UserName};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
@@ -104,6 +105,7 @@ pub(crate) async fn create(call: ApiRequest, body: ApiKeyRequest) -> Result<ApiK
     let grants = Grants::parse(body.grants.iter().map(String::as_str));
     let grants = grants.map_err(|error| invalid(error.to_string()))?;
     let creator = caller_grants(&call)?;
+    check_shared_secrets(&creator, &grants)?;
     if body.member.is_some() {
         creator
             .check_includes(&Grants::all())
@@ -133,6 +135,7 @@ pub(crate) async fn rotate(call: ApiRequest, body: RotateRequest) -> Result<ApiK
     let known = cluster.access.api_keys.get(&id);
     let known = known.ok_or_else(|| not_found("API key", &id, ids()))?;
     let (caller, now_ms) = (caller_grants(&call)?, call.api.clock.wall_ms());
+    check_shared_secrets(&caller, &known.grants)?;
     let overlap_ms = body.overlap_ms.unwrap_or(OVERLAP_MS);
     let overlap = Duration::from_millis(overlap_ms);
     let (text, rotated) = generate(&call, |rng| known.rotate(&caller, overlap, now_ms, rng))?;
@@ -149,6 +152,24 @@ pub(crate) async fn rotate(call: ApiRequest, body: RotateRequest) -> Result<ApiK
         key: text.to_string(),
         authority: authority(&call),
     })
+}
+
+/// The full name of a secret applies in any stack, and a shorter prefix does not. So the holder of
+/// `secret-values:shop-` must not give out `secret-values:shop-test-db`. The other kinds of objects
+/// need no such rule: the caller has the role `admin` for all of them.
+fn check_shared_secrets(caller: &Grants, given: &Grants) -> Result<(), Error> {
+    let unlimited = Grant::Right(Right::SecretValues, String::new());
+    for grant in given.iter() {
+        if let Grant::Right(Right::SecretValues, limit) = grant
+            && identity::stack_scope::split(limit).is_none()
+            && !caller.iter().any(|own| own == grant || *own == unlimited)
+        {
+            return Err(forbidden(&MissingRight {
+                missing: grant.clone(),
+            }));
+        }
+    }
+    Ok(())
 }
 
 /// With it, clients recognize the managers to which they may show the key.

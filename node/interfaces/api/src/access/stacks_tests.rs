@@ -131,3 +131,24 @@ async fn a_stack_cannot_reach_one_with_a_shorter_name() {
 async fn a_stack_cannot_reach_one_with_a_longer_name() {
     check_isolation("shop-test", "shop").await;
 }
+
+#[tokio::test]
+async fn a_prefix_cannot_give_out_the_secret_of_another_stack() {
+    let world = TestServer::new().await;
+    for (limit, expected) in [
+        ("shop-", 201),
+        ("stack/shop/shop-db", 201),
+        ("shop-test-db", 403),
+    ] {
+        let body = json!({ "user": "ann", "grants": [format!("secret-values:{limit}")] });
+        let (status, text) = send(
+            &world,
+            "admin tokens secret-values:shop-",
+            "POST /v1/api-keys",
+            body,
+        )
+        .await;
+        assert_eq!(status, expected, "{limit}: {text}");
+    }
+    world.stop().await;
+}
