@@ -18,7 +18,7 @@ use crate::server::lists::page;
 use crate::server::request::{ApiRequest, invalid};
 use crate::topics::leaders::ask;
 use crate::topics::streams::{
-    broker, find_topic, manager, partition_error, place, refused, within,
+    broker, find_topic, manager, partition_error, place, refused, topic_to_write, within,
 };
 use api_types::Call;
 use api_types::header::WriteHeader;
@@ -106,7 +106,7 @@ pub(crate) async fn show(call: ApiRequest) -> Result<TopicAnswer, Error> {
 
 pub(crate) async fn set(call: ApiRequest, body: SettingsRequest) -> Result<SettingsAnswer, Error> {
     let broker = broker(&call)?;
-    let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
+    let name = topic_to_write(&call, &*broker).await?.name;
     if body.replicas.is_some() && !body.settings.is_empty() {
         return Err(invalid("change `replicas` and `settings` in two requests"));
     }
@@ -136,7 +136,7 @@ pub(crate) async fn add_partitions(
     body: PartitionsRequest,
 ) -> Result<TopicInfo, Error> {
     let broker = broker(&call)?;
-    let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
+    let name = topic_to_write(&call, &*broker).await?.name;
     let user = caller::user(&call);
     let growing = broker.grow_topic(&user, &name, body.partitions as usize, false);
     within(&call, growing).await?.map_err(refused)?;
@@ -157,7 +157,7 @@ pub(crate) async fn rebuild(call: ApiRequest) -> Result<WriteHeader, Error> {
 
 pub(crate) async fn delete(call: ApiRequest) -> Result<RemovedAnswer, Error> {
     let broker = broker(&call)?;
-    let name = find_topic(&*broker, &call.required(&TOPIC))?.name;
+    let name = topic_to_write(&call, &*broker).await?.name;
     let user = caller::user(&call);
     let deleting = broker.delete_topic(&user, &name, TopicId::NONE);
     within(&call, deleting).await?.map_err(refused)?;

@@ -2,10 +2,8 @@
 //! transactions.
 
 use crate::server::request::{ApiRequest, invalid};
-use crate::topics::streams::{broker, find_topic, partition_error, place, within};
-use api_types::params::{
-    AT_TIME, RECORD_OFFSET, RECORDS_LIMIT, RECORDS_WAIT_MS, RecordOffset, TOPIC,
-};
+use crate::topics::streams::{broker, partition_error, place, topic_to_write, within};
+use api_types::params::{AT_TIME, RECORD_OFFSET, RECORDS_LIMIT, RECORDS_WAIT_MS, RecordOffset};
 use api_types::streams::{
     NewRecord, ProduceRequest, ProducedAnswer, RecordHeader, RecordInfo, RecordsAnswer,
     partition_of_key,
@@ -44,7 +42,7 @@ pub(crate) async fn produce(
     if let Some(reason) = call.api.handle.site().and_then(|site| site.refusal()) {
         return Err(Error::new(Code::ReadOnly, reason).hint("send the records there"));
     }
-    let topic = find_topic(&*broker, &call.required(&TOPIC))?;
+    let topic = topic_to_write(&call, &*broker).await?;
     if body.records.is_empty() {
         return Err(invalid("`records` is empty: send at least one"));
     }

@@ -61,6 +61,19 @@ pub(crate) fn find_topic(broker: &dyn Broker, name: &str) -> Result<TopicInfo, E
     })
 }
 
+/// The topic that a write names. If this manager does not know it, it may be new.
+pub(crate) async fn topic_to_write(
+    call: &ApiRequest,
+    broker: &dyn Broker,
+) -> Result<TopicInfo, Error> {
+    let name = call.required(&TOPIC);
+    if let Ok(topic) = find_topic(broker, &name) {
+        return Ok(topic);
+    }
+    call.newest_cluster().await?;
+    find_topic(broker, &name)
+}
+
 /// The partition that the path names.
 pub(crate) fn place(call: &ApiRequest) -> Result<TopicPartition, Error> {
     let partition = call.required(&PARTITION);

@@ -489,3 +489,13 @@ async fn rights_are_limited_to_topics_and_groups() {
     }
     world.stop().await;
 }
+
+#[tokio::test]
+async fn a_manager_that_may_be_behind_does_not_call_a_topic_missing() {
+    let world = TestServer::with_streams().await;
+    assert_eq!(world.request("DELETE", "/v1/topics/new", b"").await.0, 404);
+    world.replica.lock().unwrap().has_no_leader = true;
+    let (status, text) = world.request("DELETE", "/v1/topics/new", b"").await;
+    assert!(status >= 503, "{text}");
+    world.stop().await;
+}
