@@ -155,6 +155,8 @@ pub enum Checker {
     Admission,
     /// A caller without credentials changes nothing.
     Strangers,
+    /// Callers can do and see exactly what their credentials permit.
+    Permissions,
     /// A worker's certificate allows nothing but to be that worker.
     StolenCertificate,
     /// After the faults, each node has a valid certificate of the current authority.
@@ -293,6 +295,7 @@ impl Checker {
             Checker::Secrets => "assigned secrets",
             Checker::Admission => "no join with an invalid token",
             Checker::Strangers => "no change without credentials",
+            Checker::Permissions => "permissions",
             Checker::StolenCertificate => "limits of a worker's certificate",
             Checker::Certificates => "current certificates",
             Checker::DurableBeforeSent => "durable before sent",

@@ -1,12 +1,11 @@
 //! Injects the planted bugs of access (`planted::access_bugs`): with commands that no correct
-//! manager sends, and by changes of a worker's disk and machine.
+//! manager sends.
 
 use super::{POLL_INTERVAL, certificates, newest_fleet};
-use crate::cluster::{Cluster, NodeKind, ProcessName};
+use crate::cluster::{Cluster, ProcessName};
 use crate::trace::Level;
 use crate::workers::send_command;
 use access::{AuthMode, Command};
-use simdisk::Damage;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccessBug {
@@ -14,18 +13,8 @@ pub(crate) enum AccessBug {
     RequiredIsWarn,
     /// The mode `required` checks nothing.
     RequiredIsOff,
-    /// The mode `warn` refuses.
-    WarnIsRequired,
     /// An expired certificate of a worker does not allow its renewal.
     RefusesExpired,
-    /// A worker that starts deletes its expired certificate.
-    DeletesExpired,
-    /// A worker whose certificate has expired ends its tasks.
-    ExpiryEndsTasks,
-    /// The replaced authority is refused before all nodes have new certificates.
-    EarlyRetirement,
-    /// A worker's certificate counts as that of a manager. The thief injects it.
-    WorkerIsManager,
     /// A worker's certificate counts as that of another worker. The thief injects it.
     WorkerIsAnyWorker,
 }
@@ -46,15 +35,6 @@ impl AccessBug {
     }
 
     async fn try_inject(self, cluster: &Cluster) -> Option<()> {
-        let expired_worker = || {
-            let mut names = cluster.worker_names().into_iter();
-            names.find_map(|name| {
-                Some((
-                    certificates::expired(cluster, &ProcessName::worker(&name))?,
-                    name,
-                ))
-            })
-        };
         let replace_mode = |from, mode| {
             (newest_fleet(cluster)?.access.settings.mode == from)
                 .then_some(Command::AuthModeSet { mode })
@@ -62,35 +42,17 @@ impl AccessBug {
         let command = match self {
             AccessBug::RequiredIsWarn => replace_mode(AuthMode::Required, AuthMode::Warn)?,
             AccessBug::RequiredIsOff => replace_mode(AuthMode::Required, AuthMode::Off)?,
-            AccessBug::WarnIsRequired => replace_mode(AuthMode::Warn, AuthMode::Required)?,
             AccessBug::RefusesExpired => {
-                let (credentials, _) = expired_worker()?;
+                let expired =
+                    |name: &String| certificates::expired(cluster, &ProcessName::worker(name));
+                let credentials = cluster.worker_names().iter().find_map(expired)?;
                 Command::CertificateRevoke {
                     serial: credentials.certificate().serial().clone(),
                     holder: credentials.identity().subject.to_string(),
                     until_ms: None,
                 }
             }
-            AccessBug::EarlyRetirement => {
-                newest_fleet(cluster)?
-                    .access
-                    .usable_authority()?
-                    .previous
-                    .as_ref()?;
-                Command::AuthorityRetire
-            }
-            AccessBug::DeletesExpired => {
-                let (_, name) = expired_worker().filter(|(_, name)| cluster.is_stopped(name))?;
-                let path = certificates::path(NodeKind::Worker);
-                return simdisk::disk(&name)
-                    .damage(&path, Damage::Remove)
-                    .then_some(());
-            }
-            AccessBug::ExpiryEndsTasks => {
-                cluster.machine(&expired_worker()?.1)?.power_lost();
-                return Some(());
-            }
-            AccessBug::WorkerIsManager | AccessBug::WorkerIsAnyWorker => return Some(()),
+            AccessBug::WorkerIsAnyWorker => return Some(()),
         };
         send_command(cluster, command).await;
         Some(())

@@ -7,14 +7,10 @@ use crate::trace::Level;
 use crate::trace::timeline::FaultKind;
 use identity::{Credentials, credentials_file};
 use rt::clock::ClockDriver;
-use scenarios::failure;
+use scenarios::{Failure, failure};
 use std::time::Duration;
 
 const DAY_MS: i64 = 86_400_000;
-/// Longest time until all nodes have renewed: a worker does so at most once a minute, at the end of
-/// a poll of 20 s.
-const RENEWAL_MAX: Duration = Duration::from_secs(90);
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Path of a node's credentials on its disk.
 pub(super) fn path(kind: NodeKind) -> String {
@@ -98,25 +94,16 @@ fn report_expired(cluster: &Cluster) {
     }
 }
 
-/// Checks that the cluster gets to one authority, and each node to a valid certificate of it.
-pub(super) async fn check(cluster: &Cluster) {
-    let end = cluster.recorder.now() + RENEWAL_MAX;
-    loop {
-        let problems = problems(cluster);
-        if problems.is_empty() {
-            return;
-        }
-        if cluster.recorder.now() >= end {
-            let problems = problems.join("; ");
-            let failure = failure!(
-                Certificates,
-                "certificates_not_current: after {RENEWAL_MAX:?}: {problems}"
-            );
-            return cluster.recorder.fail(failure);
-        }
-        cluster.supervise().await;
-        madsim::time::sleep(CHECK_INTERVAL).await;
+/// Checks that the cluster has one CA, and each node a valid certificate of it.
+pub(super) fn check(cluster: &Cluster) -> Result<(), Failure> {
+    let problems = problems(cluster).join("; ");
+    if problems.is_empty() {
+        return Ok(());
     }
+    Err(failure!(
+        Certificates,
+        "certificates_not_current: {problems}"
+    ))
 }
 
 fn problems(cluster: &Cluster) -> Vec<String> {
@@ -138,7 +125,9 @@ fn problems(cluster: &Cluster) -> Vec<String> {
         Some(format!("{} has {what}", cluster.place(name)))
     };
     let mut problems: Vec<String> = names.iter().filter_map(problem).collect();
-    if authority.previous.is_some() {
+    // A rotation waits until the tokens and certificates of clients have expired.
+    let has_clients = state.access.settings.clients_until_ms > Some(state.newest_ms());
+    if authority.previous.is_some() && !has_clients {
         problems.push("the replaced authority is still accepted".to_owned());
     }
     problems

@@ -17,9 +17,11 @@ pub(crate) use thief::steal_certificate;
 pub(crate) use tokens::{join_token, withhold_tokens};
 
 use crate::cluster::{Cluster, ProcessName};
+use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use base::config::TokenText;
+use futures::future::LocalBoxFuture;
 use identity::{Fingerprint, admin_key};
 use madsim::task::JoinHandle;
 use scenarios::{Auth, Failure, failure};
@@ -149,7 +151,7 @@ pub(crate) fn apply_override(plan: &mut Plan) {
 }
 
 /// Whether the cluster requires authentication at the end of the run.
-fn has_auth(plan: &Plan) -> bool {
+pub(crate) fn has_auth(plan: &Plan) -> bool {
     plan.auth || plan.scenario.has_auth()
 }
 
@@ -159,8 +161,10 @@ pub(crate) async fn start(cluster: &Cluster) -> Result<(), Failure> {
         return Ok(());
     }
     let access = &cluster.access;
-    cluster.world.network.add_host(stranger::HOST);
-    access.spawn(stranger::try_repeatedly(cluster.clone()));
+    if stranger::is_expected(cluster) {
+        cluster.world.network.add_host(stranger::HOST);
+        access.spawn(stranger::try_repeatedly(cluster.clone()));
+    }
     if cluster.plan.auth {
         cluster.recorder.sometimes("the cluster required TLS");
         let created = create_first_key(cluster).await;
@@ -238,18 +242,29 @@ fn newest_fleet(cluster: &Cluster) -> Option<Arc<ClusterState>> {
     states.max_by_key(|state| state.index)
 }
 
-/// Checks the certificates of all nodes and what the stranger achieved, and takes the measures.
-pub(crate) async fn finish(cluster: &Cluster, report: &mut Report) {
-    if !has_auth(&cluster.plan) {
-        return;
+/// The part of the ending for certificates, the stranger and the thief.
+pub(crate) struct Authentication(pub(crate) Cluster);
+
+impl Workload for Authentication {
+    fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
+        // A manager may need a join token to recover.
+        Box::pin(async {})
     }
-    let tasks = std::mem::take(&mut cluster.access.lock().tasks);
-    tasks.iter().for_each(JoinHandle::abort);
-    certificates::check(cluster).await;
-    stranger::check(cluster).await;
-    let state = cluster.access.lock();
-    let counts = [state.stranger, state.thief].map(|counts| [counts.accepted, counts.refused]);
-    for (name, count) in MEASURES.iter().zip(counts.as_flattened()) {
-        report.measures.insert((*name).to_owned(), (*count).into());
+
+    fn settle(&mut self) -> Attempt<'_> {
+        Box::pin(async { certificates::check(&self.0) })
+    }
+
+    fn snapshot(&mut self) -> Attempt<'_> {
+        Box::pin(stranger::check(&self.0))
+    }
+
+    fn judge(self: Box<Self>, _: &Ending<'_>, report: &mut Report) {
+        let mut state = self.0.access.lock();
+        state.tasks.drain(..).for_each(|task| task.abort());
+        let counts = [state.stranger, state.thief].map(|counts| [counts.accepted, counts.refused]);
+        for (name, count) in MEASURES.iter().zip(counts.as_flattened()) {
+            report.measures.insert((*name).to_owned(), (*count).into());
+        }
     }
 }

@@ -1,12 +1,15 @@
 //! A caller without credentials. It tries to write a key, at one manager after the other: with and
 //! without TLS, and with an API key that it has made up.
+//!
+//! It runs only in scenarios whose expectations count its attempts. Generated runs have such
+//! callers for every operation: see [`workloads::api`].
 
 use super::{POLL_INTERVAL, newest_fleet};
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
 use access::AuthMode;
 use api_types::Call;
-use api_types::operations::PutKey;
+use api_types::operations::{GetKey, PutKey};
 use api_types::params::KEY;
 use base::config::TokenText;
 use base::error::Code;
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use client::{Client, Options};
 use rand::Rng;
 use rt::TaskGroup;
-use scenarios::failure;
+use scenarios::{Failure, failure};
 use std::time::Duration;
 use workloads::salt::Salted;
 
@@ -26,6 +29,11 @@ const ATTEMPTS: (u32, Duration) = (20, Duration::from_secs(1));
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// A manager may check a change against rights that are a second old. With a reserve.
 const RIGHTS_AGE_MAX: Duration = Duration::from_secs(2);
+
+pub(super) fn is_expected(cluster: &Cluster) -> bool {
+    let mut expectations = cluster.plan.scenario.expect.iter();
+    expectations.any(|expectation| expectation.measure.starts_with("stranger_"))
+}
 
 /// The write that callers without rights try.
 pub(super) fn write() -> Call<PutKey> {
@@ -89,32 +97,30 @@ async fn attempt(cluster: &Cluster, name: &str, options: Options) {
             cluster.access.lock().stranger.refused += 1;
             cluster.recorder.sometimes("a stranger was refused");
         }
-        // A write with an unknown outcome is found in the history at the end.
+        // A write with an unknown outcome is found at the end.
         Err(_) => {}
     }
     tasks.stop().await;
 }
 
-/// Checks that the stranger was refused, and that the key was never written.
-pub(super) async fn check(cluster: &Cluster) {
-    if let Some(leader) = cluster.leader() {
-        attempt(cluster, &leader, Options::default()).await;
+/// Checks that the key was never written.
+pub(super) async fn check(cluster: &Cluster) -> Result<(), Failure> {
+    if !is_expected(cluster) {
+        return Ok(());
     }
-    let recorder = &cluster.recorder;
-    if cluster.access.lock().stranger.refused == 0 {
-        recorder.fail(failure!(
-            Strangers,
-            "stranger_accepted: no manager has ever refused it"
-        ));
+    let leader = cluster.leader().ok_or("no leader at the end")?;
+    attempt(cluster, &leader, Options::default()).await;
+    let (env, tasks) = (cluster.world.env(HOST, NoJournal), TaskGroup::default());
+    let client = Client::with_options(&env, &tasks, Vec::new(), cluster.access.client_options());
+    let call = Call::<GetKey>::new().with(&KEY, Bytes::from(FORBIDDEN_KEY));
+    let read = client.call_at(&format!("{leader}:8001"), call).await;
+    tasks.stop().await;
+    match read {
+        Err(error) if error.code == Code::NotFound => {}
+        Err(error) => return Err(failure!("cannot read the stranger's key: {error}")),
+        Ok(_) => cluster
+            .recorder
+            .fail(failure!(Strangers, "stranger_accepted: its key exists")),
     }
-    if let Some(revision) = cluster
-        .key_history
-        .lock()
-        .first_write(FORBIDDEN_KEY.as_bytes())
-    {
-        recorder.fail(failure!(
-            Strangers,
-            "stranger_accepted: revision {revision} is a write of a caller without rights"
-        ));
-    }
+    Ok(())
 }

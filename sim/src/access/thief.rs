@@ -102,7 +102,6 @@ impl<'a> Thief<'a> {
             .into_iter()
             .find(|worker| worker != victim)?;
         let owner = match AccessBug::of(cluster) {
-            Some(AccessBug::WorkerIsManager) => cluster.member_names().into_iter().next()?,
             Some(AccessBug::WorkerIsAnyWorker) => other.clone(),
             _ => victim.to_owned(),
         };

@@ -207,6 +207,12 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         workloads.push(Box::new(Services::start(cluster, &done)));
     }
     workloads.push(Box::new(Keys::start(cluster)));
+    if let Some(scale) = plan.generated.api {
+        workloads.push(Box::new(crate::api::Api::start(cluster, scale, &done)));
+    }
+    if crate::access::has_auth(plan) {
+        workloads.push(Box::new(crate::access::Authentication(cluster.clone())));
+    }
     workloads.push(Box::new(health::Health::start(cluster, clients)));
     workloads.extend(copiers);
 
@@ -226,7 +232,6 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         calm,
     };
     ending.run(&faults, workloads, report).await;
-    crate::access::finish(cluster, report).await;
     if recorder.read(|recorded| recorded.failures.is_empty())
         && let Err(leak) = idle::check(cluster).await
     {
