@@ -181,3 +181,25 @@ fn empty_or_expensive_runs_fail_the_sweep() {
     assert!(problems(3, 99, 100).contains("do too little"));
     assert!(problems(3, 100, 121).contains("more expensive"));
 }
+
+#[test]
+fn operation_that_is_neither_exercised_nor_excused_fails_a_large_sweep() {
+    let scenario = Scenario::parse("name = 's'").unwrap();
+    let all_but_one = |report: &mut Report| {
+        if report.seed == 1 {
+            for table in sim_tools::sweep::operations::tables() {
+                let names = table.operations.iter();
+                report
+                    .exercised
+                    .extend(names.map(|name| (format!("{:?} {name}", table.protocol), false)));
+            }
+            report.exercised.remove("Http PutKey");
+        }
+    };
+    let problems = |runs| summarise(&scenario, runs, all_but_one).coverage_problems();
+    assert_eq!(problems(4_999), [] as [&str; 0]);
+    assert_eq!(
+        problems(5_000),
+        ["neither exercised nor excused: Http PutKey"]
+    );
+}

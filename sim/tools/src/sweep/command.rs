@@ -204,6 +204,7 @@ pub(crate) fn run(args: &RunArgs, default_seed: u64) -> Result<bool> {
         write_costs(&summary)?;
     } else if args.is_by_cost() && args.shard.is_none() {
         problems.extend(summary.mix_problems(&Costs::stored()));
+        problems.extend(summary.coverage_problems());
     }
     let has_passed = print_verdict(&summary, &problems);
     written.context("writing the file of --json")?;
@@ -242,6 +243,7 @@ pub(crate) fn merge(args: &MergeArgs) -> Result<bool> {
     }
     if !args.evenly {
         problems.extend(summary.mix_problems(&Costs::stored()));
+        problems.extend(summary.coverage_problems());
     }
     let (runs, wanted) = (summary.runs(), args.seeds);
     if runs != wanted {

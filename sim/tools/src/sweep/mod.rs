@@ -7,4 +7,5 @@
 pub(crate) mod command;
 pub(crate) mod determinism;
 pub mod mix;
+pub mod operations;
 pub mod summary;

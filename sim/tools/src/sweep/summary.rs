@@ -3,6 +3,7 @@
 //! Each commit gives other runs, so these checks must not fail by bad luck: a probe or a quantile
 //! fails a sweep only if chance explains the result in fewer than one of a million sweeps.
 
+use super::operations::Operations;
 use scenarios::{Cost, Costs, Scenario};
 use sim::run::report::Report;
 use std::collections::BTreeMap;
@@ -25,6 +26,9 @@ pub struct Summary {
     parts: BTreeMap<String, Part>,
     /// For each failed run, its failure and the command that repeats it.
     failed: Vec<String>,
+    /// The runs on machines from `init` and `join`.
+    machines: Totals,
+    operations: Operations,
 }
 
 /// The runs of one scenario.
@@ -56,6 +60,8 @@ impl Summary {
         Summary {
             parts: scenarios.into_iter().map(part).collect(),
             failed: Vec::new(),
+            machines: Totals::default(),
+            operations: Operations::default(),
         }
     }
 
@@ -65,6 +71,10 @@ impl Summary {
             return false;
         };
         part.add(report);
+        if report.machines {
+            self.machines = self.machines.plus(Totals::of(report));
+        }
+        self.operations.add(report);
         self.failed.extend(report.describe_failure());
         true
     }
@@ -117,6 +127,15 @@ impl Summary {
         problems
     }
 
+    /// Operations that no run has exercised, and wrong excuses. For sweeps that were divided by
+    /// cost. The rarest operation is in one run of 300, so a large sweep cannot miss it by chance.
+    pub fn coverage_problems(&self) -> Vec<String> {
+        if self.runs() < MIX_RUNS_MIN {
+            return Vec::new();
+        }
+        self.operations.problems()
+    }
+
     /// The mean cost of each scenario that has run.
     pub fn costs(&self) -> impl Iterator<Item = (String, Cost)> {
         self.parts.iter().filter_map(|(name, part)| {
@@ -156,6 +175,13 @@ impl fmt::Display for Summary {
         }
         writeln!(
             out,
+            "\nwhole machines: {} % of the runs, {} % of the CPU time",
+            100 * self.machines.runs / all.runs.max(1),
+            100 * self.machines.cpu_us / all.cpu_us.max(1)
+        )?;
+        write!(out, "{}", self.operations)?;
+        writeln!(
+            out,
             "\n{} runs: {} faults, {:.1} virtual hours, {} checked operations, records and calls, \
              {} probes, {:.0} core s",
             all.runs,
@@ -179,14 +205,7 @@ impl Part {
     }
 
     fn add(&mut self, report: &Report) {
-        self.totals = self.totals.plus(Totals {
-            runs: 1,
-            faults: report.faults,
-            checked: report.operations + report.records + report.calls,
-            virtual_ms: report.virtual_ms,
-            polls: report.polls,
-            cpu_us: report.cpu_us,
-        });
+        self.totals = self.totals.plus(Totals::of(report));
         for probe in report.probes.keys() {
             *self.probes.entry(probe.clone()).or_default() += 1;
         }
@@ -242,6 +261,17 @@ fn exceeds_share(count: usize, runs: usize, share: f64) -> bool {
 }
 
 impl Totals {
+    fn of(report: &Report) -> Totals {
+        Totals {
+            runs: 1,
+            faults: report.faults,
+            checked: report.operations + report.records + report.calls,
+            virtual_ms: report.virtual_ms,
+            polls: report.polls,
+            cpu_us: report.cpu_us,
+        }
+    }
+
     fn plus(self, other: Totals) -> Totals {
         Totals {
             runs: self.runs + other.runs,
