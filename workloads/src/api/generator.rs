@@ -100,7 +100,7 @@ impl Generator {
             streams: Swarm::draw(&[], &streams, &mut *rng),
             setup,
             follow_up: None,
-            may_rotate_ca: rng.random_bool(0.05),
+            may_rotate_ca: rng.random_bool(0.03),
             schemas: SchemaGenerator::default(),
             callers: callers.into_iter().map(Arc::new).collect(),
             referents: BTreeMap::new(),

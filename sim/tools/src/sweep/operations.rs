@@ -13,11 +13,18 @@ pub struct Table {
 }
 
 pub fn tables() -> Vec<Table> {
-    vec![Table {
-        protocol: Protocol::Http,
-        operations: workloads::api::http_operations(),
-        excused: workloads::api::HTTP_EXCUSED,
-    }]
+    vec![
+        Table {
+            protocol: Protocol::Http,
+            operations: workloads::api::http_operations(),
+            excused: workloads::api::HTTP_EXCUSED,
+        },
+        Table {
+            protocol: Protocol::Etcd,
+            operations: Vec::from_iter(workloads::keys::etcd_methods()),
+            excused: workloads::keys::ETCD_EXCUSED,
+        },
+    ]
 }
 
 /// The union of [`Report::exercised`].

@@ -138,17 +138,15 @@ async fn a_backup_without_a_leader_is_recorded_later() {
 
 #[tokio::test]
 async fn a_change_has_its_user_although_the_key_has_just_ended() {
-    use crate::access::http_tests;
     let world = TestServer::new().await;
-    crate::services::tests::load_sample_fleet(&world).await;
-    let key = http_tests::set_up(&world, AuthMode::Required, &["operate"]);
+    load_sample_fleet(&world).await;
+    let key = set_up(&world, AuthMode::Required, &["operate"]);
     // The permissions are confirmed now, so the handler makes the next read.
-    http_tests::send_with(&world, &key, "DELETE", "/v1/kv/a").await;
+    send_with(&world, &key, "DELETE", "/v1/kv/a").await;
     let mut newest = world.replica.lock().unwrap().cluster.clone();
     newest.access.api_keys = Default::default();
     world.replica.lock().unwrap().learned_by_read = Some(newest);
-    let (status, text) =
-        http_tests::send_with(&world, &key, "POST", "/v1/services/web/restart").await;
+    let (status, text) = send_with(&world, &key, "POST", "/v1/services/web/restart").await;
     // On a very slow machine the confirmation has expired.
     assert!(
         status == 403 || world.replica.lock().unwrap().user == "shop",
