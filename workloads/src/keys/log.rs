@@ -60,11 +60,6 @@ impl ChangeLog {
         self.compacted.insert(revision, compacted.max(before));
     }
 
-    /// The revision that has first written a key.
-    pub fn first_write(&self, key: &[u8]) -> Option<i64> {
-        Some(self.versions.get(key)?.first()?.mod_revision)
-    }
-
     /// History was compacted at most this far while the cluster had not passed `revision`.
     pub(super) fn compacted_max(&self, revision: i64) -> i64 {
         let later = self.compacted.range(revision + 1..).next();
