@@ -427,6 +427,7 @@ impl RunningWorker {
     /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker and
     /// its proxy.
     pub async fn stop_with_tasks(self, grace_max: Duration) {
+        self.wait_for_adoption().await;
         self.stop_tasks(true, grace_max).await;
         self.stop_loop().await;
         // Processes that the worker did not know or could not end.
@@ -439,6 +440,19 @@ impl RunningWorker {
             tracing::warn!(%error, "cannot unmount a volume");
         }
         self.executor.networking().close().await;
+    }
+
+    /// A worker that has just started does not know its processes yet. They would be killed as
+    /// orphans, without a grace period.
+    async fn wait_for_adoption(&self) {
+        let adopting = async {
+            while self.status().await.is_none() && !self.loop_ended.is_cancelled() {
+                self.clock.sleep(END_LOOK).await;
+            }
+        };
+        if let Err(elapsed) = self.clock.timeout(self.stop_timeout, adopting).await {
+            tracing::warn!(%elapsed, "the worker has not found its tasks in time");
+        }
     }
 
     /// Stops the tasks that must end before the worker. Does not wait for a task that survives its

@@ -518,3 +518,17 @@ async fn a_stopping_worker_stops_leased_tasks_first_and_keeps_its_lease() {
     worker.stop_with_tasks(std::time::Duration::MAX).await;
     assert!(cluster.table.lock().alive.is_empty());
 }
+
+#[tokio::test]
+async fn a_shutdown_right_after_a_restart_stops_tasks_gracefully() {
+    let cluster = TestCluster::new(1).await;
+    let worker = cluster.start().await;
+    cluster.script().assign(vec![web(1)]);
+    cluster.hears(1, State::Running).await;
+    worker.stop().await;
+    cluster.table.lock().found_fails = 1;
+    let worker = cluster.start().await;
+    worker.stop_with_tasks(std::time::Duration::MAX).await;
+    let signals = cluster.table.lock().signals.clone();
+    assert_eq!(signals, [(ProcessHandle("1.1".to_owned()), Signal::Term)]);
+}
