@@ -50,11 +50,6 @@ pub fn compute(
             let gaps = moments.windows(2).map(|pair| pair[1] - pair[0]);
             gaps.max().map(millis)
         }
-        "calls_retried_until_ms" => {
-            let rough = mine.iter().filter(|call| !call.first_try);
-            let last = rough.map(|call| call.began).max();
-            Some(millis(last.unwrap_or(begin) - begin))
-        }
         _ => None,
     }
 }
@@ -97,7 +92,6 @@ mod tests {
         // Answers at 105, 504 and 1305, and the span ends at 2000.
         assert_eq!(take("call_gap_ms", Some("web")), Some(801.0));
         assert_eq!(take("call_gap_ms", Some("solo")), Some(1_900.0));
-        assert_eq!(take("calls_retried_until_ms", Some("web")), Some(600.0));
         assert_eq!(take("calls_lost", Some("nobody")), None);
     }
 }

@@ -66,6 +66,8 @@ pub struct Launch {
     pub first_signal: &'static str,
     /// Whether its machine was shutting down at that signal.
     pub has_seen_shutdown: bool,
+    /// When its health was last checked.
+    pub checked: Duration,
 }
 
 impl Launch {
@@ -75,6 +77,7 @@ impl Launch {
             secrets,
             first_signal: "",
             has_seen_shutdown: false,
+            checked: Duration::ZERO,
         }
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Names of the measures, in the order in which the docs describe them.
-pub const MEASURES: [&str; 27] = [
+pub const MEASURES: [&str; 26] = [
     "worker_down_ms",
     "workers_down",
     "services_converged_ms",
@@ -45,7 +45,6 @@ pub const MEASURES: [&str; 27] = [
     "calls_retried_percent",
     "call_ms",
     "call_gap_ms",
-    "calls_retried_until_ms",
     "slot_tasks",
     "task_starts_after",
     "rollouts_failed",

@@ -213,6 +213,12 @@ fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
         {
             true
         }
+        // Generated users make calls fail on purpose. Their last requests judge the services.
+        _ if condition.kind == ConditionKind::CallsFail
+            && cluster.plan.generated.services.is_some() =>
+        {
+            true
+        }
         // Most replicas of a partition were lost with their managers.
         Subject::Topics => state.streams.partitions.values().any(|partition| {
             let is_member = |id: &&_| {

@@ -30,7 +30,7 @@ use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use users::Users;
-use workloads::stacks::Observed;
+use workloads::stacks::{Observed, is_own};
 
 pub(crate) struct GeneratedStacks {
     operator: Rc<Operator>,
@@ -105,6 +105,11 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
         state_file::check_reports(old, new).unwrap_or_else(|failure| recorder.fail(failure));
         let (mut observed, view) = (base::sync::lock(&observed), &new.fleet.view);
         observed.has_lost_workers |= view.workers.values().any(|it| it.status == Status::Down);
+        for volume in view.volumes.values().filter(|volume| is_own(&volume.name)) {
+            let before = old.fleet.view.volumes.get(&volume.name);
+            let id = before.and_then(|it| Some(it.transfer.filter(|it| !it.is_import)?.copy.0));
+            observed.failed_moves.extend(id.zip(volume.failure.clone()));
+        }
         for id in old.fleet.view.tasks.keys() {
             if view
                 .tasks
@@ -136,7 +141,7 @@ impl Workload for GeneratedStacks {
             workers::check_converged(cluster)?;
             self.operator
                 .model()
-                .check_converged(&cluster.process_log.launches())?;
+                .check_converged(&cluster.process_log.launches(), cluster.recorder.now())?;
             self.check_cleaned_up()
         })
     }
@@ -151,6 +156,7 @@ impl Workload for GeneratedStacks {
             log.volumes.check(place);
         }
         let observed = base::sync::lock(&self.observed);
+        self.operator.check_moves(&observed);
         for failure in self.operator.model().check(&log.launches(), &observed) {
             cluster.recorder.fail(failure);
         }

@@ -104,6 +104,8 @@ pub(super) struct Operator {
     pub(super) may_drift: Cell<bool>,
     /// The imports whose last part was acknowledged.
     pub(super) uploaded: RefCell<BTreeSet<u64>>,
+    /// The transfers that it has tried to cancel.
+    pub(super) cancelled: RefCell<BTreeSet<u64>>,
     pub(super) archive: RefCell<Option<Archive>>,
 }
 
@@ -127,6 +129,7 @@ impl Operator {
             client: RefCell::default(),
             may_drift: Cell::default(),
             uploaded: RefCell::default(),
+            cancelled: RefCell::default(),
             archive: RefCell::default(),
         }
     }
@@ -184,12 +187,15 @@ impl Operator {
                 let scaled = self
                     .call(service::<ScaleService>(name).body(&ScaleRequest { replicas }))
                     .await;
-                self.unapplied
-                    .borrow_mut()
-                    .extend(scaled.is_none().then_some(stack));
+                if scaled.is_none() {
+                    // It may take effect after a later one, and scale down.
+                    self.edit(stack).disturbed.insert(name.clone());
+                }
             }
             Step::Restart => drop(self.call(self.disturb::<RestartService>(name)).await?),
-            Step::Rebalance => drop(self.call(self.disturb::<RebalanceService>(name)).await?),
+            Step::Rebalance if chosen.role != Role::Agent => {
+                drop(self.call(self.disturb::<RebalanceService>(name)).await?)
+            }
             Step::Pause | Step::RollBack => {
                 // Both need a rollout.
                 self.edit(stack).define(stack, chosen.role, false, rng);
@@ -233,7 +239,7 @@ impl Operator {
                 self.may_drift.set(true);
                 self.update(name, |spec| draw_canary(spec, rng)).await?;
             }
-            Step::Limits | Step::Lease | Step::Canary => {}
+            Step::Rebalance | Step::Limits | Step::Lease | Step::Canary => {}
             Step::Switch => {
                 let percent = *[0, 50, 100].choose(rng)?;
                 self.call(service::<AdmitCalls>(name).body(&AdmitRequest { percent }))

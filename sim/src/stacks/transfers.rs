@@ -12,12 +12,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use scenarios::failure;
+use scenarios::{Action, failure};
 use std::io::{self, Read};
 use std::time::Duration;
 use worker_protocol::volume::PART_BYTES_MAX;
 use workloads::stacks::volumes::{Files, Write};
-use workloads::stacks::{STACKS, is_own};
+use workloads::stacks::{Observed, STACKS, is_own};
 
 /// An export, with the writes that it contains.
 pub(super) type Archive = (Bytes, Vec<Write>);
@@ -57,9 +57,28 @@ impl Operator {
     }
 
     async fn cancel(&self, name: &str, id: u64) -> Option<()> {
+        self.cancelled.borrow_mut().insert(id);
         self.call(volume::<CancelTransfer>(name).with(&ARCHIVE, id))
             .await
             .map(drop)
+    }
+
+    /// A move goes on after elections and restarts. Only a lost worker or a bad disk may end it.
+    pub(super) fn check_moves(&self, observed: &Observed) {
+        let mut actions = self
+            .cluster
+            .plan
+            .steps
+            .iter()
+            .map(|planned| &planned.step.action);
+        let is_excused = observed.has_lost_workers
+            || actions
+                .any(|it| matches!(it, Action::DiskFull { .. } | Action::DiskSyncError { .. }));
+        for (id, why) in &observed.failed_moves {
+            if !is_excused && !self.cancelled.borrow().contains(id) {
+                self.cluster.recorder.fail(format!("move_given_up: {why}"));
+            }
+        }
     }
 
     pub(super) async fn remove_volume(&self, rng: &mut impl Rng) -> Option<()> {

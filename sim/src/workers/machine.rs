@@ -663,6 +663,7 @@ impl Executor for SimExecutor {
                             .behaviour
                             .is_healthy(now.saturating_sub(process.started)) =>
                     {
+                        this.machine.0.process_log.health_checked(process.log_index);
                         process.behaviour.flaky
                     }
                     _ => 1.0,

@@ -235,6 +235,10 @@ impl ProcessLog {
         self.lock()[place].stop_requested.get_or_insert(now);
     }
 
+    pub fn health_checked(&self, place: usize) {
+        base::sync::lock(&self.launches)[place].checked = self.recorder.now();
+    }
+
     /// A process has exited.
     pub fn process_ended(&self, place: usize, why: &str) {
         let now = self.recorder.now();

@@ -18,6 +18,8 @@ pub struct Observed {
     pub has_lost_workers: bool,
     /// Timers run on while a worker is suspended, so its signals may come late and all at once.
     pub has_pauses: bool,
+    /// Why the cluster has given up moves of volumes, by their ids.
+    pub failed_moves: BTreeMap<u64, String>,
 }
 
 type Process = (TaskProcess, Launch);
@@ -51,9 +53,14 @@ impl Stacks {
     }
 
     /// Whether exactly the processes of the files run, and their jobs are done.
-    pub fn check_converged(&self, all: &[Process]) -> Result<(), Failure> {
+    pub fn check_converged(&self, all: &[Process], now: Duration) -> Result<(), Failure> {
         let runs = || all.iter().filter(|(run, _)| run.ended.is_none());
         for (run, launch) in runs().filter(|(run, _)| is_own(&run.service)) {
+            // A snapshot suspends health checks, and must resume them.
+            let is_watched = launch.spec.health.as_ref().is_none_or(|health| {
+                now - launch.checked < 2 * Duration::from_millis(health.interval_ms)
+            });
+            ensure!(is_watched, Converged, "health_unchecked: task {}", run.task);
             let revision = self.definition_of(launch).map(|service| service.revision);
             let wanted = self.wanted.get(&run.service).filter(|it| !it.role.is_job());
             let is_wanted = wanted.is_some_and(|wanted| Some(wanted.revision) == revision);
@@ -245,7 +252,7 @@ mod tests {
         let mut process = (run, Launch::new(spec.into(), BTreeMap::new()));
         process.1.first_signal = web.stop_signal;
         doctor(web, &mut process);
-        assert!(stacks.check_converged(&[]).is_err());
+        assert!(stacks.check_converged(&[], Duration::ZERO).is_err());
         stacks
             .check(&[process], &observed)
             .into_iter()

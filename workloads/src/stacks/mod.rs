@@ -60,7 +60,7 @@ impl Stacks {
             passwords: BTreeMap::new(),
             disturbed: BTreeSet::new(),
         };
-        let share = [0.2, 0.4, 0.6][scale as usize];
+        let share = [0.14, 0.35, 0.55][scale as usize];
         for stack in &STACKS[..1 + usize::from(rng.random_bool(share))] {
             for role in Role::ALL {
                 if role.is_required() || rng.random_bool(share) {
