@@ -149,7 +149,10 @@ impl Server {
         let serving = async {
             match target {
                 None => self.bridge.serve_tunnel(stream).await,
-                Some(HTTP2_TARGET) => self.serve_http2(stream).await,
+                // The processes of a rehearsal may have any port.
+                Some(HTTP2_TARGET) if self.program.assignment.container.is_some() => {
+                    self.serve_http2(stream).await
+                }
                 Some(port) => self.serve_http1(port, Connection::new(stream), &peer).await,
             }
         };
