@@ -17,7 +17,7 @@ pub(crate) use thief::steal_certificate;
 pub(crate) use tokens::{join_token, withhold_tokens};
 
 use crate::cluster::{Cluster, ProcessName};
-use crate::run::ending::{Attempt, Ending, Workload};
+use crate::run::ending::{Attempt, Ending, RECOVERY_MAX, Workload};
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use base::config::TokenText;
@@ -259,7 +259,13 @@ impl Workload for Authentication {
         Box::pin(stranger::check(&self.0))
     }
 
-    fn judge(self: Box<Self>, _: &Ending<'_>, report: &mut Report) {
+    fn judge(self: Box<Self>, ending: &Ending<'_>, report: &mut Report) {
+        // A missing certificate may be why an earlier workload has never settled.
+        if self.0.recorder.now() >= ending.calm + RECOVERY_MAX
+            && let Err(failure) = certificates::check(&self.0)
+        {
+            self.0.recorder.fail(failure);
+        }
         let mut state = self.0.access.lock();
         state.tasks.drain(..).for_each(|task| task.abort());
         let counts = [state.stranger, state.thief].map(|counts| [counts.accepted, counts.refused]);

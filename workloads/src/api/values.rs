@@ -230,7 +230,10 @@ impl Values {
                     spec["container"]["networks"] = json!([format!("{}_net", self.pick(&STACKS))])
                 }
                 6 => {
-                    spec["container"]["binds"] = json!([{ "source": self.pick(&PATHS), "target": "/host", "read_only": self.chance(0.7) }])
+                    let (source, read_only) = (self.pick(&PATHS), self.chance(0.7));
+                    let bind =
+                        json!({ "source": source, "target": "/host", "read_only": read_only });
+                    spec["container"]["binds"] = json!([bind]);
                 }
                 7 => spec["container"]["aliases"] = json!(["api-alias"]),
                 8 => spec["container"]["registry_secret"] = json!(self.name()),
