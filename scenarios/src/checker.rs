@@ -169,12 +169,6 @@ pub enum Checker {
     Ranges,
     /// New voters have the log.
     Promotion,
-    /// Removed groups do not come back.
-    RemovedGroups,
-    /// Each group has a leader when its members run.
-    GroupLeader,
-    /// Acknowledged writes to a group are on all its members.
-    GroupWrites,
     /// The feature level is raised only if all managers read it.
     FeatureLevel,
     /// Two sites accept writes together only after a forced failover in mode `manual`.
@@ -302,9 +296,6 @@ impl Checker {
             Checker::Refusal => "no refusals between members",
             Checker::Ranges => "consistent ranges",
             Checker::Promotion => "new voters have the log",
-            Checker::RemovedGroups => "removed groups stay removed",
-            Checker::GroupLeader => "groups have leaders",
-            Checker::GroupWrites => "writes to groups",
             Checker::FeatureLevel => "feature level",
             Checker::OnePrimary => "one primary",
             Checker::SiteLoss => "printed loss",

@@ -152,8 +152,6 @@ const FILES: &[(&str, &str)] = files![
     "worker-quick-restarts",
     "worker-power-blip",
     "route-certificates",
-    "streams-stalled-power-loss",
-    "streams-unsaved-power-loss",
     "streams-saved-power-loss",
     "machines",
     "short-managers",

@@ -6,7 +6,6 @@
 //! members, and `levels` their versions.
 
 pub mod configs;
-pub mod groups;
 pub mod join;
 pub mod levels;
 pub mod operator;
@@ -19,7 +18,6 @@ pub use processes::{NodeKind, ProcessName};
 use self::processes::{NodeProcess, RunState};
 use crate::access::Access;
 use crate::cluster::configs::{config, founder, founder_names};
-use crate::cluster::groups::GroupOwner;
 use crate::cluster::join::JoinedManagers;
 use crate::cluster::levels::Levels;
 use crate::env::io_thread::SimIoThreads;
@@ -59,8 +57,6 @@ pub struct Cluster {
     injector: Option<BugInjector>,
     /// Follows the fleet state that managers publish; only with workers.
     pub observer: Option<FleetObserver>,
-    /// Groups besides the control group; only in a share of all runs.
-    pub groups: Option<GroupOwner>,
     /// Processes of tasks.
     pub process_log: ProcessLog,
     /// Outcomes of calls to services.
@@ -90,10 +86,9 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the managers of a manual set-up. [`setup::form`] does the rest.
     pub fn start(plan: &Plan, prefix: &str, world: SimWorld, recorder: Recorder) -> Self {
-        let injector = plan.planted_bug.map(|planted| {
-            let rng = world.stream("planted");
-            BugInjector::new(planted, &plan.knobs, &recorder, rng)
-        });
+        let injector = plan
+            .planted_bug
+            .map(|planted| BugInjector::new(planted, &plan.knobs, &recorder));
         let executor = Handle::current();
         let home =
             (plan.workers > 0).then(|| Arc::new(executor.create_node().name("tasks").build()));
@@ -103,7 +98,6 @@ impl Cluster {
             executor,
             injector,
             observer: (plan.workers > 0).then(|| FleetObserver::new(recorder.clone())),
-            groups: plan.groups.then(|| GroupOwner::new(recorder.clone())),
             process_log: ProcessLog::new(recorder.clone(), plan.knobs.worker_lease),
             calls: CallLog::default(),
             traffic: crate::traffic::Traffic::new(recorder.clone()),
@@ -171,7 +165,7 @@ impl Cluster {
         let exited: Arc<Mutex<Option<host::Ended>>> = Arc::default();
         let (world, recorder, place) = (self.world.clone(), self.recorder.clone(), name.to_owned());
         let (injector, observer) = (self.injector.clone(), self.observer.clone());
-        let (groups, levels) = (self.groups.clone(), self.levels.clone());
+        let levels = self.levels.clone();
         let (plan, threads) = (Arc::clone(&self.plan), self.plan.storage_threads);
         let (to_handle, to_exited) = (Arc::clone(&handle), Arc::clone(&exited));
         let newest = Arc::new(Mutex::new(Some(config.clone())));
@@ -181,7 +175,7 @@ impl Cluster {
             let resources = resources.clone();
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());
             let (injector, observer) = (injector.clone(), observer.clone());
-            let (groups, acme) = (groups.clone(), acme.clone());
+            let acme = acme.clone();
             let (config, mut knobs, plan) = (
                 get_shared(&to_config).unwrap_or_else(|| config.clone()),
                 knobs.clone(),
@@ -210,11 +204,6 @@ impl Cluster {
                     if let Some(observer) = observer {
                         let states = running.handle.subscribe_cluster();
                         drop(madsim::task::spawn(observer.follow(place.clone(), states)));
-                    }
-                    if let Some(groups) = groups {
-                        let (handle, on_node) = (running.handle.clone(), running.groups.clone());
-                        let owner = groups.run_on_node(place.clone(), handle, on_node);
-                        drop(madsim::task::spawn(owner));
                     }
                 };
                 let objects = world.objects.open(&recorder);

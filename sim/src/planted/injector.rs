@@ -11,7 +11,6 @@ use crate::env::clock::Clocks;
 use crate::trace::{Level, Recorder};
 use base::knobs::Knobs;
 use base::types::{CONTROL_GROUP, Role};
-use rand::Rng;
 use rt::journal::{Event, JournalSink};
 use rt::{Env, Journal, Net};
 use scenarios::Crash;
@@ -19,7 +18,6 @@ use simdisk::{CrashMode, Fault, OpKind, Rule};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use workloads::salt::Salted;
 
 /// A worker's state file on its machine's disk; also the prefix of its temporary file.
 const WORKER_FILE: &str = "worker/worker.state";
@@ -35,7 +33,6 @@ pub struct BugInjector {
     recorder: Recorder,
     /// State per node, by name.
     nodes: Arc<Mutex<BTreeMap<String, NodeState>>>,
-    rng: Arc<Mutex<Salted>>,
 }
 
 /// State per node, across restarts.
@@ -50,7 +47,7 @@ struct NodeState {
 }
 
 impl BugInjector {
-    pub fn new(planted: PlantedBug, knobs: &Knobs, recorder: &Recorder, rng: Salted) -> Self {
+    pub fn new(planted: PlantedBug, knobs: &Knobs, recorder: &Recorder) -> Self {
         BugInjector {
             injection: if planted.is_active {
                 planted.bug.injection
@@ -61,7 +58,6 @@ impl BugInjector {
             knobs: knobs.clone(),
             recorder: recorder.clone(),
             nodes: Arc::default(),
-            rng: Arc::new(Mutex::new(rng)),
         }
     }
 
@@ -165,40 +161,19 @@ impl BugInjector {
             .nodes()
             .get_mut(name)
             .and_then(|spot| spot.ended.take());
-        let Some(ended) = ended else { return };
+        if ended.is_none() {
+            return;
+        }
         let data_dir = NodeDataDir::of(name, &self.knobs);
-        let what = match (self.injection, ended) {
-            (Injection::LostHardState, Crash::PowerLoss) => {
-                data_dir.edit(data_dir::lose_hard_state)
-            }
-            (Injection::ForgottenVote, _) => data_dir.edit(data_dir::forget_vote),
-            (Injection::TrimmedVote, _) => data_dir.edit_trimmed(data_dir::forget_vote),
-            (Injection::DroppedTail { entries }, Crash::PowerLoss) => {
-                data_dir.edit(|group| data_dir::drop_tail(group, entries))
-            }
-            (Injection::AppliedAgain, Crash::Stop) => data_dir.apply_again(),
-            (Injection::SkippedEntries, _) => data_dir.skip_entries(),
-            (Injection::OtherHistory, _) => data_dir.change_history(),
-            (Injection::Partition(bug), _) => {
-                partition_files::inject(bug, name, data_dir.options())
-            }
-            (Injection::ReturnedGroup, _) => data_dir.return_group(),
-            (Injection::UncheckedEntry, _) => {
-                let draw = self.draw();
-                data_dir.edit(|group| data_dir::flip_value(group, draw))
-            }
+        let what = match self.injection {
+            Injection::ForgottenVote => data_dir.edit(data_dir::forget_vote),
+            Injection::SkippedEntries => data_dir.skip_entries(),
+            Injection::Partition(bug) => partition_files::inject(bug, name),
             _ => None,
         };
         if let Some(what) = what {
             self.log(name, &what);
         }
-    }
-
-    fn draw(&self) -> u64 {
-        self.rng
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .random()
     }
 
     fn log(&self, name: &str, what: &str) {

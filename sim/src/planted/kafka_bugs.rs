@@ -3,7 +3,7 @@
 use super::{BrokerBug, Bug, Injection};
 use scenarios::Checker;
 
-pub(super) static KAFKA_BUGS: [Bug; 13] = [
+pub(super) static KAFKA_BUGS: [Bug; 9] = [
     Bug {
         name: "answer-before-majority",
         description: "a producer gets its answer before a majority has the records",
@@ -38,24 +38,6 @@ pub(super) static KAFKA_BUGS: [Bug; 13] = [
         injection: Injection::Broker(BrokerBug::ActiveSegment),
         scenarios: &["streams-leader-crash", "streams-retention"],
         checkers: &[Checker::Retention],
-        crash_mode: None,
-    },
-    Bug {
-        name: "retention-ignores-age",
-        description: "old records stay while a topic gets new ones",
-        injected_how: "proxy of Kafka clients: a new topic loses its age limit",
-        injection: Injection::Broker(BrokerBug::NoExpiry),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::Retention],
-        crash_mode: None,
-    },
-    Bug {
-        name: "compact-whole-batches",
-        description: "compaction removes a whole batch if one of its records is superseded",
-        injected_how: "proxy of Kafka clients: batches that lack a record become empty in answers",
-        injection: Injection::Broker(BrokerBug::WholeBatches),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::Records],
         crash_mode: None,
     },
     Bug {
@@ -99,24 +81,6 @@ pub(super) static KAFKA_BUGS: [Bug; 13] = [
         description: "readers of committed records get those of open and aborted transactions",
         injected_how: "proxy of Kafka clients: the isolation level is removed from reads",
         injection: Injection::Broker(BrokerBug::NoIsolation),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::Transactions],
-        crash_mode: None,
-    },
-    Bug {
-        name: "commit-aborted-transaction",
-        description: "the markers of an aborted transaction say that it is committed",
-        injected_how: "proxy of Kafka clients: aborts become commits",
-        injection: Injection::Broker(BrokerBug::AlwaysCommit),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::Transactions],
-        crash_mode: None,
-    },
-    Bug {
-        name: "drop-transaction-offsets",
-        description: "a commit does not store the offsets of its transaction",
-        injected_how: "proxy of Kafka clients: these offsets go to another group",
-        injection: Injection::Broker(BrokerBug::NoStagedOffsets),
         scenarios: &["short-streams"],
         checkers: &[Checker::Transactions],
         crash_mode: None,

@@ -4,19 +4,17 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka::apis::{
-    API_VERSIONS, Api, CREATE_TOPICS, END_TXN, FETCH, HEARTBEAT, JOIN_GROUP, OFFSET_COMMIT,
-    PRODUCE, TXN_OFFSET_COMMIT,
+    API_VERSIONS, Api, CREATE_TOPICS, FETCH, HEARTBEAT, JOIN_GROUP, OFFSET_COMMIT, PRODUCE,
 };
 use kafka::messages::admin::CreateTopicsRequest;
 use kafka::messages::groups::{HeartbeatResponse, OffsetCommitResponse};
 use kafka::messages::records::{FetchRequest, FetchResponse, ProduceRequest, ProduceResponse};
-use kafka::messages::transactions::{EndTxnRequest, TxnOffsetCommitRequest};
 use kafka::wire::{Reader, Wire, Writer};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::io;
-use stream_log::batch::{self, Header};
+use stream_log::batch::Header;
 use stream_log::records::{ProducerStamp, decode, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -42,10 +40,6 @@ pub(super) enum BrokerBug {
     ShiftedIndex,
     /// Retention also removes the segment that is written to.
     ActiveSegment,
-    /// Retention by age removes nothing.
-    NoExpiry,
-    /// Compaction removes all records of a batch, or none.
-    WholeBatches,
     /// Offsets that were refused are acknowledged.
     EarlyCommit,
     /// Some heartbeats are told that the group rebalances.
@@ -56,10 +50,6 @@ pub(super) enum BrokerBug {
     FallingEpoch,
     /// The isolation level is ignored.
     NoIsolation,
-    /// Transactions are committed instead of aborted.
-    AlwaysCommit,
-    /// The offsets in transactions are not stored.
-    NoStagedOffsets,
 }
 
 /// A manager's network with a proxy for Kafka clients.
@@ -101,7 +91,7 @@ impl Listener for ProxyListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
         let editor = ConnectionEditor {
             bug: self.bug,
-            asked: VecDeque::new(),
+            asked: BTreeMap::new(),
             reads: 0,
             heartbeats: 0,
             has_joined: false,
@@ -164,8 +154,8 @@ fn with_length(message: &[u8]) -> Vec<u8> {
 /// Edits one connection.
 struct ConnectionEditor {
     bug: BrokerBug,
-    /// Key and version of the requests without an answer.
-    asked: VecDeque<(i16, i16)>,
+    /// Key and version of the requests without a response, by correlation id.
+    asked: BTreeMap<Bytes, (i16, i16)>,
     /// Number of reads so far.
     reads: u32,
     heartbeats: u32,
@@ -178,7 +168,7 @@ impl ConnectionEditor {
     fn edit_request(&mut self, request: Bytes) -> Bytes {
         let number = |at: usize| i16::from_be_bytes([request[at], request[at + 1]]);
         let (key, version) = (number(0), number(2));
-        self.asked.push_back((key, version));
+        self.asked.insert(request.slice(4..8), (key, version));
         self.has_joined |= key == JOIN_GROUP;
         // Key, version, number, and the name of the client with its length.
         let head = 10 + usize::try_from(number(8)).unwrap_or(0);
@@ -197,17 +187,8 @@ impl ConnectionEditor {
             (BrokerBug::ActiveSegment, CREATE_TOPICS) => {
                 edit(&request, head, (key, version), keep_nothing)
             }
-            (BrokerBug::NoExpiry, CREATE_TOPICS) => edit(&request, head, (key, version), keep_all),
             (BrokerBug::NoIsolation, FETCH) => {
                 let change = |fetch: &mut FetchRequest| fetch.isolation_level = 0;
-                edit(&request, head, (key, version), change)
-            }
-            (BrokerBug::AlwaysCommit, END_TXN) => {
-                let change = |end: &mut EndTxnRequest| end.committed = true;
-                edit(&request, head, (key, version), change)
-            }
-            (BrokerBug::NoStagedOffsets, TXN_OFFSET_COMMIT) => {
-                let change = |commit: &mut TxnOffsetCommitRequest| commit.group_id.push('x');
                 edit(&request, head, (key, version), change)
             }
             _ => request,
@@ -215,7 +196,7 @@ impl ConnectionEditor {
     }
 
     fn edit_answer(&mut self, answer: Bytes) -> Bytes {
-        let Some(asked) = self.asked.pop_front() else {
+        let Some(asked) = self.asked.remove(&answer[..4]) else {
             return answer;
         };
         match (self.bug, asked.0) {
@@ -238,7 +219,6 @@ impl ConnectionEditor {
                     answer.error_code = UNKNOWN_MEMBER_ID;
                 })
             }
-            (BrokerBug::WholeBatches, FETCH) => edit(&answer, 4, asked, empty_compacted),
             (BrokerBug::FallingEpoch, FETCH) => edit(&answer, 4, asked, count_down),
             _ => answer,
         }
@@ -286,8 +266,10 @@ fn forget_producers(request: &mut ProduceRequest) {
         let records = partition
             .records
             .as_ref()
+            .filter(|batch| Header::parse(batch).is_ok_and(|header| header.producer_id >= 0))
             .and_then(|batch| decode(batch).ok());
-        let records = records.into_iter().flatten().map(|(_, record)| record);
+        let Some(records) = records else { continue };
+        let records = records.into_iter().map(|(_, record)| record);
         let records: Vec<_> = records.collect();
         partition.records = Some(encode(&records, ProducerStamp::NONE).into());
     }
@@ -312,34 +294,10 @@ fn keep_nothing(request: &mut CreateTopicsRequest) {
     }
 }
 
-fn keep_all(request: &mut CreateTopicsRequest) {
-    for topic in &mut request.topics {
-        topic.configs.retain(|config| config.name != "retention.ms");
-    }
-}
-
 fn accept_offsets(answer: &mut OffsetCommitResponse) {
     let topics = answer.topics.iter_mut();
     for partition in topics.flat_map(|topic| &mut topic.partitions) {
         partition.error_code = 0;
-    }
-}
-
-/// Removes the remaining records of the batches that have lost some.
-fn empty_compacted(answer: &mut FetchResponse) {
-    let topics = answer.responses.iter_mut();
-    for partition in topics.flat_map(|topic| &mut topic.partitions) {
-        let mut rest = partition.records.take().unwrap_or_default();
-        let mut edited = Vec::new();
-        while let Ok(header) = Header::parse(&rest) {
-            let (bytes, delta) = (rest.split_to(header.bytes), header.last_offset_delta);
-            if header.record_count > delta {
-                edited.extend(bytes);
-            } else {
-                edited.extend(batch::empty(header.base_offset, delta, header.leader_epoch));
-            }
-        }
-        partition.records = Some(edited.into());
     }
 }
 

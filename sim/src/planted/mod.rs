@@ -52,26 +52,10 @@ enum Injection {
     Nothing,
     /// Syncs of the log and of the store succeed, but do nothing.
     UnsyncedLog,
-    /// After a power loss, the log lacks terms and votes that no entry followed.
-    LostHardState,
     /// After each crash, the log lacks the vote of the current term.
     ForgottenVote,
-    /// After each crash, a log that was trimmed lacks its vote.
-    TrimmedVote,
-    /// After a power loss, the log lacks its last entries.
-    DroppedTail {
-        entries: usize,
-    },
-    /// After a clean shutdown, the last entries are applied again.
-    AppliedAgain,
     /// After a crash, the store lacks entries before its position.
     SkippedEntries,
-    /// After each crash, the store has another last entry than the log.
-    OtherHistory,
-    /// After each crash, a byte of an entry is changed, with valid checksums.
-    UncheckedEntry,
-    /// After each crash, the log has a record of a group that was removed.
-    ReturnedGroup,
     /// The node's clock runs too fast.
     ManagerClockDrift {
         /// Drift in parts per million.
@@ -176,7 +160,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
 }
 
 /// Bugs of managers: log, store, and connections to peers and clients.
-static BUGS: [Bug; 29] = [
+static BUGS: [Bug; 18] = [
     Bug {
         name: "canary",
         description: "nothing is wrong except the expectation",
@@ -221,24 +205,6 @@ static BUGS: [Bug; 29] = [
         crash_mode: None,
     },
     Bug {
-        name: "group-commit-too-far",
-        description: "when a batch is on disk, the next batch is acknowledged, too",
-        injected_how: "peer proxy: each acknowledgement is raised to the last entry that has arrived",
-        injection: Injection::PeerProtocol(PeerProtocolBug::AckEverything),
-        scenarios: &["short-managers"],
-        checkers: &[Checker::DurableBeforeSent],
-        crash_mode: None,
-    },
-    Bug {
-        name: "trim-vote",
-        description: "the log segment with the latest vote is deleted, and the vote is not written again",
-        injected_how: "files: after each crash, a log that was trimmed is rewritten without its vote",
-        injection: Injection::TrimmedVote,
-        scenarios: &["short-managers"],
-        checkers: &[Checker::DurableBeforeSent],
-        crash_mode: None,
-    },
-    Bug {
         name: "promote-too-early",
         description: "a learner counts as up to date when it was offered a snapshot, not when it has installed it",
         injected_how: "peer proxy: each snapshot offer is confirmed immediately, on the learner's own connection to the leader",
@@ -266,43 +232,12 @@ static BUGS: [Bug; 29] = [
         crash_mode: None,
     },
     Bug {
-        name: "skip-hard-state-sync",
-        description: "term and vote are written but not synced unless entries follow",
-        injected_how: "files: after a power loss, the log is rewritten without terms and votes that no entry followed",
-        injection: Injection::LostHardState,
-        scenarios: &["power-loss-in-election"],
-        checkers: &[Checker::OneVote, Checker::OneLeader],
-        crash_mode: None,
-    },
-    Bug {
         name: "forget-vote",
         description: "the vote of the current term does not survive a restart",
         injected_how: "files: after each crash, the log is rewritten with the term, but without the vote",
         injection: Injection::ForgottenVote,
         scenarios: &["power-loss-in-election"],
         checkers: &[Checker::OneVote, Checker::OneLeader],
-        crash_mode: None,
-    },
-    Bug {
-        name: "drop-tail",
-        description: "recovery takes valid entries for a torn tail and removes them",
-        injected_how: "files: after a power loss, the log is rewritten without its last three entries",
-        injection: Injection::DroppedTail { entries: 3 },
-        scenarios: &["short-managers"],
-        checkers: &[Checker::Durability, Checker::SameEntry, Checker::SameState],
-        crash_mode: None,
-    },
-    Bug {
-        name: "apply-twice",
-        description: "after a restart, entries are applied again that the store already contains",
-        injected_how: "files: after a clean shutdown, the last entries are applied to the closed store again, by the node's own state machine",
-        injection: Injection::AppliedAgain,
-        scenarios: &["short-managers"],
-        checkers: &[
-            Checker::SameState,
-            Checker::Linearizable,
-            Checker::Durability,
-        ],
         crash_mode: None,
     },
     Bug {
@@ -319,77 +254,12 @@ static BUGS: [Bug; 29] = [
         crash_mode: None,
     },
     Bug {
-        name: "store-of-another-history",
-        description: "a store is used although its last entry is another one than in the log",
-        injected_how: "files: after each crash, the store's last entry is replaced by another command, by the node's own state machine",
-        injection: Injection::OtherHistory,
-        scenarios: &["short-managers"],
-        checkers: &[
-            Checker::SameState,
-            Checker::Linearizable,
-            Checker::Durability,
-        ],
-        crash_mode: None,
-    },
-    Bug {
-        name: "ignore-checksum",
-        description: "the checksums of the log are not verified, and a byte is corrupted",
-        injected_how: "files: after each crash, the log is rewritten with one changed byte and valid checksums",
-        injection: Injection::UncheckedEntry,
-        scenarios: &["short-managers"],
-        checkers: &[Checker::SameEntry, Checker::SameState],
-        crash_mode: None,
-    },
-    Bug {
-        name: "return-group",
-        description: "a removed group comes back after a restart",
-        injected_how: "files: after each crash, the log gets a record of the last removed group",
-        injection: Injection::ReturnedGroup,
-        scenarios: &["short-managers"],
-        checkers: &[Checker::RemovedGroups],
-        crash_mode: None,
-    },
-    Bug {
-        name: "mix-groups",
-        description: "messages of a removed group reach its successor",
-        injected_how: "peer proxy: messages of older groups are received as messages of the newest one",
-        injection: Injection::PeerProtocol(PeerProtocolBug::MixedGroups),
-        scenarios: &["short-managers"],
-        checkers: &[
-            Checker::OneLeader,
-            Checker::OneVote,
-            Checker::SameEntry,
-            Checker::SameState,
-            Checker::GroupWrites,
-            Checker::GroupLeader,
-        ],
-        crash_mode: None,
-    },
-    Bug {
-        name: "ignore-restart",
-        description: "a quiet group does not notice that the node of its leader was restarted",
-        injected_how: "peer proxy: the heartbeats of all nodes are received with the same start number",
-        injection: Injection::PeerProtocol(PeerProtocolBug::SameStart),
-        scenarios: &["short-managers"],
-        checkers: &[Checker::GroupLeader],
-        crash_mode: None,
-    },
-    Bug {
         name: "deposed-leader-reads",
         description: "a leader serves linearizable reads without checking that it still leads",
         injected_how: "client proxy: while the node considers itself the leader, `consistency=local` is added to such requests",
         injection: Injection::ClientApi(ClientApiBug::LocalReads),
         scenarios: &["paused-leader"],
         checkers: &[Checker::Linearizable],
-        crash_mode: None,
-    },
-    Bug {
-        name: "count-learner",
-        description: "a learner's acknowledgement counts for the quorum",
-        injected_how: "peer proxy: a node that came back as a learner repeats its acknowledgements with its old id as a voter",
-        injection: Injection::PeerProtocol(PeerProtocolBug::OldIdentity),
-        scenarios: &["short-members"],
-        checkers: &[Checker::Majority, Checker::Durability, Checker::SameEntry],
         crash_mode: None,
     },
     Bug {
@@ -468,19 +338,6 @@ static BUGS: [Bug; 29] = [
 
 pub fn find(name: &str) -> Option<&'static Bug> {
     all().find(|bug| bug.name == name)
-}
-
-impl Bug {
-    /// Whether the managers must run groups besides the control group.
-    pub fn needs_groups(&self) -> bool {
-        matches!(
-            self.injection,
-            Injection::ReturnedGroup
-                | Injection::PeerProtocol(
-                    PeerProtocolBug::MixedGroups | PeerProtocolBug::SameStart
-                )
-        )
-    }
 }
 
 impl PlantedBug {

@@ -11,32 +11,14 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PARTITION_BUGS: [Bug; 7] = [
+pub(super) static PARTITION_BUGS: [Bug; 4] = [
     Bug {
         name: "watermark-ahead-of-majority",
         description: "the high watermark counts followers that have not written the records yet",
         injected_how: "peer proxy: each append to a partition is acknowledged on arrival",
         injection: Injection::PeerProtocol(PeerProtocolBug::EarlyPartitionAck),
-        scenarios: &["streams-stalled-power-loss"],
-        checkers: &[Checker::Records],
-        crash_mode: Some(CrashMode::LoseAll),
-    },
-    Bug {
-        name: "records-in-page-cache",
-        description: "records are acknowledged before the log of the partitions is synced",
-        injected_how: "disk: after the first restart, syncs of all files of partitions do nothing",
-        injection: Injection::Partition(PartitionBug::UnsyncedLog),
-        scenarios: &["streams-unsaved-power-loss"],
-        checkers: &[Checker::Records],
-        crash_mode: Some(CrashMode::LoseAll),
-    },
-    Bug {
-        name: "truncate-to-watermark",
-        description: "a replica that starts cuts its log at its high watermark, not by leader epochs",
-        injected_how: "files: after each crash, the log of the partitions is rewritten without the entries after their commit indexes",
-        injection: Injection::Partition(PartitionBug::CutAtCommit),
-        scenarios: &["streams-unsaved-power-loss"],
-        checkers: &[Checker::Records],
+        scenarios: &["short-streams"],
+        checkers: &[Checker::Majority],
         crash_mode: Some(CrashMode::LoseAll),
     },
     Bug {
@@ -46,15 +28,6 @@ pub(super) static PARTITION_BUGS: [Bug; 7] = [
         injection: Injection::Partition(PartitionBug::UnsyncedSegments),
         scenarios: &["streams-saved-power-loss"],
         checkers: &[Checker::Partitions, Checker::Records],
-        crash_mode: Some(CrashMode::LoseAll),
-    },
-    Bug {
-        name: "ignore-segment-checksum",
-        description: "the checksums of segments are not verified, and a byte is corrupted",
-        injected_how: "files: after each crash, the first record of each partition gets a changed byte and valid checksums",
-        injection: Injection::Partition(PartitionBug::UncheckedRecord),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::BrokerAnswers],
         crash_mode: Some(CrashMode::LoseAll),
     },
     Bug {

@@ -2,12 +2,12 @@
 //! changes some, and adds others.
 //!
 //! The result is what a node with the bug would send or accept: an acknowledgement before the disk
-//! has the entries, the acknowledgements of a learner with the id of a voter, a second vote, a
+//! has the entries, a second vote, a
 //! frame with a changed byte. Everything else passes unchanged, and all of it travels over the
 //! simulated network.
 
 use super::data_dir::flipped;
-use base::types::{CONTROL_GROUP, NODE_GROUP};
+use base::types::CONTROL_GROUP;
 use bytes::{Bytes, BytesMut};
 use control::forwarded::{PeerRequest, PeerResponse};
 use replica::message::RaftMessage;
@@ -47,24 +47,16 @@ pub(super) enum PeerProtocolBug {
     EarlyAck,
     /// The same, but not for the control group.
     EarlyPartitionAck,
-    /// A node that came back as a learner also acknowledges with its old id as a voter.
-    OldIdentity,
     /// A voter also grants its vote to a second candidate of the term.
     TwoVotes,
     /// A byte of a received entry is changed, with a valid checksum of the frame.
     ChangedEntry,
     /// A voter grants each vote request immediately, and writes its vote later.
     EarlyVote,
-    /// An acknowledgement of some entries covers all that have arrived.
-    AckEverything,
     /// A snapshot is confirmed when it is offered, and fetched later.
     EarlySnapshot,
     /// A node has another incarnation each time it reconnects.
     NewIncarnation,
-    /// Messages of older groups are received as messages of the newest one.
-    MixedGroups,
-    /// The restart of a node is not noticed: its heartbeats always have the same start number.
-    SameStart,
     /// Managers neither forward requests of workers nor tell the leader when they heard from them.
     NoForwarding,
     /// A manager claims to read one feature level more than it does.
@@ -84,18 +76,12 @@ pub(super) struct PeerProxyState {
     outgoing: BTreeMap<u64, Added>,
     /// The first frame that this node sent to each peer, by the peer's id.
     first_hellos: BTreeMap<u64, Hello>,
-    /// Connections with the node's first identity, by the peer's id.
-    old_identities: BTreeMap<u64, Added>,
     /// Last term and last index of a candidate's log, by term and candidate.
     candidates: BTreeMap<(u64, u64), (u64, u64)>,
     /// Last term and last index of the log that got this node's vote, by term.
     votes: BTreeMap<u64, (u64, u64)>,
     /// Number of received appends with entries.
     appends: u64,
-    /// The last received entry, by the term of the leader that sent it.
-    newest: BTreeMap<u64, u64>,
-    /// The newest group besides the control group, from which a message was received.
-    newest_group: u64,
 }
 
 /// A node's network with a proxy for peer connections.
@@ -112,13 +98,10 @@ impl PeerProxy {
     }
 
     /// The proxy for one connection.
-    fn proxy_connection(&self, address: &str) -> PeerProxyConnection {
+    fn proxy_connection(&self) -> PeerProxyConnection {
         PeerProxyConnection {
-            net: self.inner.clone(),
             bug: self.bug,
             known: Arc::clone(&self.known),
-            address: address.to_owned(),
-            hello: None,
         }
     }
 }
@@ -127,7 +110,7 @@ impl NetDriver for PeerProxy {
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let (inner, connection, address) = (
             self.inner.clone(),
-            self.proxy_connection(""),
+            self.proxy_connection(),
             address.to_owned(),
         );
         Box::pin(async move {
@@ -145,7 +128,7 @@ impl NetDriver for PeerProxy {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let (inner, connection, address) = (
             self.inner.clone(),
-            self.proxy_connection(address),
+            self.proxy_connection(),
             address.to_owned(),
         );
         Box::pin(async move {
@@ -273,14 +256,9 @@ fn is_of_a_worker(bytes: &Bytes) -> bool {
 /// The proxy of one connection.
 #[derive(Clone)]
 struct PeerProxyConnection {
-    net: Net,
     bug: PeerProtocolBug,
     /// State shared by the proxies of this node.
     known: Arc<Mutex<PeerProxyState>>,
-    /// Address of the peer; empty for an incoming connection.
-    address: String,
-    /// The first frame of a consensus connection.
-    hello: Option<Hello>,
 }
 
 impl PeerProxyConnection {
@@ -309,25 +287,9 @@ impl PeerProxyConnection {
             return bytes;
         };
         match self.bug {
-            PeerProtocolBug::OldIdentity if message.kind == APPEND_RESPONSE && !message.reject => {
-                self.repeat_with_old_id(message);
-            }
-            PeerProtocolBug::TwoVotes => return self.handle_vote(message).unwrap_or(bytes),
-            PeerProtocolBug::AckEverything
-                if message.kind == APPEND_RESPONSE && !message.reject =>
-            {
-                return self.acknowledge_all(message);
-            }
-            _ => {}
+            PeerProtocolBug::TwoVotes => self.handle_vote(message).unwrap_or(bytes),
+            _ => bytes,
         }
-        bytes
-    }
-
-    /// Raises an acknowledgement to the last entry that has arrived.
-    fn acknowledge_all(&self, mut message: RaftMessage) -> Bytes {
-        let newest = self.known().newest.get(&message.term).copied();
-        message.index = message.index.max(newest.unwrap_or_default());
-        close(Kind::Raft, &message)
     }
 
     /// Processes a message about votes; returns the grant that replaces a refusal.
@@ -362,33 +324,16 @@ impl PeerProxyConnection {
         }
         let mut known = self.known();
         known.outgoing.insert(hello.to, add.clone());
-        known
-            .first_hellos
-            .entry(hello.to)
-            .or_insert_with(|| hello.clone());
-        drop(known);
-        self.hello = Some(hello);
+        known.first_hellos.entry(hello.to).or_insert(hello);
     }
 
     /// Processes a frame on a connection that a peer opened; returns what the node receives
     /// instead.
     fn on_received(&self, bytes: Bytes) -> Bytes {
-        let Some(mut message) = open::<RaftMessage>(&bytes, Kind::Raft) else {
+        let Some(message) = open::<RaftMessage>(&bytes, Kind::Raft) else {
             return bytes;
         };
         match self.bug {
-            PeerProtocolBug::MixedGroups
-                if ![CONTROL_GROUP.0, NODE_GROUP.0].contains(&message.group) =>
-            {
-                let mut known = self.known();
-                known.newest_group = known.newest_group.max(message.group);
-                message.group = known.newest_group;
-                return close(Kind::Raft, &message);
-            }
-            PeerProtocolBug::SameStart if message.group == NODE_GROUP.0 => {
-                message.context = vec![0; message.context.len()].into();
-                return close(Kind::Raft, &message);
-            }
             PeerProtocolBug::EarlyAck if message.kind == APPEND => {
                 self.acknowledge_early(&message, message.entries.last().map(|last| last.index));
             }
@@ -402,11 +347,6 @@ impl PeerProxyConnection {
                 self.acknowledge_early(&message, offered.map(|offered| offered.index));
             }
             PeerProtocolBug::EarlyVote if message.kind == REQUEST_VOTE => self.vote_early(&message),
-            PeerProtocolBug::AckEverything => {
-                if let Some(last) = message.entries.last() {
-                    self.known().newest.insert(message.term, last.index);
-                }
-            }
             PeerProtocolBug::ChangedEntry => return self.corrupt_entry(message).unwrap_or(bytes),
             PeerProtocolBug::TwoVotes if message.kind == REQUEST_VOTE => {
                 let complete = (message.log_term, message.index);
@@ -496,64 +436,6 @@ impl PeerProxyConnection {
         };
         if let Some(outgoing) = self.known().outgoing.get(&asked.from) {
             outgoing.try_send(close(Kind::Raft, &answer)).ok();
-        }
-    }
-
-    /// Repeats an acknowledgement with the id of this node's first identity, if the node has
-    /// another id now.
-    fn repeat_with_old_id(&self, mut message: RaftMessage) {
-        let mut known = self.known();
-        let Some(first) = known.first_hellos.get(&message.to).cloned() else {
-            return;
-        };
-        if self.hello.as_ref().is_none_or(|now| now.from == first.from) {
-            return;
-        }
-        message.from = first.from;
-        let frame = close(Kind::Raft, &message);
-        let old = known.old_identities.get(&message.to);
-        if old.is_some_and(|old| old.try_send(frame.clone()).is_ok()) {
-            return;
-        }
-        let (add, added) = mpsc::channel(ADDED_LEN_MAX);
-        add.try_send(frame).ok();
-        known.old_identities.insert(message.to, add);
-        let (net, address) = (self.net.clone(), self.address.clone());
-        drop(madsim::task::spawn(async move {
-            // The leader may close it.
-            drop(send_with_old_id(net, address, first, added).await);
-        }));
-    }
-}
-
-/// Opens a connection with the identity in `hello`, and sends the frames from `added`.
-async fn send_with_old_id(
-    net: Net,
-    address: String,
-    hello: Hello,
-    mut added: mpsc::Receiver<Bytes>,
-) -> io::Result<()> {
-    let (mut from_wire, mut to_wire) = tokio::io::split(net.connect(&address).await?);
-    to_wire.write_all(&close(Kind::Hello, &hello)).await?;
-    to_wire.flush().await?;
-    let mut heard = BytesMut::new();
-    while heard.is_empty() {
-        if from_wire.read_buf(&mut heard).await? == 0 {
-            return Ok(());
-        }
-    }
-    loop {
-        heard.clear();
-        tokio::select! {
-            biased; // The end of the connection first: nothing may be sent after it.
-            count = from_wire.read_buf(&mut heard) => if count? == 0 { return Ok(()) },
-            frame = added.recv() => match frame {
-                Some(frame) => {
-                    to_wire.write_all(&frame).await?;
-                    to_wire.flush().await?;
-                }
-                None => return Ok(()),
-            },
         }
     }
 }

@@ -88,7 +88,6 @@ pub(crate) async fn simulate(plan: &Plan, world: SimWorld, recorder: Recorder) -
     let mut rng = world.stream("procedure.kind");
     let procedure = choices[rng.random_range(0..choices.len())];
     let plan = Plan {
-        groups: false,
         streams: matches!(
             procedure,
             Procedure::RestoreTopics | Procedure::RecoverTopics | Procedure::RepairTopics

@@ -34,11 +34,6 @@ impl Managers {
                 Arc::clone(done),
             )));
         }
-        if let Some(groups) = cluster.groups.clone() {
-            operators.push(spawn(
-                groups.change_and_write(cluster.clone(), Arc::clone(done)),
-            ));
-        }
         Managers {
             cluster: cluster.clone(),
             leaders,
@@ -61,9 +56,6 @@ impl Workload for Managers {
             if self.converged.is_none() {
                 self.converged = Some(cluster.recorder.now());
                 self.watching.abort();
-                if let Some(groups) = &cluster.groups {
-                    groups.check(cluster).await;
-                }
             }
             Ok(())
         })

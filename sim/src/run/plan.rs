@@ -30,8 +30,6 @@ const SWAP_WINDOW_BYTES: usize = 256 << 10;
 const NODES_MAX: u32 = 9;
 /// Share of runs in which storage work interleaves; these runs cost more.
 const STORAGE_THREADS: f64 = 0.2;
-/// Share of runs in which the managers run several groups.
-const GROUPS: f64 = 0.2;
 /// Share of runs without workers in which the managers serve Kafka clients.
 const STREAMS: f64 = 0.2;
 /// Share of runs without workers in which some clients use etcd's protocol.
@@ -81,9 +79,6 @@ pub struct Plan {
     /// that others use, too.
     #[serde(default)]
     pub storage_threads: bool,
-    /// Whether the managers also run groups besides the control group.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub groups: bool,
     /// Whether the managers serve Kafka clients, and such clients write and read topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streams: bool,
@@ -177,8 +172,6 @@ impl Plan {
         let added = planted_bug.and_then(PlantedBug::expectation);
         drawn.scenario.expect.extend(added);
         Plan {
-            // Other bugs rewrite a log with the control group alone.
-            groups: planted_bug.map_or(drawn.groups, |planted| planted.bug.needs_groups()),
             streams: drawn.streams
                 && (planted_bug.is_none()
                     || scenario.workload.streams
@@ -342,8 +335,6 @@ impl Plan {
             net,
             strict_names: rng.random_bool(0.3),
             storage_threads: !is_for_page && draw_extra("plan.storage", STORAGE_THREADS, 2.0),
-            // Both would own the groups.
-            groups: !streams && !machines && draw_extra("plan.groups", GROUPS, 3.0),
             streams,
             etcd,
             auth,

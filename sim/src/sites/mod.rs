@@ -100,7 +100,6 @@ pub(crate) async fn simulate(
     monitor: Option<Monitor>,
 ) -> Report {
     let plan = Plan {
-        groups: false,
         streams: sites.topics,
         two_versions: plan.two_versions || sites.incidents.concat().contains(&Incident::Upgrade),
         ..plan.clone()

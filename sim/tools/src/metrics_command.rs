@@ -73,7 +73,6 @@ fn plan(job: &Job) -> Plan {
         storage_threads: true,
         two_versions: true,
         streams: job.scenario.workload.streams,
-        groups: false,
         etcd: false,
         auth: job.scenario.requires_auth(),
         ..Plan::draw(&job.scenario, job.seed, &mut rng)

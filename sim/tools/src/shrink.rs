@@ -114,9 +114,8 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
     for place in (0..plan.scenario.service.len()).rev() {
         offer(&|candidate| drop(candidate.scenario.service.remove(place)));
     }
-    let switches: [fn(&mut Plan) -> &mut bool; 6] = [
+    let switches: [fn(&mut Plan) -> &mut bool; _] = [
         |plan| &mut plan.auth,
-        |plan| &mut plan.groups,
         |plan| &mut plan.streams,
         |plan| &mut plan.etcd,
         |plan| &mut plan.two_versions,

@@ -159,7 +159,6 @@ fn job(stage: &Arc<Stage>, outage: &Outage, seed: u64, keep: Option<Level>) -> J
         net: sim::NetConfig::default(),
         strict_names: false,
         storage_threads: false,
-        groups: false,
         streams: !stage.topics.is_empty(),
         etcd: false,
         two_versions: false,
