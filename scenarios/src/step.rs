@@ -315,6 +315,9 @@ pub enum Action {
         /// Time without power, seconds.
         down_s: Span,
     },
+    /// A bit flips in the log that the partitions share, or one of its sectors becomes unreadable,
+    /// while the manager is down. If it reports the loss, an operator empties it after the faults.
+    PartitionLogRot { who: Target, down_s: Span },
     /// A bit of a segment flips, or one of its sectors becomes unreadable, while the manager runs.
     /// The step ends when the replica is repaired.
     SegmentRot {
@@ -396,6 +399,7 @@ impl Action {
         matches!(
             self,
             Action::SegmentRot { .. }
+                | Action::PartitionLogRot { .. }
                 | Action::DeleteSegments { .. }
                 | Action::DeletePartition { .. }
                 | Action::HideOnlyReplica { .. }

@@ -147,6 +147,7 @@ impl PlannedStep {
                 | Action::RemoveManager { .. }
                 | Action::DiskFalseSyncs { .. }
                 | Action::SegmentRot { .. }
+                | Action::PartitionLogRot { .. }
                 | Action::DeleteSegments { .. }
                 | Action::DeletePartition { .. }
                 | Action::HideOnlyReplica { .. }

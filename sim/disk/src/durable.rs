@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 /// A page that a sync wrote.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncedPage {
+    /// The recorded text that the path of the file contains.
+    pub part: &'static str,
     /// Number of the file; does not change on renames.
     pub file: u64,
     /// Offset in the file, bytes.
@@ -24,8 +26,8 @@ pub struct SyncedPage {
 /// Recorded syncs of one disk.
 #[derive(Debug, Default)]
 pub(crate) struct SyncRecorder {
-    /// Text that the paths of recorded files contain; `None` if recording is disabled.
-    part: Option<String>,
+    /// The path of a recorded file contains one of these.
+    parts: Vec<&'static str>,
     /// If true, a lying sync counts as no sync: it simulates a program that forgot to sync, on a
     /// correct disk.
     pub(crate) ignores_lying_syncs: bool,
@@ -49,22 +51,23 @@ pub(crate) enum SyncEnd {
 
 impl Disk {
     /// Records from now on what syncs write to files whose path contains `part`.
-    pub(crate) fn record_syncs(&mut self, part: &str) {
-        self.sync_recorder.part = Some(part.to_owned());
+    pub(crate) fn record_syncs(&mut self, part: &'static str) {
+        self.sync_recorder.parts.push(part);
     }
 
     /// Records a sync of `ino`, opened as `path`. Must be called before the disk carries out the
     /// sync.
     pub(crate) fn record_sync(&mut self, ino: Ino, path: &str, end: SyncEnd) {
-        let followed = |part: &String| path.contains(part.as_str());
-        if !self.sync_recorder.part.as_ref().is_some_and(followed)
-            || end == SyncEnd::Lied && self.sync_recorder.ignores_lying_syncs
-        {
+        let mut parts = self.sync_recorder.parts.iter().copied();
+        let Some(part) = parts.find(|part| path.contains(part)) else {
+            return;
+        };
+        if end == SyncEnd::Lied && self.sync_recorder.ignores_lying_syncs {
             return;
         }
         self.sync_recorder.lied |= end == SyncEnd::Lied;
         let Ok(file) = self.file(ino) else { return };
-        let mut pages = dirty_pages(ino, file);
+        let mut pages = dirty_pages(part, ino, file);
         match end {
             SyncEnd::PowerLost => self.sync_recorder.interrupted = pages,
             SyncEnd::Done | SyncEnd::Lied => self.sync_recorder.synced.append(&mut pages),
@@ -140,12 +143,13 @@ impl Disk {
 }
 
 /// The pages of `file` that are not durable and not all zeros.
-fn dirty_pages(ino: Ino, file: &FileData) -> Vec<SyncedPage> {
+fn dirty_pages(part: &'static str, ino: Ino, file: &FileData) -> Vec<SyncedPage> {
     let dirty = file.dirty.keys();
     let pages = dirty.filter_map(|page| Some((page, file.pages.get(page)?)));
     pages
         .filter(|(_, bytes)| !bytes.is_zeros())
         .map(|(page, bytes)| SyncedPage {
+            part,
             file: ino.0,
             offset: page * PAGE,
             bytes: bytes.to_vec(),

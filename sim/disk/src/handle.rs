@@ -407,7 +407,7 @@ impl DiskHandle {
     }
 
     /// Records from now on each page that a sync writes to a file whose path contains `part`.
-    pub fn record_syncs(self, part: &str) {
+    pub fn record_syncs(self, part: &'static str) {
         self.with(|d| d.record_syncs(part));
     }
 

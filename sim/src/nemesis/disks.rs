@@ -231,6 +231,32 @@ impl Faults {
         }
     }
 
+    /// The same for the log that the partitions share, on one manager.
+    pub(super) async fn corrupt_shared_log(&self, names: Vec<String>, down: Duration) {
+        let cluster = &self.cluster;
+        let Some(name) = names.iter().find(|name| !cluster.is_stopped(name)) else {
+            return;
+        };
+        cluster
+            .end_process(name, Crash::Kill, CrashMode::KeepAll)
+            .await;
+        let (part, mut rng) = (
+            "/groups/log/0",
+            simdisk::Rng::new(self.with_rng(|rng| rng.random())),
+        );
+        if self.with_rng(|rng| rng.random_bool(0.3)) {
+            self.lose_sector(name, part);
+        } else if let Some(flipped) = disk(name).flip_bit(part, &mut rng) {
+            self.mark_fault(name, FaultKind::Disk, Duration::ZERO, "bit flipped");
+            self.log(
+                name,
+                format!("a bit FLIPS in {} at {}", flipped.path, flipped.offset),
+            );
+        }
+        madsim::time::sleep(down).await;
+        cluster.start_process(name);
+    }
+
     /// Makes syncs of the log succeed without effect for a while; then cuts the power, which loses
     /// everything written since. The power fails only at a moment at which all other members have
     /// these entries.

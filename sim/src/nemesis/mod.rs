@@ -300,6 +300,10 @@ impl Faults {
             Action::Transfer => self.run_command("cluster transfer", None).await,
             Action::Command { line, exit } => self.run_command(line, *exit).await,
             Action::Remedy(remedy) => self.apply_remedy(remedy).await,
+            Action::PartitionLogRot { who, down_s } => {
+                self.corrupt_shared_log(self.resolve_target(who), span(down_s, 0))
+                    .await
+            }
             Action::SegmentRot { topic, replica } => {
                 let (topic, replica) = (*planned.pick(topic, 0), *planned.pick(replica, 1));
                 self.streams()

@@ -6,7 +6,7 @@
 //! sent.
 
 use super::durable_logs::{DurableLog, DurableLogs};
-use base::types::{CONTROL_GROUP, Index, NodeId, Term};
+use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
 use replica::message::RaftMessage;
 use rt::Event;
 use scenarios::{Failure, failure};
@@ -46,7 +46,7 @@ impl DurabilityChecker {
     /// The node on `name` sends `message`; returns what is not durable.
     pub fn check_message(&mut self, name: &str, message: &RaftMessage) -> Option<Failure> {
         if message.group != CONTROL_GROUP.0 {
-            return None;
+            return self.check_partition(name, message);
         }
         if message.kind == APPEND {
             self.record_entries(message);
@@ -78,6 +78,24 @@ impl DurabilityChecker {
         self.limited(failure!(
             DurableBeforeSent,
             "{name} sent without durable state: {missing}"
+        ))
+    }
+
+    /// The votes and acknowledgements of a partition's replica.
+    fn check_partition(&mut self, name: &str, message: &RaftMessage) -> Option<Failure> {
+        let (vote, entry) = match message.kind {
+            _ if message.reject => return None,
+            REQUEST_VOTE => (Some(NodeId(message.from)), None),
+            REQUEST_VOTE_RESPONSE => (Some(NodeId(message.to)), None),
+            APPEND_RESPONSE => (None, Some((Index(message.index), None))),
+            _ => return None,
+        };
+        let group = GroupId(message.group);
+        let held = self.disks.replica(NodeId(message.from), group)?;
+        let missing = missing_state(held, (Term(message.term), vote), entry)?;
+        self.limited(failure!(
+            DurableBeforeSent,
+            "{name} sent without durable state, in {group}: {missing}"
         ))
     }
 

@@ -1,18 +1,21 @@
-//! The durable contents of each node's log, read from the pages that syncs wrote, not from what the
-//! node reports.
+//! The durable contents of each node's logs, read from the pages that syncs wrote, not from what
+//! the node reports.
 //!
 //! This is a second reader of `docs/internals/formats/wal-v1.md`. It processes each page once, when
 //! it becomes durable, so the state can be checked after every message. It keeps entries that were
 //! trimmed from the log, and detects a new log by a different first batch. If a disk lied about a
 //! sync, it has more than the disk.
 
-use base::types::{CONTROL_GROUP, Index, NodeId, Term};
+use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
+use bytes::Bytes;
 use simdisk::{SyncedPage, disk};
 use std::collections::BTreeMap;
 use wal::{Record, decode};
 use xxhash_rust::xxh3::xxh3_64;
 
 const LOG: &str = "/wal/";
+/// The log that all partitions of a node share.
+const SHARED_LOG: &str = "/groups/log/";
 /// The entry that founds a cluster: its state is in the log itself, without a snapshot.
 const FOUNDING: Index = Index(1);
 /// Folder of the snapshots on a node's disk.
@@ -47,6 +50,8 @@ pub struct DurableLog {
     pub missing_snapshot: Option<Index>,
     /// Terms of the entries, by index.
     terms: BTreeMap<Index, Term>,
+    /// Only for partitions.
+    payloads: BTreeMap<(Index, Term), Bytes>,
 }
 
 impl DurableLog {
@@ -68,18 +73,18 @@ impl DurableLog {
     fn apply(&mut self, record: Record) {
         match record {
             Record::Genesis(genesis) => self.id = genesis.node_id,
-            Record::HardState { group, state } if group == CONTROL_GROUP => {
+            Record::HardState { state, .. } => {
                 (self.term, self.vote) = (state.term, state.vote);
                 self.commit = self.commit.max(state.commit);
             }
-            Record::Entries { group, entries } if group == CONTROL_GROUP => {
+            Record::Entries { entries, .. } => {
                 if let Some(first) = entries.first() {
                     self.terms.split_off(&first.index);
                 }
                 let terms = entries.into_iter().map(|entry| (entry.index, entry.term));
                 self.terms.extend(terms);
             }
-            Record::SnapshotMark { group, mark } if group == CONTROL_GROUP => {
+            Record::SnapshotMark { mark, .. } => {
                 let first = self.terms.first_key_value().map(|(index, _)| *index);
                 let follows = first.is_none_or(|first| first > mark.index);
                 if !follows && self.terms.get(&mark.index) != Some(&mark.term) {
@@ -88,7 +93,7 @@ impl DurableLog {
                 self.snapshot_mark = (mark.index, mark.term);
                 self.commit = self.commit.max(mark.index);
             }
-            Record::Restart { group } if group == CONTROL_GROUP => self.terms.clear(),
+            Record::Restart { .. } => self.terms.clear(),
             _ => {}
         }
     }
@@ -139,8 +144,10 @@ struct PartialBatch {
 
 #[derive(Debug, Default)]
 struct DiskLog {
-    /// The durable contents.
+    /// The owner, and the control group.
     durable: DurableLog,
+    /// A removed replica stays here: what it has acknowledged may be applied later.
+    partitions: BTreeMap<GroupId, DurableLog>,
     /// Number of the last processed batch.
     last_batch: u64,
     /// Hashes of the sectors of processed batches.
@@ -254,6 +261,21 @@ impl DiskLog {
     /// Applies a record. A snapshot mark allows the log to drop what the snapshot covers, so a
     /// snapshot must be durable.
     fn apply_record(&mut self, name: &str, record: Record) {
+        if let Record::HardState { group, .. }
+        | Record::Entries { group, .. }
+        | Record::SnapshotMark { group, .. }
+        | Record::Restart { group } = &record
+            && *group != CONTROL_GROUP
+        {
+            let log = self.partitions.entry(*group).or_default();
+            if let Record::Entries { entries, .. } = &record {
+                for entry in entries {
+                    log.payloads
+                        .insert((entry.index, entry.term), entry.data.clone());
+                }
+            }
+            return log.apply(record);
+        }
         let before = self.durable.snapshot_mark.0;
         self.durable.apply(record);
         let mark = self.durable.snapshot_mark.0;
@@ -288,6 +310,7 @@ impl DiskLog {
 pub struct DurableLogs {
     /// By machine name.
     logs: BTreeMap<String, DiskLog>,
+    shared_logs: BTreeMap<String, DiskLog>,
     /// Contents of replaced logs, by their owners.
     replaced: BTreeMap<NodeId, DurableLog>,
     /// Whether a segment was removed since this was last reset.
@@ -299,6 +322,7 @@ impl DurableLogs {
     pub fn follow(&mut self, name: &str) {
         if !self.logs.contains_key(name) {
             disk(name).record_syncs(LOG);
+            disk(name).record_syncs(SHARED_LOG);
             self.logs.insert(name.to_owned(), DiskLog::default());
         }
     }
@@ -308,6 +332,14 @@ impl DurableLogs {
         let log = self.logs.get_mut(name)?;
         let pages = disk(name).take_synced();
         for page in &pages {
+            if page.part == SHARED_LOG {
+                let shared = self.shared_logs.entry(name.to_owned()).or_default();
+                if shared.add_page(page) {
+                    shared.partitions.clear();
+                }
+                shared.advance(name);
+                continue;
+            }
             if log.add_page(page) {
                 let held = std::mem::take(&mut log.durable);
                 self.replaced.insert(held.id, held);
@@ -329,6 +361,24 @@ impl DurableLogs {
             Some(name) => self.logs.get(&name).map(|log| &log.durable),
             None => self.replaced.get(&id),
         }
+    }
+
+    /// The current durable contents of the replica of any group that member `id` has.
+    pub fn replica(&mut self, id: NodeId, group: GroupId) -> Option<&DurableLog> {
+        if group == CONTROL_GROUP {
+            return self.log_of_member(id);
+        }
+        self.log_of_member(id);
+        let mut logs = self.shared_logs.values();
+        logs.find(|log| log.durable.id == id)?
+            .partitions
+            .get(&group)
+    }
+
+    /// The payload of a partition's entry, if any disk has it.
+    pub fn payload(&self, group: GroupId, entry: (Index, Term)) -> Option<Bytes> {
+        let mut logs = self.shared_logs.values();
+        logs.find_map(|log| log.partitions.get(&group)?.payloads.get(&entry).cloned())
     }
 
     /// What the node on `name` has lost if it starts as `id` with this term and last entry,
@@ -366,7 +416,7 @@ impl DurableLogs {
             return false;
         }
         let pages = disk(name).take_interrupted();
-        !pages.is_empty()
+        pages.first().is_some_and(|page| page.part == LOG)
             && self.log_of(name).is_some()
             && self
                 .logs

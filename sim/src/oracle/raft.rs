@@ -58,12 +58,17 @@ pub struct RaftChecker {
     configurations: BTreeMap<GroupId, Configurations>,
     /// Checks messages against the nodes' disks.
     pub durability: DurabilityChecker,
+    /// The applied entries of all partitions, as the disks have them.
+    payloads: Vec<bytes::Bytes>,
     /// Violations, in order.
     violations: Vec<Failure>,
 }
 
 impl RaftChecker {
     pub fn founded(&mut self, group: GroupId, voters: Vec<NodeId>) {
+        if self.abandoned.contains_key(&group) {
+            return;
+        }
         self.configurations
             .entry(group)
             .or_default()
@@ -75,6 +80,8 @@ impl RaftChecker {
     pub fn restored(&mut self, index: Index, voter: NodeId) {
         self.leaders.retain(|(group, _), _| *group == CONTROL_GROUP);
         self.applied.retain(|(group, _), _| *group == CONTROL_GROUP);
+        self.configurations
+            .retain(|group, _| *group == CONTROL_GROUP);
         let known = self.configurations.entry(CONTROL_GROUP).or_default();
         known.insert(index, vec![voter]);
     }
@@ -85,6 +92,7 @@ impl RaftChecker {
         self.applied
             .retain(|(other, index), _| *other != group || *index <= kept);
         self.leaders.retain(|(other, _), _| *other != group);
+        self.configurations.remove(&group);
         self.abandoned.insert(group, lost);
     }
 
@@ -92,6 +100,16 @@ impl RaftChecker {
         self.abandoned
             .get(&group)
             .is_some_and(|lost| lost.contains(&node))
+    }
+
+    /// Whether a partition has applied an entry with these bytes. A majority had it on disk.
+    pub fn is_durable(&self, bytes: &[u8]) -> bool {
+        let mut windows = self
+            .payloads
+            .iter()
+            .rev()
+            .flat_map(|payload| payload.windows(bytes.len()));
+        windows.any(|window| window[0] == bytes[0] && window == bytes)
     }
 
     /// All violations so far.
@@ -154,7 +172,7 @@ impl RaftChecker {
             } => self.check_vote(*group, node, *term, *candidate),
             // The reader must see each segment before the node deletes it. With TLS, nothing else
             // may ask for the disk of a learner or a follower until then.
-            Event::Persisted { group, .. } if *group == CONTROL_GROUP => {
+            Event::Persisted { .. } => {
                 self.durability.disks.log_of_member(node);
             }
             Event::Committed { group, index } => self.check_commit(node, *group, *index),
@@ -173,15 +191,15 @@ impl RaftChecker {
                 };
                 self.check_applied(node, *group, *index, what);
             }
-            // The disk reader knows only the control group.
             Event::MembershipChanged {
                 group,
                 index,
                 voters,
                 ..
-            } if *group == CONTROL_GROUP => {
+            } if !self.abandoned.contains_key(group) => {
                 let known = self.configurations.entry(*group).or_default();
-                if !known.contains_key(index)
+                if *group == CONTROL_GROUP
+                    && !known.contains_key(index)
                     && let Some((_, before)) = known.range(..index).next_back()
                 {
                     let new = voters.iter().filter(|id| !before.contains(id));
@@ -278,6 +296,10 @@ impl RaftChecker {
         let Some(first) = self.applied.get(&(group, index)).copied() else {
             self.applied.insert((group, index), what);
             self.check_durability(group, index, what.term);
+            if group != CONTROL_GROUP {
+                let payload = self.durability.disks.payload(group, (index, what.term));
+                self.payloads.extend(payload);
+            }
             return;
         };
         if (first.term, first.entry_hash) != (what.term, what.entry_hash) {
@@ -302,7 +324,7 @@ impl RaftChecker {
         let disks = &mut self.durability.disks;
         let mut holders = |voters: &[NodeId]| {
             let holds = |id: &&NodeId| {
-                let held = disks.log_of_member(**id);
+                let held = disks.replica(**id, group);
                 held.is_some_and(|held| held.holds(index, Some(term)))
             };
             voters.iter().filter(holds).count()
@@ -321,7 +343,7 @@ impl RaftChecker {
             let voters = voters.len();
             self.fail(failure!(
                 Majority,
-                "entry {index} was applied while only {held} of {voters} voters had it on disk"
+                "entry {index} was applied while only {held} of {voters} voters of {group} had it on disk"
             ));
         }
     }

@@ -321,6 +321,13 @@ impl Plan {
                 && !scenario.short
                 && may_have_streams(&steps)
                 && draw_apart("plan.streams", STREAMS);
+        steps.retain(|planned| streams || !planned.step.action.needs_streams());
+        // Such a manager lacks its partitions until the faults are over.
+        let rots =
+            |planned: &PlannedStep| matches!(planned.step.action, Action::PartitionLogRot { .. });
+        if steps.iter().any(rots) {
+            steps.retain(|planned| rots(planned) || !planned.is_destructive());
+        }
         let etcd = generated.keys.is_some() || workers == 0 && draw_extra("plan.etcd", ETCD, 2.0);
         let auth = machines
             || scenario.requires_auth()

@@ -292,6 +292,10 @@ impl Recorder {
             .founded(base::types::CONTROL_GROUP, voters);
     }
 
+    pub fn partition_founded(&self, group: base::types::GroupId, voters: Vec<NodeId>) {
+        self.lock().oracle.founded(group, voters);
+    }
+
     /// A restore has created a cluster whose log begins after `index`, with one voter.
     pub fn restored(&self, index: base::types::Index, voter: NodeId) {
         self.lock().oracle.restored(index, voter);
