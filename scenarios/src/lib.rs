@@ -476,7 +476,8 @@ impl Scenario {
         }
         let mut actions = self.step.iter().map(|step| &step.action);
         let needs_streams = !self.streams.is_empty() || actions.any(Action::needs_streams);
-        if needs_streams && !self.workload.streams && self.workload.generated.streams == 0.0 {
+        // A seed that draws no streams skips these steps.
+        if needs_streams && !self.workload.streams && !self.workload.generated.scales {
             return wrong("topics need Kafka clients: set workload.streams".to_owned());
         }
         let churns = |step: &Step| matches!(step.action, Action::GroupChurn { .. });

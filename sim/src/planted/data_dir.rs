@@ -10,13 +10,11 @@
 )]
 
 use base::knobs::Knobs;
-use base::types::{CONTROL_GROUP, GroupId, Index, NodeId, Term};
-use base::view::{Applied, Scan, View, Writes};
+use base::types::CONTROL_GROUP;
+use base::view::{Applied, Writes};
 use bytes::Bytes;
-use kv::command::Put;
 use prost::Message;
-use state::Batch;
-use state::command::{Command, Op};
+use state::command::Command;
 use std::path::{Path, PathBuf};
 use store::Store;
 use wal::{GroupLog, Record, Wal};

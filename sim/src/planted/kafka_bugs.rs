@@ -63,7 +63,7 @@ pub(super) static KAFKA_BUGS: [Bug; 9] = [
         description: "a new coordinator does not know the members of groups",
         injected_how: "proxy of Kafka clients: heartbeats get error 25 on a connection without a join",
         injection: Injection::Broker(BrokerBug::ForgottenMembers),
-        scenarios: &["short-streams"],
+        scenarios: &["short-streams", "streams-leader-crash"],
         checkers: &[Checker::Rebalances],
         crash_mode: None,
     },

@@ -21,8 +21,6 @@ use workloads::streams::{self, finish};
 
 /// How long a producer waits for a broker, before it asks another one for the leader.
 const BROKER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest time to read a partition at the end.
-const READ_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Users {
     cluster: Cluster,
@@ -106,8 +104,11 @@ impl Users {
         }
         let mut fetcher = Fetcher::new(self.kafka_client(), self.records.clone(), None);
         for place in layout.probed().map(place_of) {
-            let read = finish::read(&mut fetcher, &place, READ_MAX).await;
-            let found = BTreeSet::from_iter(read.iter().flat_map(|it| &it.records).map(|it| it.id));
+            let mut read = finish::FinalPartition::new(&place);
+            let attempt = async || Ok(read.read(&mut fetcher).await.ok_or("unreadable")?);
+            // Its records then count as missing.
+            crate::run::ending::eventually(attempt).await.ok();
+            let found = BTreeSet::from_iter(read.records.iter().map(|record| record.id));
             let history = self.records.edit();
             let mut due = history
                 .sent

@@ -228,7 +228,14 @@ impl StreamObserver {
 
     async fn wait_for_repair(&self, copy: &DiskReplica, is_whole: impl Fn() -> bool) {
         let (began, name, topic) = (self.recorder.now(), &copy.name, copy.topic.name());
-        while !is_whole() {
+        let has_moved = || {
+            self.partition(topic).is_some_and(|(_, now)| {
+                now.replicas
+                    .iter()
+                    .all(|id| self.name_of(*id).is_some_and(|other| other != *name))
+            })
+        };
+        while !is_whole() && !has_moved() {
             if self.recorder.now() - began > REPAIR_MAX {
                 return self.cluster.recorder.fail(format!(
                     "not_repaired: {name} has a damaged replica of {topic} after {REPAIR_MAX:?}"

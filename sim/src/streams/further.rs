@@ -54,7 +54,7 @@ impl StreamClients {
         for (number, topic) in (FIRST_BULK..).zip(wanted.bulk) {
             let (name, is_done) = (format!("producer{number}"), is_done());
             let value_bytes = self.rng.random_range(400..1_200);
-            let mut producer = self.producer(&name, number, value_bytes);
+            let mut producer = self.producer(&name, (number, true), value_bytes);
             self.spawn(&name, async move {
                 let place = TopicPartition::new(topic.name(), 0);
                 load::write_steadily(&mut producer, (&place, BULK_PAUSE), || {}, is_done).await;

@@ -6,7 +6,6 @@ use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;
 use crate::run::report::Report;
 use base::types::{GroupId, NodeId};
-use kafka::apis::METADATA;
 use kafka::messages::cluster::{MetadataRequest, MetadataResponse};
 use madsim::runtime::Handle;
 use madsim::task::JoinHandle;
@@ -29,8 +28,6 @@ use workloads::streams::producer::Producer;
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long these clients wait for an answer. Their timeouts are part of what is measured.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest wait after the faults for what a measure is about. Above all bounds.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Number of the probing producer.
 const PROBER: u32 = 20;
 
@@ -87,25 +84,25 @@ impl StreamObserver {
         state.is_some_and(|state| state.streams.partitions.values().any(is_moving))
     }
 
-    /// Waits for what the scenario expects after the faults, which ended at `calm`.
-    pub async fn finish(&self, calm: Duration) {
-        self.seen().calm = calm;
-        let is_late = || self.recorder.now() > calm + WAIT_MAX;
-        if self.expects(&["space_freed_ms"]) {
-            while !self.is_space_freed() && !is_late() {
-                time::sleep(PAUSE).await;
+    /// Whether that has happened after the faults which the scenario measures.
+    pub(super) fn settle(&self) -> Result<(), &'static str> {
+        let seen = &mut *self.seen();
+        if self.expects(&["space_freed_ms"]) && seen.space_freed.is_none() {
+            if !self.is_space_freed() {
+                return Err("retention frees no disk space");
             }
-            self.seen().space_freed = Some(self.recorder.now() - calm);
+            seen.space_freed = Some(self.recorder.now() - seen.calm);
         }
         let is_restored = |sample: &ReplicaSample| {
-            sample.at >= calm && sample.under_replicated + sample.moving == 0
+            sample.at >= seen.calm && sample.under_replicated + sample.moving == 0
         };
-        if self.expects(&["stray_replicas", "replicas_restored_ms"]) {
-            while !self.seen().replicas.last().is_some_and(is_restored) && !is_late() {
-                time::sleep(PAUSE).await;
-            }
+        if self.expects(&["stray_replicas", "replicas_restored_ms"])
+            && !seen.replicas.iter().any(is_restored)
+        {
+            return Err("partitions lack replicas");
         }
         self.is_finished.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Adds the expected measures to `report`. `faults` is the time with faults.
@@ -197,7 +194,7 @@ impl StreamObserver {
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let answer = client.call(&address(&leader), METADATA, &request).await;
+        let answer = client.call(&address(&leader), &request).await;
         let answer: MetadataResponse = answer.ok()?;
         let handle = self.cluster.handle(&leader)?;
         let (state, members) = (handle.cluster(), handle.status().members);

@@ -1,30 +1,27 @@
 //! An operator rebuilds the partitions that have only one replica left. Each must keep the records
 //! of that replica, accept new ones, and get equal copies again.
 
-use super::{StreamClients, WRITE_MAX, batches_on_disk};
+use super::{StreamClients, batches_on_disk};
 use crate::cluster::operator;
-use madsim::time;
-use std::time::Duration;
-use workloads::streams::finish;
+use crate::run::ending::eventually;
+use scenarios::{Failure, failure};
 use workloads::streams::history::TopicPartition;
 
 /// The topics that keep all their records.
 const TOPICS: [&str; 2] = ["replicated", "replaced"];
-/// Longer than it takes to fence a removed manager.
-const ACCEPTED_MAX: Duration = Duration::from_secs(90);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl StreamClients {
-    pub(super) async fn rebuild(&self) -> Result<(), String> {
-        let (mut producer, members) = (self.producer("rebuild-producer", 21, 0), self.members());
+    pub(super) async fn rebuild(&self) -> Result<(), Failure> {
+        let (mut producer, members) = (
+            self.producer("rebuild-producer", (21, true), 0),
+            self.members(),
+        );
         let topics = self.recorder.topics().into_iter();
         for topic in topics.filter(|topic| TOPICS.contains(&topic.name.as_str())) {
             let mut rebuilt = Vec::new();
             for number in 0..topic.partitions {
                 let place = TopicPartition::new(&topic.name, number);
-                let Some((group, partition)) = self.group_of(&place) else {
-                    continue;
-                };
+                let (group, partition) = self.group_of(&place)?;
                 let (left, lost): (Vec<_>, Vec<_>) = partition
                     .voters
                     .into_iter()
@@ -41,25 +38,27 @@ impl StreamClients {
                 self.request_rebuild(&topic.name).await?;
             }
             for (place, group, host, before) in rebuilt {
-                let written = finish::write(&mut producer, &place, WRITE_MAX).await;
-                written.ok_or_else(|| format!("{place} accepts no record"))?;
+                let has_recovered = async || {
+                    if self
+                        .group_of(&place)?
+                        .1
+                        .voters
+                        .iter()
+                        .filter(|id| members.contains_key(id))
+                        .count()
+                        < 3
+                        || !producer.produce(&place, 1).await
+                    {
+                        return Err(failure!("{place} lacks replicas, or accepts no record"));
+                    }
+                    Ok(())
+                };
+                eventually(has_recovered).await?;
                 let after = batches_on_disk(host, group, 0);
                 if !after.iter().take(before.len()).eq(&before) {
-                    return Err(format!("{place} has lost records of {host}"));
+                    return Err(failure!("{place} has lost records of {host}"));
                 }
-                let assigned = async {
-                    loop {
-                        match self.group_of(&place) {
-                            Some((_, partition)) if partition.voters.len() == 3 => {
-                                return partition.voters;
-                            }
-                            _ => time::sleep(RETRY_PAUSE).await,
-                        }
-                    }
-                };
-                let voters = time::timeout(ACCEPTED_MAX, assigned).await;
-                let voters = voters.map_err(|_| format!("{place} gets no new replicas"))?;
-                self.compare_copies(group, &voters, None).await?;
+                eventually(async || self.compare_copies(&place, 0)).await?;
                 self.cluster
                     .recorder
                     .sometimes("a partition was rebuilt from its last replica");
@@ -68,15 +67,12 @@ impl StreamClients {
         Ok(())
     }
 
-    async fn request_rebuild(&self, topic: &str) -> Result<(), String> {
+    async fn request_rebuild(&self, topic: &str) -> Result<(), Failure> {
         let line = format!("topic rebuild {topic} --lose-records");
-        let until = self.recorder.now() + ACCEPTED_MAX;
-        loop {
-            match operator::run(&self.cluster, &line).await {
-                (0, _) => return Ok(()),
-                (_, output) if self.recorder.now() > until => return Err(output),
-                _ => time::sleep(RETRY_PAUSE).await,
-            }
-        }
+        eventually(async || match operator::run(&self.cluster, &line).await {
+            (0, _) => Ok(()),
+            (_, output) => Err(output.into()),
+        })
+        .await
     }
 }

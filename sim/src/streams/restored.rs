@@ -37,7 +37,9 @@ impl StreamClients {
         cluster: &Cluster,
         done: &Arc<AtomicBool>,
     ) -> Self {
-        let mut clients = StreamClients::new(cluster, &cluster.manager_names());
+        let mut clients =
+            StreamClients::new(cluster, super::locator(cluster, cluster.manager_names()));
+        clients.mix.has_lone_member = false;
         let (mut admin, replicas) = (clients.admin(), clients.replicas());
         let second = names[clients.rng.random_range(0..names.len())];
         let is_single = second == Topic::Single.name();
@@ -49,7 +51,6 @@ impl StreamClients {
             admin.create(topic, None, &|| false).await;
         }
         clients.start_all(done);
-        clients.start_transactions(done);
         clients
     }
 
@@ -69,12 +70,13 @@ impl StreamClients {
     /// Checks all topics of the new cluster. `doubtful` lasts from the beginning of the backup
     /// until the old cluster has ended.
     pub async fn check_restored(&mut self, doubtful: Range<Knowledge>, report: &mut Report) {
-        let partitions = self.read_partitions(report).await;
-        for partition in &partitions {
+        self.recorder.edit().groups.clear();
+        let snapshot = self.take_snapshot().await;
+        for partition in &snapshot.partitions {
             self.check_reader(partition, doubtful.end.at);
         }
-        forget_lost(&mut self.recorder.edit(), &doubtful, &partitions);
-        self.judge(&partitions, report).await;
+        forget_lost(&mut self.recorder.edit(), &doubtful, &snapshot.partitions);
+        snapshot.judge(self, report);
     }
 
     /// New records get the offsets of lost ones. A consumer with leader epochs skips none of them.
@@ -95,7 +97,7 @@ impl StreamClients {
         });
         if let Some(record) = skipped {
             let place = &partition.place;
-            self.fail(failure!(
+            self.cluster.recorder.fail(failure!(
                 OldClients,
                 "old_client_misled: {place}: a consumer has skipped {record:?}"
             ));
@@ -142,6 +144,7 @@ fn forget_lost(
     }
     let offsets = before.transaction_offsets.len()..after.transaction_offsets.len();
     history.transaction_offsets.drain(offsets);
-    // This reader uses no leader epochs, so it may skip records.
-    history.committed_reads.clear();
+    history
+        .observations
+        .retain(|seen| seen.time.start > *time.end());
 }

@@ -4,11 +4,14 @@
 //! created again is another topic: what may have happened to either of them is not judged. A broker
 //! that is cut off serves a removed topic for a while; the leader epochs of its records show that.
 
+mod observations;
 #[cfg(test)]
 mod tests;
 
 use crate::streams::finish::{FinalPartition, FinalRecord};
-use crate::streams::history::{GroupOffset, RecordId, StreamHistory, Topic, TopicPartition};
+use crate::streams::history::{
+    GroupOffset, RecordId, StreamHistory, TRIMMED, Topic, TopicPartition,
+};
 use scenarios::{Checker, Failure, failure};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +22,7 @@ const FINDINGS_MAX: usize = 3;
 /// with the name of its rule.
 pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Failure> {
     let wrong = history.wrong.iter().take(FINDINGS_MAX);
-    let mut found: Vec<_> = wrong
-        .map(|what| failure!(BrokerAnswers, "wrong_answers: {what}"))
-        .collect();
+    let mut found: Vec<_> = wrong.cloned().collect();
     found.extend(losses(history));
     let count = history.needless_rebalances.len();
     let first = history.needless_rebalances.first();
@@ -29,6 +30,7 @@ pub fn streams(history: &StreamHistory, partitions: &[FinalPartition]) -> Vec<Fa
         first.map(|what| failure!(Rebalances, "needless_rebalances: {count}, first: {what}")),
     );
     for partition in partitions {
+        found.extend(observations::check(history, partition));
         let name = &partition.place.topic;
         let mut topics = history.topics.iter();
         let Some(topic) = topics.find(|topic| topic.name == *name && topic.removed.is_none())
@@ -288,6 +290,9 @@ impl Judged<'_> {
     fn retention(&self) -> Vec<String> {
         let (start, bytes) = (self.partition.start, self.partition.bytes);
         match self.topic.retention_bytes {
+            _ if self.topic.name == TRIMMED && start > self.history.trimmed => {
+                vec![format!("nobody has deleted the records before {start}")]
+            }
             None if start > 0 => vec![format!("it begins at {start} without retention")],
             Some(kept) if start > 0 && bytes < kept => {
                 vec![format!(

@@ -11,12 +11,6 @@ pub fn transactions(history: &StreamHistory, partitions: &[Vec<RecordId>]) -> Re
         for id in records {
             visible.entry(*id).or_default().push(partition);
         }
-        let earlier = history.committed_reads.get(&partition);
-        if earlier.is_some_and(|earlier| !records.starts_with(earlier)) {
-            return Err(format!(
-                "a reader of partition {partition} got other records than are committed at the end"
-            ));
-        }
     }
     for (id, sent) in &history.transactions {
         let found = visible.get(id).map_or(&[][..], Vec::as_slice);
@@ -72,7 +66,5 @@ mod tests {
         assert!(!passes(&history, &[0, 0], &[0]) && !passes(&history, &[0, 1], &[0, 1]));
         history.transaction_offsets.push((id(3), Some(0)));
         assert!(passes(&history, &[0], &[0]) && !passes(&history, &[0, 2], &[0, 2]));
-        history.committed_reads.insert(0, vec![id(0), id(1)]);
-        assert!(!passes(&history, &[0], &[0]));
     }
 }

@@ -1,18 +1,9 @@
 //! Creates topics, and removes and creates one of them again and again.
 
 use super::client::{Client, error};
-use super::history::{AGING, AGING_RETENTION, COMPACTED, RESIZED, StreamRecorder, TIERED, Topic};
+use super::history::*;
+use super::requests::{self, *};
 use crate::salt::Salted;
-use kafka::apis::{ALTER_REASSIGNMENTS, CREATE_TOPICS, DELETE_TOPICS, METADATA};
-use kafka::messages::admin::{
-    ConfigValue, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
-    DeleteTopicsResponse, NewTopic, TopicToDelete,
-};
-use kafka::messages::cluster::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use kafka::messages::replicas::{
-    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignPartition,
-    ReassignTopic,
-};
 use rand::Rng;
 use rand::seq::SliceRandom;
 use std::time::Duration;
@@ -20,37 +11,22 @@ use stream::ErrorCode;
 
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Number of topics in a short run.
-const SHORT_TOPICS: usize = 3;
-/// Name of the topic that is removed and created again.
-pub(super) const REPLACED: &str = "replaced";
 /// Settings of the compacted topic. Reading it at the end takes less time than tombstones stay.
 const COMPACTION: [(&str, &str); 2] = [
     ("cleanup.policy", "compact"),
     ("delete.retention.ms", "6000"),
 ];
-const REMOTE_STORAGE: [(&str, &str); 2] = [
+pub(super) const REMOTE_STORAGE: [(&str, &str); 2] = [
     ("remote.storage.enable", "true"),
     ("local.retention.bytes", "0"),
 ];
 
-/// Settings that change no result for clients. In short runs, each topic draws some of them.
-const DRAWN: [(&str, &str); 3] = [
-    ("segment.ms", "300"),
-    ("max.compaction.lag.ms", "500"),
-    ("message.timestamp.type", "LogAppendTime"),
-];
+/// Settings that change no result for clients. In generated runs, each topic draws some of them.
+const DRAWN: [(&str, &str); 2] = [("segment.ms", "300"), ("max.compaction.lag.ms", "500")];
 
 /// Lets a topic accept records while the clock of its leader is far behind.
 pub(super) fn any_time() -> ConfigValue {
     config(("message.timestamp.after.max.ms", &i64::MAX.to_string()))
-}
-
-fn config((name, value): (&str, &str)) -> ConfigValue {
-    ConfigValue {
-        name: name.to_owned(),
-        value: Some(value.to_owned()),
-    }
 }
 
 pub struct Admin {
@@ -61,37 +37,25 @@ pub struct Admin {
     pub replicas: i16,
     /// `retention.bytes` of the topic that has it.
     pub retention_bytes: u64,
-    /// Above 1, only some of the topics are created, and the replaced one lives much shorter.
+    /// Above 1, the replaced topic lives much shorter.
     pub speedup: u32,
 }
 
 impl Admin {
-    /// Creates the topics, and changes them until `is_done`.
-    pub async fn run(&mut self, is_done: impl Fn() -> bool) {
-        let (partitions, retention) = (self.rng.random_range(1..=3), self.retention_bytes);
-        let mut topics = vec![
-            ("replicated", partitions, self.replicas, None),
-            ("single", 1, 1, None),
-            (REPLACED, 1, self.replicas, None),
-            ("short", 1, self.replicas, Some(retention)),
-            (COMPACTED, 1, self.replicas, None),
-            (TIERED, 1, self.replicas, None),
-        ];
-        if self.speedup > 1 {
-            topics.extend([
-                (AGING, 1, self.replicas, Some(0)),
-                (RESIZED, 1, self.replicas, None),
-            ]);
-            // A short run would spend half of its time on creating them all.
-            topics[1..].shuffle(&mut self.rng);
-            topics.truncate(SHORT_TOPICS);
-        }
-        let replaces = topics.iter().any(|(name, ..)| *name == REPLACED);
-        let resizes = topics.iter().any(|(name, ..)| *name == RESIZED);
-        for (name, partitions, replicas, retention) in topics {
+    /// Creates the topics, and changes them until `is_done`. Only the first has several partitions.
+    pub async fn run(&mut self, names: &[&str], mut partitions: i32, is_done: impl Fn() -> bool) {
+        for name in names {
+            let retention = match *name {
+                "short" => Some(self.retention_bytes),
+                AGING | TRIMMED => Some(0),
+                _ => None,
+            };
+            let replicas = if *name == "single" { 1 } else { self.replicas };
             self.create((name, partitions, replicas), retention, &is_done)
                 .await;
+            partitions = 1;
         }
+        let (replaces, resizes) = (names.contains(&REPLACED), names.contains(&RESIZED));
         while resizes && !is_done() {
             self.resize().await;
             if replaces {
@@ -124,13 +88,24 @@ impl Admin {
                 "retention.ms",
                 &AGING_RETENTION.as_millis().to_string(),
             ))],
+            _ if name == TRIMMED => Vec::from_iter(
+                REMOTE_STORAGE
+                    .map(config)
+                    .into_iter()
+                    .take(self.rng.random_range(0..3)),
+            ),
             Some(bytes) => vec![config(("retention.bytes", &bytes.to_string()))],
             None if name == COMPACTED => COMPACTION.map(config).into(),
             None if name == TIERED => REMOTE_STORAGE.map(config).into(),
             None => Vec::new(),
         };
         configs.push(any_time());
-        if self.speedup > 1 {
+        // Records for the earlier topic of a name may arrive in the later one.
+        let has_append_time =
+            self.client.is_varied && name != REPLACED && self.rng.random_bool(0.25);
+        configs
+            .extend(has_append_time.then(|| config(("message.timestamp.type", "LogAppendTime"))));
+        if self.client.is_varied {
             configs.extend(
                 DRAWN
                     .into_iter()
@@ -138,17 +113,7 @@ impl Admin {
                     .map(config),
             );
         }
-        let request = CreateTopicsRequest {
-            topics: vec![NewTopic {
-                name: name.to_owned(),
-                num_partitions: partitions,
-                replication_factor: replicas,
-                configs,
-                ..NewTopic::default()
-            }],
-            timeout_ms: 10_000,
-            ..CreateTopicsRequest::default()
-        };
+        let request = requests::create_topic(name, (partitions, replicas), configs);
         let began = self.recorder.now();
         while !is_done() {
             if let Some(first_epochs) = self.try_create(&request).await {
@@ -157,6 +122,7 @@ impl Admin {
                     name: name.to_owned(),
                     partitions,
                     retention_bytes,
+                    has_append_time,
                     first_epochs,
                     created,
                     removed: None,
@@ -170,7 +136,7 @@ impl Admin {
     /// Returns the first leader epoch of each partition, if the topic exists now.
     async fn try_create(&mut self, request: &CreateTopicsRequest) -> Option<Vec<i32>> {
         let address = self.any_broker().await?;
-        let created = self.client.call(&address, CREATE_TOPICS, request).await;
+        let created = self.client.call(&address, request).await;
         let created: CreateTopicsResponse = created.ok()?;
         // An attempt without an answer may have created it.
         match error(created.topics[0].error_code) {
@@ -178,13 +144,8 @@ impl Admin {
             Some(_) => return None,
         }
         // This broker knows the new topic. Others may still know an earlier one of the name.
-        let name = created.topics[0].name.clone();
-        let wanted = MetadataRequest {
-            topics: Some(vec![MetadataRequestTopic::named(&name)]),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        };
-        let known = self.client.call(&address, METADATA, &wanted).await;
+        let wanted = requests::metadata(&[&created.topics[0].name]);
+        let known = self.client.call(&address, &wanted).await;
         let known: MetadataResponse = known.ok()?;
         let partitions = known.topics[0].partitions.iter();
         // Without a leader, it is the last epoch of the earlier topic.
@@ -202,14 +163,7 @@ impl Admin {
         if let Some(topic) = self.recorder.edit().topics.iter_mut().find(is_it) {
             topic.removed = Some(now);
         }
-        let request = DeleteTopicsRequest {
-            topics: vec![TopicToDelete {
-                name: Some(name.to_owned()),
-                ..TopicToDelete::default()
-            }],
-            topic_names: Vec::new(),
-            timeout_ms: 10_000,
-        };
+        let request = requests::delete_topic(name);
         let address = loop {
             match self.any_broker().await {
                 Some(address) => break address,
@@ -217,7 +171,7 @@ impl Admin {
                 None => self.client.clock.sleep(RETRY_PAUSE).await,
             }
         };
-        let removed = self.client.call(&address, DELETE_TOPICS, &request).await;
+        let removed = self.client.call(&address, &request).await;
         let removed: Option<DeleteTopicsResponse> = removed.ok();
         let code = removed.map(|removed| removed.responses[0].error_code);
         code == Some(0) && !is_done()
@@ -230,21 +184,8 @@ impl Admin {
         ids.shuffle(&mut self.rng);
         let address = self.client.broker(*ids.last()?)?;
         ids.truncate(self.rng.random_range(0..=3));
-        let partitions = vec![ReassignPartition {
-            partition_index: 0,
-            replicas: (!ids.is_empty()).then_some(ids),
-        }];
-        let request = AlterPartitionReassignmentsRequest {
-            topics: vec![ReassignTopic {
-                name: RESIZED.to_owned(),
-                partitions,
-            }],
-            ..AlterPartitionReassignmentsRequest::default()
-        };
-        let answer = self
-            .client
-            .call(&address, ALTER_REASSIGNMENTS, &request)
-            .await;
+        let request = requests::reassign(RESIZED, (!ids.is_empty()).then_some(ids));
+        let answer = self.client.call(&address, &request).await;
         let answer: AlterPartitionReassignmentsResponse = answer.ok()?;
         let is_accepted = answer.responses[0].partitions[0].error_code == 0;
         is_accepted.then(|| self.recorder.sometimes("a partition was reassigned"))

@@ -4,15 +4,14 @@
 //! that are older than what it knows, and asks again after every error.
 
 use super::history::TopicPartition;
+use super::requests::{self, *};
+use crate::reporter::{Protocol, SharedReporter};
 use bytes::Bytes;
-use kafka::apis::{
-    API_VERSIONS, Api, FETCH, METADATA, OFFSET_COMMIT, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE,
-    SASL_HANDSHAKE, TXN_OFFSET_COMMIT,
-};
-use kafka::messages::cluster::*;
+use kafka::apis::*;
 use kafka::wire::{Reader, Wire, Writer};
+use rand::Rng;
 use rt::{Clock, Env, Net, Stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use stream::ErrorCode;
@@ -25,6 +24,16 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Port of the listener for Kafka clients.
 pub const PORT: u16 = 9092;
+
+/// A fault may wait for the response to one of these.
+const WRITES: [i16; 6] = [
+    PRODUCE,
+    OFFSET_COMMIT,
+    TXN_OFFSET_COMMIT,
+    END_TXN,
+    SYNC_GROUP,
+    DELETE_RECORDS,
+];
 
 /// What a client is configured with.
 pub struct Bootstrap {
@@ -51,9 +60,10 @@ pub struct Leader {
 
 struct Connection {
     stream: Stream,
-    /// Number of the last request, and of the last answer.
+    /// Correlation id of the last request.
     sent: i32,
-    received: i32,
+    /// Correlation id and version of the requests that wait for a response.
+    waiting: VecDeque<(i32, i16)>,
 }
 
 pub struct Client {
@@ -66,10 +76,11 @@ pub struct Client {
     turn: usize,
     /// Longest wait for an answer.
     pub timeout: Duration,
-    /// Whether it writes and reads records by the ids of topics, and not by their names.
-    pub uses_ids: bool,
-    /// The same for committed offsets.
-    pub commits_by_id: bool,
+    pub reporter: Option<SharedReporter>,
+    /// Whether the client belongs to a generated run, and so draws optional fields.
+    pub is_varied: bool,
+    /// By key. Other requests have the newest version.
+    pub versions: BTreeMap<i16, i16>,
     brokers: BTreeMap<i32, String>,
     connections: BTreeMap<String, Connection>,
     leaders: BTreeMap<TopicPartition, Leader>,
@@ -84,8 +95,16 @@ impl Client {
             tls: Tls::new(env.clock.clone(), Arc::new(|_: &_| false)),
             locator,
             turn: 0,
-            uses_ids: false,
-            commits_by_id: false,
+            reporter: None,
+            is_varied: false,
+            // The last ones without the ids of topics.
+            versions: [
+                (PRODUCE, 12),
+                (FETCH, 12),
+                (OFFSET_COMMIT, 9),
+                (OFFSET_FETCH, 9),
+            ]
+            .into(),
             timeout,
             brokers: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -93,53 +112,79 @@ impl Client {
         }
     }
 
-    /// Sends a request in the newest version, and waits for the answer.
-    pub async fn call<A: Wire>(
-        &mut self,
-        address: &str,
-        key: i16,
-        request: &impl Wire,
-    ) -> Result<A, NoAnswer> {
-        self.send(address, key, request).await?;
-        self.receive(address, key).await
+    /// Draws the version of each request.
+    pub fn vary(&mut self, rng: &mut impl Rng) {
+        self.is_varied = true;
+        for api in APIS {
+            let version = rng.random_range(api.oldest..=api.max + 1);
+            self.versions.insert(api.key, version.min(api.max));
+        }
     }
 
-    /// Sends a request without waiting for the answer.
-    pub async fn send(
+    /// Limits the version of a request to those with the fields that the caller needs.
+    pub fn require(&mut self, key: i16, versions: std::ops::RangeInclusive<i16>) {
+        self.versions.insert(
+            key,
+            self.version(key).clamp(*versions.start(), *versions.end()),
+        );
+    }
+
+    pub fn version(&self, key: i16) -> i16 {
+        self.versions.get(&key).copied().unwrap_or(api(key).max)
+    }
+
+    pub async fn call<R: Request>(
         &mut self,
         address: &str,
-        key: i16,
-        request: &impl Wire,
-    ) -> Result<(), NoAnswer> {
+        request: &R,
+    ) -> Result<R::Response, NoAnswer> {
+        self.send(address, request).await?;
+        self.receive::<R>(address).await
+    }
+
+    /// Sends a request without waiting for the response.
+    pub async fn send(&mut self, address: &str, request: &impl Request) -> Result<(), NoAnswer> {
         let (clock, timeout) = (self.clock.clone(), self.timeout);
-        let sending = self.try_send(address, key, request);
+        let sending = async {
+            if !self.is_connected(address) {
+                Box::pin(self.connect(address)).await?;
+            }
+            self.write(address, request).await
+        };
         let sent = clock.timeout(timeout, sending).await;
         self.keep_connection(address, sent.ok().flatten())
     }
 
-    /// The answer to the oldest request without one.
-    pub async fn receive<A: Wire>(&mut self, address: &str, key: i16) -> Result<A, NoAnswer> {
-        let (clock, timeout) = (self.clock.clone(), self.timeout);
-        let version = self.version(key);
-        let received = match self.connections.get_mut(address) {
-            Some(connection) => {
-                clock
-                    .timeout(timeout, receive(connection, key, version))
-                    .await
-            }
-            None => return Err(NoAnswer),
-        };
-        self.keep_connection(address, received.ok().flatten())
+    /// The last request had `acks=0`.
+    pub fn expect_no_response(&mut self, address: &str) {
+        if let Some(connection) = self.connections.get_mut(address) {
+            connection.waiting.pop_back();
+        }
     }
 
-    fn version(&self, key: i16) -> i16 {
-        match key {
-            PRODUCE | FETCH if !self.uses_ids => 12,
-            OFFSET_COMMIT | OFFSET_FETCH if !self.commits_by_id => 9,
-            // As real clients do, unless a broker announces a new epoch for each transaction.
-            TXN_OFFSET_COMMIT => 4,
-            _ => Api::find(key).map_or(0, |api| api.max),
+    /// The response to the oldest request without one.
+    pub async fn receive<R: Request>(&mut self, address: &str) -> Result<R::Response, NoAnswer> {
+        let connection = self.connections.get_mut(address).ok_or(NoAnswer)?;
+        let received = self
+            .clock
+            .timeout(self.timeout, connection.read(R::KEY))
+            .await;
+        let mut reader = self.keep_connection(address, received.ok().flatten())?;
+        let name = api(R::KEY).name;
+        let response = R::Response::read(&mut reader)
+            .unwrap_or_else(|error| panic!("a response to {name}: {error}"));
+        assert_eq!(reader.remaining(), 0, "bytes follow a response to {name}");
+        if let Some(reporter) = &self.reporter {
+            let code = error(response.error_code());
+            reporter.exercised(Protocol::Kafka, name, code.is_none());
+            reporter.log(&self.name, &|| {
+                format!("{name} v{} at {address}: error {code:?}", reader.version)
+            });
+            if code.is_none() && WRITES.contains(&R::KEY) {
+                reporter.acknowledged(address);
+            }
         }
+        Ok(response)
     }
 
     /// The id that came with the leader of a partition.
@@ -157,67 +202,93 @@ impl Client {
         result.ok_or(NoAnswer)
     }
 
-    async fn try_send(&mut self, address: &str, key: i16, request: &impl Wire) -> Option<()> {
-        if !self.connections.contains_key(address) {
-            let connection = self.connect(address).await?;
-            self.connections.insert(address.to_owned(), connection);
-        }
-        let version = self.version(key);
+    async fn write<R: Request>(&mut self, address: &str, request: &R) -> Option<()> {
+        let version = self.version(R::KEY);
         let connection = self.connections.get_mut(address)?;
-        send(connection, &self.name, key, version, request).await
+        connection.sent += 1;
+        connection.waiting.push_back((connection.sent, version));
+        let mut out = Writer::new(version, false);
+        0_i32.write(&mut out);
+        R::KEY.write(&mut out);
+        version.write(&mut out);
+        connection.sent.write(&mut out);
+        self.name.write(&mut out);
+        out.is_flexible = api(R::KEY).is_flexible(version);
+        out.no_tags();
+        request.write(&mut out);
+        let length = i32::try_from(out.bytes.len() - 4).ok()?;
+        out.bytes[..4].copy_from_slice(&length.to_be_bytes());
+        connection.stream.write_all(&out.bytes).await.ok()?;
+        connection.stream.flush().await.ok()
     }
 
-    async fn connect(&mut self, address: &str) -> Option<Connection> {
+    async fn connect(&mut self, address: &str) -> Option<()> {
         let options = (self.locator)().options;
         let mut stream = self.net.connect(address).await.ok()?;
         if let Some(authority) = options.authority {
-            (stream, _) = self
-                .tls
-                .connect(stream, Expected::Authority(authority))
-                .await
-                .ok()?;
+            let expected = Expected::Authority(authority);
+            (stream, _) = self.tls.connect(stream, expected).await.ok()?;
         }
-        let mut connection = Connection {
+        let connection = Connection {
             stream,
             sent: 0,
-            received: 0,
+            waiting: VecDeque::new(),
         };
+        self.connections.insert(address.to_owned(), connection);
         let Some(key) = options.authority.and(options.api_key) else {
-            return Some(connection);
+            return Some(());
         };
         let id = key
             .0
             .strip_prefix("swk-")
             .and_then(|rest| rest.split('-').next());
-        let handshake = SaslHandshakeRequest {
-            mechanism: "PLAIN".to_owned(),
-        };
         let auth_bytes = format!("\0{}\0{}", id.unwrap_or("root"), key.0).into();
-        let login = SaslAuthenticateRequest { auth_bytes };
-        send(&mut connection, &self.name, SASL_HANDSHAKE, 1, &handshake).await?;
-        send(&mut connection, &self.name, SASL_AUTHENTICATE, 2, &login).await?;
-        receive::<SaslHandshakeResponse>(&mut connection, SASL_HANDSHAKE, 1).await?;
-        let response: SaslAuthenticateResponse =
-            receive(&mut connection, SASL_AUTHENTICATE, 2).await?;
-        (response.error_code == 0).then_some(connection)
+        let handshake = message!(SaslHandshakeRequest, mechanism: "PLAIN".into());
+        self.require(SASL_HANDSHAKE, 1..=1);
+        self.write(address, &handshake).await?;
+        self.write(address, &SaslAuthenticateRequest { auth_bytes })
+            .await?;
+        self.receive::<SaslHandshakeRequest>(address).await.ok()?;
+        let login = self.receive::<SaslAuthenticateRequest>(address).await;
+        (login.ok()?.error_code == 0).then_some(())
+    }
+
+    /// The brokers, in turn.
+    pub fn next_broker(&mut self) -> String {
+        let mut known = Vec::from_iter(self.brokers.values().cloned());
+        // Other addresses of the same brokers would cost further handshakes.
+        if self.connections.is_empty() || known.len() < 3 {
+            let hosts = (self.locator)().hosts;
+            known.extend(hosts.iter().map(|host| format!("{host}:{PORT}")));
+        }
+        self.turn += 1;
+        known.swap_remove(self.turn % known.len())
+    }
+
+    /// The address of the coordinator of a group (type 0) or of a transactional id (1).
+    pub async fn coordinator(&mut self, key_type: i8, key: &str) -> Option<String> {
+        if self.brokers.is_empty() {
+            self.refresh(&[]).await.ok()?;
+        }
+        self.require(FIND_COORDINATOR, key_type.into()..=i16::MAX);
+        let (address, request) = (
+            self.next_broker(),
+            requests::find_coordinator(key_type, key),
+        );
+        let mut found = self.call(&address, &request).await.ok()?;
+        let (node, host, port) = match found.coordinators.pop() {
+            Some(found) => (found.node_id, found.host, found.port),
+            None => (found.node_id, found.host, found.port),
+        };
+        (node >= 0).then(|| format!("{host}:{port}"))
     }
 
     /// Asks the next broker for the leaders of these topics, or of all topics for none.
     pub async fn refresh(&mut self, topics: &[String]) -> Result<MetadataResponse, NoAnswer> {
-        let seeds = (self.locator)()
-            .hosts
-            .into_iter()
-            .map(|host| format!("{host}:{PORT}"));
-        let known = Vec::from_iter(self.brokers.values().cloned().chain(seeds));
-        self.turn += 1;
-        let address = known[self.turn % known.len()].clone();
-        let names = topics.iter().map(|name| MetadataRequestTopic::named(name));
-        let request = MetadataRequest {
-            topics: (!topics.is_empty()).then(|| names.collect()),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        };
-        let answer: MetadataResponse = self.call(&address, METADATA, &request).await?;
+        // With leader epochs and the ids of topics.
+        self.require(METADATA, 10..=i16::MAX);
+        let address = self.next_broker();
+        let answer = self.call(&address, &requests::metadata(topics)).await?;
         let brokers = answer.brokers.iter();
         self.brokers = brokers
             .map(|broker| (broker.node_id, format!("{}:{}", broker.host, broker.port)))
@@ -253,7 +324,7 @@ impl Client {
         self.known_leader(place)
     }
 
-    fn known_leader(&self, place: &TopicPartition) -> Option<(String, i32)> {
+    pub fn known_leader(&self, place: &TopicPartition) -> Option<(String, i32)> {
         let leader = self.leaders.get(place)?;
         let address = self.brokers.get(&leader.node?)?;
         Some((address.clone(), leader.epoch))
@@ -266,6 +337,10 @@ impl Client {
         }
     }
 
+    pub fn disconnect(&mut self) {
+        self.connections.clear();
+    }
+
     pub fn is_connected(&self, address: &str) -> bool {
         self.connections.contains_key(address)
     }
@@ -276,49 +351,48 @@ impl Client {
     }
 }
 
-async fn send(
-    connection: &mut Connection,
-    name: &str,
-    key: i16,
-    version: i16,
-    request: &impl Wire,
-) -> Option<()> {
-    connection.sent += 1;
-    let mut out = Writer::new(version, false);
-    0_i32.write(&mut out);
-    key.write(&mut out);
-    version.write(&mut out);
-    connection.sent.write(&mut out);
-    name.to_owned().write(&mut out);
-    out.is_flexible = Api::find(key)?.is_flexible(version);
-    out.no_tags();
-    request.write(&mut out);
-    let length = i32::try_from(out.bytes.len() - 4).ok()?;
-    out.bytes[..4].copy_from_slice(&length.to_be_bytes());
-    connection.stream.write_all(&out.bytes).await.ok()?;
-    connection.stream.flush().await.ok()
+impl Connection {
+    /// The next response, behind its header.
+    async fn read(&mut self, key: i16) -> Option<Reader> {
+        let length = usize::try_from(self.stream.read_i32().await.ok()?).ok();
+        let mut bytes = vec![0; length.filter(|length| *length <= ANSWER_BYTES_MAX)?];
+        self.stream.read_exact(&mut bytes).await.ok()?;
+        let (number, version) = self.waiting.pop_front()?;
+        let mut reader = Reader::new(Bytes::from(bytes), version, api(key).is_flexible(version));
+        assert_eq!(i32::read(&mut reader), Ok(number), "responses are in order");
+        if key != API_VERSIONS {
+            reader.skip_tags().ok()?;
+        }
+        Some(reader)
+    }
 }
 
-async fn receive<A: Wire>(connection: &mut Connection, key: i16, version: i16) -> Option<A> {
-    let length = connection.stream.read_i32().await.ok()?;
-    let length = usize::try_from(length).ok()?;
-    if length > ANSWER_BYTES_MAX {
-        return None;
-    }
-    let mut bytes = vec![0; length];
-    connection.stream.read_exact(&mut bytes).await.ok()?;
-    let api = Api::find(key)?;
-    let mut reader = Reader::new(Bytes::from(bytes), version, api.is_flexible(version));
-    connection.received += 1;
-    let number = i32::read(&mut reader).ok()?;
-    assert_eq!(number, connection.received, "answers are in order");
-    if key != API_VERSIONS {
-        reader.skip_tags().ok()?;
-    }
-    let answer = A::read(&mut reader);
-    let answer = answer.unwrap_or_else(|error| panic!("an answer to request {key}: {error}"));
-    assert_eq!(reader.remaining(), 0, "bytes follow an answer");
-    Some(answer)
+fn api(key: i16) -> &'static Api {
+    Api::find(key).expect("the keys come from this table")
+}
+
+/// Whether a fault, or a broker that lags, explains this error for any request. The outcome of a
+/// write is then unknown.
+pub fn is_transient(code: ErrorCode) -> bool {
+    use ErrorCode::*;
+    matches!(
+        code,
+        UnknownTopicOrPartition
+            | UnknownTopicId
+            | LeaderNotAvailable
+            | NotLeaderOrFollower
+            | FencedLeaderEpoch
+            | UnknownLeaderEpoch
+            | RequestTimedOut
+            | ReplicaNotAvailable
+            | NotEnoughReplicas
+            | KafkaStorageError
+            | NetworkException
+            | CoordinatorLoadInProgress
+            | CoordinatorNotAvailable
+            | NotCoordinator
+            | ConcurrentTransactions
+    )
 }
 
 /// The error in an answer; none for 0.

@@ -1,19 +1,21 @@
-//! The end of a run: each partition must accept a record, and is read completely.
+//! The end of a run: each partition must accept a record, and is read completely. Each function is
+//! one attempt.
 
-use super::fetch::{Fetcher, Position};
+use super::fetch::{Fetcher, checked_fetch};
 use super::history::{AGING_RETENTION, RecordId, TopicPartition};
 use super::producer::Producer;
+use super::requests::{self, *};
+use scenarios::Checker;
 use std::time::Duration;
+use stream::ErrorCode;
+use stream_log::batch::Header;
 
-/// Pause between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// A record at the end of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FinalRecord {
     pub offset: i64,
     pub leader_epoch: i32,
     pub id: RecordId,
+    pub timestamp: i64,
 }
 
 /// A partition at the end of a run.
@@ -24,117 +26,121 @@ pub struct FinalPartition {
     pub end: i64,
     /// Bytes of all batches.
     pub bytes: u64,
+    /// Those that a reader of committed records gets.
     pub records: Vec<FinalRecord>,
+    /// Each with whether it is the marker of an abort.
+    pub batches: Vec<(Header, bool)>,
 }
 
-/// Writes a record, with retries. Returns how long that took; none if it took longer than
-/// `longest`.
+impl FinalPartition {
+    pub fn new(place: &TopicPartition) -> Self {
+        FinalPartition {
+            place: place.clone(),
+            start: 0,
+            end: 0,
+            bytes: 0,
+            records: Vec::new(),
+            batches: Vec::new(),
+        }
+    }
+
+    /// Reads on. None unless it reaches the end, so that no transaction is open.
+    pub async fn read(&mut self, fetcher: &mut Fetcher) -> Option<()> {
+        let place = &self.place.clone();
+        // Since the last attempt, the tombstone of a key that was read may have been removed.
+        if place.is_compacted() {
+            *self = FinalPartition::new(place);
+        }
+        loop {
+            let Fetcher {
+                client, recorder, ..
+            } = fetcher;
+            let (address, epoch) = client.leader(place).await?;
+            let mut request = requests::fetch((place, client.topic_id(place)), self.end, epoch);
+            request.isolation_level = 1;
+            let fetched = checked_fetch(client, recorder, &address, request)
+                .await
+                .pop()?;
+            let response = &fetched.response;
+            if response.error_code == ErrorCode::OffsetOutOfRange.number() {
+                let start = fetcher
+                    .find(place, -2)
+                    .await
+                    .filter(|start| *start != self.end)?;
+                *self = FinalPartition::new(place);
+                self.end = start;
+                continue;
+            }
+            self.records.extend(fetched.records);
+            for batch in &fetched.batches {
+                self.end = batch.header.next_offset();
+                self.bytes += batch.header.bytes as u64;
+                self.batches.push((batch.header, batch.is_abort));
+            }
+            if self.end == response.high_watermark {
+                self.start = response.log_start_offset;
+                return Some(());
+            }
+            fetched.batches.first()?;
+        }
+    }
+}
+
+/// Writes a record, which must wake a consumer that waits at the end of the partition.
 pub async fn write(
     producer: &mut Producer,
-    place: &TopicPartition,
-    longest: Duration,
-) -> Option<Duration> {
-    let began = producer.recorder.now();
-    loop {
-        let is_written = producer.produce(place, 1).await;
-        let took = producer.recorder.now() - began;
-        if took > longest {
-            return None;
-        }
-        if is_written {
-            return Some(took);
-        }
-        producer.client.clock.sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Waits until the records of a partition that are older than [`AGING_RETENTION`] now are gone,
-/// while it gets new ones. No younger record may be gone. All clocks must agree.
-pub async fn await_expiry(
-    producer: &mut Producer,
     fetcher: &mut Fetcher,
     place: &TopicPartition,
-    longest: Duration,
-) -> Result<(), String> {
-    let recorder = fetcher.recorder.clone();
-    let began = recorder.now();
-    loop {
-        let (start, now) = (fetcher.find(place, -2).await, recorder.now());
-        let mut late = None;
-        for sent in recorder
-            .edit()
-            .sent
-            .values()
-            .filter(|sent| sent.place == *place)
-        {
-            let Some((offset, acknowledged)) = sent.offset.zip(sent.acknowledged) else {
-                continue;
-            };
-            let (is_gone, age) = (start.is_some_and(|start| offset < start), now - sent.began);
-            if is_gone && age < AGING_RETENTION {
-                return Err(format!("record {offset} is gone after {age:?}"));
-            }
-            if !is_gone && acknowledged + AGING_RETENTION < began {
-                late = Some(format!("record {offset} is still there after {age:?}"));
-            }
-        }
-        match late {
-            None => return Ok(()),
-            Some(late) if now - began > longest => return Err(late),
-            Some(_) => _ = producer.produce(place, 1).await,
-        }
-        fetcher.client.clock.sleep(2 * RETRY_PAUSE).await;
+) -> Option<()> {
+    let (end, client) = (fetcher.find(place, -1).await?, &mut fetcher.client);
+    let (address, _) = client.leader(place).await?;
+    let mut request = requests::fetch((place, client.topic_id(place)), end, -1);
+    request.max_wait_ms = 2 * client.timeout.as_millis() as i32;
+    client.send(&address, &request).await.ok()?;
+    if !producer.produce(place, 1).await {
+        client.disconnect();
+        return None;
     }
+    client
+        .receive::<FetchRequest>(&address)
+        .await
+        .ok()
+        .map(drop)
 }
 
-/// Reads a whole partition. None if that takes longer than `longest`. Nobody else may read
-/// meanwhile.
-pub async fn read(
-    fetcher: &mut Fetcher,
-    place: &TopicPartition,
-    longest: Duration,
-) -> Option<FinalPartition> {
-    let recorder = fetcher.recorder.clone();
-    let began = recorder.now();
-    let seen = recorder.edit().reads.len();
-    (fetcher.bytes, fetcher.positions) = (0, Default::default());
-    let mut ends = None;
-    while recorder.now() - began <= longest {
-        if ends.is_none() {
-            let (start, end) = (fetcher.find(place, -2).await, fetcher.find(place, -1).await);
-            ends = start.zip(end);
-            if let Some((start, _)) = ends {
-                let position = Position::new(start, -1, recorder.now());
-                fetcher.positions.insert(place.clone(), position);
-            }
-        }
-        if let Some((_, end)) = ends {
-            let count = fetcher.fetch(Duration::ZERO).await;
-            let at = fetcher.positions.get(place).map(|position| position.offset);
-            if at.is_some_and(|at| at >= end) {
-                // Retention may have removed records while they were read.
-                let Some(start) = fetcher.find(place, -2).await else {
-                    continue;
-                };
-                let records = recorder.edit().reads.split_off(seen);
-                let records = records.into_iter().map(|read| FinalRecord {
-                    offset: read.offset,
-                    leader_epoch: read.leader_epoch,
-                    id: read.id,
-                });
-                return Some(FinalPartition {
-                    place: place.clone(),
-                    start,
-                    end,
-                    bytes: fetcher.bytes as u64,
-                    records: records.collect(),
-                });
-            }
-            if count > 0 {
-                continue;
-            }
-        }
-        fetcher.client.clock.sleep(RETRY_PAUSE).await;
+/// Whether the records are gone that were older than [`AGING_RETENTION`] at the time `since`. No
+/// younger record may be gone. All clocks must agree.
+pub async fn have_expired(fetcher: &mut Fetcher, place: &TopicPartition, since: Duration) -> bool {
+    let Some(start) = fetcher.find(place, -2).await else {
+        return false;
+    };
+    let (now, history) = (fetcher.recorder.now(), fetcher.recorder.edit());
+    let sent = history.sent.values().filter(|sent| sent.place == *place);
+    let sent = sent.filter_map(|sent| Some((sent.offset?, sent.began..sent.acknowledged?)));
+    let (gone, kept): (Vec<_>, Vec<_>) = sent.partition(|(offset, _)| *offset < start);
+    drop(history);
+    if let Some(young) = gone
+        .iter()
+        .find(|(_, time)| now - time.start < AGING_RETENTION)
+    {
+        let what = format!("{place}: retention by age has removed record {young:?}");
+        fetcher.recorder.fail(Checker::Retention, &what);
     }
-    None
+    kept.iter()
+        .all(|(_, time)| time.end + AGING_RETENTION >= since)
+}
+
+/// Whether a group has no members.
+pub async fn is_empty(fetcher: &mut Fetcher, group: &str) -> Option<bool> {
+    let address = fetcher.client.coordinator(0, group).await?;
+    let request = message!(DescribeGroupsRequest, groups: vec![group.into()]);
+    let group = fetcher
+        .client
+        .call(&address, &request)
+        .await
+        .ok()?
+        .groups
+        .pop()?;
+    let is_known = [0, ErrorCode::GroupIdNotFound.number()].contains(&group.error_code);
+    is_known.then_some(group.members.is_empty())
 }

@@ -1,6 +1,8 @@
 //! What the clients of streams have sent and seen, for the checks at the end.
 
+use scenarios::{Checker, Failure};
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,6 +17,13 @@ pub const AGING: &str = "aging";
 pub const AGING_RETENTION: Duration = Duration::from_millis(1_500);
 /// Name of the topic that gets other replicas again and again.
 pub const RESIZED: &str = "resized";
+
+/// Name of the topic whose first records an auditor deletes.
+pub const TRIMMED: &str = "trimmed";
+/// Name of the topic that is removed and created again.
+pub const REPLACED: &str = "replaced";
+/// Name of the topic that all runs have. It keeps its records.
+pub const REPLICATED: &str = "replicated";
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,31 +78,15 @@ impl RecordId {
         matches!(self.number % 8, 2 | 3) && self.number.is_multiple_of(3)
     }
 
-    /// The record for a partition. A tombstone has its id in a header.
-    pub fn record(self, place: &TopicPartition, value_bytes: usize, timestamp: i64) -> Record {
-        let mut record = Record {
-            timestamp,
-            key: place.is_compacted().then(|| self.key().into()),
-            value: Some(self.text(value_bytes).into()),
-            headers: Vec::new(),
-        };
-        if place.is_compacted() && self.is_tombstone() {
-            record.headers.push(("id".to_owned(), record.value.take()));
-        }
-        record
-    }
-
-    /// The id of a record; none if no producer writes such a record.
-    pub fn of(record: &Record, place: &TopicPartition) -> Option<RecordId> {
+    /// The id at the start of a record's value. Without a value, it is in the first header.
+    pub fn of(record: &Record) -> Option<RecordId> {
         let in_header = || record.headers.first()?.1.as_ref();
-        let text = record.value.as_ref().or_else(in_header)?;
-        let id = RecordId::parse(text)?;
-        (id.record(place, text.len(), record.timestamp) == *record).then_some(id)
-    }
-
-    pub fn parse(value: &[u8]) -> Option<RecordId> {
-        let text = std::str::from_utf8(value).ok()?;
-        let (producer, number) = text.trim_end().split_once('-')?;
+        let mut words = record
+            .value
+            .as_ref()
+            .or_else(in_header)?
+            .split(|byte| *byte == b' ');
+        let (producer, number) = str::from_utf8(words.next()?).ok()?.split_once('-')?;
         Some(RecordId {
             producer: producer.parse().ok()?,
             number: number.parse().ok()?,
@@ -111,6 +104,8 @@ impl std::fmt::Display for RecordId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sent {
     pub place: TopicPartition,
+    /// As consumers must get it. The timestamp is -1 if the broker sets it.
+    pub record: Record,
     /// From the first request to the answer that acknowledged it, on the shared clock.
     pub began: Duration,
     pub acknowledged: Option<Duration>,
@@ -132,6 +127,43 @@ pub struct Read {
     /// From the request to the answer.
     pub time: Range<Duration>,
 }
+
+/// What the leader of a partition has said about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observation {
+    pub place: TopicPartition,
+    /// A deposed leader may lag behind its successor, but never behind its own responses.
+    pub broker: String,
+    /// From the request to the response.
+    pub time: Range<Duration>,
+    pub fact: Fact,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fact {
+    /// The records before this offset are acknowledged.
+    Written(i64),
+    Start(i64),
+    /// The high watermark, in a leader epoch; -1 if that is unknown.
+    End(i64, i32),
+    /// The last stable offset, with the high watermark of the same instant if that is known.
+    Stable(i64, Option<i64>),
+    /// All that a reader gets of these offsets.
+    Records(Range<i64>, Vec<(i64, RecordId)>),
+    /// Producer and first offset of the aborted transactions that overlap these offsets.
+    Aborted(Range<i64>, Vec<(i64, i64)>),
+    /// No record before this offset is as new as this time. Without an offset: none at all.
+    Older(Option<i64>, i64),
+    /// The timestamp of the record at an offset is in this range.
+    Timestamp(i64, std::ops::RangeInclusive<i64>),
+    /// The leader epoch of the record at an offset.
+    Epoch(i64, i32),
+    /// The records up to this leader epoch end at this offset.
+    EpochEnd(i32, i64),
+}
+
+/// Offset, leader epoch and metadata that a group has committed.
+pub type Offsets = BTreeMap<TopicPartition, (i64, i32, String)>;
 
 /// A committed offset of a consumer group: a request that stored or returned it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,6 +209,7 @@ pub struct Topic {
     pub partitions: i32,
     /// The bytes that retention leaves at least. None if it removes nothing.
     pub retention_bytes: Option<u64>,
+    pub has_append_time: bool,
     /// The first leader epoch of each partition. Records with lower ones belong to an earlier topic
     /// of the name: a broker that is cut off serves it for a while.
     pub first_epochs: Vec<i32>,
@@ -232,10 +265,14 @@ pub struct StreamHistory {
     pub transactions: BTreeMap<RecordId, Transaction>,
     /// The offset that a producer found stored before this transaction.
     pub transaction_offsets: Vec<(RecordId, Option<i64>)>,
-    /// What a reader of committed records got during the faults, by partition.
-    pub committed_reads: BTreeMap<i32, Vec<RecordId>>,
     /// Answers that are wrong whatever happened before.
-    pub wrong: Vec<String>,
+    pub wrong: Vec<Failure>,
+    /// In the order of the responses.
+    pub observations: Vec<Observation>,
+    /// The groups of auditors, except those in use and those with a write of unknown outcome.
+    pub groups: BTreeMap<String, Offsets>,
+    /// The highest offset before which an auditor has asked to delete the records of [`TRIMMED`].
+    pub trimmed: i64,
     /// Situations that should occur in some runs.
     pub probes: BTreeMap<&'static str, u64>,
 }
@@ -246,13 +283,18 @@ pub struct StreamRecorder {
     history: Arc<Mutex<StreamHistory>>,
     /// The clock that all clients share.
     now: Arc<dyn Fn() -> Duration + Send + Sync>,
+    pub disks: Option<Disks>,
 }
+
+/// Says whether these bytes are in a log entry that a majority has on disk.
+pub type Disks = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 impl StreamRecorder {
     pub fn new(now: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         StreamRecorder {
             history: Arc::default(),
             now: Arc::new(now),
+            disks: None,
         }
     }
 
@@ -265,7 +307,95 @@ impl StreamRecorder {
     }
 
     pub fn wrong(&self, what: String) {
-        self.edit().wrong.push(what);
+        self.fail(Checker::BrokerAnswers, &what);
+    }
+
+    pub fn fail(&self, checker: Checker, what: &str) {
+        let text = format!("wrong_answers: at {:.3?}: {what}", self.now());
+        let checker = Some(checker);
+        self.edit().wrong.push(Failure { checker, text });
+    }
+
+    /// Compares a part of a response with the model. None if they differ.
+    pub fn same<T: PartialEq + Debug>(
+        &self,
+        checker: Checker,
+        what: &str,
+        got: T,
+        expected: T,
+    ) -> Option<()> {
+        if got != expected {
+            self.fail(checker, &format!("{what}: {got:?} instead of {expected:?}"));
+        }
+        (got == expected).then_some(())
+    }
+
+    /// A write with these unique bytes was just acknowledged.
+    pub fn require_durable(&self, checker: Checker, what: &dyn Debug, bytes: &[u8]) {
+        if self.disks.as_ref().is_some_and(|have| !have(bytes)) {
+            self.fail(
+                checker,
+                &format!("{what:?} is acknowledged, but not durable"),
+            );
+        }
+    }
+
+    /// Returns a function that records the facts in the response to a request that begins now.
+    pub fn observer(&self, broker: &str) -> impl Fn(&TopicPartition, Fact) + use<> {
+        let (recorder, broker, began) = (self.clone(), broker.to_owned(), self.now());
+        move |place, fact| {
+            let (place, broker, time) = (place.clone(), broker.clone(), began..recorder.now());
+            // A broker that is cut off may mean an earlier topic of this name.
+            if place.topic != REPLACED {
+                recorder.edit().observations.push(Observation {
+                    place,
+                    broker,
+                    time,
+                    fact,
+                });
+            }
+        }
+    }
+
+    /// The id of a record that was read. It must be as its producer has sent it.
+    pub fn identify(&self, place: &TopicPartition, record: &Record) -> Option<RecordId> {
+        let id = RecordId::of(record);
+        let is_it = |sent: &Sent| {
+            let is_stamped = sent.record.timestamp == -1 && record.timestamp > 0;
+            let timestamp = if is_stamped { -1 } else { record.timestamp };
+            sent.place == *place
+                && sent.record
+                    == Record {
+                        timestamp,
+                        ..record.clone()
+                    }
+        };
+        let is_known = id.is_some_and(|id| match &*place.topic {
+            super::transactional::TOPIC => self.edit().transactions.contains_key(&id),
+            _ => self.edit().sent.get(&id).is_some_and(is_it),
+        });
+        if !is_known {
+            self.wrong(format!("{place}: nobody has written {record:?}"));
+        }
+        id
+    }
+
+    /// The partitions of [`StreamRecorder::topics`].
+    pub fn places(&self) -> Vec<TopicPartition> {
+        let of = |topic: Topic| {
+            (0..topic.partitions).map(move |at| TopicPartition::new(&topic.name, at))
+        };
+        self.topics().into_iter().flat_map(of).collect()
+    }
+
+    /// The same, with the partitions for transactions once they exist.
+    pub fn all_places(&self) -> Vec<TopicPartition> {
+        use super::transactional::{PARTITIONS, TOPIC};
+        let mut places = self.places();
+        if !self.edit().transactions.is_empty() {
+            places.extend((0..PARTITIONS).map(|at| TopicPartition::new(TOPIC, at)));
+        }
+        places
     }
 
     /// Counts a situation that should occur in some runs.

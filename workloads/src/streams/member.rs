@@ -7,15 +7,13 @@ use super::client::{NoAnswer, error};
 use super::fetch::{Fetcher, Position};
 use super::history::{Assignment, GroupOffset, TopicPartition};
 use super::load::wait_for_topic;
+use super::requests::{self, *};
 use crate::salt::Salted;
 use bytes::Bytes;
-use kafka::apis::{
-    FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT, OFFSET_FETCH, SYNC_GROUP,
-};
-use kafka::messages::cluster::{FindCoordinatorRequest, FindCoordinatorResponse};
-use kafka::messages::groups::*;
+use kafka::apis::{OFFSET_COMMIT, OFFSET_FETCH};
 use kafka::wire::{Wire, Writer};
 use rand::Rng;
+use scenarios::Checker;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use stream::ErrorCode;
@@ -38,6 +36,7 @@ pub struct Member {
     session_ms: i32,
     id: String,
     generation: i32,
+    assignment: Bytes,
     /// The only topic of a member that stays in its group; none for all topics.
     topic: Option<String>,
     instance_id: Option<String>,
@@ -46,7 +45,10 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn new(fetcher: Fetcher, rng: Salted, group: &str, session_ms: i32) -> Member {
+    pub fn new(mut fetcher: Fetcher, rng: Salted, group: &str, session_ms: i32) -> Member {
+        // With leader epochs, and with the names of topics.
+        fetcher.client.require(OFFSET_COMMIT, 6..=9);
+        fetcher.client.require(OFFSET_FETCH, 5..=9);
         Member {
             fetcher,
             rng,
@@ -55,6 +57,7 @@ impl Member {
             session_ms,
             id: String::new(),
             generation: -1,
+            assignment: Bytes::new(),
             topic: None,
             instance_id: None,
             topic_ids: BTreeMap::new(),
@@ -120,18 +123,7 @@ impl Member {
     }
 
     async fn find_coordinator(&mut self) -> Option<String> {
-        let client = &mut self.fetcher.client;
-        let brokers = client.refresh(&[]).await.ok()?.brokers;
-        let node = brokers.get(self.rng.random_range(0..brokers.len().max(1)))?;
-        let address = client.broker(node.node_id)?;
-        let request = FindCoordinatorRequest {
-            coordinator_keys: vec![self.group.clone()],
-            ..FindCoordinatorRequest::default()
-        };
-        let found = client.call(&address, FIND_COORDINATOR, &request).await;
-        let found: FindCoordinatorResponse = found.ok()?;
-        let found = found.coordinators.first()?;
-        (found.error_code == 0).then(|| format!("{}:{}", found.host, found.port))
+        self.fetcher.client.coordinator(0, &self.group).await
     }
 
     /// Joins the group, and begins at the committed offsets of the partitions that it assigns.
@@ -152,9 +144,15 @@ impl Member {
             assignments: plan,
             ..SyncGroupRequest::default()
         };
-        let synced = self.ask(coordinator, SYNC_GROUP, &request).await;
+        let synced = self.ask(coordinator, &request).await;
         let synced: SyncGroupResponse = synced.ok()?;
         self.check(error(synced.error_code))?;
+        let own = format!("{} {}", self.generation, self.fetcher.client.name);
+        if !synced.assignment.ends_with(own.as_bytes()) {
+            let what = format!("generation and member {own} got {synced:?}");
+            self.fetcher.recorder.fail(Checker::GroupOffsets, &what);
+        }
+        self.assignment = synced.assignment.clone();
         let assigned = assigned_partitions(&synced.assignment).into_iter();
         let assigned =
             assigned.map(|assigned| TopicPartition::new(&assigned.topic, assigned.partition));
@@ -163,6 +161,8 @@ impl Member {
     }
 
     async fn ask_to_join(&mut self, coordinator: &str) -> Option<JoinGroupResponse> {
+        // As in the Java client, the metadata of a static member differs after a restart.
+        let restart = u8::from(self.instance_id.is_some() && self.generation > 0);
         for _ in 0..2 {
             let request = JoinGroupRequest {
                 group_id: self.group.clone(),
@@ -173,18 +173,11 @@ impl Member {
                 protocol_type: PROTOCOL_TYPE.to_owned(),
                 protocols: vec![JoinGroupProtocol {
                     name: PROTOCOL.to_owned(),
-                    // As in the Java client, that of a static member differs after a restart.
-                    metadata: Bytes::from_static(
-                        if self.instance_id.is_some() && self.generation > 0 {
-                            b"y"
-                        } else {
-                            b"x"
-                        },
-                    ),
+                    metadata: format!("{}{restart}", self.fetcher.client.name).into(),
                 }],
                 ..JoinGroupRequest::default()
             };
-            let joined = self.ask(coordinator, JOIN_GROUP, &request).await;
+            let joined = self.ask(coordinator, &request).await;
             let joined: JoinGroupResponse = joined.ok()?;
             match error(joined.error_code) {
                 Some(ErrorCode::MemberIdRequired) => self.id = joined.member_id,
@@ -198,16 +191,15 @@ impl Member {
     }
 
     /// Sends a request whose answer may have to wait for other members.
-    async fn ask<A: Wire>(
+    async fn ask<R: Request>(
         &mut self,
         coordinator: &str,
-        key: i16,
-        request: &impl Wire,
-    ) -> Result<A, NoAnswer> {
+        request: &R,
+    ) -> Result<R::Response, NoAnswer> {
         let client = &mut self.fetcher.client;
         let timeout = client.timeout;
         client.timeout += Duration::from_millis(2 * u64::from(REBALANCE_MS.unsigned_abs()));
-        let answer = client.call(coordinator, key, request).await;
+        let answer = client.call(coordinator, request).await;
         client.timeout = timeout;
         answer
     }
@@ -234,7 +226,11 @@ impl Member {
                 name: name.clone(),
                 partitions: vec![*partition],
             });
+            // So each member can tell that metadata and assignment have reached the right client.
+            let name = &member.metadata[..member.metadata.len().saturating_sub(1)];
+            let user_data = [format!("{} ", self.generation).as_bytes(), name].concat();
             let assignment = ConsumerAssignment {
+                user_data: Some(user_data.into()),
                 topics: topics.collect(),
                 ..ConsumerAssignment::default()
             };
@@ -269,29 +265,16 @@ impl Member {
         coordinator: &str,
         places: &[TopicPartition],
     ) -> Option<BTreeMap<TopicPartition, (i64, i32)>> {
-        let topics = places.iter().map(|place| OffsetFetchTopic {
-            name: place.topic.clone(),
-            topic_id: self.topic_id(place),
-            partition_indexes: vec![place.partition],
-        });
-        let request = OffsetFetchRequest {
-            groups: vec![OffsetFetchGroup {
-                group_id: self.group.clone(),
-                topics: Some(topics.collect()),
-                ..OffsetFetchGroup::default()
-            }],
-            ..OffsetFetchRequest::default()
-        };
+        let targets = Vec::from_iter(places.iter().map(|place| (place, self.topic_id(place))));
+        let request = requests::fetch_offsets(&self.group, &targets);
         let began = self.fetcher.recorder.now();
-        let answer = self.ask(coordinator, OFFSET_FETCH, &request).await;
-        let mut answer: OffsetFetchResponse = answer.ok()?;
-        let answer = answer.groups.pop()?;
-        self.check(error(answer.error_code))?;
+        let answer = self.ask(coordinator, &request).await;
+        let answer = answer.ok()?;
+        self.check(error(answer.error_code()))?;
         let mut offsets = BTreeMap::new();
         let now = self.fetcher.recorder.now();
-        for (place, topic) in places.iter().zip(&answer.topics) {
+        for (place, topic) in places.iter().zip(offsets_in(answer)) {
             let partition = &topic.partitions[0];
-            self.check(error(partition.error_code))?;
             let offset = (partition.committed_offset >= 0).then_some(partition.committed_offset);
             self.fetcher.recorder.edit().committed.push(GroupOffset {
                 group: self.group.clone(),
@@ -328,7 +311,7 @@ impl Member {
                 member_id: self.id.clone(),
                 ..HeartbeatRequest::default()
             };
-            let heard = self.ask(coordinator, HEARTBEAT, &request).await;
+            let heard = self.ask(coordinator, &request).await;
             let Ok::<HeartbeatResponse, _>(heard) = heard else {
                 return;
             };
@@ -366,7 +349,7 @@ impl Member {
             ..OffsetCommitRequest::default()
         };
         let began = self.fetcher.recorder.now();
-        let answer = self.ask(coordinator, OFFSET_COMMIT, &request).await;
+        let answer = self.ask(coordinator, &request).await;
         let answer: OffsetCommitResponse = answer.ok()?;
         let now = self.fetcher.recorder.now();
         let mut result = Some(());
@@ -398,17 +381,13 @@ impl Member {
             group_id: self.group.clone(),
             generation_id_or_member_epoch: self.generation - 1,
             member_id: self.id.clone(),
-            topics: vec![CommitTopic {
-                name: place.topic.clone(),
-                topic_id: self.topic_id(place),
-                partitions: vec![CommitPartition {
-                    partition_index: place.partition,
-                    ..CommitPartition::default()
-                }],
-            }],
+            topics: vec![commit_topic(
+                (place, self.topic_id(place)),
+                message!(CommitPartition),
+            )],
             ..OffsetCommitRequest::default()
         };
-        let answer = self.ask(coordinator, OFFSET_COMMIT, &request).await;
+        let answer = self.ask(coordinator, &request).await;
         let answer: OffsetCommitResponse = answer.ok()?;
         let recorder = &self.fetcher.recorder;
         match error(answer.topics[0].partitions[0].error_code) {
@@ -422,16 +401,8 @@ impl Member {
     }
 
     async fn leave(&mut self, coordinator: &str) {
-        let request = LeaveGroupRequest {
-            group_id: self.group.clone(),
-            members: vec![LeavingMember {
-                member_id: std::mem::take(&mut self.id),
-                group_instance_id: None,
-                reason: None,
-            }],
-            ..LeaveGroupRequest::default()
-        };
-        let left = self.ask(coordinator, LEAVE_GROUP, &request).await;
+        let request = requests::leave(&self.group, &std::mem::take(&mut self.id));
+        let left = self.ask(coordinator, &request).await;
         // Without an answer the membership ends with its session.
         drop::<Result<LeaveGroupResponse, NoAnswer>>(left);
     }

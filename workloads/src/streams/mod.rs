@@ -1,18 +1,19 @@
-//! Clients of streams, which speak Kafka's protocol as other people's clients do.
+//! The generated workload of topics, consumer groups and transactions.
 //!
-//! [`client`] has the connections, [`producer`], [`fetch`], [`member`] and [`admin`] what clients
-//! do. Everything that they send and see goes to the [`history`], which [`check::streams`] judges.
-//! [`finish`] reads the partitions at the end. [`transactional`] and [`committed`] write and read
-//! transactions, in a topic of their own. [`load`] has clients that only some scenarios have, and
-//! [`measures`] what scenarios expect.
+//! [`client`] has the connections, and sends [`requests`] in drawn versions. [`admin`],
+//! [`producer`] with [`batches`], [`fetch`], [`member`] and [`transactional`] are applications,
+//! and record a [`history`]. [`finish`] reads the partitions at the end, and [`check::streams`]
+//! compares both. An [`auditor`] draws all other requests, and has exact models of its own objects.
+//! [`load`] has clients that only some scenarios have, and [`measures`] what scenarios expect.
 //!
 //! The messages are those of the crate `kafka`. Its tests compare them with `kafka-protocol`.
 //!
 //! [`check::streams`]: crate::check::streams
 
 pub mod admin;
+pub mod auditor;
+pub mod batches;
 pub mod client;
-pub mod committed;
 pub mod fetch;
 pub mod finish;
 pub mod history;
@@ -20,6 +21,8 @@ pub mod load;
 pub mod measures;
 pub mod member;
 pub mod producer;
+pub mod requests;
 pub mod transactional;
 
+pub use requests::{KAFKA_EXCUSED, kafka_requests};
 pub use stream::group::shares::share_of;

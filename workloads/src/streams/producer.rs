@@ -1,20 +1,19 @@
 //! Producers: one that is idempotent and repeats its requests, and one that gives up at once.
 
-use super::admin::REPLACED;
-use super::client::{Client, error};
-use super::history::{AGING, Loss, RecordId, Sent, StreamRecorder, TopicPartition};
+use super::batches;
+use super::client::{Client, error, is_transient};
+use super::history::{Fact, Loss, REPLACED, RecordId, Sent, StreamRecorder, TopicPartition};
+use super::requests::{self, *};
 use crate::salt::Salted;
-use kafka::apis::{INIT_PRODUCER_ID, PRODUCE};
-use kafka::messages::records::{
-    InitProducerIdRequest, InitProducerIdResponse, ProducePartition, ProduceRequest,
-    ProduceResponse, ProduceTopic,
-};
+use bytes::Bytes;
 use rand::Rng;
-use rand::seq::IteratorRandom;
-use std::collections::{BTreeMap, VecDeque};
+use rand::seq::{IteratorRandom, SliceRandom};
+use scenarios::Checker;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use stream::ErrorCode;
-use stream_log::records::{ProducerStamp, encode};
+use stream_log::batch::HEADER_BYTES;
+use stream_log::records::{ProducerStamp, Record, encode};
 
 /// Requests that a producer has in flight for a partition. Brokers remember as many batches.
 const IN_FLIGHT_MAX: usize = 5;
@@ -27,8 +26,7 @@ const LATE: f64 = 0.1;
 
 /// Records that are sent together.
 struct Batch {
-    /// Sequence number of the first record.
-    sequence: i32,
+    bytes: Bytes,
     ids: Vec<RecordId>,
 }
 
@@ -61,13 +59,12 @@ pub struct Producer {
 
 impl Producer {
     pub fn new(
-        mut client: Client,
+        client: Client,
         recorder: StreamRecorder,
         rng: Salted,
         (number, is_idempotent): (u32, bool),
         value_bytes: usize,
     ) -> Producer {
-        client.uses_ids = number.is_multiple_of(2);
         Producer {
             client,
             recorder,
@@ -83,15 +80,19 @@ impl Producer {
     /// Writes to all topics until `is_done`.
     pub async fn run(&mut self, pause_ms: (u64, u64), is_done: impl Fn() -> bool) {
         while !is_done() {
-            let topics = self.recorder.topics();
-            if !topics.is_empty() {
-                let topic = &topics[self.rng.random_range(0..topics.len())];
-                let place =
-                    TopicPartition::new(&topic.name, self.rng.random_range(0..topic.partitions));
-                let batches = self.rng.random_range(1..=3);
-                if self.produce(&place, batches).await && self.rng.random_bool(LATE) {
-                    self.repeat_late(&place).await;
-                }
+            let mut places = self.recorder.places();
+            places.shuffle(&mut self.rng);
+            let (width, depth) = match self.rng.random_range(0..16) {
+                // More requests than a connection has places for.
+                0 if self.client.is_varied => (1, 16),
+                1..6 if self.client.is_varied => (6, 2),
+                _ => (1, 3),
+            };
+            places.truncate(width);
+            let batches = self.rng.random_range(1..=depth);
+            if self.produce_all(&places, batches).await == Some(true) && self.rng.random_bool(LATE)
+            {
+                self.repeat_late(&places[0]).await;
             }
             let pause_ms = self.rng.random_range(pause_ms.0..=pause_ms.1);
             let pause = Duration::from_millis(pause_ms);
@@ -102,41 +103,109 @@ impl Producer {
     /// Writes new batches behind those that still wait, as far as there is room. True if all of
     /// them are acknowledged.
     pub async fn produce(&mut self, place: &TopicPartition, batches: usize) -> bool {
-        let Some((address, _)) = self.client.leader(place).await else {
-            return false;
-        };
-        let Some(producer) = self.producer_id(place).await else {
-            self.client.forget_leader(place);
-            return false;
-        };
-        for _ in 0..batches {
-            self.add_batch(place);
-        }
-        let waiting = self.lines.get(place).map_or(0, |line| line.waiting.len());
-        let mut sent = 0;
-        for at in 0..waiting {
-            let request = self.request(place, producer, &self.lines[place].waiting[at]);
-            if self.client.send(&address, PRODUCE, &request).await.is_err() {
-                break;
-            }
-            sent += 1;
-        }
-        let mut answers = Vec::new();
-        for _ in 0..sent {
-            match self.client.receive(&address, PRODUCE).await {
-                Ok(answer) => answers.push(answer),
-                Err(_) => break,
+        self.produce_all(std::slice::from_ref(place), batches).await == Some(true)
+    }
+
+    /// The same for those of `places` that have the leader of the first one, in common requests.
+    async fn produce_all(&mut self, places: &[TopicPartition], batches: usize) -> Option<bool> {
+        let (address, _) = self.client.leader(places.first()?).await?;
+        let mut places = Vec::from_iter(places);
+        places.retain(|place| {
+            self.client
+                .known_leader(place)
+                .is_some_and(|known| known.0 == address)
+        });
+        for place in &places {
+            if self.producer_id(place).await.is_none() {
+                self.client.forget_leader(place);
+                return None;
             }
         }
-        self.take_answers(place, &answers);
-        let line = self.lines.entry(place.clone()).or_default();
-        if !self.is_idempotent {
-            // Their outcome stays unknown.
-            let is_done = line.waiting.is_empty();
-            line.waiting.clear();
-            return is_done;
+        let mut rounds: Vec<Vec<(&TopicPartition, Bytes)>> = Vec::new();
+        for place in BTreeSet::from_iter(places.iter().copied()) {
+            (0..batches).for_each(|_| self.add_batch(place));
+            for (at, batch) in self.lines[place].waiting.iter().enumerate() {
+                rounds.resize(rounds.len().max(at + 1), Vec::new());
+                rounds[at].push((place, batch.bytes.clone()));
+            }
         }
-        line.waiting.is_empty()
+        let mut answers = BTreeMap::new();
+        self.exchange(&address, &rounds, &mut answers).await;
+        let mut is_done = true;
+        for place in places {
+            self.take_answers(place, &answers.remove(place).unwrap_or_default());
+            let line = self.lines.get_mut(place)?;
+            is_done &= line.waiting.is_empty() && line.acknowledged.is_some();
+            // Without a retry, their outcome stays unknown.
+            line.waiting.retain(|_| self.is_idempotent);
+        }
+        Some(is_done)
+    }
+
+    /// Pipelines one request for each round, and collects the responses until one is missing.
+    async fn exchange(
+        &mut self,
+        address: &str,
+        rounds: &[Vec<(&TopicPartition, Bytes)>],
+        answers: &mut BTreeMap<TopicPartition, Vec<ProducedPartition>>,
+    ) -> Option<()> {
+        let is_silent = self.client.is_varied && !self.is_idempotent && self.rng.random_bool(0.2);
+        let (silent, heard) = rounds.split_at(usize::from(is_silent) * (rounds.len() - 1));
+        let observe = self.recorder.observer(address);
+        for (at, round) in rounds.iter().enumerate() {
+            let mut request = self.request(round);
+            request.acks *= i16::from(at >= silent.len());
+            self.client.send(address, &request).await.ok()?;
+            if request.acks == 0 {
+                self.client.expect_no_response(address);
+            }
+        }
+        for round in heard {
+            let response = self.client.receive::<ProduceRequest>(address).await.ok()?;
+            // An error with `acks=0` would have closed the connection before this response.
+            for &(place, _) in silent.iter().flatten() {
+                answers
+                    .entry(place.clone())
+                    .or_default()
+                    .push(message!(ProducedPartition));
+            }
+            let topics = response.responses.into_iter();
+            let partitions = Vec::from_iter(topics.flat_map(|topic| topic.partition_responses));
+            if !partitions
+                .iter()
+                .map(|answer| answer.index)
+                .eq(round.iter().map(|sent| sent.0.partition))
+            {
+                self.recorder
+                    .wrong(format!("other partitions: {partitions:?}"));
+            }
+            for ((place, batch), answer) in round.iter().zip(partitions) {
+                let earlier = answers.entry((*place).clone()).or_default();
+                let is_behind = |other: &ProducedPartition| {
+                    (0..=other.base_offset).contains(&answer.base_offset)
+                };
+                match error(answer.error_code) {
+                    None if place.topic != REPLACED && earlier.iter().any(is_behind) => {
+                        let what = format!("{place}: {answer:?} has overtaken an earlier batch");
+                        self.recorder.fail(Checker::RecordOrder, &what);
+                    }
+                    None => self.recorder.require_durable(
+                        Checker::Records,
+                        &(place, &answer),
+                        &batch[HEADER_BYTES..],
+                    ),
+                    Some(code) if is_transient(code) || self.is_idempotent && is_fatal(code) => {}
+                    Some(code) => self
+                        .recorder
+                        .wrong(format!("{place}: a valid batch got {code:?}")),
+                }
+                if answer.base_offset >= 0 {
+                    observe(place, Fact::Written(answer.base_offset + 1));
+                }
+                earlier.push(answer);
+            }
+        }
+        Some(())
     }
 
     /// Sends an acknowledged batch again, as if a network had delayed an earlier attempt. The
@@ -145,11 +214,19 @@ impl Producer {
         // A new topic of the name would rightly take it.
         let line = self.lines.get(place).filter(|_| place.topic != REPLACED)?;
         let batch = line.written.iter().choose(&mut self.rng)?;
-        let request = self.request(place, line.producer?, batch);
+        line.producer?;
+        let first = self.recorder.edit().sent[&batch.ids[0]].offset;
+        let request = self.request(&[(place, batch.bytes.clone())]);
         let (address, _) = self.client.leader(place).await?;
-        let answer = self.client.call(&address, PRODUCE, &request).await;
+        let answer = self.client.call(&address, &request).await;
         let answer: ProduceResponse = answer.ok()?;
         let answer = &answer.responses[0].partition_responses[0];
+        if first.is_some_and(|first| ![-1, first].contains(&answer.base_offset))
+            && self.client.is_varied
+        {
+            let what = format!("{place}: the batch at {first:?} was repeated, and got {answer:?}");
+            self.recorder.fail(Checker::RecordOrder, &what);
+        }
         self.recorder.sometimes(match error(answer.error_code) {
             None if answer.base_offset >= 0 => "a late batch got its first offset",
             None | Some(ErrorCode::DuplicateSequenceNumber) => {
@@ -171,7 +248,7 @@ impl Producer {
         }
         let (address, _) = self.client.leader(place).await?;
         let request = InitProducerIdRequest::default();
-        let answer = self.client.call(&address, INIT_PRODUCER_ID, &request);
+        let answer = self.client.call(&address, &request);
         let answer: InitProducerIdResponse = answer.await.ok()?;
         if error(answer.error_code).is_some() {
             return None;
@@ -184,69 +261,88 @@ impl Producer {
         Some(answer.producer_id)
     }
 
-    fn add_batch(&mut self, place: &TopicPartition) {
-        let line = self.lines.entry(place.clone()).or_default();
-        if line.waiting.len() == IN_FLIGHT_MAX {
-            return;
-        }
-        let count = self.rng.random_range(1..=RECORDS_MAX);
-        let numbers = self.last_record + 1..=self.last_record + count;
-        self.last_record += count;
-        let ids = numbers.map(|number| RecordId {
-            producer: self.number,
-            number,
-        });
-        let ids: Vec<RecordId> = ids.collect();
-        let began = self.recorder.now();
-        for id in &ids {
-            let sent = Sent {
+    /// Draws the records of a batch, and adds them to the history.
+    pub(super) fn draw_records(&mut self, place: &TopicPartition) -> (Vec<RecordId>, Vec<Record>) {
+        let (is_varied, began) = (self.client.is_varied, self.recorder.now());
+        let now_ms = self.client.clock.wall_ms().cast_signed();
+        let has_no_time = is_varied && self.rng.random_bool(0.05);
+        // Such a batch is proposed alone, and must not overtake those that wait for others.
+        let is_long = is_varied && self.rng.random_bool(0.02);
+        let value_bytes = if is_long { 4_200 } else { self.value_bytes };
+        let mut history = self.recorder.edit();
+        let is_stamped = history
+            .topics
+            .iter()
+            .any(|topic| topic.name == place.topic && topic.has_append_time);
+        let records = (0..self.rng.random_range(1..=RECORDS_MAX)).map(|_| {
+            self.last_record += 1;
+            let id = RecordId {
+                producer: self.number,
+                number: self.last_record,
+            };
+            let mut record = batches::record(id, place, value_bytes, now_ms);
+            if is_varied {
+                batches::vary(&mut record, place, &mut *self.rng);
+            }
+            if has_no_time {
+                record.timestamp = -1;
+            }
+            let mut sent = Sent {
                 place: place.clone(),
+                record: record.clone(),
                 began,
                 acknowledged: None,
                 offset: None,
                 is_idempotent: self.is_idempotent,
             };
-            self.recorder.edit().sent.insert(*id, sent);
-        }
-        let sequence = line.next_sequence;
-        line.next_sequence += i32::try_from(count).expect("a batch is small");
-        line.waiting.push_back(Batch { sequence, ids });
+            if is_stamped {
+                // No reader accepts this time, if the broker fails to replace it.
+                (sent.record.timestamp, record.timestamp) = (-1, 0);
+            }
+            history.sent.insert(id, sent);
+            (id, record)
+        });
+        records.unzip()
     }
 
-    fn request(&self, place: &TopicPartition, producer: i64, batch: &Batch) -> ProduceRequest {
-        let now_ms = i64::try_from(self.client.clock.wall_ms()).unwrap_or(i64::MAX);
-        // Such a time must not keep records from expiring.
-        let is_ahead = |id: &RecordId| place.topic == AGING && id.number.is_multiple_of(5);
-        let time_ms = |id| if is_ahead(id) { 2 * now_ms } else { now_ms };
-        let records = batch.ids.iter();
-        let records = records.map(|id| id.record(place, self.value_bytes, time_ms(id)));
-        let stamp = match producer {
-            -1 => ProducerStamp::NONE,
-            id => ProducerStamp {
-                id,
-                epoch: 0,
-                sequence: batch.sequence,
-            },
-        };
-        let records = encode(&records.collect::<Vec<_>>(), stamp);
-        ProduceRequest {
-            // Both mean the same here.
-            acks: if self.is_idempotent { -1 } else { 1 },
-            timeout_ms: 10_000,
-            topic_data: vec![ProduceTopic {
-                topic_id: self.client.topic_id(place),
-                name: place.topic.clone(),
-                partition_data: vec![ProducePartition {
-                    index: place.partition,
-                    records: Some(records.into()),
-                }],
-            }],
-            ..ProduceRequest::default()
+    fn add_batch(&mut self, place: &TopicPartition) {
+        let line = self.lines.entry(place.clone()).or_default();
+        if self.is_idempotent && line.waiting.len() == IN_FLIGHT_MAX {
+            return;
         }
+        let (ids, records) = self.draw_records(place);
+        let line = self.lines.entry(place.clone()).or_default();
+        let mut stamp = ProducerStamp::NONE;
+        if let Some(id) = line.producer {
+            (stamp.id, stamp.epoch, stamp.sequence) = (id, 0, line.next_sequence);
+        }
+        line.next_sequence += ids.len() as i32;
+        let is_compressed = self.client.is_varied && self.rng.random_bool(0.15);
+        let codec = u8::from(is_compressed) * self.rng.random_range(1..=4);
+        let bytes =
+            batches::compress(&encode(&records, stamp), codec).expect("it writes to memory");
+        line.waiting.push_back(Batch { bytes, ids });
+    }
+
+    fn request(&self, batches: &[(&TopicPartition, Bytes)]) -> ProduceRequest {
+        let mut topic_data: Vec<ProduceTopic> = Vec::new();
+        for (place, batch) in batches {
+            let target = (*place, self.client.topic_id(place));
+            let topic = requests::produce(target, batch.clone())
+                .topic_data
+                .remove(0);
+            match topic_data.last_mut().filter(|last| last.name == topic.name) {
+                Some(last) => last.partition_data.extend(topic.partition_data),
+                None => topic_data.push(topic),
+            }
+        }
+        // Both mean the same here.
+        let acks = if self.is_idempotent { -1 } else { 1 };
+        message!(ProduceRequest, acks, timeout_ms: 10_000, topic_data)
     }
 
     /// Removes the acknowledged batches, and prepares the next attempt for the others.
-    fn take_answers(&mut self, place: &TopicPartition, answers: &[ProduceResponse]) {
+    fn take_answers(&mut self, place: &TopicPartition, answers: &[ProducedPartition]) {
         let now = self.recorder.now();
         let line = self.lines.entry(place.clone()).or_default();
         let mut rest = VecDeque::new();
@@ -254,7 +350,6 @@ impl Producer {
         let mut lost = None;
         for (at, batch) in line.waiting.drain(..).enumerate() {
             let answer = answers.get(at);
-            let answer = answer.map(|answer| &answer.responses[0].partition_responses[0]);
             let refusal = answer.and_then(|answer| error(answer.error_code));
             let Some(answer) = answer.filter(|_| refusal.is_none()) else {
                 is_failed = true;
@@ -273,6 +368,12 @@ impl Producer {
                 sent.acknowledged = Some(now);
                 let offset = (answer.base_offset >= 0).then_some(answer.base_offset + delta);
                 sent.offset = offset;
+            }
+            let is_stamped = history.sent[&batch.ids[0]].record.timestamp == -1;
+            drop(history);
+            if answer.base_offset >= 0 && is_stamped != (answer.log_append_time_ms >= 0) {
+                self.recorder
+                    .wrong(format!("{place}: wrong append time in {answer:?}"));
             }
             if line.written.len() == LATE_MAX {
                 line.written.pop_front();

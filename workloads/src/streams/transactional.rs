@@ -1,19 +1,16 @@
 //! A transactional producer. Each transaction writes its id to some partitions, and its number as
 //! the offset of the producer's own group. Then it is committed, aborted, fenced or left open.
 
-use super::client::{Client, error};
+use super::client::{Client, error, is_transient};
 use super::history::{Ending, RecordId, StreamRecorder, TopicPartition, Transaction};
+use super::requests::{self, *};
 use crate::salt::Salted;
-use kafka::apis::*;
-use kafka::messages::admin::{CreateTopicsRequest, CreateTopicsResponse, NewTopic};
-use kafka::messages::cluster::*;
-use kafka::messages::groups::{OffsetFetchGroup, OffsetFetchRequest, OffsetFetchResponse};
-use kafka::messages::records::*;
-use kafka::messages::transactions::*;
+use kafka::apis::{OFFSET_FETCH, TXN_OFFSET_COMMIT};
 use kafka::wire::Wire;
 use rand::Rng;
+use scenarios::Checker;
 use std::time::Duration;
-use stream::ErrorCode::{self, *};
+use stream::ErrorCode::*;
 use stream_log::batch::set_transactional;
 use stream_log::records::{ProducerStamp, Record, encode};
 
@@ -21,18 +18,6 @@ pub const TOPIC: &str = "transactions";
 pub const PARTITIONS: i32 = 2;
 const TIMEOUT_MS: u16 = 4_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// After these codes a request is sent again.
-const RETRIED: [ErrorCode; 9] = [
-    CoordinatorLoadInProgress,
-    NetworkException,
-    NotCoordinator,
-    CoordinatorNotAvailable,
-    ConcurrentTransactions,
-    NotLeaderOrFollower,
-    RequestTimedOut,
-    KafkaStorageError,
-    UnknownTopicOrPartition,
-];
 
 pub struct TransactionalProducer {
     /// Its name is the transactional id, and the name of the group.
@@ -62,6 +47,7 @@ fn key_type(key: i16) -> usize {
 
 impl TransactionalProducer {
     pub async fn run(&mut self, replicas: i16) {
+        self.client.require(OFFSET_FETCH, 7..=9);
         while !(self.is_done)() && self.create_topic(replicas).await.is_none() {
             self.client.clock.sleep(RETRY_PAUSE).await;
         }
@@ -73,10 +59,16 @@ impl TransactionalProducer {
     }
 
     async fn run_epoch(&mut self) -> Option<()> {
-        let mut epoch = self.init().await?;
+        let mut epoch = self.init(None).await?;
         self.read_offset().await?;
         loop {
             self.transact(&mut epoch).await?;
+            match self.rng.random_range(0..8) {
+                // As a producer does that has recovered from an error.
+                0 => epoch = self.init(Some(&epoch)).await?,
+                1..4 => self.read_offset().await?,
+                _ => {}
+            }
             let pause = Duration::from_millis(self.rng.random_range(0..1_500));
             self.client.clock.sleep(pause / self.speedup).await;
         }
@@ -95,15 +87,26 @@ impl TransactionalProducer {
                 .insert(id, Transaction { partitions, ending });
         };
         record(Ending::Aborted);
-        for partition in &partitions {
-            self.add(epoch, *partition).await?;
-            self.write(epoch, *partition, id).await?;
+        let mut offset = -1;
+        for some in partitions.chunks(self.rng.random_range(1..=2)) {
+            self.add(epoch, some).await?;
+            for partition in some {
+                offset = self.write(epoch, *partition, id).await?;
+            }
         }
-        self.stage(epoch, id.number.into()).await?;
+        self.stage(epoch, id).await?;
+        // They count only if the transaction commits: otherwise it may have timed out before.
+        let findings = StreamRecorder::new({
+            let now = recorder.now();
+            move || now
+        });
+        if self.client.is_varied {
+            self.inspect(epoch, &partitions, offset, &findings).await;
+        }
         match self.rng.random_range(0..16) {
             0..=3 => return self.end(epoch, false).await,
             4 | 5 => {
-                self.init().await?;
+                self.init(None).await?;
                 recorder.sometimes("a transactional producer was fenced");
                 // If the partition takes it, it stays open or joins a later transaction.
                 if self.write(epoch, partitions[0], id).await.is_none() {
@@ -123,6 +126,7 @@ impl TransactionalProducer {
             recorder.wrong(format!("a fenced producer has committed transaction {id}"));
         }
         record(Ending::Committed);
+        recorder.edit().wrong.append(&mut findings.edit().wrong);
         recorder.sometimes("a transaction was committed");
         if self.coordinators[0] != self.coordinators[1] {
             recorder.sometimes("a transaction committed offsets of another coordinator");
@@ -130,24 +134,99 @@ impl TransactionalProducer {
         Some(())
     }
 
-    async fn create_topic(&mut self, replication_factor: i16) -> Option<()> {
-        let topic = NewTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: PARTITIONS,
-            replication_factor,
-            configs: vec![super::admin::any_time()],
-            ..NewTopic::default()
-        };
-        let request = CreateTopicsRequest {
-            topics: vec![topic],
-            ..CreateTopicsRequest::default()
-        };
-        let address = self.any_broker().await?;
-        let created: CreateTopicsResponse = self
-            .client
-            .call(&address, CREATE_TOPICS, &request)
-            .await
-            .ok()?;
+    /// Compares one description with the open transaction, whose last record is at `offset`.
+    async fn inspect(
+        &mut self,
+        epoch: &Epoch,
+        partitions: &[i32],
+        offset: i64,
+        findings: &StreamRecorder,
+    ) -> Option<()> {
+        let (name, checker) = (self.client.name.clone(), Checker::Transactions);
+        match self.rng.random_range(0..6) {
+            0 => {
+                let list = message!(ListTransactionsRequest, producer_id_filters: vec![epoch.id],
+                    state_filters: vec!["Ongoing".into()],
+                    transactional_id_pattern: Some("tr.*".into()));
+                let listed = self
+                    .ask_once(None, &list)
+                    .await
+                    .filter(|list| list.error_code == 0)?;
+                let ids = vec![name.clone()];
+                let describe = message!(DescribeTransactionsRequest, transactional_ids: ids);
+                let mut all = self.ask_once(None, &describe).await?.transaction_states;
+                let mut got = all
+                    .pop()
+                    .filter(|got| !error(got.error_code).is_some_and(is_transient))?;
+                // A delayed request may have added another one.
+                got.topics
+                    .iter_mut()
+                    .for_each(|topic| topic.partitions.retain(|at| partitions.contains(at)));
+                let topic = message!(TransactionTopic, topic: TOPIC.into(),
+                    partitions: partitions.into());
+                let expected = DescribedTransaction {
+                    error_code: 0,
+                    transactional_id: name.clone(),
+                    transaction_state: "Ongoing".into(),
+                    transaction_timeout_ms: self.timeout_ms(),
+                    transaction_start_time_ms: got.transaction_start_time_ms.max(1),
+                    producer_id: epoch.id,
+                    producer_epoch: epoch.epoch,
+                    topics: vec![topic],
+                };
+                findings.same(checker, "DescribeTransactions", got, expected);
+                let expected = message!(ListedTransaction, transactional_id: name,
+                    producer_id: epoch.id, transaction_state: "Ongoing".into());
+                findings.same(
+                    checker,
+                    "ListTransactions",
+                    listed.transaction_states,
+                    vec![expected],
+                )
+            }
+            1 => {
+                let place = TopicPartition::new(TOPIC, PARTITIONS - 1);
+                let got = self.ask(Some(&place), &describe_producers(&place)).await?;
+                let mut all = got.topics[0].partitions[0].active_producers.iter();
+                let got = all.find(|producer| producer.producer_id == epoch.id);
+                let got = got.map(|got| {
+                    (
+                        got.producer_epoch,
+                        got.last_sequence + 1,
+                        got.current_txn_start_offset,
+                    )
+                });
+                let expected = (epoch.epoch.into(), *epoch.sequences.last()?, offset);
+                findings.same(checker, "DescribeProducers", got, Some(expected))
+            }
+            2 => {
+                let mut request = fetch_offsets(&name, &[]);
+                request.require_stable = true;
+                let got = error(self.ask_once(None, &request).await?.error_code());
+                let got = Some(got).filter(|got| !got.is_some_and(is_transient))?;
+                findings.same(checker, "OffsetFetch", got, Some(UnstableOffsetCommit))
+            }
+            _ => None,
+        }
+    }
+
+    fn timeout_ms(&self) -> i32 {
+        (u32::from(TIMEOUT_MS) / self.speedup).cast_signed()
+    }
+
+    async fn create_topic(&mut self, replicas: i16) -> Option<()> {
+        let mut configs = vec![super::admin::any_time()];
+        match self.rng.random_range(0..4) {
+            _ if !self.client.is_varied => {}
+            // All keys differ, so it removes only aborted records.
+            0 => configs.extend([("cleanup.policy", "compact"), ("segment.ms", "300")].map(config)),
+            1 => configs.extend(super::admin::REMOTE_STORAGE.map(config)),
+            _ => {}
+        }
+        let request = requests::create_topic(TOPIC, (PARTITIONS, replicas), configs);
+        self.client.refresh(&[]).await.ok()?;
+        let address = self.client.next_broker();
+        let created: CreateTopicsResponse = self.client.call(&address, &request).await.ok()?;
         matches!(
             error(created.topics[0].error_code),
             None | Some(TopicAlreadyExists)
@@ -155,14 +234,14 @@ impl TransactionalProducer {
         .then_some(())
     }
 
-    async fn init(&mut self) -> Option<Epoch> {
+    async fn init(&mut self, before: Option<&Epoch>) -> Option<Epoch> {
         let request = InitProducerIdRequest {
             transactional_id: Some(self.client.name.clone()),
-            transaction_timeout_ms: (u32::from(TIMEOUT_MS) / self.speedup).cast_signed(),
-            ..InitProducerIdRequest::default()
+            transaction_timeout_ms: self.timeout_ms(),
+            producer_id: before.map_or(-1, |before| before.id),
+            producer_epoch: before.map_or(-1, |before| before.epoch),
         };
-        let code = |answer: &InitProducerIdResponse| answer.error_code;
-        let answer = self.ask(None, INIT_PRODUCER_ID, &request, code).await?;
+        let answer = self.ask(None, &request).await?;
         Some(Epoch {
             id: answer.producer_id,
             epoch: answer.producer_epoch,
@@ -171,18 +250,8 @@ impl TransactionalProducer {
     }
 
     async fn read_offset(&mut self) -> Option<()> {
-        let group = OffsetFetchGroup {
-            group_id: self.client.name.clone(),
-            topics: None,
-            ..OffsetFetchGroup::default()
-        };
-        let request = OffsetFetchRequest {
-            groups: vec![group],
-            ..OffsetFetchRequest::default()
-        };
-        let code = |answer: &OffsetFetchResponse| answer.groups[0].error_code;
-        let answer = self.ask(None, OFFSET_FETCH, &request, code).await?;
-        let topic = answer.groups[0].topics.first();
+        let request = fetch_offsets(&self.client.name, &[]);
+        let topic = offsets_in(self.ask(None, &request).await?).pop();
         let offset = topic.map(|topic| topic.partitions[0].committed_offset);
         self.recorder
             .edit()
@@ -191,30 +260,26 @@ impl TransactionalProducer {
         Some(())
     }
 
-    async fn add(&mut self, epoch: &Epoch, partition: i32) -> Option<()> {
+    async fn add(&mut self, epoch: &Epoch, partitions: &[i32]) -> Option<()> {
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.client.name.clone(),
             v3_and_below_producer_id: epoch.id,
             v3_and_below_producer_epoch: epoch.epoch,
             v3_and_below_topics: vec![TxnTopic {
                 name: TOPIC.to_owned(),
-                partitions: vec![partition],
+                partitions: partitions.to_vec(),
             }],
         };
-        let code = |answer: &AddPartitionsToTxnResponse| {
-            answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
-        };
-        self.ask(None, ADD_PARTITIONS_TO_TXN, &request, code)
-            .await
-            .map(drop)
+        self.ask(None, &request).await.map(drop)
     }
 
-    async fn write(&mut self, epoch: &mut Epoch, index: i32, id: RecordId) -> Option<()> {
+    async fn write(&mut self, epoch: &mut Epoch, index: i32, id: RecordId) -> Option<i64> {
         let sequence = epoch.sequences[index as usize];
         epoch.sequences[index as usize] += 1;
         let record = Record {
             // Retention keeps it, whatever the clocks of the managers say.
             timestamp: i64::MAX / 2,
+            key: Some(id.text(0).into()),
             value: Some(id.text(0).into()),
             ..Record::default()
         };
@@ -227,34 +292,25 @@ impl TransactionalProducer {
             },
         );
         set_transactional(&mut batch);
-        let partition_data = vec![ProducePartition {
-            index,
-            records: Some(batch.into()),
-        }];
-        let request = ProduceRequest {
-            transactional_id: Some(self.client.name.clone()),
-            acks: -1,
-            timeout_ms: 10_000,
-            topic_data: vec![ProduceTopic {
-                topic_id: Default::default(),
-                name: TOPIC.to_owned(),
-                partition_data,
-            }],
-        };
-        let code = |answer: &ProduceResponse| answer.responses[0].partition_responses[0].error_code;
-        self.ask(
-            Some(&TopicPartition::new(TOPIC, index)),
-            PRODUCE,
-            &request,
-            code,
-        )
-        .await
-        .map(drop)
+        let place = TopicPartition::new(TOPIC, index);
+        self.client.leader(&place).await?;
+        let mut request = produce((&place, self.client.topic_id(&place)), batch.into());
+        request.transactional_id = Some(self.client.name.clone());
+        let response = self.ask(Some(&place), &request).await?;
+        Some(response.responses[0].partition_responses[0].base_offset)
     }
 
-    async fn stage(&mut self, epoch: &Epoch, committed_offset: i64) -> Option<()> {
+    async fn stage(&mut self, epoch: &Epoch, id: RecordId) -> Option<()> {
+        if self.client.version(TXN_OFFSET_COMMIT) < 5 {
+            let name = &self.client.name;
+            let request = message!(AddOffsetsToTxnRequest, transactional_id: name.clone(),
+                producer_id: epoch.id, producer_epoch: epoch.epoch, group_id: name.clone());
+            self.ask(None, &request).await?;
+        }
+        let metadata = format!("the offset of transaction {id}.");
         let partitions = vec![TxnCommitPartition {
-            committed_offset,
+            committed_offset: id.number.into(),
+            committed_metadata: Some(metadata.clone()),
             ..TxnCommitPartition::default()
         }];
         let request = TxnOffsetCommitRequest {
@@ -269,9 +325,11 @@ impl TransactionalProducer {
             ..TxnOffsetCommitRequest::default()
         };
         // Not repeated: the protocol lets a late attempt join the next transaction of the epoch.
-        let answer: TxnOffsetCommitResponse =
-            self.ask_once(None, TXN_OFFSET_COMMIT, &request).await?;
-        (answer.topics[0].partitions[0].error_code == 0).then_some(())
+        let answer: TxnOffsetCommitResponse = self.ask_once(None, &request).await?;
+        (answer.topics[0].partitions[0].error_code == 0).then(|| {
+            self.recorder
+                .require_durable(Checker::Transactions, &metadata, metadata.as_bytes())
+        })
     }
 
     async fn end(&mut self, epoch: &Epoch, committed: bool) -> Option<()> {
@@ -281,80 +339,55 @@ impl TransactionalProducer {
             producer_epoch: epoch.epoch,
             committed,
         };
-        let code = |answer: &EndTxnResponse| answer.error_code;
-        self.ask(None, END_TXN, &request, code).await.map(drop)
+        self.ask(None, &request).await.map(drop)
     }
 
     /// Asks the leader of `place`, or the coordinator, until it accepts or refuses the request.
-    async fn ask<A: Wire>(
+    async fn ask<R: Request>(
         &mut self,
         place: Option<&TopicPartition>,
-        key: i16,
-        request: &impl Wire,
-        code: impl Fn(&A) -> i16,
-    ) -> Option<A> {
+        request: &R,
+    ) -> Option<R::Response> {
         while !(self.is_done)() {
-            let answer = self.ask_once(place, key, request).await;
-            match answer
-                .as_ref()
-                .map_or(Some(NetworkException), |response| error(code(response)))
-            {
+            let answer = self.ask_once(place, request).await;
+            match answer.as_ref().map_or(Some(NetworkException), |response| {
+                error(response.error_code())
+            }) {
                 None => return answer,
-                Some(code) if RETRIED.contains(&code) => {}
+                Some(code) if is_transient(code) => {}
                 Some(_) => return None,
             }
             match place {
                 Some(place) => self.client.forget_leader(place),
-                None => self.coordinators[key_type(key)] = None,
+                None => self.coordinators[key_type(R::KEY)] = None,
             }
             self.client.clock.sleep(RETRY_PAUSE).await;
         }
         None
     }
 
-    async fn ask_once<A: Wire>(
+    async fn ask_once<R: Request>(
         &mut self,
         place: Option<&TopicPartition>,
-        key: i16,
-        request: &impl Wire,
-    ) -> Option<A> {
+        request: &R,
+    ) -> Option<R::Response> {
         let address = match place {
             Some(place) => self.client.leader(place).await?.0,
-            None => self.find_coordinator(key_type(key)).await?,
+            None => self.find_coordinator(key_type(R::KEY)).await?,
         };
         // As real clients do. So the broker has accepted a connection before `EndTxn` is sent.
         if !self.client.is_connected(&address) {
             let hello = ApiVersionsRequest::default();
-            let _: ApiVersionsResponse = self
-                .client
-                .call(&address, API_VERSIONS, &hello)
-                .await
-                .ok()?;
+            let _: ApiVersionsResponse = self.client.call(&address, &hello).await.ok()?;
         }
-        self.client.call(&address, key, request).await.ok()
+        self.client.call(&address, request).await.ok()
     }
 
     async fn find_coordinator(&mut self, key_type: usize) -> Option<String> {
         if self.coordinators[key_type].is_none() {
-            let request = FindCoordinatorRequest {
-                key_type: key_type as i8,
-                coordinator_keys: vec![self.client.name.clone()],
-                ..FindCoordinatorRequest::default()
-            };
-            let address = self.any_broker().await?;
-            let found: FindCoordinatorResponse = self
-                .client
-                .call(&address, FIND_COORDINATOR, &request)
-                .await
-                .ok()?;
-            self.coordinators[key_type] = self.client.broker(found.coordinators[0].node_id);
+            let name = self.client.name.clone();
+            self.coordinators[key_type] = self.client.coordinator(key_type as i8, &name).await;
         }
         self.coordinators[key_type].clone()
-    }
-
-    async fn any_broker(&mut self) -> Option<String> {
-        let brokers = self.client.refresh(&[TOPIC.to_owned()]).await.ok()?.brokers;
-        let place = self.rng.random_range(0..brokers.len().max(1));
-        self.client.broker(brokers.get(place)?.node_id)
     }
 }

@@ -1,7 +1,7 @@
 //! One test for each rule, with the history that breaks it.
 
 use super::*;
-use crate::streams::history::{COMPACTED, Loss, Read, Sent};
+use crate::streams::history::{COMPACTED, Fact, Loss, Observation, Read, Sent};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ fn topic() -> Topic {
         name: "a".to_owned(),
         partitions: 1,
         retention_bytes: None,
+        has_append_time: false,
         first_epochs: vec![1],
         created: span(0, 1),
         removed: None,
@@ -40,6 +41,7 @@ fn topic() -> Topic {
 fn history() -> StreamHistory {
     let sent = |number: u32| Sent {
         place: place(),
+        record: Default::default(),
         began: at(2),
         acknowledged: Some(at(3)),
         offset: Some(i64::from(number)),
@@ -58,12 +60,14 @@ fn partition(numbers: &[u32]) -> FinalPartition {
         offset,
         leader_epoch: 1,
         id: id(*number),
+        timestamp: 10 * offset,
     });
     FinalPartition {
         place: place(),
         start: 0,
         end: numbers.len() as i64,
         bytes: 100,
+        batches: Vec::new(),
         records: records.collect(),
     }
 }
@@ -248,4 +252,42 @@ fn compaction_may_remove_only_superseded_records() {
     assert!(check(&[2, 18], &[]).is_empty() && check(&[2, 18], &[1]).is_empty());
     assert_eq!(check(&[2, 18], &[0]), ["records_lost"]);
     assert_eq!(check(&[2, 18, 26], &[]), ["records_lost"]);
+}
+
+#[test]
+fn a_response_that_contradicts_the_partition_or_its_broker_is_found() {
+    let pairs = [
+        (Fact::End(2, 1), Fact::End(1, 1)),
+        (Fact::End(3, 2), Fact::End(2, 2)),
+        (Fact::Start(0), Fact::Start(1)),
+        (Fact::Stable(3, Some(3)), Fact::Stable(2, Some(3))),
+        (
+            Fact::Records(0..1, vec![(0, id(0))]),
+            Fact::Records(0..1, vec![]),
+        ),
+        (
+            Fact::Aborted(0..1, vec![]),
+            Fact::Aborted(0..1, vec![(1, 0)]),
+        ),
+        (Fact::Older(None, 11), Fact::Older(None, 10)),
+        (Fact::Timestamp(1, 10..=10), Fact::Timestamp(1, 11..=20)),
+        (Fact::Epoch(1, 1), Fact::Epoch(1, 2)),
+        (Fact::EpochEnd(0, 0), Fact::EpochEnd(0, 1)),
+    ];
+    let observed = |time, fact| Observation {
+        place: place(),
+        broker: String::new(),
+        time,
+        fact,
+    };
+    for (right, wrong) in pairs {
+        let mut history = history();
+        history.observations = vec![
+            observed(span(2, 3), Fact::Written(2)),
+            observed(span(4, 5), right),
+        ];
+        assert_eq!(streams(&history, &[partition(&[0, 1, 2])]), []);
+        history.observations[1].fact = wrong;
+        assert_finds("wrong_answers", &history, partition(&[0, 1, 2]));
+    }
 }

@@ -3,8 +3,8 @@
 use super::{Member, REBALANCE_MS, RETRY_PAUSE};
 use crate::streams::client::error;
 use crate::streams::history::TopicPartition;
-use kafka::apis::CONSUMER_GROUP_HEARTBEAT;
-use kafka::messages::consumers::*;
+use crate::streams::requests::*;
+use kafka::apis::{OFFSET_COMMIT, OFFSET_FETCH};
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,8 @@ impl Member {
     /// As [`Member::run`], with the consumer protocol.
     pub async fn run_consumer(&mut self, is_done: impl Fn() -> bool) {
         self.generation = JOIN;
-        self.fetcher.client.commits_by_id = true;
+        self.fetcher.client.require(OFFSET_COMMIT, 10..=10);
+        self.fetcher.client.require(OFFSET_FETCH, 10..=10);
         let clock = self.fetcher.client.clock.clone();
         while !is_done() {
             if let Some(coordinator) = self.find_coordinator().await {
@@ -79,9 +80,7 @@ impl Member {
             .map(|topic| topic.name.clone())
             .collect();
         let request = self.heartbeat_request(names.iter().cloned().collect());
-        let answer = self
-            .ask(coordinator, CONSUMER_GROUP_HEARTBEAT, &request)
-            .await;
+        let answer = self.ask(coordinator, &request).await;
         let answer: ConsumerGroupHeartbeatResponse = answer.ok()?;
         match error(answer.error_code) {
             None => self.generation = answer.member_epoch.max(JOIN),

@@ -3,10 +3,10 @@
 
 use super::{Member, RETRY_PAUSE};
 use crate::streams::client::error;
-use kafka::apis::{CONSUMER_GROUP_HEARTBEAT, HEARTBEAT};
-use kafka::messages::consumers::ConsumerGroupHeartbeatResponse;
-use kafka::messages::groups::{HeartbeatRequest, HeartbeatResponse};
+use crate::streams::requests::*;
+use kafka::apis::{DESCRIBE_GROUPS, HEARTBEAT, JOIN_GROUP};
 use rand::Rng;
+use scenarios::Checker;
 use std::time::Duration;
 use stream::ErrorCode::{self, CoordinatorNotAvailable, NotCoordinator};
 use stream::group::consumer::{JOIN, SESSION_MS};
@@ -21,6 +21,10 @@ impl Member {
         let clock = self.fetcher.client.clock.clone();
         self.session_ms = SESSION_MS as i32;
         self.topic = Some("none".to_owned());
+        // With the ids of static members.
+        for (key, oldest) in [(JOIN_GROUP, 5), (HEARTBEAT, 3), (DESCRIBE_GROUPS, 4)] {
+            self.fetcher.client.require(key, oldest..=i16::MAX);
+        }
         // The name decides the coordinator.
         let mut number: u32 = self.rng.random_range(0..100);
         while !is_done() {
@@ -52,8 +56,13 @@ impl Member {
             clock.sleep(INTERVAL / self.speedup).await;
             let heard = self.beat(&coordinator, is_classic).await;
             if heard == Some(Ok(())) && self.instance_id.is_some() && self.rng.random_bool(0.1) {
-                self.id.clear();
+                let old = std::mem::take(&mut self.id);
                 self.join(&coordinator).await?;
+                let new = std::mem::replace(&mut self.id, old);
+                if self.beat(&coordinator, true).await == Some(Ok(())) {
+                    recorder.wrong(format!("{new} has not fenced {}", self.id));
+                }
+                self.id = new;
                 recorder.sometimes("a static member restarted");
             }
             let what = match heard {
@@ -63,6 +72,9 @@ impl Member {
                     continue;
                 }
                 Some(Ok(())) if self.generation == generation => {
+                    if is_classic && self.rng.random_bool(0.2) {
+                        self.describe(&coordinator).await;
+                    }
                     if coordinator != first {
                         recorder.sometimes("a member kept its generation at another coordinator");
                     }
@@ -80,6 +92,31 @@ impl Member {
         Some(())
     }
 
+    async fn describe(&mut self, coordinator: &str) -> Option<()> {
+        let request = message!(DescribeGroupsRequest, groups: vec![self.group.clone()]);
+        let mut groups = self
+            .fetcher
+            .client
+            .call(coordinator, &request)
+            .await
+            .ok()?
+            .groups;
+        let got = groups.pop().filter(|group| group.error_code == 0)?;
+        let member = DescribedMember {
+            member_id: self.id.clone(),
+            group_instance_id: self.instance_id.clone(),
+            client_id: self.fetcher.client.name.clone(),
+            member_assignment: self.assignment.clone(),
+            ..got.members.first().cloned().unwrap_or_default()
+        };
+        let expected = message!(DescribedGroup, group_id: self.group.clone(), members: vec![member],
+            group_state: "Stable".into(), protocol_type: super::PROTOCOL_TYPE.into(),
+            protocol_data: super::PROTOCOL.into());
+        self.fetcher
+            .recorder
+            .same(Checker::Rebalances, "DescribeGroups", got, expected)
+    }
+
     /// Sends a heartbeat. None without an answer.
     async fn beat(&mut self, coordinator: &str, is_classic: bool) -> Option<Result<(), ErrorCode>> {
         let code = if is_classic {
@@ -89,20 +126,12 @@ impl Member {
                 member_id: self.id.clone(),
                 group_instance_id: self.instance_id.clone(),
             };
-            let answer: HeartbeatResponse = self
-                .fetcher
-                .client
-                .call(coordinator, HEARTBEAT, &request)
-                .await
-                .ok()?;
+            let answer: HeartbeatResponse =
+                self.fetcher.client.call(coordinator, &request).await.ok()?;
             answer.error_code
         } else {
             let request = self.heartbeat_request(self.topic.iter().cloned().collect());
-            let answer = self
-                .fetcher
-                .client
-                .call(coordinator, CONSUMER_GROUP_HEARTBEAT, &request)
-                .await;
+            let answer = self.fetcher.client.call(coordinator, &request).await;
             let answer: ConsumerGroupHeartbeatResponse = answer.ok()?;
             if let Some(id) = answer.member_id {
                 (self.id, self.generation) = (id, answer.member_epoch);
