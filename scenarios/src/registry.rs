@@ -153,6 +153,7 @@ const FILES: &[(&str, &str)] = files![
     "worker-power-blip",
     "route-certificates",
     "streams-saved-power-loss",
+    "streams-removed-restarts",
     "machines",
     "short-managers",
     "short-members",

@@ -330,20 +330,28 @@ async fn listen_on(
 fn serve_kafka(
     tasks: &TaskGroup,
     server: kafka::Server,
-    listener: Box<dyn Listener>,
-    named_listeners: Vec<(String, Box<dyn Listener>)>,
+    mut listener: Box<dyn Listener>,
+    mut named_listeners: Vec<(String, Box<dyn Listener>)>,
     handle: Handle,
 ) {
     let (mut status, group) = (handle.subscribe_status(), tasks.clone());
     tasks.spawn(async move {
         // Before the node runs, it knows neither the topics nor the auth mode. It may have missed
         // a change of the mode while it was down. Clients wait.
-        let is_running = |status: &Status| status.condition == Condition::Running;
-        if status.wait_for(is_running).await.is_err() {
+        let has_started =
+            |status: &Status| matches!(status.condition, Condition::Running | Condition::Removed);
+        if status.wait_for(has_started).await.is_err() {
             return;
         }
         let read = || handle.read_cluster(Consistency::Linearizable, None);
         while read().await.is_err() {
+            // A removed manager never learns them. Its clients must try their next broker.
+            if status.borrow().condition == Condition::Removed {
+                close_waiting(&mut listener, &handle).await;
+                for (_, listener) in &mut named_listeners {
+                    close_waiting(listener, &handle).await;
+                }
+            }
             handle.clock().sleep(RETRY_PAUSE).await;
         }
         for (name, listener) in named_listeners {
@@ -351,6 +359,12 @@ fn serve_kafka(
         }
         server.run(None, listener).await;
     });
+}
+
+/// Closes the connections in the listen backlog, and those that arrive during a short time.
+async fn close_waiting(listener: &mut Box<dyn Listener>, handle: &Handle) {
+    let closing = async { while listener.accept().await.is_ok() {} };
+    _ = handle.clock().timeout(RETRY_PAUSE, closing).await;
 }
 
 /// Overrides knobs that the configuration sets.
