@@ -11,13 +11,8 @@ use kafka::wire::Wire;
 use std::fmt::Debug;
 use stream::topics::TopicId;
 
-/// The requests that never succeed in a generated run, with the reason.
-pub const KAFKA_EXCUSED: &[(&str, &str)] = &[
-    ("DescribeAcls", NO_ACLS),
-    ("CreateAcls", NO_ACLS),
-    ("DeleteAcls", NO_ACLS),
-];
-const NO_ACLS: &str = "always refused, which is checked: API keys replace ACLs";
+/// The requests that are never generated, with the reason.
+pub const KAFKA_EXCUSED: &[(&str, &str)] = &[];
 
 /// The names of all requests that a broker serves.
 pub fn kafka_requests() -> impl Iterator<Item = &'static str> {

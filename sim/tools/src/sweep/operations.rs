@@ -24,6 +24,11 @@ pub fn tables() -> Vec<Table> {
             operations: Vec::from_iter(workloads::keys::etcd_methods()),
             excused: workloads::keys::ETCD_EXCUSED,
         },
+        Table {
+            protocol: Protocol::Kafka,
+            operations: Vec::from_iter(workloads::streams::kafka_requests()),
+            excused: workloads::streams::KAFKA_EXCUSED,
+        },
     ]
 }
 
