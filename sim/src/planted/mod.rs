@@ -258,7 +258,7 @@ static BUGS: [Bug; 18] = [
         description: "a leader serves linearizable reads without checking that it still leads",
         injected_how: "client proxy: while the node considers itself the leader, `consistency=local` is added to such requests",
         injection: Injection::ClientApi(ClientApiBug::LocalReads),
-        scenarios: &["paused-leader"],
+        scenarios: &["partition-heal"],
         checkers: &[Checker::Linearizable],
         crash_mode: None,
     },

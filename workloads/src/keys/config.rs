@@ -199,7 +199,7 @@ impl Profile {
             has_roles: rng.random_bool(0.4),
             may_disrupt: scale.is_some(),
             starts_full: scale.is_some() && rng.random(),
-            has_bulk: scale > Some(Scale::Small) && rng.random_bool(0.1),
+            has_bulk: scale > Some(Scale::Small) && rng.random_bool(0.08),
         }
     }
 

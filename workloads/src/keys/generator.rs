@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A whole batch stays below the request limit.
-pub(super) const BATCH_KEYS_MAX: u32 = 48;
-pub(super) const BATCH_VALUE_BYTES_MAX: usize = 16 << 10;
+const BATCH_KEYS_MAX: u32 = 48;
+const BATCH_VALUE_BYTES_MAX: usize = 16 << 10;
 /// Ids that clients choose lie above those that the cluster does.
 const CHOSEN_LEASES_FROM: i64 = 1 << 50;
 const NEVER_GRANTED: Lease = Lease {
@@ -514,6 +514,7 @@ impl Generator {
         let (key, range_end) = match self.within(0..5) {
             0 => (self.key(), Bytes::new()),
             1 => (UNBOUNDED, UNBOUNDED),
+            2 if self.profile.has_bulk => ("large-".into(), UNBOUNDED),
             _ => self.span(),
         };
         let filters = [

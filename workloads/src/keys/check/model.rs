@@ -158,6 +158,12 @@ impl Model<'_> {
     }
 
     fn txn(&mut self, txn: &pb::TxnRequest) -> Reply {
+        // Over HTTP, a transaction without steps needs a role for the whole cluster.
+        let is_unscoped = self.is_http() && txn.success.is_empty() && txn.failure.is_empty();
+        self.require(
+            !is_unscoped || self.operation.role == Role::Admin,
+            Rejection::Forbidden,
+        );
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let branch = if succeeded {
             &txn.success

@@ -2,8 +2,8 @@
 
 use super::Host;
 use super::http::Route;
-use crate::keys::generator::{BATCH_KEYS_MAX, BATCH_VALUE_BYTES_MAX, Generator};
-use crate::keys::history::{Api, Lease, Operation, Outcome, Reply, Request, Response, Role};
+use crate::keys::generator::Generator;
+use crate::keys::history::{Api, Lease, Outcome, Reply, Request, Response, Role, branch};
 use crate::keys::{Kind, prefix_end};
 use api_types::Call;
 use api_types::access::ApiKeyRequest;
@@ -19,6 +19,9 @@ use std::sync::Arc;
 
 /// Each request of a burst over HTTP needs a connection of its own.
 const HTTP_BURST_MAX: u32 = 4;
+/// With their previous values, four of these exceed a watch response of 1 MiB.
+const BULK_KEYS: u32 = 6;
+const BULK_VALUE_BYTES: usize = 130 << 10;
 
 impl Host {
     pub(super) async fn run(self: Arc<Self>) {
@@ -262,22 +265,35 @@ impl Host {
 
     /// Writes so much in one revision that watch responses need fragments, and queues overflow.
     pub(super) async fn write_bulk(self: Arc<Self>) {
-        self.pause_up_to(2_000).await;
-        let puts = || {
-            self.draw(|draw| draw.puts("large-", 0..BATCH_KEYS_MAX, BATCH_VALUE_BYTES_MAX * 3 / 4))
+        self.pause_up_to(1_000).await;
+        // A simulated link may be slow, so each value is sent once, and alone.
+        let mut rewrites = Vec::new();
+        for number in 0..BULK_KEYS {
+            let put = self.draw(|draw| draw.puts("large-", number..=number, BULK_VALUE_BYTES));
+            if self.is_running()
+                && let Outcome::Ok(_) = self.request(Api::Etcd, Request::Kv(put)).await
+            {
+                rewrites.push(pb::Operation::Put(pb::PutRequest {
+                    key: format!("large-{number}").into(),
+                    ignore_value: true,
+                    ..Default::default()
+                }));
+            }
+        }
+        let rewrite = pb::TxnRequest {
+            success: branch(rewrites),
+            ..Default::default()
         };
         let delete = pb::DeleteRangeRequest {
             key: "large-".into(),
             range_end: prefix_end(b"large-"),
             prev_kv: false,
         };
-        for write in [puts(), puts(), pb::Operation::DeleteRange(delete)] {
-            let operation = Operation {
-                api: Api::Etcd,
-                request: Request::Kv(write),
-                ..Operation::default()
-            };
-            self.send(operation, Route::Library).await;
+        for write in [
+            pb::Operation::Txn(rewrite),
+            pb::Operation::DeleteRange(delete),
+        ] {
+            self.request(Api::Etcd, Request::Kv(write)).await;
         }
     }
 
