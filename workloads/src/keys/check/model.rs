@@ -271,7 +271,8 @@ pub(super) fn remove_records(reply: &mut Reply) {
 fn is_valid(request: &pb::Operation) -> bool {
     let is_key = |key: &Bytes| (1..=KEY_BYTES_MAX).contains(&key.len());
     match request {
-        pb::Operation::Range(range) => is_key(&range.key) && SortOrder::is_valid(range.sort_order),
+        // The page after a key of the greatest length begins at a longer one.
+        pb::Operation::Range(range) => SortOrder::is_valid(range.sort_order),
         pb::Operation::Put(put) => {
             is_key(&put.key)
                 && (!put.ignore_value || put.value.is_empty())
