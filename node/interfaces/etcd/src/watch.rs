@@ -434,8 +434,10 @@ impl Watches {
                 self.send_events(id, batch, through, positions, answer)
                     .await?;
             } else {
-                // The first revision that can still be watched.
-                let first = self.status.borrow().history_from;
+                // The first revision that can still be watched. The status may be older than the
+                // store, and must not send the client back to a revision that has just failed.
+                let after = Revision(watch.next.0 + 1);
+                let first = self.status.borrow().history_from.max(after);
                 let reason = crate::status::COMPACTED.message;
                 self.cancel(id, first.0, &reason, answer).await?;
             }

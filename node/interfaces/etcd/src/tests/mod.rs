@@ -238,6 +238,14 @@ async fn watches_return_history_and_end_when_it_is_compacted() {
     assert_eq!((created.created, created.watch_id), (true, 1));
     let ended: WatchResponse = stream.next().await.unwrap();
     assert_eq!((ended.canceled, ended.compact_revision), (true, 2));
+    // The store has applied the compaction, but the status does not show it yet.
+    server
+        .status
+        .send_modify(|status| status.history_from.0 = 1);
+    stream.send(&create(1));
+    let _created: WatchResponse = stream.next().await.unwrap();
+    let ended: WatchResponse = stream.next().await.unwrap();
+    assert_eq!((ended.canceled, ended.compact_revision), (true, 2));
     server.stop().await;
 }
 
