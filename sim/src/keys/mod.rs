@@ -4,6 +4,7 @@ pub mod key_history;
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
+use crate::recovery::Copy;
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
 use crate::run::{client_endpoint_names, endpoints};
@@ -69,20 +70,17 @@ impl Keys {
             snapshot: None,
         }
     }
+}
 
-    fn leader(&self) -> Result<Handle, Failure> {
-        let leader = self
-            .cluster
-            .leader()
-            .and_then(|name| self.cluster.handle(&name));
-        Ok(leader.ok_or("no leader at the end")?)
-    }
+fn leader(cluster: &Cluster) -> Result<Handle, Failure> {
+    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    Ok(leader.ok_or("no leader at the end")?)
+}
 
-    async fn leases(&self) -> Result<Vec<i64>, Failure> {
-        let leases = self.leader()?.leases(None).await;
-        let leases = leases.map_err(|error| failure!("reading the leases: {error}"))?;
-        Ok(leases.iter().map(|lease| lease.id.0 as i64).collect())
-    }
+async fn leases(cluster: &Cluster) -> Result<Vec<i64>, Failure> {
+    let leases = leader(cluster)?.leases(None).await;
+    let leases = leases.map_err(|error| failure!("reading the leases: {error}"))?;
+    Ok(leases.iter().map(|lease| lease.id.0 as i64).collect())
 }
 
 impl Workload for Keys {
@@ -117,7 +115,7 @@ impl Workload for Keys {
     /// Leases whose time is over have expired, and open watches have all their events.
     fn settle(&mut self) -> Attempt<'_> {
         Box::pin(async {
-            let (cluster, leases) = (&self.cluster, self.leases().await?);
+            let (cluster, leases) = (&self.cluster, leases(&self.cluster).await?);
             key_history::read_nodes(cluster).await;
             let (history, log) = (self.history.lock(), cluster.key_history.lock());
             if let Some(id) = check::overdue_lease(&history, &leases, self.stopped) {
@@ -135,15 +133,31 @@ impl Workload for Keys {
 
     fn snapshot(&mut self) -> Attempt<'_> {
         Box::pin(async {
-            let before = self.leases().await?;
-            let read = key_history::read_all(&self.leader()?, Consistency::Linearizable).await;
+            let before = leases(&self.cluster).await?;
+            let read =
+                key_history::read_all(&leader(&self.cluster)?, Consistency::Linearizable).await;
             let mut snapshot = read.map_err(|error| failure!("reading the keys: {error}"))?;
-            snapshot.leases = [before, self.leases().await?].concat();
+            snapshot.leases = [before, leases(&self.cluster).await?].concat();
             key_history::read_nodes(&self.cluster).await;
             if self.cluster.key_history.lock().last() < snapshot.revision {
                 return Err("no manager returns the latest changes of keys".into());
             }
             self.snapshot = Some(snapshot);
+            Ok(())
+        })
+    }
+
+    fn audit<'a>(&'a mut self, copy: &'a Copy) -> Attempt<'a> {
+        Box::pin(async {
+            let leader = leader(&copy.cluster)?;
+            let read = key_history::read_all(&leader, Consistency::Linearizable).await;
+            let mut found = read.map_err(|error| failure!("reading the copied keys: {error}"))?;
+            found.leases = leases(&copy.cluster).await?;
+            key_history::read_nodes(&self.cluster).await;
+            let (history, log) = (self.history.lock(), self.cluster.key_history.lock());
+            if let Err(failure) = check::copy(&history, &log, &found, copy.complete_until) {
+                copy.cluster.recorder.fail(failure);
+            }
             Ok(())
         })
     }

@@ -1,11 +1,11 @@
 //! An operator who takes backups under faults, and restores the newest one on another machine.
 
 use super::storage::MemoryStorage;
-use super::{Copy, manager, run, run_until, separate, start_cluster};
+use super::{Copy, compare_objects, manager, run, run_until, separate, start_cluster};
 use crate::cluster::Cluster;
 use crate::cluster::shell::{KEY_FILE, STORAGE, Shell};
 use crate::oracle::checks::converge;
-use crate::run::ending::{Attempt, Ending, Workload};
+use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
 use base::types::{Index, NodeId};
 use futures::future::LocalBoxFuture;
@@ -52,14 +52,21 @@ impl Backups {
 
     async fn restore(&self) -> Result<Copy, Failure> {
         let source = &self.source;
+        // Otherwise the last backup is of the idle cluster, and builds on those under faults.
+        let under_load = self
+            .complete_until
+            .filter(|_| source.world.stream("backups.last").random_bool(0.6));
+        let (complete_until, mut splits_transactions) =
+            (under_load.unwrap_or(source.recorder.now()), false);
+        if under_load.is_none() {
+            let line = format!("backup create {STORAGE}");
+            eventually(async || run(source, &self.shell, &line).await).await?;
+        }
         // Commands that failed, and those that removed old backups, must have left the others whole.
         for name in self.storage.backups() {
-            run(
-                source,
-                &self.shell,
-                &format!("backup verify {name} {STORAGE}"),
-            )
-            .await?;
+            let line = format!("backup verify {name} {STORAGE}");
+            let verified = run(source, &self.shell, &line).await?;
+            splits_transactions = verified.text.contains("WARNING");
         }
         let cluster = start_cluster(source, "restored").await?;
         let name = manager(&cluster);
@@ -90,10 +97,13 @@ impl Backups {
         source
             .recorder
             .sometimes("a backup of a generated workload was restored");
-        let complete_until = self.complete_until.expect("it has settled");
+        if under_load.is_none() {
+            compare_objects(source, &cluster).await?;
+        }
         Ok(Copy {
             cluster,
             complete_until,
+            splits_transactions,
         })
     }
 }
@@ -107,19 +117,7 @@ impl Workload for Backups {
     }
 
     fn settle(&mut self) -> Attempt<'_> {
-        Box::pin(async {
-            if self.complete_until.is_none() {
-                let began = self.source.recorder.now();
-                run(
-                    &self.source,
-                    &self.shell,
-                    &format!("backup create {STORAGE}"),
-                )
-                .await?;
-                self.complete_until = Some(began);
-            }
-            Ok(())
-        })
+        Box::pin(async { Ok(()) })
     }
 
     fn copy(&mut self) -> Option<LocalBoxFuture<'_, Result<Copy, Failure>>> {

@@ -10,10 +10,11 @@ pub(crate) mod storage;
 
 use crate::cluster::shell::{Printed, Shell};
 use crate::cluster::{Cluster, locked, setup};
-use crate::run::ending::Workload;
+use crate::run::ending::{Workload, eventually};
 use crate::run::plan::{Generated, Plan};
 use crate::trace::Level;
 use scenarios::{Failure, failure};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub(crate) struct Copy {
     pub(crate) cluster: Cluster,
     /// It must have everything that was acknowledged before this time.
     pub(crate) complete_until: Duration,
+    /// Whether a command has warned that it may have only a part of a Kafka transaction.
+    pub(crate) splits_transactions: bool,
 }
 
 /// Sets up what the plan has of them, before the faults begin.
@@ -77,6 +80,56 @@ fn separate(source: &Cluster, copy: &Cluster) {
         .world
         .network
         .partition(&[&machines, &[&manager(copy)]]);
+}
+
+/// The copy of an idle cluster has exactly its services, secrets and topics.
+async fn compare_objects(source: &Cluster, copy: &Cluster) -> Result<(), Failure> {
+    let wanted = eventually(async || objects(source, source.plan.streams).await).await?;
+    let found = eventually(async || objects(copy, source.plan.streams).await).await?;
+    match (
+        wanted.difference(&found).next(),
+        found.difference(&wanted).next(),
+    ) {
+        (None, None) => Ok(()),
+        (lacks, has) => Err(failure!(
+            RestoreComplete,
+            "{} lacks {lacks:?}, and has {has:?}",
+            manager(copy)
+        )),
+    }
+}
+
+async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String>, Failure> {
+    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    let leader = leader.ok_or("there is no leader")?;
+    let (state, mut objects) = (leader.cluster(), BTreeSet::new());
+    for service in state
+        .fleet
+        .view
+        .services
+        .values()
+        .filter(|service| !service.removing)
+    {
+        objects.insert(format!(
+            "service {}",
+            serde_json::json!(service.current.spec)
+        ));
+    }
+    for name in state.fleet.secrets.keys() {
+        let opened = leader.open_secret(&state, name).await;
+        let opened = opened.map_err(|error| failure!(RestoreComplete, "secret {name}: {error}"))?;
+        objects.insert(format!(
+            "secret {name}: {:?}",
+            opened.map(|(_, value)| value.to_vec())
+        ));
+    }
+    for (name, topic) in &state.streams.topics {
+        if with_topics && name != topics::OFFSETS {
+            let (count, settings) = (topic.partitions.len(), &topic.settings);
+            objects.insert(format!("topic {name}: {count} partitions, {settings:?}"));
+        }
+    }
+    Ok(objects)
 }
 
 /// Runs a command, which is terminated when `stop` is ready. Any exit code but 0 is an error.

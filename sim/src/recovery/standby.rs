@@ -1,7 +1,7 @@
 //! A standby site that follows the cluster under faults of both, and takes over at the end.
 
 use super::storage::MemoryStorage;
-use super::{Copy, manager, run, separate, start_cluster};
+use super::{Copy, compare_objects, manager, run, separate, start_cluster};
 use crate::cluster::Cluster;
 use crate::cluster::shell::Shell;
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
@@ -92,7 +92,11 @@ impl Standby {
         source
             .recorder
             .sometimes("a standby of a generated workload took over");
+        if !self.is_lost_early {
+            compare_objects(source, &cluster).await?;
+        }
         Ok(Copy {
+            splits_transactions: false,
             cluster,
             complete_until,
         })

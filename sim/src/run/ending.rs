@@ -47,7 +47,7 @@ pub(crate) trait Workload {
         None
     }
 
-    /// Reads and keeps the state of such a copy, to be judged with the snapshot.
+    /// Reads the state of such a copy, and judges it by the history and the snapshot.
     fn audit<'a>(&'a mut self, _copy: &'a Copy) -> Attempt<'a> {
         Box::pin(async { Ok(()) })
     }

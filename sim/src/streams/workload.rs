@@ -5,6 +5,7 @@
 
 use super::{CLIENT_TIMEOUT, READERS, StreamClients, StreamObserver};
 use crate::cluster::Cluster;
+use crate::recovery::Copy;
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
 use crate::trace::Level;
@@ -17,6 +18,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use workloads::check;
 use workloads::streams::auditor::Auditor;
+use workloads::streams::copy::{self, Copied, Promise};
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish::{self, FinalPartition};
 use workloads::streams::history::{AGING, RESIZED, StreamHistory, TRIMMED, TopicPartition};
@@ -105,6 +107,49 @@ impl Workload for Streams {
                 self.clients.cluster.recorder.fail(failure!(
                     Partitions,
                     "partition_unavailable: rebuild: {why}"
+                ));
+            }
+            Ok(())
+        })
+    }
+
+    fn audit<'a>(&'a mut self, copy: &'a Copy) -> Attempt<'a> {
+        Box::pin(async {
+            let (cluster, history) = (&copy.cluster, self.clients.recorder.edit().clone());
+            // The reader compares records with what was sent, but must not add to that history.
+            let clients =
+                StreamClients::new(cluster, super::locator(cluster, cluster.manager_names()));
+            *clients.recorder.edit() = StreamHistory {
+                wrong: Vec::new(),
+                ..history.clone()
+            };
+            let (mut fetcher, mut partitions) = (clients.fetcher("copy-reader"), Vec::new());
+            for source in &self.snapshot.partitions {
+                if let Some(promise) = Promise::of(&history, &source.place, copy.complete_until) {
+                    let read = Copied::read(source, promise, &mut fetcher).await;
+                    partitions.push(
+                        read.ok_or_else(|| {
+                            unavailable(&source.place, "cannot be read in the copy")
+                        })?,
+                    );
+                    self.clients
+                        .recorder
+                        .sometimes("the copy of a partition was audited");
+                }
+            }
+            let wrong = clients
+                .recorder
+                .edit()
+                .wrong
+                .first()
+                .map(ToString::to_string);
+            if let Some(why) =
+                wrong.or(copy::check(&history, &partitions, !copy.splits_transactions).err())
+            {
+                cluster.recorder.fail(failure!(
+                    RestoreComplete,
+                    "{}: {why}",
+                    cluster.manager_names()[0]
                 ));
             }
             Ok(())

@@ -473,6 +473,7 @@ impl Generator {
         };
         let api = self.api;
         let ttl_ms = match api {
+            _ if self.rare("long ttl") => 3_600_000,
             Api::Etcd => self.pick(&[0, 1_000, 2_000, 3_000]),
             Api::Http if self.rare("zero ttl") => 0,
             Api::Http if self.option("ttl in seconds") => 1_000,

@@ -14,6 +14,7 @@ pub mod admin;
 pub mod auditor;
 pub mod batches;
 pub mod client;
+pub mod copy;
 pub mod fetch;
 pub mod finish;
 pub mod history;

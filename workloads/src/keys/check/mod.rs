@@ -12,6 +12,7 @@
 //! Only what is certainly wrong is reported.
 
 mod changes;
+mod copy;
 mod elections;
 mod leases;
 pub(super) mod model;
@@ -22,6 +23,7 @@ mod revocations;
 mod tests;
 mod watches;
 
+pub use copy::copy;
 pub use leases::overdue_lease;
 pub use watches::missing_event;
 
