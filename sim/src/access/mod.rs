@@ -89,10 +89,6 @@ impl Access {
         }
     }
 
-    pub(crate) fn log_in_as(&self, other: &Access) {
-        self.lock().variables = other.variables();
-    }
-
     pub(crate) fn log_in(&self, key: &str, authority: &str) {
         self.set(API_KEY, key);
         self.set(AUTHORITY, authority);
@@ -273,4 +269,15 @@ impl Workload for Authentication {
             report.measures.insert((*name).to_owned(), (*count).into());
         }
     }
+}
+
+/// A restored cluster has the API keys of its source, and the CA that this had at the backup.
+pub(crate) fn log_in_to_copy(copy: &Cluster, source: &Cluster) -> Result<(), Failure> {
+    if let Some(key) = source.access.client_options().api_key {
+        let own = certificates::on_disk(&ProcessName::manager(&copy.manager_names()[0]));
+        let own = own.ok_or("the restored manager has no certificate")?;
+        copy.access
+            .log_in(&key.0, &own.trust().root.fingerprint().to_string());
+    }
+    Ok(())
 }

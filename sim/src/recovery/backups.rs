@@ -22,7 +22,6 @@ use std::time::Duration;
 pub(crate) struct Backups {
     source: Cluster,
     storage: MemoryStorage,
-    shell: Shell,
     recovery_key: String,
     operator: JoinHandle<Option<Duration>>,
     /// When the last command began that has succeeded.
@@ -34,24 +33,19 @@ impl Backups {
         let storage = MemoryStorage::new(source.world.stream("backups.storage"));
         let shell = Shell::new(&[source], storage.open());
         let key = run(source, &shell, "backup key").await?;
-        let operator = back_up_repeatedly(
-            source.clone(),
-            shell.clone(),
-            storage.clone(),
-            Arc::clone(done),
-        );
+        let operator = back_up_repeatedly(source.clone(), storage.clone(), Arc::clone(done));
         Ok(Backups {
             source: source.clone(),
             recovery_key: key.text.lines().take(1).collect(),
             operator: madsim::task::spawn(operator),
             complete_until: None,
             storage,
-            shell,
         })
     }
 
     async fn restore(&self) -> Result<Copy, Failure> {
         let source = &self.source;
+        let shell = Shell::new(&[source], self.storage.open());
         // Otherwise the last backup is of the idle cluster, and builds on those under faults.
         let under_load = self
             .complete_until
@@ -60,12 +54,12 @@ impl Backups {
             (under_load.unwrap_or(source.recorder.now()), false);
         if under_load.is_none() {
             let line = format!("backup create {STORAGE}");
-            eventually(async || run(source, &self.shell, &line).await).await?;
+            eventually(async || run(source, &shell, &line).await).await?;
         }
         // Commands that failed, and those that removed old backups, must have left the others whole.
         for name in self.storage.backups() {
             let line = format!("backup verify {name} {STORAGE}");
-            let verified = run(source, &self.shell, &line).await?;
+            let verified = run(source, &shell, &line).await?;
             splits_transactions = verified.text.contains("WARNING");
         }
         let cluster = start_cluster(source, "restored").await?;
@@ -76,9 +70,7 @@ impl Backups {
             .await;
         cluster.erase_manager(&name);
         simdisk::disk(&name).power_on();
-        let shell = self
-            .shell
-            .clone()
+        let shell = shell
             .with_configs(&cluster)
             .with_file(KEY_FILE, self.recovery_key.clone());
         let line =
@@ -91,9 +83,9 @@ impl Backups {
         cluster.recorder.restored(Index(index), NodeId(voter));
         // The command has reported success, so its files must be durable.
         simdisk::disk(&name).power_loss(CrashMode::LoseAll);
-        cluster.access.log_in_as(&source.access);
         cluster.start_process(&name);
         converge(&cluster).await?;
+        eventually(async || crate::access::log_in_to_copy(&cluster, source)).await?;
         source
             .recorder
             .sometimes("a backup of a generated workload was restored");
@@ -130,7 +122,6 @@ impl Workload for Backups {
 /// Returns when the last successful command began.
 async fn back_up_repeatedly(
     source: Cluster,
-    shell: Shell,
     storage: MemoryStorage,
     done: Arc<AtomicBool>,
 ) -> Option<Duration> {
@@ -161,6 +152,7 @@ async fn back_up_repeatedly(
             source.recorder.now(),
             sleep(Duration::from_millis(limit_ms)),
         );
+        let shell = Shell::new(&[&source], storage.open());
         match run_until(&source, &shell, &line, stop).await {
             Ok(_) => complete_until = Some(began),
             Err(_) => source

@@ -112,7 +112,7 @@ async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String
     {
         objects.insert(format!(
             "service {}",
-            serde_json::json!(service.current.spec)
+            serde_json::json!(*service.current.spec)
         ));
     }
     for name in state.fleet.secrets.keys() {
