@@ -312,10 +312,23 @@ fn is_permitted(request: &pb::Operation, role: Role) -> bool {
         pb::Operation::Txn(txn) => {
             txn.compare
                 .iter()
+                .filter(|compare| !always_holds(compare))
                 .all(|compare| role.may_read(&compare.key, &compare.range_end))
                 && steps(&txn.success)
                     .chain(steps(&txn.failure))
                     .all(|step| is_permitted(step, role))
         }
     }
+}
+
+/// Such a comparison reads no key and reveals nothing, so it needs no permission.
+fn always_holds(compare: &pb::Compare) -> bool {
+    use TargetUnion::{CreateRevision, ModRevision, Version};
+    matches!(
+        compare.target_union,
+        Some(Version(..0) | CreateRevision(..0) | ModRevision(..0))
+    ) && matches!(
+        compare.result(),
+        CompareResult::Greater | CompareResult::NotEqual
+    )
 }
