@@ -11,6 +11,9 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A winner may never unlock, and the others wait for its lease to expire.
+const TTL_MAX: Duration = Duration::from_secs(3);
+
 impl Host {
     pub(super) fn start_election(self: &Arc<Self>) {
         // One name is a prefix of the other.
@@ -30,7 +33,7 @@ impl Host {
         } else {
             self.grant(Api::Http).await
         };
-        let Some(lease) = lease.filter(|_| self.is_running()) else {
+        let Some(lease) = lease.filter(|lease| lease.ttl <= TTL_MAX && self.is_running()) else {
             return;
         };
         let is_lock = self.draw(|draw| draw.pick(&[true, false]));
