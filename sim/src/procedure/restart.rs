@@ -6,7 +6,7 @@ use crate::cluster::levels::NEXT;
 use crate::trace::Level;
 use base::feature_level::MAX;
 use handle::Condition;
-use scenarios::{Crash, Failure, failure};
+use scenarios::{Action, Crash, Failure, failure};
 use std::time::Duration;
 
 /// Time until the leader knows that a follower does not respond, with every profile.
@@ -224,7 +224,15 @@ async fn save_evidence(run: &Run, running: &[String]) -> Result<(), Failure> {
 /// U-18: read-only mode ends on request, or after its time.
 async fn enter_and_leave_read_only(run: &Run, load: &Load) -> Result<(), Failure> {
     run.step("An older runbook: make the cluster read-only.");
-    let ends_by_itself = run.draw(0..2) == 0;
+    // Its end is a time of day, so a clock that jumps ahead ends it early.
+    let mut actions = run
+        .cluster
+        .plan
+        .steps
+        .iter()
+        .map(|planned| &planned.step.action);
+    let ends_by_itself =
+        run.draw(0..2) == 0 && !actions.any(|action| matches!(action, Action::ClockJump { .. }));
     let line = if ends_by_itself {
         "cluster read-only on --for 4s"
     } else {

@@ -59,10 +59,6 @@ async fn start_cluster(source: &Cluster, name: &str) -> Result<Cluster, Failure>
     };
     let recorder = source.recorder.for_other_cluster();
     let cluster = Cluster::start(&plan, name, source.world.clone(), recorder);
-    // The source may have been upgraded.
-    cluster
-        .levels
-        .install(&manager(&cluster), source.levels.of_workers());
     locked(&source.copies).push(cluster.clone());
     setup::form(&cluster).await?;
     Ok(cluster)
@@ -115,12 +111,17 @@ async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String
             serde_json::json!(*service.current.spec)
         ));
     }
-    for name in state.fleet.secrets.keys() {
+    for name in state
+        .fleet
+        .secrets
+        .keys()
+        .filter(|name| *name != cluster_types::site::PEER_KEY_SECRET)
+    {
         let opened = leader.open_secret(&state, name).await;
         let opened = opened.map_err(|error| failure!(RestoreComplete, "secret {name}: {error}"))?;
         objects.insert(format!(
             "secret {name}: {:?}",
-            opened.map(|(_, value)| value.to_vec())
+            opened.map(|(_, value)| value.escape_ascii().to_string())
         ));
     }
     for (name, topic) in &state.streams.topics {

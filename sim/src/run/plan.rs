@@ -355,9 +355,10 @@ impl Plan {
             } else {
                 0
             },
-            // A standby must be upgraded first; the scenarios of sites do that.
+            // The copies would need the next version, too. Scenarios of sites upgrade a standby.
             two_versions: !is_for_page
                 && !generated.standby
+                && !generated.backups
                 && draw_apart("plan.versions", TWO_VERSIONS),
             duration: drawn.max(last + Duration::from_secs(1)),
             clients: whole_number(&scenario.workload.clients, rng),

@@ -290,7 +290,9 @@ fn on_unsuitable_worker(old: &ClusterState, cluster: &ClusterState, task: &Task)
 fn too_many_copies(fleet: &Fleet, task: &Task, spec: &Spec) -> Option<String> {
     let most = spec.placement.replicas_per_node_max;
     let mine = fleet.view.tasks.values().filter(|other| {
-        other.service == task.service
+        // A later task of another version was placed by the limit of that one.
+        (other.version == task.version || other.id < task.id)
+            && other.service == task.service
             && other.worker == task.worker
             && other.state.is_on_worker()
             && other.is_live()
