@@ -260,8 +260,21 @@ pub async fn create_key(replace: bool, remote: &Remote, env: &Env) -> Result<Rec
     let request = RecoveryKeyRequest {
         public_key: key.pair().public().to_string(),
     };
-    remote
-        .send(Call::<SetRecoveryKey>::new().body(&request))
-        .await?;
-    Ok(key)
+    let send = || remote.send(Call::<SetRecoveryKey>::new().body(&request));
+    let unknown = match send().await {
+        Ok(_) => return Ok(key),
+        Err(error) if error.outcome_unknown => error,
+        Err(error) => return Err(error.into()),
+    };
+    // Only this process has the private part. If the cluster kept the public one without it, no
+    // backup's secrets could be read. Setting the same key twice does no harm.
+    for pause_ms in [100, 400, 1_600] {
+        remote.clock.sleep(Duration::from_millis(pause_ms)).await;
+        if send().await.is_ok() {
+            return Ok(key);
+        }
+    }
+    let hint =
+        "the cluster may now have a key that nobody knows: run `seaworthy backup key --replace`";
+    Err(unknown.hint(hint).into())
 }
