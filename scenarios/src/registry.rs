@@ -155,6 +155,7 @@ const FILES: &[(&str, &str)] = files![
     "streams-saved-power-loss",
     "streams-removed-restarts",
     "machines",
+    "short-keys",
     "short-managers",
     "short-members",
     "short-workers",

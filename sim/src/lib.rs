@@ -7,7 +7,8 @@
 //! - `run`: the plan of a seed, the course of a run, and its ending.
 //! - `env`: clocks, network and I/O threads. `cluster`: machines and their processes.
 //! - `nemesis`: faults, and commands of operators.
-//! - `keys`, `streams`, `stacks`, `workers`, `traffic`, `api`, `access`: the workloads.
+//! - `keys`, `streams`, `stacks`, `api`, `recovery`: the workloads. `workers` and `traffic` are the
+//!   tasks and proxies under them, and `access` has the credentials.
 //! - `procedure`: backups, restores, restarts and upgrades. `sites`: failovers between clusters.
 //! - `trace` records a run, and `oracle` checks the nodes against their disks and each other.
 //! - `planted`: bugs that the checkers must find. `rehearse`: a user's own cluster in an outage.

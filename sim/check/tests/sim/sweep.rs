@@ -39,13 +39,13 @@ fn round_has_each_script_twice_and_a_thousand_runs_of_the_four_outages() {
     }
 }
 
-/// Fifteen minutes on two cores.
+/// Eighteen minutes on two cores.
 #[test]
 fn round_keeps_its_budget_by_the_stored_costs() {
     let (mix, costs) = (stored_mix(), Costs::stored());
     let cost_ms = |(scenario, runs): (&Scenario, u64)| costs.of(&scenario.name).ms * runs;
     let total_s = mix.shares().map(cost_ms).sum::<u64>() / 1_000;
-    assert!(total_s <= 1_800, "{total_s} core s");
+    assert!(total_s <= 2_160, "{total_s} core s");
 }
 
 #[test]

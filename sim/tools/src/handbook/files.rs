@@ -41,8 +41,8 @@ seed gives the same run, down to the last event.
 ## What a passing run means
 
 None of the checks in a page's evidence failed in any of the runs listed there. This does not mean that
-there are no bugs. Half of the runs use random sizes and limits instead of the defaults, so that rare
-situations occur often.
+there are no bugs. Unless the evidence says that the timeouts were the defaults, half of the runs had
+random timeouts and limits, so that rare situations occur often.
 
 ## How to read the numbers
 

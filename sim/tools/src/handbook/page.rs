@@ -438,8 +438,8 @@ fn evidence(model: &PageData, run: &Report, commit: &str) -> String {
         .collect::<Vec<String>>()
         .join("; ");
     let set = match model.scenario.cluster.down_after_ms {
-        None => String::new(),
-        Some(ms) => format!(" All with `workers.down_after_ms = {ms}`."),
+        None => " Default timeouts.".to_owned(),
+        Some(ms) => format!(" Default timeouts, and `workers.down_after_ms = {ms}`."),
     };
     let minutes = model.sum(|run| run.virtual_ms) as f64 / 60_000.0;
     let seeds = match count {
