@@ -149,7 +149,10 @@ impl Network {
             let socket = |(id, side): (ConnId, Side)| {
                 let conn = core.conns.get(&id)?;
                 let end = &conn.ends[side.index()];
-                Some(Socket {
+                // Before the end of its handshake, only the kernel knows a connection.
+                let backlog = core.listeners.get(&(host, end.port));
+                let is_queued = backlog.is_some_and(|listener| listener.queue.contains(&id));
+                (side == Side::Caller || end.is_accepted || is_queued).then(|| Socket {
                     peer: core.name(conn.host(side.peer())),
                     port: conn.ends[Side::Callee.index()].port,
                     is_accepted: side == Side::Callee,

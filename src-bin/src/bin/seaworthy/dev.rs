@@ -6,7 +6,6 @@ use crate::os::{self, StopSignals};
 use crate::start::{Running, start};
 use base::config::{Cluster, Config, Listen, LogFormat, MemberConfig};
 use base::knobs::{Knobs, Profile};
-use cli::args::DEV_PORT_BASE;
 use cli::daemons::args::Dev;
 use cli::{Error, Exit};
 use handle::Handle;

@@ -32,7 +32,7 @@ use rt::budget::{Account, Purpose, Reservation, SMALL_BYTES};
 use serde::de::DeserializeOwned;
 use state::ClusterState;
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -76,7 +76,8 @@ pub(crate) struct ApiRequest {
     headers: HeaderMap,
     pub(crate) connected: Arc<Connected>,
     /// Set by the permission check. The credential may end before the request is committed.
-    pub(crate) user: OnceLock<String>,
+    #[expect(clippy::disallowed_types, reason = "not a static")]
+    pub(crate) user: std::sync::OnceLock<String>,
     /// Empty when the route has no body.
     pub(crate) body: Bytes,
     /// Memory reserved for the body until the request is answered.
@@ -196,7 +197,7 @@ impl ApiRequest {
             connected,
             headers,
             body: Bytes::new(),
-            user: OnceLock::new(),
+            user: Default::default(),
             _body_memory: None,
         };
         call.check_params()?;
