@@ -225,7 +225,8 @@ pub struct Cluster {
     /// Numbers of voters that a seed chooses from.
     pub nodes: Vec<u32>,
     /// Share of seeds (0 to 1) whose cluster is three machines from `init` and `join`, each with a
-    /// manager and a worker. Further `workers` join, too. `nodes` and `auth` apply to the other seeds.
+    /// manager and a worker. Further `workers` join, too. `nodes` and `auth` apply to the other
+    /// seeds.
     pub machines: f64,
     /// Profiles that a seed chooses from: `lan`, `edge`, `wan`.
     pub profiles: Vec<String>,

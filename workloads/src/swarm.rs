@@ -1,7 +1,7 @@
 //! Swarm testing: each seed enables a random subset of the operations, at a random scale.
 //!
-//! With all operations in every run, some would always undo the work of others: deletes keep a store
-//! small, and reads keep a queue empty. See Groce et al., "Swarm Testing" (ISSTA 2012).
+//! With all operations in every run, some would always undo the work of others: deletes keep a
+//! store small, and reads keep a queue empty. See Groce et al., "Swarm Testing" (ISSTA 2012).
 
 use rand::Rng;
 use rand::seq::IndexedRandom;

@@ -1,9 +1,9 @@
 //! The simulated cluster: machines with a disk and a clock, on which the production manager and
 //! worker start, crash and start again.
 //!
-//! `setup` creates machines with `init` and `join`; `configs` is the manual set-up, with one process
-//! per machine. `processes` stops and starts them. `operator` runs the CLI, `join` changes the
-//! members, and `levels` their versions.
+//! `setup` creates machines with `init` and `join`; `configs` is the manual set-up, with one
+//! process per machine. `processes` stops and starts them. `operator` runs the CLI, `join` changes
+//! the members, and `levels` their versions.
 
 pub mod configs;
 pub mod join;

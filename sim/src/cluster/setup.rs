@@ -1,5 +1,5 @@
-//! Forms a new cluster. Whole machines are set up as users do it: the production `init` on the first
-//! one, and the `join` command that it prints on the others.
+//! Forms a new cluster. Whole machines are set up as users do it: the production `init` on the
+//! first one, and the `join` command that it prints on the others.
 
 use super::configs::{self, founder_names};
 use super::operator::NoJournal;

@@ -1,5 +1,5 @@
-//! Leaks: when all clients are gone, memory reservations, connections and tasks must return to their
-//! idle level. A run is far too short for a leak to do harm, so no other checker sees one.
+//! Leaks: when all clients are gone, memory reservations, connections and tasks must return to
+//! their idle level. A run is far too short for a leak to do harm, so no other checker sees one.
 
 use super::polls::PollCounter;
 use crate::cluster::{Cluster, ProcessName, locked};

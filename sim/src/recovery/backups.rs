@@ -56,7 +56,8 @@ impl Backups {
             let line = format!("backup create {STORAGE}");
             eventually(async || run(source, &shell, &line).await).await?;
         }
-        // Commands that failed, and those that removed old backups, must have left the others whole.
+        // Commands that failed, and those that removed old backups, must have left the others
+        // whole.
         for name in self.storage.backups() {
             let line = format!("backup verify {name} {STORAGE}");
             let verified = run(source, &shell, &line).await?;

@@ -1,8 +1,8 @@
 //! Backups and a standby site as operations of an ordinary run.
 //!
 //! Both copy the cluster while its workloads and faults go on, and have faults of their own. At the
-//! ending, each becomes a cluster, as after a disaster. Every workload then audits that [`Copy`] with
-//! its usual model: it must have what was promised, and nothing that never existed.
+//! ending, each becomes a cluster, as after a disaster. Every workload then audits that [`Copy`]
+//! with its usual model: it must have what was promised, and nothing that never existed.
 
 mod backups;
 mod standby;

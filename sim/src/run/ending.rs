@@ -2,8 +2,8 @@
 //! and judge it with pure functions.
 //!
 //! There is one time limit, [`RECOVERY_MAX`], and it means "never". A limit near the usual time
-//! would fail now and then by bad luck, and nobody trusts a check that does. How long recovery takes
-//! is a measure, `recovered_ms`, which a sweep judges over all its runs.
+//! would fail now and then by bad luck, and nobody trusts a check that does. How long recovery
+//! takes is a measure, `recovered_ms`, which a sweep judges over all its runs.
 
 use super::report::Report;
 use crate::cluster::Cluster;

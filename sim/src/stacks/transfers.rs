@@ -2,7 +2,7 @@
 
 use super::operator::Operator;
 use crate::workers::newest;
-use crate::workers::volume_data::{Place, VolumeData, places};
+use crate::workers::volume_data::{Location, VolumeData, places};
 use api_types::operations::*;
 use api_types::params::{ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, VOLUME};
 use api_types::volumes::{ImportRequest, MoveRequest};
@@ -31,7 +31,7 @@ impl Operator {
         &self.cluster.process_log.volumes
     }
 
-    fn pick_volume(&self, rng: &mut impl Rng) -> Option<(String, Place)> {
+    fn pick_volume(&self, rng: &mut impl Rng) -> Option<(String, Location)> {
         places(&newest(&self.cluster)).into_iter().choose(rng)
     }
 

@@ -116,7 +116,7 @@ impl Pooled {
                 Shape::Plain | Shape::HalfClose | Shape::Upgrade
             ) && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
-        let patience = async {
+        let wait_max = async {
             sleep(TIMEOUT).await;
             while must_succeed() && recorder.now() - began < RECOVERY_MAX / 10 {
                 sleep(TIMEOUT).await;
@@ -125,7 +125,7 @@ impl Pooled {
         let result = tokio::select! {
             biased; // The response before the timeout.
             result = traffic.exchange(&mut self.link, id) => result,
-            () = patience => Err(ErrorKind::TimedOut.into()),
+            () = wait_max => Err(ErrorKind::TimedOut.into()),
         };
         let describe = || {
             format!(

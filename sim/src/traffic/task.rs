@@ -8,7 +8,7 @@ use super::bridge::Bridge;
 use super::exchange::{Link, Order, Shape, payload};
 use super::http::{Connection, Head, invalid};
 use super::{Pool, Traffic, http2, lock};
-use crate::workers::volume_data::{Place, VolumeData};
+use crate::workers::volume_data::{Location, VolumeData};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{join, join_all};
@@ -38,7 +38,7 @@ pub(crate) struct Program {
     pub(crate) assignment: Assignment,
     pub(crate) attempt: u32,
     pub(crate) behaviour: Behaviour,
-    pub(crate) volumes: Vec<Place>,
+    pub(crate) volumes: Vec<Location>,
     pub(crate) data: VolumeData,
 }
 

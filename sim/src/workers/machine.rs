@@ -12,7 +12,7 @@
 
 use super::process_log::ProcessLog;
 use super::state_file;
-use super::volume_data::Place;
+use super::volume_data::Location;
 use crate::cluster::Cluster;
 use crate::traffic::{Program, Programs, networks};
 use base::types::TaskId;
@@ -103,7 +103,7 @@ struct Process {
     is_job: bool,
     /// Its index in the process log.
     log_index: usize,
-    volumes: Vec<Place>,
+    volumes: Vec<Location>,
     /// Its exit status, once it has exited.
     ended: watch::Sender<Option<Exit>>,
 }
@@ -315,7 +315,7 @@ impl Machine {
         attempt: u32,
         behaviour: Behaviour,
         parent: u64,
-        volumes: Vec<Place>,
+        volumes: Vec<Location>,
         secrets: &[SecretFile],
     ) -> ProcessHandle {
         let secrets = secrets.iter().map(|file| {

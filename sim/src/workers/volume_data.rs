@@ -31,25 +31,25 @@ const TABLE_BYTES: usize = 9 << 10;
 
 /// Where a copy of a volume is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     pub host: String,
     pub dir: String,
 }
 
-impl Place {
+impl Location {
     fn files(&self) -> String {
         format!("worker/volumes/{}/{FILES}", self.dir)
     }
 }
 
 /// Where the cluster keeps each volume that has files.
-pub(crate) fn places(state: &ClusterState) -> BTreeMap<String, Place> {
+pub(crate) fn places(state: &ClusterState) -> BTreeMap<String, Location> {
     let view = &state.fleet.view;
     let own = view.volumes.values().filter(|volume| is_own(&volume.name));
     let places = own.filter_map(|volume| {
         let host = view.workers.get(&volume.worker?)?.name.clone();
         let dir = format!("{}.{}", volume.name, volume.copy?);
-        Some((volume.name.clone(), Place { host, dir }))
+        Some((volume.name.clone(), Location { host, dir }))
     });
     places.collect()
 }
@@ -71,13 +71,13 @@ impl VolumeData {
     }
 
     /// Prepares and checks the volumes of a task that starts on `host`.
-    pub fn open(&self, host: &str, assignment: &Assignment) -> Result<Vec<Place>, String> {
+    pub fn open(&self, host: &str, assignment: &Assignment) -> Result<Vec<Location>, String> {
         if !assignment.spec.labels.contains_key(EDIT_LABEL) || !is_own(&assignment.spec.name) {
             return Ok(Vec::new());
         }
         let worker = format!("/simdisk/{host}/worker");
         make(worker.as_ref(), assignment).map_err(|error| error.message)?;
-        let places = Vec::from_iter(assignment.spec.volumes.iter().map(|mount| Place {
+        let places = Vec::from_iter(assignment.spec.volumes.iter().map(|mount| Location {
             host: host.to_owned(),
             dir: assignment.volume_dir(&mount.volume),
         }));
@@ -87,7 +87,7 @@ impl VolumeData {
     }
 
     /// Adds a record to each volume. Returns whether it is durable.
-    pub fn write(&self, places: &[Place], record: Bytes) -> bool {
+    pub fn write(&self, places: &[Location], record: Bytes) -> bool {
         let mut is_durable = true;
         for place in places {
             let number = self.model().writes(&place.dir).len() / 2;
@@ -132,7 +132,7 @@ impl VolumeData {
         }
     }
 
-    pub(crate) fn check(&self, place: &Place) {
+    pub(crate) fn check(&self, place: &Location) {
         let found = simdisk::disk(&place.host).durable_tree(&place.files());
         self.report(self.model().check(&place.dir, &found));
     }
@@ -149,7 +149,7 @@ pub(crate) fn check_deleted(host: &str, state: &ClusterState) -> Result<(), Fail
         let Some((_, below)) = path.split_once("worker/volumes/") else {
             continue;
         };
-        let is_current = |place: &Place| place.host == host && path.contains(&place.files());
+        let is_current = |place: &Location| place.host == host && path.contains(&place.files());
         if is_own(below) && !places.values().any(is_current) {
             return Err(failure!(
                 VolumeData,

@@ -175,12 +175,12 @@ impl Clients {
                 .take()
                 .unwrap_or_else(|| lock(&self.generator).draw(is_stream));
             let is_abandoned = lock(&self.generator).values.chance(0.05);
-            let patience = self.draw_ms(if is_abandoned {
+            let wait_max = self.draw_ms(if is_abandoned {
                 &[1, 5, 10, 20]
             } else {
                 &[200, 400, 800, 1_500]
             });
-            let exchange = self.exchange(request, caller, endpoint, patience).await;
+            let exchange = self.exchange(request, caller, endpoint, wait_max).await;
             endpoint = self.any_endpoint();
             let mut again = exchange.request.clone();
             if let Some(token) = exchange
@@ -241,7 +241,7 @@ impl Clients {
         request: Request,
         caller: Arc<Caller>,
         endpoint: String,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Exchange {
         let (sent, mut response, mut body) = (self.reporter.now(), Response::default(), Vec::new());
         let is_stream = request.route.class == Class::Stream;
@@ -276,7 +276,7 @@ impl Clients {
             Some(())
         };
         let is_whole = matches!(
-            self.env.clock.timeout(patience, receiving).await,
+            self.env.clock.timeout(wait_max, receiving).await,
             Ok(Some(()))
         );
         let has_events = is_stream && response.status == 200;

@@ -252,7 +252,8 @@ impl Part {
 }
 
 /// Whether chance cannot explain `count` of `runs`, if the true share is at most `share`. By
-/// Chernoff's bound, that chance is below exp(-runs * D), with the relative entropy D of the shares.
+/// Chernoff's bound, that chance is below exp(-runs * D), with the relative entropy D of the
+/// shares.
 fn exceeds_share(count: usize, runs: usize, share: f64) -> bool {
     let seen = count as f64 / runs as f64;
     let term = |seen: f64, true_share: f64| seen * (seen / true_share).max(f64::MIN_POSITIVE).ln();
