@@ -104,7 +104,10 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
         volumes.follow(old, new);
         state_file::check_reports(old, new).unwrap_or_else(|failure| recorder.fail(failure));
         let (mut observed, view) = (base::sync::lock(&observed), &new.fleet.view);
-        observed.has_lost_workers |= view.workers.values().any(|it| it.status == Status::Down);
+        observed.has_lost_workers |= view
+            .workers
+            .values()
+            .any(|worker| worker.status == Status::Down || worker.cannot_save);
         for volume in view.volumes.values().filter(|volume| is_own(&volume.name)) {
             let before = old.fleet.view.volumes.get(&volume.name);
             let id = before.and_then(|it| Some(it.transfer.filter(|it| !it.is_import)?.copy.0));
