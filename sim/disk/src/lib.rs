@@ -36,8 +36,9 @@
 //!
 //! `escapes()` must be empty at the end of a run. It only sees calls that go through libc. Other
 //! calls that would change a real file are blocked by the kernel: the runner installs a seccomp
-//! filter for each run (`sim_tools::seccomp`). Calls that only read are not blocked. So after each change
-//! of toolchain or dependencies, check that `nm -D <binary>` imports no file function from libc.
+//! filter for each run (`sim_tools::seccomp`). Calls that only read are not blocked. So after each
+//! change of toolchain or dependencies, check that `nm -D <binary>` imports no file function from
+//! libc.
 //!
 //! # Not simulated
 //!

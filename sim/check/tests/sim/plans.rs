@@ -20,7 +20,7 @@ fn plan_survives_json_round_trip() {
 
 #[test]
 fn auth_is_drawn_in_a_share_of_runs_and_changes_nothing_else() {
-    let drawn = scenarios::find("leader-crash").unwrap();
+    let drawn = scenarios::find("short-managers").unwrap();
     let mut off = drawn.clone();
     off.cluster.auth = Some(scenarios::Auth::Off);
     let mut count = 0;

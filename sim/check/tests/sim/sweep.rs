@@ -22,12 +22,12 @@ fn sweep(mix: &Mix, first_seed: u64, runs: u64) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn round_has_each_script_twice_and_a_thousand_runs_of_the_four_outages() {
+fn round_has_each_script_and_a_thousand_runs_of_the_four_outages() {
     let runs = sweep(&stored_mix(), FIRST_SEED, ROUND);
     let count = |name: &str| runs.iter().filter(|(other, _)| other == name).count();
     for scenario in scenarios::all() {
         let name = scenario.name;
-        assert!(count(&name) >= 2, "{name}");
+        assert!(count(&name) >= 1, "{name}");
         let has_page = scenario.handbook && !scenario.short;
         let fixed = scenario.sweep.regressions.into_iter();
         for seed in fixed.chain(has_page.then_some(1)) {
@@ -59,7 +59,7 @@ fn processor_time_is_divided_by_weight() {
     let costs = Costs([cost("a", 10), cost("b", 30), cost("long", 1_000_000)].into());
     let mix = Mix::by_cost(vec![named("a", 1), named("b", 3), named("long", 1)], &costs);
     let counts: Vec<u64> = mix.shares().map(|(_, runs)| runs).collect();
-    assert_eq!(counts, [4_999, 4_999, 2]);
+    assert_eq!(counts, [5_000, 4_999, 1]);
 }
 
 #[test]

@@ -13,6 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const ROUND: u64 = 10_000;
 /// Smallest number of runs of a scenario in a round.
 const RUNS_MIN: u64 = 2;
+/// A script whose run takes more CPU time than this needs only one.
+const LONG_RUN_MS: u64 = 3_000;
 /// The first run of a script with a handbook page has this seed, so that every sweep repeats one of
 /// the plans that the page was measured with.
 const HANDBOOK_SEED: u64 = 1;
@@ -34,12 +36,14 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Divides a round so that each scenario gets processor time by its weight, but at least two
-    /// runs and its `percent_min`. This is D'Hondt's method: the next run goes to the scenario that
+    /// Divides a round so that each scenario gets processor time by its weight, but at least one
+    /// run and its `percent_min`. This is D'Hondt's method: the next run goes to the scenario that
     /// then has used the least time for its weight.
     pub fn by_cost(scenarios: Vec<Scenario>, costs: &Costs) -> Mix {
         let least = |scenario: &Scenario| {
-            (ROUND * u64::from(scenario.sweep.percent_min) / 100).max(RUNS_MIN)
+            let is_long = costs.of(&scenario.name).ms > LONG_RUN_MS;
+            let runs_min = if is_long { 1 } else { RUNS_MIN };
+            (ROUND * u64::from(scenario.sweep.percent_min) / 100).max(runs_min)
         };
         let mut counts: Vec<u64> = scenarios.iter().map(least).collect();
         let with_one_more = |index: usize, count: u64| {
