@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 const KEY_BYTES: usize = 32;
 
-/// A private key with its public key, which is expensive to derive. Wiped when dropped, never printed.
+/// A private key, with its public key, which is slow to derive. Wiped when dropped, never printed.
 #[derive(Clone)]
 pub struct PrivateKey(Box<SigningKey>);
 
