@@ -139,6 +139,11 @@ fn shows(wanted: &str, conditions: &[HealthCondition], output: &str) -> bool {
     // Messages have times and counts.
     let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
     conditions.iter().any(|condition| {
-        condition.kind.info().name == wanted && words(output).contains(&words(&condition.message))
+        let message = match condition.kind {
+            // The command reports its own connection error.
+            ConditionKind::ManagerUnreachable => "is unreachable",
+            _ => &condition.message,
+        };
+        condition.kind.info().name == wanted && words(output).contains(&words(message))
     })
 }
