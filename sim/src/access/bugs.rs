@@ -11,8 +11,6 @@ use access::{AuthMode, Command};
 pub(crate) enum AccessBug {
     /// The mode `required` only warns.
     RequiredIsWarn,
-    /// The mode `required` checks nothing.
-    RequiredIsOff,
     /// An expired certificate of a worker does not allow its renewal.
     RefusesExpired,
     /// A worker's certificate counts as that of another worker. The thief injects it.
@@ -35,13 +33,13 @@ impl AccessBug {
     }
 
     async fn try_inject(self, cluster: &Cluster) -> Option<()> {
-        let replace_mode = |from, mode| {
-            (newest_fleet(cluster)?.access.settings.mode == from)
-                .then_some(Command::AuthModeSet { mode })
-        };
         let command = match self {
-            AccessBug::RequiredIsWarn => replace_mode(AuthMode::Required, AuthMode::Warn)?,
-            AccessBug::RequiredIsOff => replace_mode(AuthMode::Required, AuthMode::Off)?,
+            AccessBug::RequiredIsWarn => {
+                let is_required = newest_fleet(cluster)?.access.settings.mode == AuthMode::Required;
+                is_required.then_some(Command::AuthModeSet {
+                    mode: AuthMode::Warn,
+                })?
+            }
             AccessBug::RefusesExpired => {
                 let expired =
                     |name: &String| certificates::expired(cluster, &ProcessName::worker(name));

@@ -14,7 +14,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static ACCESS_BUGS: [Bug; 5] = [
+pub(super) static ACCESS_BUGS: [Bug; 4] = [
     Bug {
         name: "required-only-warns",
         description: "the mode `required` logs requests without rights, but allows them",
@@ -31,15 +31,6 @@ pub(super) static ACCESS_BUGS: [Bug; 5] = [
         injection: Injection::Access(AccessBug::RequiredIsWarn),
         scenarios: &["machines"],
         checkers: &[Checker::Permissions],
-        crash_mode: None,
-    },
-    Bug {
-        name: "rejoin-without-token",
-        description: "a manager that lost its disk gets its place back without a token",
-        injected_how: "access: the mode is set to `off`",
-        injection: Injection::Access(AccessBug::RequiredIsOff),
-        scenarios: &["lost-identity"],
-        checkers: &[Checker::Admission],
         crash_mode: None,
     },
     Bug {

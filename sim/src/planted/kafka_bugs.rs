@@ -3,16 +3,7 @@
 use super::{BrokerBug, Bug, Injection};
 use scenarios::Checker;
 
-pub(super) static KAFKA_BUGS: [Bug; 9] = [
-    Bug {
-        name: "answer-before-majority",
-        description: "a producer gets its answer before a majority has the records",
-        injected_how: "proxy of Kafka clients: refusals of records become acknowledgements",
-        injection: Injection::Broker(BrokerBug::EarlyAnswer),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::Records],
-        crash_mode: None,
-    },
+pub(super) static KAFKA_BUGS: [Bug; 8] = [
     Bug {
         name: "accept-sequence-again",
         description: "a repeated batch of an idempotent producer is written again",

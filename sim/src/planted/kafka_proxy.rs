@@ -8,7 +8,7 @@ use kafka::apis::{
 };
 use kafka::messages::admin::CreateTopicsRequest;
 use kafka::messages::groups::{HeartbeatResponse, OffsetCommitResponse};
-use kafka::messages::records::{FetchRequest, FetchResponse, ProduceRequest, ProduceResponse};
+use kafka::messages::records::{FetchRequest, FetchResponse, ProduceRequest};
 use kafka::wire::{Reader, Wire, Writer};
 use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Net, Stream};
@@ -32,8 +32,6 @@ const EPOCH_AT: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BrokerBug {
-    /// Records that were refused are acknowledged.
-    EarlyAnswer,
     /// The numbers of idempotent producers are ignored.
     NoSequence,
     /// Some reads begin one record too late.
@@ -95,7 +93,6 @@ impl Listener for ProxyListener {
             reads: 0,
             heartbeats: 0,
             has_joined: false,
-            next_offset: 0,
         };
         let accepted = self.listener.accept();
         Box::pin(async move {
@@ -160,8 +157,6 @@ struct ConnectionEditor {
     reads: u32,
     heartbeats: u32,
     has_joined: bool,
-    /// The offset after the last acknowledged record.
-    next_offset: i64,
 }
 
 impl ConnectionEditor {
@@ -200,11 +195,6 @@ impl ConnectionEditor {
             return answer;
         };
         match (self.bug, asked.0) {
-            (BrokerBug::EarlyAnswer, PRODUCE) => {
-                edit(&answer, 4, asked, |answer: &mut ProduceResponse| {
-                    self.accept_records(answer);
-                })
-            }
             (BrokerBug::EarlyCommit, OFFSET_COMMIT) => edit(&answer, 4, asked, accept_offsets),
             (BrokerBug::EndlessRebalance, HEARTBEAT) => {
                 self.heartbeats += 1;
@@ -221,16 +211,6 @@ impl ConnectionEditor {
             }
             (BrokerBug::FallingEpoch, FETCH) => edit(&answer, 4, asked, count_down),
             _ => answer,
-        }
-    }
-
-    fn accept_records(&mut self, answer: &mut ProduceResponse) {
-        let topics = answer.responses.iter_mut();
-        for partition in topics.flat_map(|topic| &mut topic.partition_responses) {
-            match partition.error_code {
-                0 => self.next_offset = partition.base_offset + 1,
-                _ => (partition.error_code, partition.base_offset) = (0, self.next_offset),
-            }
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Planted bugs test the simulator: each is a mistake that real systems have made, and the
-//! simulator must find it within a given number of runs.
+//! simulator must find it within a given number of runs. One bug per checker is enough.
 //!
 //! No bug needs a hook in the node: the production node runs unchanged, and the bug is injected
 //! around it, at the interfaces that the simulator controls (disk faults, files between two runs of

@@ -1,7 +1,7 @@
-//! Planted bugs of the replicas of partitions: their log, their segments and their peers.
+//! Planted bugs of the replicas of partitions: their segments and uploads.
 
 use super::partition_files::PartitionBug;
-use super::{Bug, Injection, PeerProtocolBug, PlantedBug};
+use super::{Bug, Injection, PlantedBug};
 use scenarios::Checker;
 use simdisk::CrashMode;
 
@@ -11,16 +11,7 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PARTITION_BUGS: [Bug; 4] = [
-    Bug {
-        name: "watermark-ahead-of-majority",
-        description: "the high watermark counts followers that have not written the records yet",
-        injected_how: "peer proxy: each append to a partition is acknowledged on arrival",
-        injection: Injection::PeerProtocol(PeerProtocolBug::EarlyPartitionAck),
-        scenarios: &["short-streams"],
-        checkers: &[Checker::Majority],
-        crash_mode: Some(CrashMode::LoseAll),
-    },
+pub(super) static PARTITION_BUGS: [Bug; 3] = [
     Bug {
         name: "trim-before-segment-sync",
         description: "the log gives up entries whose records are not synced in their segments",

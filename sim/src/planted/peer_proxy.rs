@@ -7,7 +7,6 @@
 //! simulated network.
 
 use super::data_dir::flipped;
-use base::types::CONTROL_GROUP;
 use bytes::{Bytes, BytesMut};
 use control::forwarded::{PeerRequest, PeerResponse};
 use replica::message::RaftMessage;
@@ -45,8 +44,6 @@ const CORRUPTED_ONE_IN: u64 = 40;
 pub(super) enum PeerProtocolBug {
     /// A follower acknowledges entries on arrival.
     EarlyAck,
-    /// The same, but not for the control group.
-    EarlyPartitionAck,
     /// A voter also grants its vote to a second candidate of the term.
     TwoVotes,
     /// A byte of a received entry is changed, with a valid checksum of the frame.
@@ -335,11 +332,6 @@ impl PeerProxyConnection {
         };
         match self.bug {
             PeerProtocolBug::EarlyAck if message.kind == APPEND => {
-                self.acknowledge_early(&message, message.entries.last().map(|last| last.index));
-            }
-            PeerProtocolBug::EarlyPartitionAck
-                if message.kind == APPEND && message.group != CONTROL_GROUP.0 =>
-            {
                 self.acknowledge_early(&message, message.entries.last().map(|last| last.index));
             }
             PeerProtocolBug::EarlySnapshot if message.kind == SNAPSHOT => {

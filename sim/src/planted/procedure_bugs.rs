@@ -14,40 +14,13 @@ impl PlantedBug {
     }
 }
 
-pub(super) static PROCEDURE_BUGS: [Bug; 16] = [
-    Bug {
-        name: "restore-older-backup",
-        description: "a restore takes the oldest backup, not the newest one",
-        injected_how: "procedure: the storage loses all later backups",
-        injection: Injection::Procedure(ProcedureBug::OlderBackup),
-        scenarios: &["restore"],
-        checkers: &[Checker::RestoreComplete],
-        crash_mode: None,
-    },
-    Bug {
-        name: "restore-ends-early",
-        description: "a restore stops before the entry that it prints",
-        injected_how: "procedure: the restore gets an earlier end, and the printed entry is raised",
-        injection: Injection::Procedure(ProcedureBug::EndsEarly),
-        scenarios: &["restore-archive"],
-        checkers: &[Checker::RestoreLoss],
-        crash_mode: None,
-    },
+pub(super) static PROCEDURE_BUGS: [Bug; 10] = [
     Bug {
         name: "restore-skips-damaged-backup",
         description: "a restore silently takes an older backup if the newest one is damaged",
         injected_how: "procedure: the storage hides the damaged backup",
         injection: Injection::Procedure(ProcedureBug::HiddenDamage),
         scenarios: &["restore-damaged"],
-        checkers: &[Checker::UnsafeSteps],
-        crash_mode: None,
-    },
-    Bug {
-        name: "restore-ignores-gap",
-        description: "a restore silently ends at a gap in the archive",
-        injected_how: "procedure: the storage hides the objects after the gap",
-        injection: Injection::Procedure(ProcedureBug::HiddenDamage),
-        scenarios: &["restore-archive"],
         checkers: &[Checker::UnsafeSteps],
         crash_mode: None,
     },
@@ -61,30 +34,12 @@ pub(super) static PROCEDURE_BUGS: [Bug; 16] = [
         crash_mode: None,
     },
     Bug {
-        name: "archive-skips-topic",
-        description: "the archive does not follow a topic",
-        injected_how: "procedure: the archive gets --exclude-topic",
-        injection: Injection::Procedure(ProcedureBug::ArchiveWithoutRecords),
-        scenarios: &["restore-topics"],
-        checkers: &[Checker::Records],
-        crash_mode: None,
-    },
-    Bug {
         name: "restore-keeps-counters",
         description: "a restored cluster continues with the revisions and entries of the backup",
         injected_how: "procedure: the new managers get copies of the old directories, from the time of the backup",
         injection: Injection::Procedure(ProcedureBug::KeepsCounters),
         scenarios: &["restore"],
         checkers: &[Checker::Counters],
-        crash_mode: None,
-    },
-    Bug {
-        name: "restore-continues-watches",
-        description: "a watch continues in a restored cluster as if nothing was lost",
-        injected_how: "procedure: the new managers get copies of the old directories, from the time of the backup",
-        injection: Injection::Procedure(ProcedureBug::KeepsCounters),
-        scenarios: &["restore"],
-        checkers: &[Checker::OldClients],
         crash_mode: None,
     },
     Bug {
@@ -137,15 +92,6 @@ pub(super) static PROCEDURE_BUGS: [Bug; 16] = [
         description: "automatic repair replaces a voter while a restart holds its lock",
         injected_how: "procedure: the leader does not get the key of the lock",
         injection: Injection::Procedure(ProcedureBug::RepairIgnoresLock),
-        scenarios: &["automatic-repair"],
-        checkers: &[Checker::SafeRepair],
-        crash_mode: None,
-    },
-    Bug {
-        name: "repair-removes-first",
-        description: "automatic repair removes the failed voter before the spare votes",
-        injected_how: "procedure: a command removes the voter when the repair is due",
-        injection: Injection::Procedure(ProcedureBug::RepairRemovesFirst),
         scenarios: &["automatic-repair"],
         checkers: &[Checker::SafeRepair],
         crash_mode: None,

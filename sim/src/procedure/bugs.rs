@@ -5,16 +5,10 @@ use super::{Run, files};
 use cli::HostCommand;
 use serde_json::Value;
 
-/// Entries that [`ProcedureBug::EndsEarly`] leaves out.
-const SKIPPED_ENTRIES: u64 = 3;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcedureBug {
-    OlderBackup,
-    EndsEarly,
     HiddenDamage,
     WithoutRecords,
-    ArchiveWithoutRecords,
     KeepsCounters,
     KeepsClusterId,
     NewestFiles,
@@ -23,15 +17,11 @@ pub(crate) enum ProcedureBug {
     WatchesOldWorkers,
     NoGate,
     RepairIgnoresLock,
-    RepairRemovesFirst,
 }
 
 pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {
     if run.bug == Some(ProcedureBug::NoGate) && args[1..] == ["cluster", "restart"] {
         args.push("--force".to_owned());
-    }
-    if run.bug == Some(ProcedureBug::ArchiveWithoutRecords) && args[1..3] == ["backup", "archive"] {
-        args.extend(["--exclude-topic", "replicated"].map(str::to_owned));
     }
     if run.bug == Some(ProcedureBug::WithoutRecords) && args[1..3] == ["backup", "restore"] {
         args.extend(["--exclude-topic", "replicated"].map(str::to_owned));
@@ -40,11 +30,6 @@ pub(super) fn change_arguments(run: &Run, args: &mut Vec<String>) {
 
 pub(super) fn change_command(run: &Run, command: &mut HostCommand) {
     match (run.bug, command) {
-        (Some(ProcedureBug::EndsEarly), HostCommand::Restore { backup, .. }) => {
-            if let Some(entry) = &mut backup.until.entry {
-                entry.0 -= SKIPPED_ENTRIES;
-            }
-        }
         (Some(ProcedureBug::AdoptsAtOnce), HostCommand::Restore { adopt_workers, .. }) => {
             *adopt_workers = true;
         }
@@ -56,32 +41,18 @@ pub(super) fn change_command(run: &Run, command: &mut HostCommand) {
     }
 }
 
-pub(super) fn change_result(run: &Run, text: &mut String, json: &mut Value) {
+pub(super) fn change_result(run: &Run, text: &mut String, json: &Value) {
     if run.bug == Some(ProcedureBug::LossAfterLastEntry)
         && let Some(last) = json.pointer("/directories/0/last_index")
     {
         *text = format!("Writes after entry {last} may be lost.\n{text}");
     }
-    if run.bug == Some(ProcedureBug::EndsEarly)
-        && let Some(index) = json.pointer_mut("/restored_from/index")
-    {
-        *index = index.as_u64().map(|index| index + SKIPPED_ENTRIES).into();
-    }
 }
 
-/// A restore must be refused because of the first of these objects.
-pub(super) fn before_refusal(run: &Run, objects: &[String]) {
+/// A restore must be refused because of this object.
+pub(super) fn before_refusal(run: &Run, object: &str) {
     if run.bug == Some(ProcedureBug::HiddenDamage) {
-        objects.iter().for_each(|name| run.storage.remove(name));
-    }
-}
-
-pub(super) fn before_restore(run: &Run) {
-    if run.bug == Some(ProcedureBug::OlderBackup) {
-        let backups = run.storage.backups();
-        backups[1..]
-            .iter()
-            .for_each(|name| run.storage.remove(name));
+        run.storage.remove(object);
     }
 }
 

@@ -61,7 +61,7 @@ impl Run {
         bugs::change_arguments(self, &mut args);
         self.recorder.log(host, Level::Story, typed);
         let mut printed = shell.run_until(&args[1..].join(" "), stop).await;
-        bugs::change_result(self, &mut printed.text, &mut printed.json);
+        bugs::change_result(self, &mut printed.text, &printed.json);
         self.record_command(line, began, printed.exit, &printed.text);
         printed
     }

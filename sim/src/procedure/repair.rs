@@ -153,9 +153,6 @@ async fn faults_without_repair(run: &Run, spare: &str) -> Result<String, Failure
 }
 
 async fn replace(run: &Run, (victim, spare): (&str, &str)) -> Result<(), Failure> {
-    if run.bug == Some(ProcedureBug::RepairRemovesFirst) {
-        succeed_soon(run, &format!("cluster members remove {victim}")).await?;
-    }
     run.step("The restart releases its lock.");
     succeed_soon(run, &format!("kv delete {}", kv::RESTART_LOCK)).await?;
     let began = run.now();

@@ -73,7 +73,7 @@ pub(super) async fn from_older_backup(run: &Run, load: &Load) -> Result<(), Fail
     let first = replace_first(run);
     run.expect_refusal(&format!("backup verify {STORAGE}"), newest)
         .await?;
-    bugs::before_refusal(run, std::slice::from_ref(newest));
+    bugs::before_refusal(run, newest);
     run.expect_refusal(&restore_line(&first, ""), newest)
         .await?;
     run.recorder.sometimes("a damaged backup was refused");
@@ -241,18 +241,14 @@ async fn archived_parts(run: &Run) -> Result<Vec<LogPart>, Failure> {
 /// Removes or damages a part before the last one. Returns the entry that the refused restore names.
 async fn lose_part(run: &Run, first: &str, parts: &[LogPart]) -> Result<u64, Failure> {
     let at = run.draw(0..parts.len() as u64 - 1) as usize;
-    let names: Vec<String> = parts[at..]
-        .iter()
-        .map(|part| part.object.name.clone())
-        .collect();
+    let name = &parts[at].object.name;
     if run.draw(0..3) == 0 {
         run.step("An object in the middle of the archive is damaged.");
-        run.storage.damage(&names[0]);
+        run.storage.damage(name);
     } else {
         run.step("An object in the middle of the archive is lost.");
-        run.storage.remove(&names[0]);
+        run.storage.remove(name);
     }
-    bugs::before_refusal(run, &names);
     let refused = run
         .expect_refusal(&restore_line(first, ""), "--to-entry ")
         .await?;
@@ -418,7 +414,6 @@ fn restore_line(first: &str, flags: &str) -> String {
 
 async fn restore(run: &Run, first: &str, flags: &str) -> Result<NewCluster, Failure> {
     run.step("The operator restores a backup.");
-    bugs::before_restore(run);
     let (new, _) = run
         .create_cluster(first, &restore_line(first, flags))
         .await?;

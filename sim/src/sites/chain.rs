@@ -1,6 +1,5 @@
 //! A third cluster that follows one of the two sites: its faults, its operator, and its checks.
 
-use super::bugs::SiteBug;
 use super::checks::{self, Data};
 use super::{NAMES, Pair, WAIT_MAX};
 use crate::cluster::Cluster;
@@ -14,8 +13,6 @@ use handle::Handle;
 use kv::command::{KeyValue, Put};
 use scenarios::{Crash, Failure, failure};
 use simdisk::CrashMode;
-use state::cluster::SiteChange;
-use state::site::SiteCommand;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -192,28 +189,6 @@ impl Chain {
             )),
             None => Ok(()),
         }
-    }
-
-    pub(super) async fn inject(&self, pair: &Pair, bug: SiteBug) {
-        let (Some(leader), Some(site)) = (self.leader(), self.site()) else {
-            return;
-        };
-        let change = match (bug, site.state.role) {
-            (SiteBug::FollowerNotFenced, SiteRole::Fenced) => SiteChange::Rejoin {
-                epoch: site.state.epoch,
-            },
-            (SiteBug::FollowerIgnoresSourceLag, SiteRole::Follower) => SiteChange::Progress {
-                synced_ms: site.synced_ms.map(|_| pair.wall_ms()),
-                primary_revision: site.primary_revision,
-                lag_bytes: 0,
-            },
-            _ => return,
-        };
-        let command = SiteCommand {
-            step: Some(change.into()),
-            ..SiteCommand::default()
-        };
-        leader.site_command(command, None).await.ok();
     }
 
     pub(super) async fn power_off(&self) {

@@ -1,6 +1,5 @@
 //! What happens to two sites, and what their operator does.
 
-use super::bugs::SiteBug;
 use super::{LEASE, Pair, load, runbook, seed, witness};
 use crate::cluster::operator::HOST;
 use crate::trace::Level;
@@ -133,10 +132,6 @@ pub(super) fn describe(incident: Incident) -> &'static str {
 
 async fn force(pair: &Pair, standby: usize, flags: &str) -> Result<Failover, Failure> {
     pair.linger(0..1_000).await;
-    let flags = match pair.bug {
-        Some(SiteBug::WitnessNotAsked) => " --without-witness",
-        _ => flags,
-    };
     let began = pair.recorder.now();
     let flags = format!(" --accept-loss --wait 1s{flags}");
     let printed = pair.fail_over(standby, &flags).await?;

@@ -36,7 +36,6 @@ impl Pair {
         if let Some(text) = files["lost.jsonl"].as_str() {
             self.pair_state().export = match self.bug {
                 Some(SiteBug::ExportWithoutDeletions) => text.replace("\"delete\"", "null"),
-                Some(SiteBug::ExportWithoutOffsets) => text.replace("\"offset\":", "\"at\":"),
                 _ => text.to_owned(),
             };
         }
