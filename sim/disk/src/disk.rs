@@ -93,8 +93,6 @@ pub(crate) struct Disk {
     pub(crate) ops: u64,
     /// Number of syncs, including failed ones.
     pub(crate) syncs: u64,
-    /// Bytes written.
-    pub(crate) written: u64,
     /// Capacity, in pages.
     pub(crate) capacity: u64,
     /// Allocated pages.
@@ -122,7 +120,6 @@ impl Disk {
             rng: stream("crash"),
             ops: 0,
             syncs: 0,
-            written: 0,
             capacity: (64 << 30) / PAGE,
             used: 0,
             sync_recorder: SyncRecorder::default(),
@@ -353,7 +350,6 @@ impl Disk {
     pub(crate) fn write(&mut self, ino: Ino, offset: u64, data: &[u8], now_ns: u64) -> Res<usize> {
         let n = self.on_file(ino, |f, room| f.write(offset, data, room))?;
         self.adjust(ino, |i| i.mtime_ns = now_ns);
-        self.written += n as u64;
         if n == 0 && !data.is_empty() {
             Err(ENOSPC)
         } else {

@@ -52,19 +52,6 @@ pub enum Damage {
     Remove,
 }
 
-/// Counters of a disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stats {
-    /// Calls, except those made while it had no power.
-    pub ops: u64,
-    /// Syncs, including failed ones.
-    pub syncs: u64,
-    pub written_bytes: u64,
-    pub used_bytes: u64,
-    /// Number of crashes and kills.
-    pub epoch: u64,
-}
-
 impl World {
     /// Installs an empty world on this thread and seeds fastrand. Create one world per executor,
     /// because virtual time in a world never goes back.
@@ -225,16 +212,6 @@ pub fn escapes() -> Vec<String> {
     world(|w| w.escapes.clone())
 }
 
-/// Allows this world's threads to write to real paths that start with `prefix`.
-pub fn allow_real(prefix: &str) {
-    world(|w| w.allowed.push(prefix.into()));
-}
-
-/// Also records reads of real paths that start with `prefix`.
-pub fn forbid_real(prefix: &str) {
-    world(|w| w.forbidden.push(prefix.into()));
-}
-
 impl DiskHandle {
     fn with<T>(self, f: impl FnOnce(&mut Disk) -> T) -> T {
         world(|w| f(&mut w.disks[self.index]))
@@ -384,26 +361,10 @@ impl DiskHandle {
 
     // ---- queries ----
 
-    /// Number of calls.
-    pub fn op_count(self) -> u64 {
-        self.with(|d| d.ops)
-    }
-
     /// Number of crashes and kills. A storage I/O thread can compare it with the value at its
     /// node's start.
     pub fn epoch(self) -> u64 {
         self.with(|d| d.epoch)
-    }
-
-    /// Counters of the disk.
-    pub fn stats(self) -> Stats {
-        self.with(|d| Stats {
-            ops: d.ops,
-            syncs: d.syncs,
-            written_bytes: d.written,
-            used_bytes: d.used * PAGE,
-            epoch: d.epoch,
-        })
     }
 
     /// Records from now on each page that a sync writes to a file whose path contains `part`.

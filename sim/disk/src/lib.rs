@@ -71,9 +71,8 @@ pub use cost::{Costs, Stall};
 pub use durable::SyncedPage;
 pub use fault::{CrashMode, Fault, OpKind, Rule};
 pub use handle::{
-    Damage, DiskHandle, Flipped, Guard, Stats, World, add_salt, allow_real, clear_debt, disk,
-    escapes, forbid_real, live_threads, now_ns, op_hash, op_total, open_files, record_ops,
-    take_debt, take_op_log, thread_slices,
+    Damage, DiskHandle, Flipped, Guard, World, add_salt, clear_debt, disk, escapes, live_threads,
+    now_ns, op_hash, op_total, open_files, record_ops, take_debt, take_op_log, thread_slices,
 };
 pub use names::NameMode;
 pub use pump::pump;

@@ -86,10 +86,6 @@ pub(crate) struct Inner {
     pub(crate) sched: Scheduler,
     /// Real paths that the simulation should not have accessed.
     pub(crate) escapes: Vec<String>,
-    /// Prefixes of real paths that may be written to.
-    pub(crate) allowed: Vec<String>,
-    /// Prefixes of real paths that must not even be read.
-    pub(crate) forbidden: Vec<String>,
 }
 
 thread_local! {
@@ -375,14 +371,13 @@ impl Inner {
 
     // ---- escapes ----
 
-    /// Records an access to a real path, if it was not allowed.
+    /// Records an access to a real path, unless it is harmless.
     pub(crate) fn note_escape(&mut self, what: &str, path: &str, writes: bool) {
-        let under = |prefixes: &[String]| prefixes.iter().any(|p| path.starts_with(p.as_str()));
         let harmless = ["/dev/", "/proc/", "/sys/"]
             .iter()
             .any(|p| path.starts_with(p));
-        let near_miss = path.starts_with("/simdisk") || under(&self.forbidden);
-        let wrong = near_miss || (writes && !harmless && !under(&self.allowed));
+        let near_miss = path.starts_with("/simdisk");
+        let wrong = near_miss || (writes && !harmless);
         if wrong && self.escapes.len() < ESCAPES_MAX {
             self.escapes.push(format!("{what} {path}"));
         }

@@ -130,13 +130,6 @@ impl Network {
         });
     }
 
-    /// Sets the share of transmissions from `from` to `to` that are lost.
-    pub fn set_loss(&self, from: &str, to: &str, share: f64) {
-        self.on_pair(from, to, |core, from, to| {
-            core.change_link(from, to, |link, _| link.loss = share);
-        });
-    }
-
     /// Sets the share of data segments from `from` to `to` in which a bit flips.
     pub fn set_flip_chance(&self, from: &str, to: &str, share: f64) {
         self.on_pair(from, to, |core, from, to| {
