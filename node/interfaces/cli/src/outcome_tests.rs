@@ -67,3 +67,22 @@ async fn a_write_with_an_unreadable_response_has_an_unknown_outcome() {
     assert_eq!(terminal.run("kv put a 1").await.code, 6);
     assert_eq!(terminal.run("kv get a").await.code, 1);
 }
+
+#[tokio::test]
+async fn a_recovery_key_is_sent_again_after_an_unknown_outcome_and_then_printed() {
+    let (empty, unreadable) = ((200, "{}".to_owned()), (200, "<html>".to_owned()));
+    // The refusal of a retry does not prove that the first request had no effect.
+    let responses = vec![empty.clone(), unreadable, refused(Code::NoLeader), empty];
+    let terminal = scripted(responses).await;
+    let run = terminal.run("backup key --output json").await;
+    assert_eq!(run.code, 0, "{run:?}");
+    let printed: serde_json::Value = serde_json::from_str(&run.out).unwrap();
+    assert!(printed["recovery_key"].is_string(), "{run:?}");
+    let body = json!({"public_key": printed["public_key"]}).to_string();
+    let requests = terminal.requests.lock().unwrap();
+    assert_eq!(requests.len(), 4);
+    for request in &requests[1..] {
+        assert_eq!(request.line, "PUT /v1/backup/key");
+        assert_eq!(request.body, body);
+    }
+}
