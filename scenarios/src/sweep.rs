@@ -11,7 +11,7 @@ const COSTS: &str = include_str!("../costs.toml");
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sweep {
-    /// Share of the processor time, relative to the weights of other scenarios.
+    /// Share of the CPU time, relative to the weights of other scenarios.
     #[serde(skip_serializing_if = "is_one")]
     pub weight: u32,
     /// Smallest share of the runs, percent.
@@ -42,7 +42,7 @@ impl Sweep {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cost {
-    /// Processor time, milliseconds.
+    /// CPU time, milliseconds.
     pub ms: u64,
     /// Polls of the nodes' tasks. Unlike the time, they are the same on every machine.
     pub polls: u64,

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`sampling`] draws steps and client settings from a seed, [`random`] draws a
 //! whole scenario, [`nemesis`] carries out its steps on the nodes that [`targets`] chooses,
-//! [`keys`] has the clients of keys and their model, [`check`] the other checkers, and [`measure`]
+//! [`keys`] has the key-value clients and their model, [`check`] other checkers, and [`measure`]
 //! computes the numbers that expectations refer to. [`streams`] has the clients of topics. For
 //! workers and tasks: [`behaviour`] says what a task does, [`ledger`] records which processes ran,
 //! [`samples`] what managers report, [`service_measures`] and [`concurrency`] compute the numbers.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const SAMPLES_MAX: usize = 3;
 /// Two minutes on two cores, in microseconds.
 const BUDGET_US: u64 = 240_000_000;
-/// Processor time for a virtual second of a manager, a worker, a caller of a service and a
+/// CPU time for a virtual second of a manager, a worker, a caller of a service and a
 /// producer, in microseconds.
 const COSTS_US: [u64; 4] = [1_200, 450, 1_600, 4_000];
 const FORMS: &str = "machine:NAME, zone:NAME, leader, majority, managers, cut:MACHINE, \

@@ -366,7 +366,7 @@ pub struct Recording<'a> {
     /// The traffic, at [`Level::Traffic`].
     pub capture: Option<&'a Capture>,
     pub service_logs: Option<&'a ServiceLogs>,
-    /// The history of the clients of keys.
+    /// The history of the key-value clients.
     pub clients: &'a HistoryRecorder,
     /// The Raft checker.
     pub oracle: &'a RaftChecker,

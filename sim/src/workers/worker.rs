@@ -33,7 +33,7 @@ const TOKEN: &str = "sim-token";
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 /// Longest grace period of tasks when their machine shuts down.
 const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(3);
-/// Capacity of each worker: four processors and 8 GiB.
+/// Capacity of each worker: four CPUs and 8 GiB.
 pub(crate) const CAPACITY: Amounts = Amounts {
     cpu_milli: 4_000,
     memory_bytes: 8 << 30,

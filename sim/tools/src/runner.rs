@@ -27,13 +27,13 @@ use std::io::{Read, Write};
 use std::os::fd::FromRawFd;
 use std::time::{Duration, Instant};
 
-/// A run that needs more processor time is killed. Real time would fail runs on a busy machine.
+/// A run that needs more CPU time is killed. Real time would fail runs on a busy machine.
 const CPU_TIMEOUT: Duration = Duration::from_secs(120);
 /// A long run gets one more second for this many virtual seconds: a tenth of a busy machine's
 /// speed.
 const VIRTUAL_PER_S: f64 = 100.0;
-/// The limit in real time, as a multiple of the limit of processor time. It ends runs that wait
-/// forever, which need no processor time.
+/// The limit in real time, as a multiple of the limit of CPU time. It ends runs that wait
+/// forever, which need no CPU time.
 const REAL_PER_CPU: u32 = 5;
 
 /// Stack size of a run's thread, as large as a main thread's.
@@ -73,7 +73,7 @@ impl Job {
         }
     }
 
-    /// Limit of processor time.
+    /// Limit of CPU time.
     fn cpu_limit(&self) -> Duration {
         CPU_TIMEOUT + Duration::from_secs_f64(self.scenario.cluster.duration_s.high / VIRTUAL_PER_S)
     }
@@ -214,7 +214,7 @@ fn child_main(job: &Job, work: fn(&Job) -> Report, pipe: i32) -> ! {
     unsafe { libc::_exit(i32::from(!is_written)) }
 }
 
-/// Lets the kernel end this process with SIGXCPU once it has used `limit` of processor time.
+/// Lets the kernel end this process with SIGXCPU once it has used `limit` of CPU time.
 fn limit_cpu(limit: Duration) {
     let limit = libc::rlimit {
         rlim_cur: limit.as_secs(),
@@ -306,7 +306,7 @@ fn finish(child: &Child) -> Report {
         libc::wait4(child.pid, &mut status, 0, &mut used);
         used
     };
-    // Processor time of the whole process, from fork to exit, not only what the run itself
+    // CPU time of the whole process, from fork to exit, not only what the run itself
     // measured.
     let micros = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
     let cpu_us = micros(used.ru_utime) + micros(used.ru_stime);

@@ -1,4 +1,4 @@
-//! What the clients of keys do: the part that a scenario fixes, and the part that a seed draws.
+//! What the key-value clients do: the part that a scenario fixes, and the part that a seed draws.
 
 use crate::swarm::{Scale, Swarm};
 use rand::Rng;

@@ -49,7 +49,7 @@ const ALSO_TESTED: [&str; 5] = ["handle", "manager", "api", "kafka", "server"];
 /// So many mutants are inserted for each wanted one, since many do not compile.
 const INSERTED_PER_WANTED: usize = 2;
 /// The document with the tables.
-const DOCUMENT: &str = "docs/internals/simulation.md";
+const DOCUMENT: &str = "docs/internals/mutants.md";
 /// The file in the command's folder with the last table.
 const TABLE: &str = "table.md";
 
@@ -61,7 +61,7 @@ pub(crate) struct MutantsArgs {
     /// Seed of the random selection
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Processor seconds of simulated runs per mutant; with 0, the simulator is not built
+    /// CPU seconds of simulated runs per mutant; with 0, the simulator is not built
     #[arg(long, default_value_t = 10)]
     seconds: u64,
     /// Maximum number of simulated runs per past bug
@@ -70,7 +70,7 @@ pub(crate) struct MutantsArgs {
     /// Instead of mutants, put back the faults in sim/past-bugs.toml, and list which runs show them
     #[arg(long)]
     past_bugs: bool,
-    /// Also write the table into docs/internals/simulation.md
+    /// Also write the table into docs/internals/mutants.md
     #[arg(long)]
     write: bool,
     /// Folder for the copy, its builds and the results, outside of the repository; a second call
@@ -82,7 +82,7 @@ pub(crate) struct MutantsArgs {
     jobs: usize,
 }
 
-/// Draws and tests mutants, and prints the table for docs/internals/simulation.md. Survivors are
+/// Draws and tests mutants, and prints the table for docs/internals/mutants.md. Survivors are
 /// not a failure of the command.
 pub(crate) fn mutants(args: &MutantsArgs) -> Result<bool> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))

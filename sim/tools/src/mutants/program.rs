@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MEMORY_KIB: u64 = 8 << 20;
 
 /// A silent command for `program` with the mutant `number` (0: none). Each of its processes has
-/// limited memory and, if given, limited processor time.
+/// limited memory and, if given, limited CPU time.
 pub(super) fn with_mutant(program: &Path, number: u32, cpu_max: Option<Duration>) -> Command {
     let cpu = cpu_max.map_or(String::new(), |max| format!("ulimit -t {};", max.as_secs()));
     let script = format!("ulimit -c 0; ulimit -v {MEMORY_KIB}; {cpu} exec \"$0\" \"$@\"");

@@ -1,4 +1,4 @@
-//! The table of mutants for docs/internals/simulation.md.
+//! The table of mutants for docs/internals/mutants.md.
 
 use super::plant::Mutant;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub struct Outcome {
     /// Unit tests that reach the mutant's function.
     pub tests: usize,
     pub failed_test: Option<String>,
-    /// The processor time that its runs were given.
+    /// The CPU time that its runs were given.
     pub seconds: u64,
     /// Runs that reached the mutant's function.
     pub runs: usize,

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// A unit test without a mutant may take so long.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// With a mutant, a test hangs after so many times its usual duration, and a margin: that of the
-/// processor time, or that of the real time.
+/// CPU time, or that of the real time.
 const HANG_FACTOR: u32 = 4;
 const HANG_MARGIN_CPU: Duration = Duration::from_secs(5);
 const HANG_MARGIN: Duration = Duration::from_secs(45);
@@ -24,7 +24,7 @@ const HANG_MARGIN: Duration = Duration::from_secs(45);
 const TESTS_MAX: Duration = Duration::from_secs(60);
 /// Runs without a mutant, which show who reaches each function: each scenario once, and a sweep.
 const BASELINE: [&[&str]; 2] = [&["--seed=1"], &["--first-seed=2", "--seeds=600"]];
-/// A scenario that draws its faults gets so many times the processor time of a script.
+/// A scenario that draws its faults gets so many times the CPU time of a script.
 const SHORT_WEIGHT: u64 = 4;
 
 /// A unit test, and what it does without a mutant.
@@ -120,7 +120,7 @@ pub(super) fn test_all(
     Ok(wanted.values().map(|mutant| outcome(mutant)).collect())
 }
 
-/// Runs that reach `function`, for `seconds` of a processor. Their scenarios share that time.
+/// Runs that reach `function`, for `seconds` of CPU time. Their scenarios share that time.
 fn runs_for(baseline: &[Run], function: u32, seconds: u64) -> impl Iterator<Item = &Run> {
     let mut spent: BTreeMap<&str, u64> = BTreeMap::new();
     let mut runs = Vec::new();

@@ -28,7 +28,7 @@ pub struct Finding {
     pub other: Option<String>,
     /// Failures of the same run without the bug; must be empty.
     pub without: Vec<Failure>,
-    /// Processor time of the runs with the bug, milliseconds.
+    /// CPU time of the runs with the bug, milliseconds.
     pub cpu_ms: u64,
 }
 

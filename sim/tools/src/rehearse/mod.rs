@@ -145,7 +145,7 @@ fn job(stage: &Arc<Stage>, outage: &Outage, seed: u64, keep: Option<Level>) -> J
     let mut scenario = Scenario::parse("").expect("every field has a default");
     scenario.name.clone_from(&outage.title);
     scenario.cluster.down_after_ms = settings.down_after_ms;
-    // The runner's limit of processor time follows from this, and is made for a few machines.
+    // The runner's limit of CPU time follows from this, and is made for a few machines.
     let size = stage.blueprint.machines.len() + stage.services.len();
     scenario.cluster.duration_s = Span::one(duration.as_secs_f64() * size as f64);
     let plan = Plan {

@@ -36,7 +36,7 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Divides a round so that each scenario gets processor time by its weight, but at least one
+    /// Divides a round so that each scenario gets CPU time by its weight, but at least one
     /// run and its `percent_min`. This is D'Hondt's method: the next run goes to the scenario that
     /// then has used the least time for its weight.
     pub fn by_cost(scenarios: Vec<Scenario>, costs: &Costs) -> Mix {
