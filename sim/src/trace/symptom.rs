@@ -15,7 +15,9 @@ use workloads::keys::history::HistoryRecorder;
 /// A page shows one of the runs up to this seed. Only these record their events and symptoms.
 pub const SHOWN_SEED_MAX: u64 = 100;
 /// When the operator looks, milliseconds after the fault began.
-const LOOKS_MS: [u64; 6] = [400, 2_000, 8_000, 32_000, 45_000, 400_000];
+const LOOKS_MS: [u64; 7] = [400, 1_500, 3_000, 8_000, 32_000, 45_000, 400_000];
+/// A scenario's name for the condition `no_leader` of some managers, while the others have one.
+const NO_LEADER_IN_MINORITY: &str = "no_leader_in_minority";
 
 /// One look at the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,7 +33,7 @@ pub struct Symptom {
     pub output: String,
     /// The alerts of the conditions that health had.
     pub alerts: BTreeSet<String>,
-    /// The most frequent error of the clients of keys since the fault began.
+    /// The most frequent error of the key-value clients since the fault began.
     pub error: Option<String>,
 }
 
@@ -135,6 +137,9 @@ fn shows(wanted: &str, conditions: &[HealthCondition], output: &str) -> bool {
     // Also if no manager responds.
     if wanted == ConditionKind::NoLeader.info().name {
         return headline.starts_with("no leader");
+    }
+    if wanted == NO_LEADER_IN_MINORITY {
+        return output.contains(": no leader") && !headline.starts_with("no leader");
     }
     // Messages have times and counts.
     let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");

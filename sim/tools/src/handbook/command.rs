@@ -21,7 +21,7 @@ use std::path::PathBuf;
 const SHORT_RUNS: usize = 200;
 /// A short scenario is run in batches of this size until it has enough runs, or ten times as many.
 const SHORT_BATCH: u64 = 100;
-/// Runs of a script, unless they take longer than [`SCRIPT_MS`] of processor time.
+/// Runs of a script, unless they take longer than [`SCRIPT_MS`] of CPU time.
 const SCRIPT_RUNS: u64 = 16;
 const SCRIPT_MS: u64 = 30_000;
 

@@ -41,15 +41,15 @@ seed gives the same run, down to the last event.
 ## What a passing run means
 
 None of the checks in a page's evidence failed in any of the runs listed there. This does not mean that
-there are no bugs. Unless the evidence says that the timeouts were the defaults, half of the runs had
-random timeouts and limits, so that rare situations occur often.
+there are no bugs. These runs have the default timeouts. CI also draws random timeouts and limits, so
+that rare situations occur often.
 
 ## How to read the numbers
 
 - **Median**, **99 %** and **worst** are taken over runs: half of the runs, 99 % of them, or all of
   them were at least this good. With fewer than a hundred runs, 99 % is the worst run.
 - A **bound** must hold in every run. If one run exceeds it, no page is written.
-- All times are virtual. They include time-outs, network delays and disk waits, but no processor
+- All times are virtual. They include time-outs, network delays and disk waits, but no CPU
   time: on a busy machine, everything takes longer.
 - Times in timelines and lists of events count from the start of the cluster.
 - `n1`, `n2`, ... are nodes and `c1`, ... are clients. `node 1` is the node with the id 1, which was
@@ -59,7 +59,7 @@ random timeouts and limits, so that rare situations occur often.
 
 ## What is not simulated
 
-Slow processors, full memory, faulty firmware and human error. [The simulator](../../internals/simulation.md)
+Slow CPUs, full memory, faulty firmware and human error. [The simulator](../../internals/simulation.md)
 lists what the simulation covers and what it does not. The [glossary](../../reference/glossary.md) explains the
 terms.
 
