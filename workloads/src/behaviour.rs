@@ -9,6 +9,7 @@
 //! | `slow-start T` | health checks succeed only after this time |
 //! | `unhealthy-after T` | health checks fail after this time |
 //! | `flaky P` | each check fails with this chance (0 to 1) |
+//! | `hiccups` | every third check fails |
 //! | `prepare-takes T`, `start-takes T`, `stop-takes T` | duration, instead of a default |
 //! | `ignore-term` | ends only when it is killed |
 //! | `refuse`, `refuse-on HOST` | the image does not exist, on all workers or on one |
@@ -28,6 +29,7 @@ pub struct Behaviour {
     pub unhealthy_from: Option<Duration>,
     /// Chance that a health check fails.
     pub flaky: f64,
+    pub has_hiccups: bool,
     /// Time to fetch image and files.
     pub prepare: Option<Duration>,
     /// Time until the process runs.
@@ -68,6 +70,7 @@ impl Behaviour {
         while let Some(word) = argv.next() {
             match word {
                 "ok" => {}
+                "hiccups" => it.has_hiccups = true,
                 "ignore-term" => it.ignores_term = true,
                 "refuse" => it.refused = Some(String::new()),
                 _ => {

@@ -68,6 +68,14 @@ pub struct Launch {
     pub has_seen_shutdown: bool,
     /// When its health was last checked.
     pub checked: Duration,
+    /// The results of the checks before its first signal, since the last start of its worker.
+    pub checks: Vec<bool>,
+    /// Whether any check has succeeded.
+    pub has_passed: bool,
+    /// Whether a fault makes all further checks fail.
+    pub is_hung: bool,
+    /// Which start of its worker has launched it.
+    pub worker_start: u64,
 }
 
 impl Launch {
@@ -78,6 +86,10 @@ impl Launch {
             first_signal: "",
             has_seen_shutdown: false,
             checked: Duration::ZERO,
+            checks: Vec::new(),
+            has_passed: false,
+            is_hung: false,
+            worker_start: 0,
         }
     }
 }

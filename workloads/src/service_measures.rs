@@ -454,6 +454,21 @@ pub fn not_converged(
     is_off: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mut wrong = unconverged_services(cluster);
+    for job in cluster.fleet.view.services.values() {
+        let (spec, tasks) = (&job.current.spec, || {
+            cluster.fleet.view.tasks.of_service(job.id)
+        });
+        let last_ms = tasks()
+            .map(|task| task.changed_ms)
+            .fold(job.rollout.started_ms, u64::max);
+        if spec.schedule.as_deref() == Some("* * * * *")
+            && spec.labels.contains_key(UNSTABLE)
+            && last_ms / 60_000 < cluster.newest_ms() / 60_000
+            && tasks().all(|task| task.state.is_end())
+        {
+            wrong.push(format!("the next run of {} is overdue", spec.name));
+        }
+    }
     for run in runs.iter().filter(|run| run.ended.is_none()) {
         let task = cluster.fleet.view.tasks.get(&run.task);
         if task.is_none_or(|task| !task.is_live()) && !is_unstable(&cluster.fleet, &run.service) {

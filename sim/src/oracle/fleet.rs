@@ -13,12 +13,18 @@ use tokio::sync::watch;
 use workloads::check;
 use workloads::samples::{Observations, ObservedEvent, ServiceSample};
 
+/// A manager that restarts goes back by fewer states than this.
+const HISTORY_LEN_MAX: usize = 256;
+
 type Listener = Box<dyn Fn(&ClusterState, &ClusterState) + Send>;
 
 #[derive(Default)]
 struct ObservedStates {
     /// The last state of each manager.
     last_by_manager: BTreeMap<String, Arc<ClusterState>>,
+    /// Recent states by index, with the manager that published each first. A record that was not
+    /// stored shows only until its next change, so a restarted manager is compared with the past.
+    history: BTreeMap<u64, (String, Arc<ClusterState>)>,
     /// The newest state, and the noteworthy changes before it.
     observations: Observations,
     /// Number of notes that were already reported as probes.
@@ -62,6 +68,7 @@ impl FleetObserver {
     pub fn forget_managers(&self) {
         let mut seen = self.lock();
         seen.last_by_manager.clear();
+        seen.history.clear();
         seen.availability = check::Availability::default();
     }
 
@@ -97,10 +104,14 @@ impl FleetObserver {
         let mut violations = Vec::new();
         let mut lines = Vec::new();
         let mut seen = self.lock();
-        for (other, theirs) in &seen.last_by_manager {
-            if other != manager {
-                violations.extend(compare((manager, &state), (other, theirs)));
-            }
+        if let Some((other, theirs)) = seen.history.get(&state.index) {
+            violations.extend(compare((manager, &state), (other, theirs)));
+        } else {
+            seen.history
+                .insert(state.index, (manager.to_owned(), Arc::clone(&state)));
+        }
+        if seen.history.len() > HISTORY_LEN_MAX {
+            seen.history.pop_first();
         }
         let shortages = seen.availability.check(self.recorder.now(), &state);
         // Each state is checked once, for the first manager that publishes it.
@@ -166,6 +177,8 @@ pub fn compare(
         fleet.worker_details,
         fleet.service_details,
         fleet.specs,
+        fleet.switches,
+        fleet.acme,
         access.tokens,
         fleet.secrets,
         access.keyring,

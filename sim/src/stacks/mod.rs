@@ -7,9 +7,12 @@
 //!
 //! Reading order: `operator`, with `transfers` for volumes; `repair`, what it does after the
 //! faults; `users`. The model is [`workloads::stacks`], and tasks are in [`crate::traffic`].
+//! `kills` interrupts busy workers, and `reports` checks what the managers record about tasks.
 
+mod kills;
 mod operator;
 mod repair;
+mod reports;
 mod transfers;
 mod users;
 
@@ -24,7 +27,7 @@ use operator::Operator;
 use rand::Rng;
 use scenarios::{Action, Failure, failure};
 use scheduler::model::Status;
-use service::Desired;
+use service::{Desired, State};
 use state::ClusterState;
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
@@ -82,7 +85,8 @@ impl GeneratedStacks {
         for host in cluster.worker_names() {
             volume_data::check_deleted(&host, &state)?;
             let machine = cluster.machine(&host).ok_or("a worker has no machine")?;
-            let mut kept = state_file::tasks(&host).chain(machine.tasks_with_data());
+            state_file::check_settled(&host, &state)?;
+            let mut kept = machine.tasks_with_data().into_iter();
             if let Some(task) = kept.find(|task| state.fleet.view.tasks.get(task).is_none()) {
                 return Err(failure!("task_left_behind: {host} keeps task {task}"));
             }
@@ -96,12 +100,10 @@ impl GeneratedStacks {
 
 /// Compares each change of the replicated state with the disks, at the instant of its commit.
 fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
-    let (volumes, recorder) = (
-        cluster.process_log.volumes.clone(),
-        cluster.recorder.clone(),
-    );
+    let (log, recorder) = (cluster.process_log.clone(), cluster.recorder.clone());
     let follow = move |old: &ClusterState, new: &ClusterState| {
-        volumes.follow(old, new);
+        log.volumes.follow(old, new);
+        reports::check(old, new, &log).unwrap_or_else(|failure| recorder.fail(failure));
         state_file::check_reports(old, new).unwrap_or_else(|failure| recorder.fail(failure));
         let (mut observed, view) = (base::sync::lock(&observed), &new.fleet.view);
         observed.has_lost_workers |= view
@@ -113,6 +115,11 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
             let id = before.and_then(|it| Some(it.transfer.filter(|it| !it.is_import)?.copy.0));
             observed.failed_moves.extend(id.zip(volume.failure.clone()));
         }
+        let complete = view
+            .tasks
+            .values()
+            .filter(|task| task.state == State::Complete);
+        observed.completed.extend(complete.map(|task| task.id));
         for id in old.fleet.view.tasks.keys() {
             if view
                 .tasks

@@ -60,6 +60,7 @@ enum Step {
     Label,
     RestartWorker,
     Crash,
+    Hang,
     Move,
     Export,
     Import,
@@ -82,11 +83,12 @@ const OF_SERVICES: [(Step, u32); 15] = [
     (Step::Canary, 1),
     (Step::Switch, 1),
 ];
-const OF_WORKERS: [(Step, u32); 7] = [
+const OF_WORKERS: [(Step, u32); 8] = [
     (Step::Drain, 1),
     (Step::Label, 1),
     (Step::RestartWorker, 1),
     (Step::Crash, 2),
+    (Step::Hang, 1),
     (Step::Move, 3),
     (Step::Export, 2),
     (Step::Import, 2),
@@ -163,7 +165,8 @@ impl Operator {
                 self.step(steps.pick(&mut self.rng())).await;
             }
         };
-        futures::join!(deployer, administrator);
+        let kills = super::kills::run(&self.cluster, self.rng(), &done);
+        futures::join!(deployer, administrator, kills);
     }
 
     /// None if a request has failed, or the step is not possible now.
@@ -261,6 +264,7 @@ impl Operator {
             }
             Step::RestartWorker => drop(self.call(node::<RestartWorker>(worker)).await?),
             Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
+            Step::Hang => cluster.process_log.hang(name),
             Step::Move => self.move_volume(worker, rng).await?,
             Step::Export => self.export(rng).await?,
             Step::Import => self.import(rng).await?,

@@ -6,7 +6,7 @@ use crate::workers::newest;
 use api_types::operations::{ActivateNode, AdmitCalls, ContinueService};
 use api_types::switches::AdmitRequest;
 use scenarios::{Failure, failure};
-use service::spec::Traffic;
+use service::spec::{OnFailure, Traffic};
 use service::status::{Availability, Phase};
 use workloads::stacks::{Definition, EDIT_LABEL, is_own};
 
@@ -14,17 +14,15 @@ impl Operator {
     /// An error if a request has failed.
     pub(super) async fn repair(&self) -> Result<(), Failure> {
         let wanted = self.model().wanted.clone();
-        let requests = async {
-            self.repair_workers().await?;
-            self.repair_volumes().await?;
-            for service in wanted.values() {
-                self.repair_service(service).await?;
-            }
-            Some(())
-        };
-        requests
-            .await
-            .ok_or("stack_differs: the operator's requests fail")?;
+        let refused = "stack_differs: the operator's requests fail";
+        self.repair_workers().await.ok_or(refused)?;
+        self.repair_volumes().await.ok_or(refused)?;
+        wanted
+            .keys()
+            .try_for_each(|name| self.check_given_up(name))?;
+        for service in wanted.values() {
+            self.repair_service(service).await.ok_or(refused)?;
+        }
         let (state, stacks) = (newest(&self.cluster), self.model().names());
         for found in state
             .fleet
@@ -42,6 +40,26 @@ impl Operator {
         failed.map_or(Ok(()), |output| {
             Err(failure!(Converged, "apply_fails: {output}"))
         })
+    }
+
+    /// A rollout of tasks that cannot start must pause or roll back by itself. One with volumes may
+    /// be waiting for the operator.
+    fn check_given_up(&self, name: &str) -> Result<(), Failure> {
+        let state = newest(&self.cluster);
+        if let Some(found) = state.fleet.service(name)
+            && found.rollout.phase == Phase::Running
+            && found.current.spec.update.on_failure != OnFailure::Continue
+            && found.current.spec.volumes.is_empty()
+            && found
+                .current
+                .spec
+                .command
+                .iter()
+                .any(|word| word == "refuse")
+        {
+            return Err(failure!(Converged, "bad_rollout_goes_on: {name}"));
+        }
+        Ok(())
     }
 
     async fn repair_workers(&self) -> Option<()> {

@@ -145,6 +145,9 @@ impl Machine {
         let mut table = self.table();
         table.worker_starts += 1;
         table.uncollected_exits.clear();
+        for process in table.processes.values() {
+            self.0.process_log.forget_checks(process.log_index);
+        }
         table.is_shutting_down = false;
         table.lease_until = Instant::default();
         SimExecutor {
@@ -322,7 +325,8 @@ impl Machine {
             let value = String::from_utf8_lossy(&file.value).into_owned();
             (file.target.clone(), (file.version, value))
         });
-        let launch = Launch::new(Arc::clone(&assignment.spec), secrets.collect());
+        let mut launch = Launch::new(Arc::clone(&assignment.spec), secrets.collect());
+        launch.worker_start = parent;
         let (spec, from) = (
             &assignment.spec,
             madsim::time::TimeHandle::current().elapsed(),
@@ -652,24 +656,25 @@ impl Executor for SimExecutor {
         Box::pin(async move {
             this.pause(None).await;
             let now = madsim::time::TimeHandle::current().elapsed();
-            let flaky = {
-                let table = this.machine.table();
-                let mut mine = table.processes.values();
-                let process = mine
-                    .find(|process| process.task == assignment.task && process.attempt == attempt);
-                match process {
-                    Some(process)
-                        if process
-                            .behaviour
-                            .is_healthy(now.saturating_sub(process.started)) =>
-                    {
-                        this.machine.0.process_log.health_checked(process.log_index);
-                        process.behaviour.flaky
-                    }
-                    _ => 1.0,
-                }
-            };
-            let is_healthy = flaky < 1.0 && !this.machine.random_bool(flaky);
+            let found = this
+                .machine
+                .table()
+                .processes
+                .values()
+                .find(|process| process.task == assignment.task && process.attempt == attempt)
+                .map(|process| {
+                    (
+                        process.log_index,
+                        process.started,
+                        process.behaviour.clone(),
+                    )
+                });
+            let is_healthy = found.is_some_and(|(place, started, behaviour)| {
+                let is_healthy = behaviour.is_healthy(now.saturating_sub(started))
+                    && !this.machine.random_bool(behaviour.flaky);
+                let log = &this.machine.0.process_log;
+                log.check_health(place, is_healthy, behaviour.has_hiccups)
+            });
             is_healthy.then_some(()).ok_or_else(String::new)
         })
     }

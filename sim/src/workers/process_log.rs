@@ -3,6 +3,7 @@
 use super::secrets::SecretChecker;
 use super::volume_data::VolumeData;
 use crate::trace::{Level, Recorder};
+use base::types::TaskId;
 use scenarios::{Failure, Trigger, failure};
 use service::spec::Amounts;
 use std::collections::BTreeMap;
@@ -235,8 +236,41 @@ impl ProcessLog {
         self.lock()[place].stop_requested.get_or_insert(now);
     }
 
-    pub fn health_checked(&self, place: usize) {
-        base::sync::lock(&self.launches)[place].checked = self.recorder.now();
+    /// Records a health check, and returns its result.
+    pub fn check_health(&self, place: usize, is_healthy: bool, has_hiccups: bool) -> bool {
+        let launch = &mut base::sync::lock(&self.launches)[place];
+        let is_hiccup = has_hiccups && launch.checks.ends_with(&[true, true]);
+        let passes = is_healthy && !is_hiccup && !launch.is_hung;
+        launch.checked = self.recorder.now();
+        launch.has_passed |= passes;
+        if launch.first_signal.is_empty() {
+            launch.checks.push(passes);
+        }
+        passes
+    }
+
+    /// A new worker knows nothing of earlier health checks.
+    pub fn forget_checks(&self, place: usize) {
+        let launch = &mut base::sync::lock(&self.launches)[place];
+        if launch.first_signal.is_empty() {
+            launch.checks.clear();
+        }
+    }
+
+    /// Makes all further health checks of the oldest process of `service` fail.
+    pub fn hang(&self, service: &str) {
+        let is_meant = |run: &TaskProcess| run.service == service && run.ended.is_none();
+        if let Some(place) = self.lock().iter().position(is_meant) {
+            base::sync::lock(&self.launches)[place].is_hung = true;
+        }
+    }
+
+    pub fn attempt(&self, task: TaskId, attempt: u32) -> Option<(TaskProcess, Launch)> {
+        let (launches, runs) = (base::sync::lock(&self.launches), self.lock());
+        let place = runs
+            .iter()
+            .rposition(|run| (run.task, run.attempt) == (task, attempt))?;
+        Some((runs[place].clone(), launches[place].clone()))
     }
 
     /// A process has exited.

@@ -13,6 +13,12 @@ const HEADER_BYTES: usize = 24;
 #[derive(Default, Deserialize)]
 struct StateFile {
     tasks: BTreeMap<TaskId, SavedTask>,
+    reports: SavedReports,
+}
+
+#[derive(Default, Deserialize)]
+struct SavedReports {
+    newest: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -27,15 +33,15 @@ fn durable(host: &str, name: &str) -> Option<Vec<u8>> {
         .remove("")
 }
 
-fn saved_tasks(host: &str) -> BTreeMap<TaskId, SavedTask> {
+fn read(host: &str) -> StateFile {
     let bytes = durable(host, "worker.state").unwrap_or_default();
     let file = serde_json::from_slice::<StateFile>(bytes.get(HEADER_BYTES..).unwrap_or_default());
-    file.unwrap_or_default().tasks
+    file.unwrap_or_default()
 }
 
 /// A process is about to exist. The next worker must know it, and be able to open its secrets.
 pub(super) fn check_start(host: &str, task: TaskId, attempt: u32) -> Result<(), Failure> {
-    let saved = saved_tasks(host).remove(&task);
+    let saved = read(host).tasks.remove(&task);
     if saved.as_ref().is_none_or(|saved| saved.attempts < attempt) {
         return Err(failure!(
             WorkerDurability,
@@ -59,6 +65,19 @@ pub(super) fn check_start(host: &str, task: TaskId, attempt: u32) -> Result<(), 
 /// Checks the reports that the managers have applied between two states.
 pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<(), Failure> {
     let (view, mut files) = (&new.fleet.view, BTreeMap::new());
+    for (id, details) in &new.fleet.worker_details {
+        let (before, number) = (old.fleet.worker_details.get(id), details.acknowledged);
+        if before.is_some_and(|before| before.acknowledged < number) {
+            let host = view.worker_name(*id);
+            let file: &StateFile = files.entry(*id).or_insert_with(|| read(&host));
+            if file.reports.newest < number {
+                return Err(failure!(
+                    WorkerDurability,
+                    "reported_before_durable: report {number} of {host}"
+                ));
+            }
+        }
+    }
     for task in view.tasks.values() {
         // Managers set these states themselves, and a worker forgets tasks that are removed.
         let is_reported = !matches!(
@@ -77,7 +96,8 @@ pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<()
         let host = view.worker_name(worker);
         let saved = files
             .entry(worker)
-            .or_insert_with(|| saved_tasks(&host))
+            .or_insert_with(|| read(&host))
+            .tasks
             .get(&task.id);
         if saved.is_none_or(|saved| saved.state.rank() < task.state.rank()) {
             let (id, state) = (task.id, task.state);
@@ -90,7 +110,22 @@ pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<()
     Ok(())
 }
 
-/// The tasks of which `host` has a record.
-pub(crate) fn tasks(host: &str) -> impl Iterator<Item = TaskId> {
-    saved_tasks(host).into_keys()
+/// Whether the managers know all that `host` has on its disk: no report or removal was lost.
+pub(crate) fn check_settled(host: &str, state: &ClusterState) -> Result<(), Failure> {
+    for (id, saved) in read(host).tasks {
+        let known = state
+            .fleet
+            .view
+            .tasks
+            .get(&id)
+            .zip(state.fleet.task_details.get(&id));
+        let known = known.map(|(task, details)| (task.state, details.attempts));
+        if known != Some((saved.state, saved.attempts)) {
+            return Err(failure!(
+                Converged,
+                "task_differs: {id} is {saved:?} on {host}, and {known:?} for the managers"
+            ));
+        }
+    }
+    Ok(())
 }

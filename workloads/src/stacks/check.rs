@@ -15,6 +15,8 @@ const START_MAX: Duration = Duration::from_millis(70);
 pub struct Observed {
     /// When managers first wanted each task to stop.
     pub unwanted: BTreeMap<TaskId, Duration>,
+    /// Tasks that the managers have recorded as complete.
+    pub completed: BTreeSet<TaskId>,
     pub has_lost_workers: bool,
     /// Timers run on while a worker is suspended, so its signals may come late and all at once.
     pub has_pauses: bool,
@@ -41,6 +43,8 @@ impl Stacks {
             let service = service.ok_or("process_differs: it has no known revision")?;
             self.check_start(service, process)?;
             self.check_dependency(service, process.0.started, all)?;
+            check_restart(process, all)?;
+            self.check_job(service, &process.0, all, observed)?;
             self.check_stop(service, process, observed)
         };
         let own = all.iter().filter(|(run, _)| is_own(&run.service));
@@ -56,9 +60,10 @@ impl Stacks {
     pub fn check_converged(&self, all: &[Process], now: Duration) -> Result<(), Failure> {
         let runs = || all.iter().filter(|(run, _)| run.ended.is_none());
         for (run, launch) in runs().filter(|(run, _)| is_own(&run.service)) {
-            // A snapshot suspends health checks, and must resume them.
+            // A snapshot suspends health checks, and must resume them. A hung process must end.
             let is_watched = launch.spec.health.as_ref().is_none_or(|health| {
-                now - launch.checked < 2 * Duration::from_millis(health.interval_ms)
+                !launch.is_hung
+                    && now - launch.checked < 2 * Duration::from_millis(health.interval_ms)
             });
             ensure!(is_watched, Converged, "health_unchecked: task {}", run.task);
             let revision = self.definition_of(launch).map(|service| service.revision);
@@ -119,7 +124,15 @@ impl Stacks {
             "shard" => format!("{stack}-shard-{}", run.slot),
             name => format!("{stack}-{name}"),
         });
+        let hostname = format!("{}-{}-{}", run.host, run.slot, run.task);
         for (what, is_right) in [
+            (
+                "hostname",
+                spec.container
+                    .hostname
+                    .as_ref()
+                    .is_none_or(|name| *name == hostname),
+            ),
             ("name", spec.name == service.name()),
             ("command", spec.command == service.command),
             ("networks", spec.networks() == service.full_networks()),
@@ -173,6 +186,28 @@ impl Stacks {
         Ok(())
     }
 
+    /// A job that has succeeded gets no further task of the same version.
+    fn check_job(
+        &self,
+        service: &Definition,
+        run: &TaskProcess,
+        all: &[Process],
+        observed: &Observed,
+    ) -> Result<(), Failure> {
+        if service.role != Role::Migrate
+            || observed.has_lost_workers
+            || self.disturbed.contains(&run.service)
+        {
+            return Ok(());
+        }
+        let mut earlier = self
+            .since(service, all)
+            .filter(|other| other.version == run.version && other.task < run.task);
+        let is_repeated = earlier.any(|other| observed.completed.contains(&other.task));
+        ensure!(!is_repeated, "job_runs_twice: an earlier task is complete");
+        Ok(())
+    }
+
     fn check_stop(
         &self,
         service: &Definition,
@@ -196,7 +231,7 @@ impl Stacks {
             let is_whole = grace + START_MAX >= Duration::from_millis(service.grace_ms);
             ensure!(is_whole, "no_grace_period: it was killed after {grace:?}");
         }
-        if service.is_broken || launch.has_seen_shutdown {
+        if launch.has_seen_shutdown || is_unhealthy(launch, signalled - run.started) {
             return Ok(());
         }
         let was_told = observed
@@ -216,6 +251,60 @@ impl Stacks {
         );
         Ok(())
     }
+}
+
+/// Checks the backoff and the limit of restarts before a process.
+fn check_restart((run, launch): &Process, all: &[Process]) -> Result<(), Failure> {
+    let policy = launch.spec.restart;
+    let own = all
+        .iter()
+        .filter(|(other, _)| other.task == run.task && other.started <= run.started);
+    // A lower bound: failed starts count too, but have no process.
+    let mut restarts = 0_u32;
+    for ((old, old_launch), (new, new_launch)) in own.clone().zip(own.skip(1)) {
+        ensure!(
+            old.attempt < new.attempt,
+            "attempt_repeated: {}",
+            new.attempt
+        );
+        if clock_ms_max(new.started - old.started) >= policy.window_ms {
+            restarts = 0;
+        }
+        // A process that has stopped with its worker starts again at once.
+        if old_launch.worker_start == new_launch.worker_start {
+            let waited = new.started.saturating_sub(old.ended.unwrap_or_default());
+            let delay_ms = (policy.delay_ms << restarts.min(20)).min(policy.delay_max_ms);
+            restarts += 1;
+            ensure!(
+                clock_ms_max(waited) >= delay_ms && !(1..restarts).contains(&policy.attempts_max),
+                "restart_against_policy: number {restarts} after {waited:?}, with {policy:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Whether its health checks are a reason to stop a process of this `age`.
+fn is_unhealthy(launch: &Launch, age: Duration) -> bool {
+    launch.spec.health.as_ref().is_some_and(|health| {
+        let failures = launch
+            .checks
+            .iter()
+            .rev()
+            .take_while(|passed| !**passed)
+            .count();
+        let start_ms = health.start_period_ms + u64::from(health.retries) * health.interval_ms;
+        if failures < launch.checks.len() {
+            failures >= health.retries as usize
+        } else {
+            failures > 0 && clock_ms_max(age) >= start_ms
+        }
+    })
+}
+
+/// The most that a worker can measure for `span`, with drift and rounding.
+fn clock_ms_max(span: Duration) -> u64 {
+    (span + span / 50).as_millis() as u64 + 2
 }
 
 fn has_succeeded(run: &TaskProcess) -> bool {

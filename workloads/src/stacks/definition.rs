@@ -205,20 +205,29 @@ impl Definition {
     fn draw_command(&mut self, features: &[Feature], rng: &mut impl Rng) {
         let mut line = "sim".to_owned();
         if self.role.is_job() {
-            line += &format!(" exit-after {}", time(100..=300, rng));
+            line += &format!(" exit-after {}", time(0..=500, rng));
         } else if features.contains(&Feature::SlowStops) {
             line += one_of(&[" ignore-term", " stop-takes 240ms"], rng);
         }
         if self.has_health {
             line += &format!(" slow-start {}", time(0..=300, rng));
+            line += one_of(&["", "", " hiccups"], rng);
         }
         if features.contains(&Feature::FlakyStarts) {
-            line += " prepare-fails 0.1 start-fails 0.1";
+            line += one_of(
+                &[
+                    " prepare-fails 0.2",
+                    " start-fails 0.2",
+                    " prepare-takes 250ms",
+                ],
+                rng,
+            );
         }
         if self.is_broken {
             line += one_of(
                 &[
                     " refuse",
+                    " exit-after 100ms",
                     " crash-after 150ms",
                     " oom-after 400ms",
                     " unhealthy-after 350ms",
@@ -237,6 +246,7 @@ impl Definition {
                 "condition": if self.role.is_job() { "on-failure" } else { "any" },
                 "delay": time(50..=200, rng),
                 "max_attempts": rng.random_range(0..4),
+                "window": one_of(&["1s", "2m"], rng),
             },
             "update_config": {
                 "order": one_of(&["start-first", "stop-first"], rng),
@@ -248,9 +258,11 @@ impl Definition {
             },
         });
         if self.has_health {
+            let has_hiccups = self.command.iter().any(|word| word == "hiccups");
             self.options["healthcheck"] = json!({
                 "test": ["CMD", "check"],
-                "interval": time(200..=900, rng),
+                "interval": time(150..=700, rng),
+                "retries": if has_hiccups { 3 } else { rng.random_range(1..=3) },
                 "start_period": "1s",
             });
         }
@@ -338,6 +350,9 @@ impl Definition {
             keys["x-process"] = json!(true);
         } else {
             keys["image"] = json!("sim");
+            if self.revision % 2 == 1 {
+                keys["hostname"] = json!("{{.Node.Hostname}}-{{.Task.Slot}}-{{.Task.ID}}");
+            }
             for network in &self.networks {
                 keys["networks"][network] = json!({ "aliases": [self.alias()] });
             }

@@ -1,0 +1,89 @@
+//! Compares what the managers record about the tasks of the stacks with what really happened.
+//!
+//! A task that fails without a reason is replaced, so the final state would not show it.
+
+use crate::workers::process_log::ProcessLog;
+use fleet::TaskDetails;
+use scenarios::{Failure, failure};
+use scheduler::model::Task;
+use service::spec::RestartCondition;
+use service::{Desired, Spec, State};
+use state::ClusterState;
+use workloads::ledger::{DONE, STOPPED};
+use workloads::stacks::is_own;
+
+/// Checks the tasks and services that have changed between two states.
+pub(super) fn check(
+    old: &ClusterState,
+    new: &ClusterState,
+    log: &ProcessLog,
+) -> Result<(), Failure> {
+    let (before, fleet) = (&old.fleet, &new.fleet);
+    let mut tasks = fleet.view.tasks.differences(&before.view.tasks);
+    tasks.extend(fleet.task_details.differences(&before.task_details));
+    let mut services = fleet.view.services.differences(&before.view.services);
+    services.extend(fleet.service_details.differences(&before.service_details));
+    // Only touched records are stored, and sent to watches.
+    if let Some(touched) = fleet.recent.after(old.index) {
+        let is_stored = tasks.iter().all(|id| touched.tasks.contains(*id))
+            && services.iter().all(|id| touched.services.contains(*id))
+            && (touched.workers || fleet.worker_details == before.worker_details);
+        if !is_stored {
+            return Err(failure!(
+                SameState,
+                "change_not_stored: entry {} has only {touched:?}",
+                new.index
+            ));
+        }
+    }
+    for id in tasks {
+        if let Some((task, details)) = fleet.view.tasks.get(id).zip(fleet.task_details.get(id))
+            && let Some(spec) = fleet.specs.get(&(task.service, task.version))
+            && is_own(&spec.name)
+            && let Some(why) = contradiction(task, details, spec, log)
+        {
+            return Err(failure!(
+                ExitReports,
+                "report_untrue: task {id} is {}, but {why}: {details:?}",
+                task.state
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn contradiction(
+    task: &Task,
+    details: &TaskDetails,
+    spec: &Spec,
+    log: &ProcessLog,
+) -> Option<&'static str> {
+    let process = log.attempt(task.id, details.attempts);
+    let was_healthy = process
+        .as_ref()
+        .is_some_and(|(_, launch)| spec.health.is_none() || launch.has_passed);
+    let may_fail = spec.restart.condition == RestartCondition::Never
+        || (1..details.attempts).contains(&spec.restart.attempts_max);
+    let may_be_rejected = task.desired != Desired::Run
+        || spec
+            .command
+            .iter()
+            .any(|word| word == "refuse" || word == "prepare-fails");
+    match task.state {
+        State::Running if !task.restarting && !was_healthy => Some("it was never healthy"),
+        State::Failed if !may_fail => Some("it has restarts left"),
+        State::Rejected if !may_be_rejected => Some("it could run"),
+        State::Stopped if task.desired == Desired::Run && !spec.lease => Some("it is wanted"),
+        State::Complete if process.is_none() => Some("it never ran"),
+        state if state.is_end() => {
+            // The exit status of a process that dies with its worker is lost.
+            let (run, _) = process.filter(|_| !spec.lease)?;
+            let is_success = [DONE, STOPPED].contains(&run.reason.as_str());
+            let is_true = run.ended.is_some()
+                && details.exit.map(|exit| exit.is_success()) == Some(is_success)
+                && (is_success || state != State::Complete);
+            (!is_true).then_some("its process has not ended like that")
+        }
+        _ => None,
+    }
+}
