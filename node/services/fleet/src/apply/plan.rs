@@ -337,8 +337,11 @@ impl Fleet {
             return;
         };
         let before = service.rollout;
-        // The scheduler changes no paused ramp: this was planned before the pause.
-        if before == rollout || before.phase == Phase::Paused && service.ramp().is_some() {
+        // The scheduler changes no paused ramp and resumes no rollout: this was planned before
+        // the pause. Version 0.1 lets it resume the rollout.
+        let keeps_pause = service.ramp().is_some()
+            || rollout.phase == Phase::Running && at.feature_level >= base::feature_level::V0_2;
+        if before == rollout || before.phase == Phase::Paused && keeps_pause {
             return;
         }
         let name = service.current.spec.name.clone();

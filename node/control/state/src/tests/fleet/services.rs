@@ -48,6 +48,25 @@ fn second(name: &str) -> Spec {
 }
 
 #[test]
+fn canary_step_planned_before_a_pause_does_not_resume_the_rollout() {
+    let mut test = TestFleet::new();
+    let service = test.create(spec("web", 2));
+    test.apply_ok(Command::ServicePut {
+        spec: second("web"),
+        condition: PutCondition::None,
+    });
+    let mut rollout = test.service("web").rollout;
+    rollout.pass_step();
+    test.apply_ok(pause("web", true));
+    test.plan(vec![Change::SetRollout {
+        service,
+        version: 2,
+        rollout,
+    }]);
+    assert_eq!(test.service("web").rollout.phase, Phase::Paused);
+}
+
+#[test]
 fn service_name_is_unique() {
     let mut test = TestFleet::new();
     let id = test.create(spec("web", 2));
