@@ -162,6 +162,7 @@ const FILES: &[(&str, &str)] = files![
     "short-what-if",
     "short-callers",
     "short-streams",
+    "short-backups",
     "short-sites",
     "short-site-topics",
     "short-witness",

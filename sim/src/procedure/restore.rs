@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use workloads::ledger::TaskProcess;
-use workloads::streams::transactional;
 
 /// Attempts of a backup that an election may interrupt.
 const TRIES: u32 = 3;
@@ -91,10 +90,7 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     create_key(run).await?;
     run.pause(500..1_500).await;
     back_up(run).await?;
-    let (has_archive, mut lost) = match run.draw(0..4) {
-        0 => return into_running_cluster(run, load, clients, &done).await,
-        kind => (kind > 1, None),
-    };
+    let (has_archive, mut lost) = (run.draw(0..3) > 0, None);
     let lose_all = async {
         run.pause(500..1_500).await;
         let mut kept = clients.knowledge();
@@ -128,44 +124,6 @@ pub(super) async fn with_topics(run: &Run, load: &Load) -> Result<(), Failure> {
     clients.stop().await;
     let mut report = Report::default();
     clients.check_restored(kept..at_loss, &mut report).await;
-    run.progress().report.records = report.records;
-    Ok(())
-}
-
-/// Replaces partitions by their copies after the clients have ended. So nothing may be lost.
-async fn into_running_cluster(
-    run: &Run,
-    load: &Load,
-    mut clients: StreamClients,
-    done: &AtomicBool,
-) -> Result<(), Failure> {
-    archive_until(run, run.pause(2_000..4_000)).await?;
-    done.store(true, Ordering::Relaxed);
-    load.stop(run).await?;
-    clients.stop().await;
-    run.succeed(&format!("backup archive {STORAGE} --once"))
-        .await?;
-    run.step("The operator restores topics into the running cluster.");
-    let mut names = clients.topic_names();
-    names.push(transactional::TOPIC.to_owned());
-    for name in names {
-        let (only, began) = (run.pick(&["", " --partition 0"]), run.now());
-        let line = format!("backup restore-topic {name} {STORAGE} --replace{only}");
-        if run.draw(0..3) == 0 {
-            run.command_until("archiver", &line, run.pause(0..400))
-                .await;
-            // Its last request may still arrive.
-            run.pause(300..400).await;
-            run.succeed(&format!("backup archive {STORAGE} --once"))
-                .await?;
-        }
-        run.succeed(&line).await?;
-        run.measure("restore_ms", run.now() - began);
-    }
-    run.recorder
-        .sometimes("a topic was restored into its cluster");
-    let (mut report, nothing) = (Report::default(), clients.knowledge()..clients.knowledge());
-    clients.check_restored(nothing, &mut report).await;
     run.progress().report.records = report.records;
     Ok(())
 }

@@ -1,31 +1,54 @@
-//! An operator who takes backups under faults, and restores the newest one on another machine.
+//! An operator who takes backups, prunes them and runs the archiver, while the cluster and the
+//! storage have faults. [`super::restore`] has the ending.
 
-use super::storage::MemoryStorage;
-use super::{Copy, compare_objects, manager, run, run_until, separate, start_cluster};
+use super::restore::Restore;
+use super::storage::{MemoryStorage, entries};
+use super::{Copy, run, run_until};
 use crate::cluster::Cluster;
-use crate::cluster::shell::{KEY_FILE, STORAGE, Shell};
-use crate::oracle::checks::converge;
+use crate::cluster::shell::{STORAGE, Shell};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
-use base::types::{Index, NodeId};
-use futures::future::LocalBoxFuture;
-use madsim::task::JoinHandle;
+use futures::future::{LocalBoxFuture, join};
+use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::sleep;
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use scenarios::{Crash, Failure, failure};
-use simdisk::CrashMode;
+use rand_chacha::ChaCha8Rng;
+use scenarios::{Failure, failure};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use workloads::swarm::Swarm;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Create,
+    Prune,
+    ArchiveOnce,
+    Archive,
+}
+
+const ALWAYS: [(Step, u32); 2] = [(Step::Prune, 4), (Step::Archive, 1)];
+const OPTIONAL: [(Step, u32); 2] = [(Step::Create, 2), (Step::ArchiveOnce, 5)];
 
 pub(crate) struct Backups {
-    source: Cluster,
-    storage: MemoryStorage,
-    recovery_key: String,
-    operator: JoinHandle<Option<Duration>>,
-    /// When the last command began that has succeeded.
-    complete_until: Option<Duration>,
+    operator: Rc<Operator>,
+    working: JoinHandle<()>,
+}
+
+pub(super) struct Operator {
+    pub(super) source: Cluster,
+    pub(super) storage: MemoryStorage,
+    pub(super) recovery_key: String,
+    /// When each successful `backup create` began, by the name of its backup.
+    pub(super) created: RefCell<BTreeMap<String, Duration>>,
+    /// When the last successful command began.
+    pub(super) complete_until: Cell<Option<Duration>>,
+    /// Whether the archiver has warned of a backup without topics.
+    pub(super) may_lack_topics: Cell<bool>,
 }
 
 impl Backups {
@@ -33,80 +56,22 @@ impl Backups {
         let storage = MemoryStorage::new(source.world.stream("backups.storage"));
         let shell = Shell::new(&[source], storage.open());
         let key = run(source, &shell, "backup key").await?;
-        let operator = back_up_repeatedly(source.clone(), storage.clone(), Arc::clone(done));
-        Ok(Backups {
+        let operator = Rc::new(Operator {
             source: source.clone(),
-            recovery_key: key.text.lines().take(1).collect(),
-            operator: madsim::task::spawn(operator),
-            complete_until: None,
             storage,
-        })
-    }
-
-    async fn restore(&self) -> Result<Copy, Failure> {
-        let source = &self.source;
-        let shell = Shell::new(&[source], self.storage.open());
-        // Otherwise the last backup is of the idle cluster, and builds on those under faults.
-        let under_load = self
-            .complete_until
-            .filter(|_| source.world.stream("backups.last").random_bool(0.6));
-        let (complete_until, mut splits_transactions) =
-            (under_load.unwrap_or(source.recorder.now()), false);
-        if under_load.is_none() {
-            let line = format!("backup create {STORAGE}");
-            eventually(async || run(source, &shell, &line).await).await?;
-        }
-        // Commands that failed, and those that removed old backups, must have left the others
-        // whole.
-        for name in self.storage.backups() {
-            let line = format!("backup verify {name} {STORAGE}");
-            let verified = run(source, &shell, &line).await?;
-            splits_transactions = verified.text.contains("WARNING");
-        }
-        let cluster = start_cluster(source, "restored").await?;
-        let name = manager(&cluster);
-        separate(source, &cluster);
-        cluster
-            .end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
-            .await;
-        cluster.erase_manager(&name);
-        simdisk::disk(&name).power_on();
-        let shell = shell
-            .with_configs(&cluster)
-            .with_file(KEY_FILE, self.recovery_key.clone());
-        let line =
-            format!("backup restore {STORAGE} --config {name}.toml --recovery-key-file {KEY_FILE}");
-        let created = run(source, &shell, &line).await?.json;
-        let numbers = created["index"]
-            .as_u64()
-            .zip(created["members"][0]["id"].as_u64());
-        let (index, voter) = numbers.ok_or_else(|| failure!("`{line}` prints {created}"))?;
-        cluster.recorder.restored(Index(index), NodeId(voter));
-        // The command has reported success, so its files must be durable.
-        simdisk::disk(&name).power_loss(CrashMode::LoseAll);
-        cluster.start_process(&name);
-        converge(&cluster).await?;
-        eventually(async || crate::access::log_in_to_copy(&cluster, source)).await?;
-        source
-            .recorder
-            .sometimes("a backup of a generated workload was restored");
-        if under_load.is_none() {
-            compare_objects(source, &cluster).await?;
-        }
-        Ok(Copy {
-            cluster,
-            complete_until,
-            splits_transactions,
-        })
+            recovery_key: key.text.lines().take(1).collect(),
+            created: RefCell::default(),
+            complete_until: Cell::default(),
+            may_lack_topics: Cell::default(),
+        });
+        let working = spawn_local(Rc::clone(&operator).work(Arc::clone(done)));
+        Ok(Backups { operator, working })
     }
 }
 
 impl Workload for Backups {
     fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async {
-            self.complete_until = (&mut self.operator).await.unwrap_or_default();
-            self.storage.fail(0.0);
-        })
+        Box::pin(async { drop((&mut self.working).await) })
     }
 
     fn settle(&mut self) -> Attempt<'_> {
@@ -114,51 +79,159 @@ impl Workload for Backups {
     }
 
     fn copy(&mut self) -> Option<LocalBoxFuture<'_, Result<Copy, Failure>>> {
-        Some(Box::pin(self.restore()))
+        Some(Box::pin(Restore::new(&self.operator).run()))
     }
 
-    fn judge(self: Box<Self>, _: &Ending<'_>, _: &mut Report) {}
+    fn judge(self: Box<Self>, ending: &Ending<'_>, _: &mut Report) {
+        if let Err(failure) = self.operator.storage.check_log() {
+            ending.cluster.recorder.fail(failure);
+        }
+    }
 }
 
-/// Returns when the last successful command began.
-async fn back_up_repeatedly(
-    source: Cluster,
-    storage: MemoryStorage,
-    done: Arc<AtomicBool>,
-) -> Option<Duration> {
-    const COMMANDS: [&str; 6] = [
-        "create",
-        "create --keep 1",
-        "create --keep 2",
-        "create --full",
-        "archive --once",
-        "archive --once",
-    ];
-    let mut rng = source.world.stream("backups");
-    let commands = &COMMANDS[..rng.random_range(1..=COMMANDS.len())];
-    let (round, mut complete_until) = (source.plan.duration / 3, None);
-    loop {
-        sleep(round.mul_f64(rng.random())).await;
-        if done.load(Ordering::Relaxed) {
-            return complete_until;
+impl Operator {
+    pub(super) fn shell(&self) -> Shell {
+        Shell::new(&[&self.source], self.storage.open())
+    }
+
+    async fn work(self: Rc<Self>, done: Arc<AtomicBool>) {
+        let mut rng = self.source.world.stream("backups");
+        let steps = Swarm::draw(&ALWAYS, &OPTIONAL, &mut *rng);
+        // Commands are expensive on whole machines.
+        let pause_ms_max = if self.source.plan.machines {
+            1_500
+        } else {
+            300
+        };
+        let keep = rng.random_range(1..=3);
+        // Only a fast storage allows long chains of incremental backups.
+        self.storage
+            .set_latency(if rng.random_bool(0.7) { 3 } else { 30 });
+        loop {
+            sleep(Duration::from_millis(rng.random_range(0..pause_ms_max))).await;
+            if done.load(Ordering::Relaxed) {
+                return self.storage.set_latency(3);
+            }
+            let step = steps.pick(&mut *rng);
+            let has_faults = step != Step::Archive && rng.random_bool(0.3);
+            if has_faults {
+                self.storage.fail(rng.random_range(0.0..0.15));
+            }
+            match step {
+                Step::Create => drop(self.create("", &mut rng).await),
+                Step::Prune => self.prune(keep, has_faults, &mut rng).await,
+                Step::ArchiveOnce => drop(self.attempt("archive --once", &mut rng).await),
+                Step::Archive => self.archive(&mut rng).await,
+            }
+            self.storage.fail(0.0);
         }
-        storage.fail(*[0.0, 0.0, 0.05, 0.2].choose(&mut rng)?);
+    }
+
+    /// Runs a command, and sometimes interrupts it. Returns its output if it has succeeded.
+    async fn attempt(&self, command: &str, rng: &mut ChaCha8Rng) -> Option<String> {
         let limit_ms = if rng.random_bool(0.15) {
-            rng.random_range(0..600)
+            rng.random_range(0..400)
         } else {
             60_000
         };
-        let line = format!("backup {} {STORAGE}", commands.choose(&mut rng)?);
-        let (began, stop) = (
-            source.recorder.now(),
-            sleep(Duration::from_millis(limit_ms)),
-        );
-        let shell = Shell::new(&[&source], storage.open());
-        match run_until(&source, &shell, &line, stop).await {
-            Ok(_) => complete_until = Some(began),
-            Err(_) => source
-                .recorder
-                .sometimes("a backup failed or was interrupted"),
+        let (line, recorder) = (format!("backup {command} {STORAGE}"), &self.source.recorder);
+        let (began, stop) = (recorder.now(), sleep(Duration::from_millis(limit_ms)));
+        let Ok(printed) = run_until(&self.source, &self.shell(), &line, stop).await else {
+            recorder.sometimes("a backup failed or was interrupted");
+            return None;
+        };
+        self.complete_until.set(Some(began));
+        Some(printed.text)
+    }
+
+    /// Returns the name of the new backup.
+    async fn create(&self, flags: &str, rng: &mut ChaCha8Rng) -> Option<String> {
+        let variant = match rng.random_range(0..8) {
+            0 => " --full".to_owned(),
+            1 => format!(" --node {}", self.source.manager_names().choose(rng)?),
+            _ => String::new(),
+        };
+        let began = self.source.recorder.now();
+        let text = self
+            .attempt(&format!("create{flags}{variant}"), rng)
+            .await?;
+        let name = text
+            .split_whitespace()
+            .find(|word| word.ends_with(".backup"))?;
+        self.created.borrow_mut().insert(name.to_owned(), began);
+        Some(name.to_owned())
+    }
+
+    /// The newest `keep` backups must stay, with the archive after them, even if the command fails.
+    async fn prune(&self, keep: usize, has_faults: bool, rng: &mut ChaCha8Rng) {
+        let created = self.create(&format!(" --keep {keep}"), rng).await;
+        let (recorder, backups) = (&self.source.recorder, self.storage.backups());
+        if let Err(failure) = self.storage.check_kept(keep) {
+            recorder.fail(failure);
         }
+        // A backup in which a volume has failed does not count.
+        if created.is_some() && !has_faults && self.source.plan.workers == 0 && backups.len() > keep
+        {
+            recorder.fail(failure!("--keep {keep} leaves {backups:?}"));
+        }
+    }
+
+    /// Runs the archiver through an outage of the storage, and perhaps beside another command.
+    async fn archive(&self, rng: &mut ChaCha8Rng) {
+        let source = &self.source;
+        let line = format!(
+            "backup archive {STORAGE} --interval {}ms",
+            rng.random_range(100..700)
+        );
+
+        let [before, outage, offset] = [100..600_u64, 0..700, 200..900]
+            .map(|range_ms| Duration::from_millis(rng.random_range(range_ms)));
+        let share = rng.random_range(0.0..2.0_f64).min(1.0);
+        let faults = async {
+            sleep(before).await;
+            self.storage.fail(share);
+            sleep(outage).await;
+            self.storage.fail(0.0);
+        };
+        let other = async {
+            sleep(offset).await;
+            match rng.random_range(0..4) {
+                0 | 1 => self.create("", rng).await,
+                2 => self.attempt("archive --once", rng).await,
+                _ => None,
+            }
+        };
+        let stop = async {
+            join(faults, other).await;
+            if source.plan.machines {
+                // A corrupt partition could hold it up until the ending replaces its manager.
+                sleep(Duration::from_millis(500)).await;
+            } else if let Err(failure) = self.catch_up().await {
+                source.recorder.fail(failure);
+            }
+        };
+        let ended = run_until(source, &self.shell(), &line, stop).await;
+        if ended.is_err_and(|failure| failure.text.contains("without topics for now")) {
+            self.may_lack_topics.set(true);
+        }
+    }
+
+    /// An archiver that has not exited must eventually store what is applied now.
+    async fn catch_up(&self) -> Result<(), Failure> {
+        let statuses = self.source.statuses().into_iter();
+        let applied = statuses.map(|(_, status)| status.applied_index.0).max();
+        eventually(async || {
+            let newest = self.storage.backups().pop();
+            let stored = newest.map(|name| self.storage.log_end(entries(&name).0));
+            if stored < applied {
+                return Err(failure!(
+                    RestoreComplete,
+                    "the archive stays at entry {stored:?} of {applied:?}"
+                ));
+            }
+            self.source.recorder.sometimes("the archiver caught up");
+            Ok(())
+        })
+        .await
     }
 }

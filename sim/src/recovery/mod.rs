@@ -5,6 +5,7 @@
 //! with its usual model: it must have what was promised, and nothing that never existed.
 
 mod backups;
+mod restore;
 mod standby;
 pub(crate) mod storage;
 
@@ -134,7 +135,7 @@ async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String
 }
 
 /// Runs a command, which is terminated when `stop` is ready. Any exit code but 0 is an error.
-async fn run_until(
+pub(crate) async fn run_until(
     source: &Cluster,
     shell: &Shell,
     line: &str,
@@ -142,7 +143,7 @@ async fn run_until(
 ) -> Result<Printed, Failure> {
     let recorder = &source.recorder;
     recorder.log(&shell.host, Level::Story, format!("$ seaworthy {line}"));
-    let printed = shell.run_until(line, stop).await;
+    let printed = Box::pin(shell.run_until(line, stop)).await;
     let Printed { exit, text, .. } = &printed;
     recorder.log(
         &shell.host,

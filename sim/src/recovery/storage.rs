@@ -7,7 +7,8 @@ use rand::Rng;
 use rt::net::BoxFuture;
 use rt::storage::Storage;
 use rt::storage::{Content, Error, Object, StorageDriver};
-use std::collections::BTreeMap;
+use scenarios::{Failure, failure};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -19,8 +20,19 @@ pub(crate) struct MemoryStorage(Arc<Mutex<Objects>>);
 
 struct Objects {
     by_name: BTreeMap<String, Bytes>,
+    deleted: BTreeSet<String>,
+    /// The original contents of corrupt objects.
+    intact: BTreeMap<String, Bytes>,
     rng: Salted,
     failure_share: f64,
+    latency_ms_max: u64,
+}
+
+/// The two numbers after the cluster id in an object's name. A part of the log has its first and
+/// last entry there. Other objects begin with the entry at which they were taken.
+pub(super) fn entries(name: &str) -> (u64, u64) {
+    let number = |at: usize| name.split(['-', '.']).nth(at)?.parse::<u64>().ok();
+    number(1).zip(number(2)).unwrap_or_default()
 }
 
 impl MemoryStorage {
@@ -29,13 +41,20 @@ impl MemoryStorage {
         MemoryStorage(Arc::new(Mutex::new(Objects {
             by_name,
             rng,
+            deleted: BTreeSet::new(),
+            intact: BTreeMap::new(),
             failure_share: 0.0,
+            latency_ms_max: 30,
         })))
     }
 
     /// Makes this share of the calls fail from now on.
     pub(crate) fn fail(&self, share: f64) {
         self.objects().failure_share = share;
+    }
+
+    pub(crate) fn set_latency(&self, ms_max: u64) {
+        self.objects().latency_ms_max = ms_max;
     }
 
     /// The storage as commands use it.
@@ -45,9 +64,76 @@ impl MemoryStorage {
 
     /// The names of the backups of one cluster, the oldest one first.
     pub(crate) fn backups(&self) -> Vec<String> {
+        self.names(backup::manifest::SUFFIX)
+    }
+
+    pub(crate) fn names(&self, suffix: &str) -> Vec<String> {
         let mut names: Vec<String> = self.objects().by_name.keys().cloned().collect();
-        names.retain(|name| name.ends_with(backup::manifest::SUFFIX));
+        names.retain(|name| name.ends_with(suffix));
         names
+    }
+
+    /// The contents of the first object whose name ends with `suffix`.
+    pub(crate) fn contents(&self, suffix: &str) -> Option<Bytes> {
+        let names = self.names(suffix);
+        self.objects().by_name.get(names.first()?).cloned()
+    }
+
+    /// The last entry up to which the archived log continues `entry` without a gap.
+    pub(super) fn log_end(&self, mut entry: u64) -> u64 {
+        for name in self.names(".log") {
+            let (first, last) = entries(&name);
+            if first <= entry + 1 {
+                entry = entry.max(last);
+            }
+        }
+        entry
+    }
+
+    /// Each part of the log must have continued another one, or a backup.
+    pub(super) fn check_log(&self) -> Result<(), Failure> {
+        let objects = self.objects();
+        let all = objects.by_name.keys().chain(&objects.deleted);
+        let parts = all
+            .clone()
+            .filter(|name| name.ends_with(".log"))
+            .map(|name| entries(name));
+        let backups = all
+            .filter(|name| name.ends_with(".backup"))
+            .map(|name| entries(name).0);
+        let ends = BTreeSet::from_iter(backups.chain(parts.clone().map(|(_, last)| last)));
+        for (first, _) in parts {
+            if !ends.contains(&(first - 1)) {
+                return Err(failure!(
+                    RestoreComplete,
+                    "the archiver skipped to entry {first}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Neither the newest `keep` backups nor the archive after them may have been deleted.
+    pub(super) fn check_kept(&self, keep: usize) -> Result<(), Failure> {
+        let (backups, objects) = (self.backups(), self.objects());
+        let oldest = backups.get(backups.len().saturating_sub(keep));
+        let index = oldest.map_or(0, |name| entries(name).0);
+        for name in &objects.deleted {
+            let (first, last) = entries(name);
+            let is_needed = match name.rsplit('.').next() {
+                Some("backup") => backups.len() < keep || first > index,
+                Some("log") => last > index,
+                Some("records") => first >= index,
+                _ => false,
+            };
+            if is_needed {
+                return Err(failure!(
+                    RestoreComplete,
+                    "--keep {keep} deleted {name} beside {backups:?}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn remove(&self, name: &str) {
@@ -56,7 +142,13 @@ impl MemoryStorage {
 
     /// Flips one bit of an object, or cuts off its end.
     pub(crate) fn damage(&self, name: &str) {
-        let Objects { by_name, rng, .. } = &mut *self.objects();
+        let Objects {
+            by_name,
+            intact,
+            rng,
+            ..
+        } = &mut *self.objects();
+        intact.insert(name.to_owned(), by_name[name].clone());
         let mut bytes = by_name[name].to_vec();
         let at = rng.random_range(0..bytes.len());
         if rng.random_bool(0.25) {
@@ -67,24 +159,28 @@ impl MemoryStorage {
         by_name.insert(name.to_owned(), bytes.into());
     }
 
+    /// Undoes [`Self::damage`].
+    pub(super) fn repair(&self) {
+        let objects = &mut *self.objects();
+        objects.by_name.append(&mut objects.intact);
+    }
+
     fn call<T>(
         &self,
-        effect: impl FnOnce(&mut BTreeMap<String, Bytes>) -> Result<T, Error> + Send + 'static,
+        effect: impl FnOnce(&mut Objects) -> Result<T, Error> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Error>> {
-        let delay = Duration::from_millis(self.objects().rng.random_range(1..30));
+        let ms_max = self.objects().latency_ms_max;
+        let delay = Duration::from_millis(self.objects().rng.random_range(1..ms_max));
         let storage = self.clone();
         Box::pin(async move {
             madsim::time::sleep(delay).await;
-            let Objects {
-                by_name,
-                rng,
-                failure_share,
-            } = &mut *storage.objects();
-            if !rng.random_bool(*failure_share) {
-                return effect(by_name);
+            let mut objects = storage.objects();
+            let share = objects.failure_share;
+            if !objects.rng.random_bool(share) {
+                return effect(&mut objects);
             }
-            if rng.random_bool(0.5) {
-                effect(by_name)?;
+            if objects.rng.random_bool(0.5) {
+                effect(&mut objects)?;
             }
             Err(Error::Failed("503 Service Unavailable".to_owned()))
         })
@@ -102,7 +198,7 @@ impl StorageDriver for MemoryStorage {
             let parts = content.try_collect::<Vec<Bytes>>().await;
             let parts = parts.map_err(|error| Error::Failed(error.to_string()))?;
             let stored = storage.call(move |objects| {
-                objects.insert(name, parts.concat().into());
+                objects.by_name.insert(name, parts.concat().into());
                 Ok(())
             });
             stored.await
@@ -112,14 +208,15 @@ impl StorageDriver for MemoryStorage {
     fn read(&self, name: &str, range: Range<u64>) -> BoxFuture<'static, Result<Bytes, Error>> {
         let name = name.to_owned();
         self.call(move |objects| {
-            let object = objects.get(&name).ok_or(Error::NotFound(name))?;
-            Ok(object.slice(range.start as usize..range.end as usize))
+            let object = objects.by_name.get(&name).ok_or(Error::NotFound(name))?;
+            let end = object.len().min(range.end as usize);
+            Ok(object.slice(end.min(range.start as usize)..end))
         })
     }
 
     fn list(&self) -> BoxFuture<'static, Result<Vec<Object>, Error>> {
         self.call(|objects| {
-            let listed = objects.iter().map(|(name, bytes)| Object {
+            let listed = objects.by_name.iter().map(|(name, bytes)| Object {
                 name: name.clone(),
                 bytes: bytes.len() as u64,
             });
@@ -130,7 +227,8 @@ impl StorageDriver for MemoryStorage {
     fn delete(&self, name: &str) -> BoxFuture<'static, Result<(), Error>> {
         let name = name.to_owned();
         self.call(move |objects| {
-            objects.remove(&name);
+            objects.by_name.remove(&name);
+            objects.deleted.insert(name);
             Ok(())
         })
     }

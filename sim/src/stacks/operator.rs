@@ -266,6 +266,7 @@ impl Operator {
             Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
             Step::Hang => cluster.process_log.hang(name),
             Step::Move => self.move_volume(worker, rng).await?,
+            Step::Export | Step::Import if rng.random_bool(0.25) => self.back_up(rng).await?,
             Step::Export => self.export(rng).await?,
             Step::Import => self.import(rng).await?,
         }

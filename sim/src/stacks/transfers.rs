@@ -1,6 +1,9 @@
-//! The operator's work on volumes: moves, exports, imports and removals.
+//! The operator's work on volumes: moves, exports, imports, backups and removals.
 
 use super::operator::Operator;
+use crate::cluster::shell::{STORAGE, Shell};
+use crate::recovery::run_until;
+use crate::recovery::storage::MemoryStorage;
 use crate::workers::newest;
 use crate::workers::volume_data::{Location, VolumeData, places};
 use api_types::operations::*;
@@ -161,6 +164,51 @@ impl Operator {
         }
         self.cluster.recorder.sometimes("a volume was imported");
         self.uploaded.borrow_mut().insert(id);
+        Some(())
+    }
+
+    /// Backs up all volumes, and restores one, perhaps into another one. A corrupt backup must not
+    /// reach the disk.
+    pub(super) async fn back_up(&self, rng: &mut impl Rng) -> Option<()> {
+        let (cluster, (name, place)) = (&self.cluster, self.pick_volume(rng)?);
+        let storage = MemoryStorage::new(cluster.world.stream("stacks.storage"));
+        storage.set_latency(3);
+        storage.fail(if rng.random_bool(0.2) { 0.2 } else { 0.0 });
+        let shell = Shell::new(&[cluster], storage.open());
+        let stop = || madsim::time::sleep(Duration::from_secs(3));
+        let count = self.data().model().writes(&place.dir).len();
+        let all = Vec::from_iter(places(&newest(cluster)).into_keys()).join(" --volume ");
+        let line =
+            format!("backup create {STORAGE} --without-topics --without-secrets --volume {all}");
+        run_until(cluster, &shell, &line, stop()).await.ok()?;
+        places(&newest(cluster))
+            .get(&name)
+            .filter(|now| **now == place)?;
+        let suffix = format!(".{name}_000000.volume");
+        let files = storage
+            .contents(&suffix)
+            .and_then(|bytes| unpack(&bytes).ok());
+        let writes =
+            files.and_then(|files| self.data().model().exported(&place.dir, count, &files));
+        let Some(writes) = writes else {
+            cluster.recorder.fail(failure!(
+                VolumeData,
+                "export_differs: the backup of {place:?}"
+            ));
+            return None;
+        };
+        if rng.random_bool(0.2) {
+            storage.damage(&storage.names(&suffix).pop()?);
+        }
+        let (into, _) = self.pick_volume(rng)?;
+        self.model().disturb_volumes();
+        self.data().model().restored.insert(into.clone(), writes);
+        let line =
+            format!("backup restore-volumes {STORAGE} --volume {name} --into {into} --replace");
+        run_until(cluster, &shell, &line, stop()).await.ok()?;
+        cluster
+            .recorder
+            .sometimes("a volume was restored from a backup");
         Some(())
     }
 

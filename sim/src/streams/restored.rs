@@ -54,12 +54,6 @@ impl StreamClients {
         clients
     }
 
-    /// Without the topic for transactions.
-    pub fn topic_names(&self) -> Vec<String> {
-        let topics = self.recorder.topics().into_iter();
-        topics.map(|topic| topic.name).collect()
-    }
-
     pub fn knowledge(&self) -> Knowledge {
         Knowledge {
             at: self.recorder.now(),

@@ -110,6 +110,12 @@ impl VolumeData {
 
     /// A new copy must be complete and durable when the cluster switches to it.
     pub(crate) fn follow(&self, old: &ClusterState, new: &ClusterState) {
+        for volume in new.fleet.view.volumes.values() {
+            if let Some(import) = volume.transfer.filter(|transfer| transfer.is_import) {
+                let dir = format!("{}.{}", volume.name, import.copy.0);
+                self.model().begin_import(&volume.name, dir);
+            }
+        }
         let (mut old, new) = (places(old), places(new));
         for (name, place) in &new {
             let before = old.remove(name);

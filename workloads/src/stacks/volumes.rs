@@ -20,12 +20,21 @@ pub struct Volumes {
     moved: BTreeSet<String>,
     /// Volumes that the operator has tried to remove.
     pub removable: BTreeSet<String>,
+    /// By volume: the writes in the backup from which the operator last tried to restore it.
+    pub restored: BTreeMap<String, Vec<Write>>,
 }
 
 impl Volumes {
     /// The operator begins to upload `writes` to the new directory `dir`.
     pub fn import(&mut self, dir: String, writes: Vec<Write>) {
         self.copies.insert(dir, writes);
+    }
+
+    /// The cluster has begun an import. Unless [`Self::import`] claims `dir`, it is a restore.
+    pub fn begin_import(&mut self, name: &str, dir: String) {
+        if let Some(writes) = self.restored.get(name) {
+            self.copies.entry(dir).or_insert_with(|| writes.clone());
+        }
     }
 
     /// The cluster has given the volume `name` another directory, its first one, or none.

@@ -1,0 +1,311 @@
+//! The ending of a run with backups: one of them is restored on another machine, up to the end of
+//! the archive, an entry or a time. Some topics are then restored again, with `restore-topic`.
+
+use super::backups::Operator;
+use super::storage::entries;
+use super::{Copy, compare_objects, manager, run, run_until, separate, start_cluster};
+use crate::cluster::Cluster;
+use crate::cluster::shell::{KEY_FILE, Printed, STORAGE, Shell};
+use crate::oracle::checks::converge;
+use crate::run::ending::eventually;
+use backup::Manifest;
+use backup::log::{decode_entries, fetch_part, list_log, time_of};
+use base::types::{Index, NodeId};
+use madsim::time::sleep;
+use rand::Rng;
+use rand::seq::IteratorRandom;
+use scenarios::{Crash, Failure, failure};
+use simdisk::CrashMode;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use workloads::salt::Salted;
+use workloads::streams::history::REPLACED;
+
+pub(super) struct Restore<'a> {
+    operator: &'a Operator,
+    rng: Salted,
+}
+
+/// What the operator asks for, and must get.
+struct Target {
+    backup: Manifest,
+    /// Each begins with a space.
+    arguments: String,
+    last_entry: u64,
+    complete_until: Duration,
+    /// Whether it is the final state of the source.
+    is_final: bool,
+}
+
+impl<'a> Restore<'a> {
+    pub(super) fn new(operator: &'a Operator) -> Self {
+        let rng = operator.source.world.stream("backups.restore");
+        Restore { operator, rng }
+    }
+
+    pub(super) async fn run(mut self) -> Result<Copy, Failure> {
+        let source = &self.operator.source;
+        let target = self.choose_target().await?;
+        let splits_transactions = self.verify_all().await?;
+        let cluster = start_cluster(source, "restored").await?;
+        let name = manager(&cluster);
+        separate(source, &cluster);
+        cluster
+            .end_process(&name, Crash::PowerLoss, CrashMode::LoseAll)
+            .await;
+        let line = format!(
+            "backup restore{} {STORAGE} --config {name}.toml --recovery-key-file {KEY_FILE}",
+            target.arguments
+        );
+        let created = self.restore_under_faults(&cluster, &line).await?.json;
+        let (wanted, found) = (target.last_entry, &created["restored_from"]["index"]);
+        if found.as_u64() != Some(wanted) {
+            return Err(failure!(
+                RestoreComplete,
+                "`{line}` ends at entry {found}, not {wanted}"
+            ));
+        }
+        let numbers = created["index"]
+            .as_u64()
+            .zip(created["members"][0]["id"].as_u64());
+        let (index, voter) = numbers.ok_or_else(|| failure!("`{line}` prints {created}"))?;
+        cluster.recorder.restored(Index(index), NodeId(voter));
+        // The command has reported success, so its files must be durable.
+        simdisk::disk(&name).power_loss(CrashMode::LoseAll);
+        cluster.start_process(&name);
+        converge(&cluster).await?;
+        eventually(async || crate::access::log_in_to_copy(&cluster, source)).await?;
+        source
+            .recorder
+            .sometimes("a backup of a generated workload was restored");
+        if self.rng.random_bool(0.4) {
+            self.restore_topics(&cluster, &target).await?;
+        }
+        if target.is_final {
+            compare_objects(source, &cluster).await?;
+        }
+        Ok(Copy {
+            cluster,
+            complete_until: target.complete_until,
+            splits_transactions,
+        })
+    }
+
+    async fn choose_target(&mut self) -> Result<Target, Failure> {
+        let operator = self.operator;
+        let (source, storage) = (&operator.source, &operator.storage);
+        let has_topics = !operator.may_lack_topics.get();
+        let under_load = operator
+            .complete_until
+            .get()
+            .filter(|_| has_topics && self.rng.random_bool(0.4));
+        let complete_until = under_load.unwrap_or(source.recorder.now());
+        if under_load.is_none() {
+            // It builds on what the commands under faults have left.
+            let command = if self.rng.random_bool(0.6) {
+                "archive --once"
+            } else {
+                "create"
+            };
+            let line = format!("backup {command} {STORAGE}");
+            eventually(async || run(source, &operator.shell(), &line).await).await?;
+        }
+        let mut kept = storage.backups();
+        let created = operator.created.take().into_iter();
+        let chosen = created
+            .filter(|(name, _)| kept.contains(name))
+            .choose(&mut *self.rng);
+        let Some((name, began)) = chosen.filter(|_| has_topics && self.rng.random_bool(0.5)) else {
+            let newest = kept.pop().ok_or("the storage has no backup")?;
+            return Ok(Target {
+                backup: self.manifest(&newest).await?,
+                arguments: String::new(),
+                last_entry: storage.log_end(entries(&newest).0),
+                complete_until,
+                is_final: under_load.is_none(),
+            });
+        };
+        let backup = self.manifest(&name).await?;
+        let end = storage.log_end(backup.index.0);
+        let earlier = match self.rng.random_range(0..6) {
+            0 => None,
+            1 | 2 => self.choose_time(&backup, end).await,
+            _ => self.choose_entry(&backup, end),
+        };
+        let (arguments, last_entry) = earlier.unwrap_or((format!(" {name}"), end));
+        if last_entry < end {
+            source
+                .recorder
+                .sometimes("a restore ended inside the archive");
+        }
+        Ok(Target {
+            backup,
+            arguments,
+            last_entry,
+            complete_until: began,
+            is_final: false,
+        })
+    }
+
+    /// Prefers the first and the last entries of objects.
+    fn choose_entry(&mut self, backup: &Manifest, end: u64) -> Option<(String, u64)> {
+        let range = backup.index.0..=end;
+        let parts = self.operator.storage.names(".log");
+        let bounds = parts
+            .iter()
+            .flat_map(|name| <[u64; 2]>::from(entries(name)));
+        let others = [backup.index.0, self.rng.random_range(range.clone())];
+        let entry = bounds
+            .chain(others)
+            .filter(|entry| range.contains(entry))
+            .choose(&mut *self.rng)?;
+        Some((format!(" --to-entry {entry}"), entry))
+    }
+
+    /// Chooses the time of an archived entry. The restore must end before the first later one.
+    async fn choose_time(&mut self, backup: &Manifest, end: u64) -> Option<(String, u64)> {
+        let (storage, mut times) = (self.operator.storage.open(), BTreeMap::new());
+        for part in list_log(&storage).await.ok()? {
+            for entry in decode_entries(&fetch_part(&storage, &part).await.ok()?).ok()? {
+                times.insert(entry.index, time_of(&entry));
+            }
+        }
+        times.retain(|index, _| *index > backup.index.0 && *index <= end);
+        let time_ms = backup.time_ms.max(*times.values().choose(&mut *self.rng)?);
+        let (next, _) = times
+            .into_iter()
+            .find(|(_, other_ms)| *other_ms > time_ms)?;
+        let time = cli::table::time(time_ms).replace('Z', &format!(".{:03}Z", time_ms % 1_000));
+        Some((
+            format!(" {} --to-time {time}", backup.object_name()),
+            next - 1,
+        ))
+    }
+
+    async fn manifest(&self, name: &str) -> Result<Manifest, Failure> {
+        let listed = backup::archive::list(&self.operator.storage.open()).await;
+        let found = listed
+            .into_iter()
+            .flatten()
+            .find(|listed| listed.object.name == name);
+        let manifest = found.and_then(|listed| listed.manifest.ok());
+        manifest.ok_or_else(|| failure!(RestoreComplete, "{name} is unreadable"))
+    }
+
+    /// Failed commands and pruning must have left all backups intact. Returns whether one warns of
+    /// partial transactions.
+    async fn verify_all(&self) -> Result<bool, Failure> {
+        let (operator, mut warns) = (self.operator, false);
+        for name in operator.storage.backups() {
+            let line = format!("backup verify {name} {STORAGE}");
+            warns |= run(&operator.source, &operator.shell(), &line)
+                .await?
+                .text
+                .contains("WARNING");
+        }
+        Ok(warns)
+    }
+
+    /// With a corrupt object or a failing storage, a restore may fail or warn, and is then repeated
+    /// without the fault. If it succeeds, its result is judged like any other.
+    async fn restore_under_faults(
+        &mut self,
+        cluster: &Cluster,
+        line: &str,
+    ) -> Result<Printed, Failure> {
+        let operator = self.operator;
+        let (source, storage, name) = (&operator.source, &operator.storage, manager(cluster));
+        let shell = operator
+            .shell()
+            .with_configs(cluster)
+            .with_file(KEY_FILE, operator.recovery_key.clone());
+        let restore = async || {
+            cluster.erase_manager(&name);
+            simdisk::disk(&name).power_on();
+            run(source, &shell, line).await
+        };
+        if self.rng.random_bool(0.4) {
+            return restore().await;
+        }
+        let suffix = [".backup", ".log", ".partition", ".records"][self.rng.random_range(0..4)];
+        // Newer objects are more likely to be needed.
+        let victim = storage
+            .names(suffix)
+            .into_iter()
+            .rev()
+            .take(4)
+            .choose(&mut *self.rng);
+        let victim = victim.filter(|_| self.rng.random_bool(0.8));
+        match &victim {
+            Some(victim) => storage.damage(victim),
+            None => storage.fail(0.05),
+        }
+        let first = restore().await;
+        storage.fail(0.0);
+        // Of the archived topics, `verify` reads only what the last cut needs.
+        if let (Some(victim), Err(why)) = (&victim, &first)
+            && suffix != ".records"
+            && self.verify_all().await.is_ok()
+        {
+            return Err(failure!(
+                UnsafeSteps,
+                "`verify` accepts the corrupt {victim}, but {why}"
+            ));
+        }
+        storage.repair();
+        match first {
+            Ok(printed) if !printed.text.contains("topics end before") => Ok(printed),
+            _ => {
+                source
+                    .recorder
+                    .sometimes("a restore noticed a fault of the storage");
+                restore().await
+            }
+        }
+    }
+
+    /// Removes or overwrites topics of the copy, and brings them back before their audit.
+    async fn restore_topics(&mut self, cluster: &Cluster, target: &Target) -> Result<(), Failure> {
+        let source = &self.operator.source;
+        let shell = Shell::new(&[cluster], self.operator.storage.open());
+        let state = cluster
+            .handle(&manager(cluster))
+            .ok_or("the restored manager has exited")?
+            .cluster();
+        for topic in target
+            .backup
+            .topics
+            .iter()
+            .flat_map(|topics| &topics.definitions)
+        {
+            let name = topic.name.as_str();
+            if [topics::OFFSETS, REPLACED].contains(&name)
+                || !state.streams.topics.contains_key(&topic.name)
+                || self.rng.random_bool(0.2)
+            {
+                continue;
+            }
+            let mut line = format!("backup restore-topic {name} {STORAGE} --replace");
+            if !target.arguments.is_empty() {
+                line += &format!(" --backup {}", target.backup.object_name());
+            }
+            if self.rng.random_bool(0.6) {
+                run(source, &shell, &format!("topic rm {name}")).await.ok();
+            } else if target.is_final && self.rng.random_bool(0.5) {
+                line += &format!(
+                    " --partition {}",
+                    self.rng.random_range(0..topic.partitions)
+                );
+            }
+            if self.rng.random_bool(0.3) {
+                let stop = sleep(Duration::from_millis(self.rng.random_range(0..200)));
+                run_until(source, &shell, &line, stop).await.ok();
+            }
+            eventually(async || run(source, &shell, &line).await).await?;
+            source
+                .recorder
+                .sometimes("a topic was restored into a running cluster");
+        }
+        Ok(())
+    }
+}
