@@ -13,14 +13,20 @@ use client::Client;
 use futures::future::{LocalBoxFuture, join_all};
 use handle::Handle;
 use madsim::task::JoinHandle;
+use rand::Rng;
 use rt::{Env, TaskGroup};
 use scenarios::{Failure, failure};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use workloads::keys::Profile;
-use workloads::keys::check::{self, Snapshot};
+use workloads::keys::check::{self, Snapshot, Succession};
 use workloads::keys::clients::{ETCD_PORT, Group, Target};
 use workloads::keys::history::{HistoryRecorder, Process};
+
+/// How long clients continue on a copy, and on which share of the copies.
+const VISIT: Duration = Duration::from_millis(400);
+const VISITED_SHARE: f64 = 0.6;
 
 pub(crate) struct Keys {
     cluster: Cluster,
@@ -30,6 +36,9 @@ pub(crate) struct Keys {
     /// When the last request ended.
     stopped: Duration,
     snapshot: Option<Snapshot>,
+    snapshot_at: Duration,
+    /// The clients of the copy that is being audited.
+    successor: Option<Box<Keys>>,
 }
 
 pub(crate) fn etcd_address(manager: &str) -> String {
@@ -61,6 +70,10 @@ impl Keys {
             }
             groups.push(group);
         }
+        Keys::new(cluster, history, groups)
+    }
+
+    fn new(cluster: &Cluster, history: HistoryRecorder, groups: Vec<Arc<Group>>) -> Self {
         Keys {
             cluster: cluster.clone(),
             history,
@@ -68,7 +81,59 @@ impl Keys {
             polling: madsim::task::spawn(key_history::poll_nodes(cluster.clone())),
             stopped: Duration::ZERO,
             snapshot: None,
+            snapshot_at: Duration::ZERO,
+            successor: None,
         }
+    }
+
+    /// Judges the state of a copy, and may start clients on it.
+    fn take_over(&self, copy: &Copy, found: &Snapshot) -> Option<Keys> {
+        let (cluster, source) = (&copy.cluster, self.history.lock());
+        let succession = Succession {
+            source: &source,
+            found,
+            complete_until: copy.complete_until,
+        };
+        let is_idle = self.snapshot_at <= copy.complete_until;
+        let log = self.cluster.key_history.lock();
+        let verdict = check::copy(&source, &log, found, copy.complete_until)
+            .and_then(|()| succession.check(self.snapshot.as_ref().filter(|_| is_idle)));
+        verdict.unwrap_or_else(|failure| cluster.recorder.fail(failure));
+        let host = format!("{}-client", cluster.manager_names().concat());
+        let mut rng = cluster.world.stream(&format!("keys.{host}"));
+        if !cluster.plan.etcd || !rng.random_bool(VISITED_SHARE) {
+            return None;
+        }
+        let history = HistoryRecorder::default();
+        (*history.lock(), *cluster.key_history.lock()) = succession.begin(cluster.recorder.now());
+        let profile = Profile::brief(&cluster.plan.client_config, &mut *rng);
+        let (target, reporter) = (Arc::new(copy.clone()), Arc::new(cluster.recorder.clone()));
+        let group = Group::new(profile, target, history.clone(), reporter, rng);
+        group.inherit(&cluster.key_history.lock());
+        let groups = vec![Arc::clone(&group)];
+        on_new_host(cluster, &host, move |env| {
+            group.start_watcher(1, env.clone());
+            group.start_clients(1, env, true);
+        });
+        Some(Keys::new(cluster, history, groups))
+    }
+
+    /// Ends the clients and judges their history. Returns the measures.
+    fn conclude(&self) -> BTreeMap<String, f64> {
+        self.polling.abort();
+        self.groups.iter().for_each(|group| group.close());
+        let Some(snapshot) = &self.snapshot else {
+            return BTreeMap::new();
+        };
+        let (recorder, log) = (&self.cluster.recorder, self.cluster.key_history.lock());
+        let results = check::check(&self.history.lock(), &log, snapshot);
+        for failure in results.failures {
+            recorder.fail(failure);
+        }
+        for probe in results.probes {
+            recorder.sometimes(probe);
+        }
+        results.measures
     }
 }
 
@@ -81,6 +146,17 @@ async fn leases(cluster: &Cluster) -> Result<Vec<i64>, Failure> {
     let leases = leader(cluster)?.leases(None).await;
     let leases = leases.map_err(|error| failure!("reading the leases: {error}"))?;
     Ok(leases.iter().map(|lease| lease.id.0 as i64).collect())
+}
+
+async fn read_copy(copy: &Cluster) -> Result<Snapshot, Failure> {
+    let read = key_history::read_all(&leader(copy)?, Consistency::Linearizable).await;
+    let mut found = read.map_err(|error| failure!("reading the copied keys: {error}"))?;
+    found.leases = leases(copy).await?;
+    let mut attached = found.kvs.iter().map(|kv| kv.lease);
+    if let Some(id) = attached.find(|id| *id != 0 && !found.leases.contains(id)) {
+        return Err(failure!(Leases, "the copy keeps keys of ended lease {id}"));
+    }
+    Ok(found)
 }
 
 impl Workload for Keys {
@@ -143,46 +219,53 @@ impl Workload for Keys {
                 return Err("no manager returns the latest changes of keys".into());
             }
             self.snapshot = Some(snapshot);
+            self.snapshot_at = self.cluster.recorder.now();
             Ok(())
         })
     }
 
     fn audit<'a>(&'a mut self, copy: &'a Copy) -> Attempt<'a> {
         Box::pin(async {
-            let leader = leader(&copy.cluster)?;
-            let read = key_history::read_all(&leader, Consistency::Linearizable).await;
-            let mut found = read.map_err(|error| failure!("reading the copied keys: {error}"))?;
-            found.leases = leases(&copy.cluster).await?;
-            key_history::read_nodes(&self.cluster).await;
-            let (history, log) = (self.history.lock(), self.cluster.key_history.lock());
-            if let Err(failure) = check::copy(&history, &log, &found, copy.complete_until) {
-                copy.cluster.recorder.fail(failure);
+            if self.successor.is_none() {
+                let found = read_copy(&copy.cluster).await?;
+                key_history::read_nodes(&self.cluster).await;
+                let Some(mut successor) = self.take_over(copy, &found) else {
+                    return Ok(());
+                };
+                madsim::time::sleep(VISIT).await;
+                successor.stop().await;
+                self.successor = Some(Box::new(successor));
             }
+            if let Some(successor) = &mut self.successor {
+                successor.settle().await?;
+                successor.serves(&copy.managers()).await?;
+                successor.snapshot().await?;
+                successor.conclude();
+                self.cluster
+                    .recorder
+                    .sometimes("key clients continued on a copy");
+            }
+            self.successor = None;
             Ok(())
         })
     }
 
     fn judge(self: Box<Self>, _: &Ending<'_>, report: &mut Report) {
-        self.polling.abort();
-        self.groups.iter().for_each(|group| group.close());
-        let Some(snapshot) = &self.snapshot else {
-            return;
-        };
-        let results = check::check(
-            &self.history.lock(),
-            &self.cluster.key_history.lock(),
-            snapshot,
-        );
-        let recorder = &self.cluster.recorder;
-        results
-            .failures
-            .into_iter()
-            .for_each(|failure| recorder.fail(failure));
-        results
-            .probes
-            .into_iter()
-            .for_each(|probe| recorder.sometimes(probe));
-        report.measures.extend(results.measures);
+        report.measures.extend(self.conclude());
+    }
+}
+
+impl Target for Copy {
+    fn managers(&self) -> Vec<String> {
+        self.cluster.manager_names()
+    }
+
+    fn credentials(&self) -> client::Options {
+        self.cluster.access.client_options()
+    }
+
+    fn start_count(&self, manager: &str) -> u64 {
+        self.cluster.start_count(manager)
     }
 }
 

@@ -196,11 +196,23 @@ impl Profile {
             kinds: Swarm::draw(&[(Kind::Put, 2), (Kind::Burst, 4)], &optional, rng),
             etcd_share: [0.2, 0.6, 0.9][rng.random_range(0..3)],
             has_options: true,
-            has_roles: rng.random_bool(0.4),
+            has_roles: rng.random_bool(0.75),
             may_disrupt: scale.is_some(),
             starts_full: scale.is_some() && rng.random(),
             has_bulk: scale > Some(Scale::Small) && rng.random_bool(0.08),
         }
+    }
+
+    /// Busy clients for a short visit to a copy of the cluster.
+    pub fn brief(config: &ClientConfig, rng: &mut impl Rng) -> Profile {
+        use Kind::{Burst, Compact, Lease, OtherLease, Pages, Range, Session};
+        let mut profile = Profile::swarm(config, None, rng);
+        let always = [(Burst, 2), (OtherLease, 3), (Lease, 1), (Range, 2)];
+        profile.kinds = Swarm::draw(&always, &[(Session, 1), (Compact, 1), (Pages, 1)], rng);
+        profile.config.pause.1 = Duration::from_millis(60);
+        profile.config.busy.clear();
+        (profile.clients_per_host, profile.has_roles) = (3, false);
+        profile
     }
 
     pub(super) fn is_measured(&self) -> bool {

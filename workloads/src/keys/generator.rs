@@ -2,8 +2,8 @@
 //! revisions lie near the latest and the compacted one.
 
 use super::check::model::{KEY_BYTES_MAX, TXN_STEPS_MAX, conflict};
-use super::history::{Api, Lease, Operation, Reply, Request, Role, branch};
-use super::{Kind, Profile, UNBOUNDED, prefix_end};
+use super::history::{Api, History, Lease, Operation, Reply, Request, Role, branch};
+use super::{ChangeLog, Kind, Profile, UNBOUNDED, prefix_end};
 use crate::salt::Salted;
 use base::types::Revision;
 use bytes::Bytes;
@@ -36,6 +36,7 @@ pub(super) struct Generator {
     compacted: i64,
     seen: BTreeMap<Bytes, KeyValue>,
     leases: Vec<Lease>,
+    last_key: Bytes,
     /// Of the request that is being drawn.
     api: Api,
     role: Role,
@@ -53,9 +54,17 @@ impl Generator {
             compacted: 0,
             seen: BTreeMap::new(),
             leases: Vec::new(),
+            last_key: "k0".into(),
             api: Api::Http,
             role: Role::Admin,
         }
+    }
+
+    /// On a copy, clients still know the leases and the revisions of its source.
+    pub(super) fn inherit(&mut self, history: &History, log: &ChangeLog) {
+        history.inherited.iter().for_each(|old| self.learn(old));
+        (self.latest, self.compacted) = (log.last(), log.foreign);
+        self.counter *= 2;
     }
 
     /// Whether to use an option this time. A seed uses each never, sometimes or often.
@@ -71,6 +80,12 @@ impl Generator {
     /// An option that would leave little else to check if it were frequent.
     pub(super) fn rare(&mut self, name: &'static str) -> bool {
         self.option(name) && self.rng.random_bool(0.2)
+    }
+
+    /// An option that a seed uses always or never.
+    fn mode(&mut self, name: &'static str) -> bool {
+        self.option(name);
+        self.shares.get(name).is_some_and(|share| *share > 0.5)
     }
 
     pub(super) fn within<T: SampleUniform>(&mut self, range: impl SampleRange<T>) -> T {
@@ -202,6 +217,10 @@ impl Generator {
     }
 
     pub(super) fn key(&mut self) -> Bytes {
+        // As in a compare-and-swap, or a read of one's own write.
+        if self.option("same key") {
+            return self.last_key.clone();
+        }
         let keys = if self.option("hot key") {
             2
         } else {
@@ -209,12 +228,13 @@ impl Generator {
         };
         let mut key = format!("k{}", self.within(0..keys)).into_bytes();
         if self.role == Role::Tenant && self.rng.random_bool(0.85) {
-            key[1] = b'1';
+            key[1] = self.pick(b"11110");
         }
         if self.rare("binary key") {
             key.extend(self.pick::<&[u8]>(&[b"\0", b"\xff", b"\0\xff", b"/a b%2f+&?\n"]));
         }
-        key.into()
+        self.last_key = key.into();
+        self.last_key.clone()
     }
 
     /// A range of this workload's keys.
@@ -278,6 +298,9 @@ impl Generator {
             (range.key, range.range_end) = self.span();
         } else if self.role == Role::Admin && self.rare("any end") {
             range.range_end = self.key();
+        }
+        if self.etcd_option("negative for none") {
+            (range.limit, range.revision) = (-1, -1);
         }
         if self.option("limit") {
             range.limit = self.pick(&[1, 1, 2, 3, 5, 20]);
@@ -354,6 +377,8 @@ impl Generator {
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let (key, range_end) = if self.option("range delete") {
             self.own_span()
+        } else if self.role == Role::Admin && self.rare("any end") {
+            (self.key(), self.key())
         } else {
             (self.key(), Bytes::new())
         };
@@ -476,6 +501,7 @@ impl Generator {
             _ if self.rare("long ttl") => 3_600_000,
             Api::Etcd => self.pick(&[0, 1_000, 2_000, 3_000]),
             Api::Http if self.rare("zero ttl") => 0,
+            Api::Http if self.option("tiny ttl") => self.within(1..300),
             Api::Http if self.option("ttl in seconds") => 1_000,
             Api::Http => self.within(1_500..3_000) / u64::from(self.profile.config.speedup),
         };
@@ -513,6 +539,9 @@ impl Generator {
     pub(super) fn watch(&mut self, api: Api, role: Role) -> pb::WatchCreateRequest {
         (self.api, self.role) = (api, role);
         let (key, range_end) = match self.within(0..5) {
+            // The watches of a stream share reads, so a wide one hides mistakes in the others.
+            _ if self.mode("watch single keys") => (self.key(), Bytes::new()),
+            1.. if self.mode("watch bounded ranges") => self.own_span(),
             0 => (self.key(), Bytes::new()),
             1 => (UNBOUNDED, UNBOUNDED),
             2 if self.profile.has_bulk => ("large-".into(), UNBOUNDED),

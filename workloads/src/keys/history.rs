@@ -5,6 +5,7 @@
 
 use super::prefix_end;
 use base::sync::lock;
+use base::types::SessionId;
 use bytes::Bytes;
 use client::WriteOptions;
 use etcd::messages::{self as pb, KeyValue};
@@ -32,6 +33,10 @@ pub struct History {
     /// In the order in which they ended.
     pub operations: Vec<Operation>,
     pub watches: Vec<Watch>,
+    /// Sessions that have passed sequence number 2, and since when.
+    pub sessions: Vec<(SessionId, Duration)>,
+    /// On a copy of another cluster: stand-ins for the operations on that cluster's leases.
+    pub inherited: Vec<Operation>,
     /// Responses that are wrong in any state of the cluster.
     pub violations: Vec<Failure>,
     /// Acknowledged writes of the measured clients: time of request and response, nanoseconds.
@@ -80,10 +85,12 @@ pub enum Api {
 pub enum Role {
     #[default]
     Admin,
-    /// Reads the keys with the prefix `k`.
+    /// Reads the keys with the prefixes `k` and `lock-`.
     Reader,
-    /// Reads and writes the keys with the prefix `k1`.
+    /// Reads and writes the keys with the prefix `k1`, and reads those with `k0`.
     Tenant,
+    /// Has no API key.
+    Anonymous,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -207,6 +214,9 @@ pub struct Watch {
     /// The processes that may be serving it; none once it has ended.
     pub sources: Vec<Process>,
     pub updates: Vec<(Duration, Update)>,
+    /// The client has sent such a request, and has no response yet.
+    pub awaits_progress: bool,
+    pub awaits_cancellation: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -288,17 +298,21 @@ impl Reply {
 
 impl Role {
     pub(super) fn may_read(self, start: &[u8], end: &[u8]) -> bool {
-        let prefix: &[u8] = match self {
-            Role::Admin => return true,
-            Role::Reader => b"k",
-            Role::Tenant => b"k1",
-        };
-        start.starts_with(prefix) && end != [0] && *end <= *prefix_end(prefix)
+        match self {
+            Role::Admin => true,
+            Role::Reader => covers(b"k", start, end) || covers(b"lock-", start, end),
+            Role::Tenant => covers(b"k0", start, end) || covers(b"k1", start, end),
+            Role::Anonymous => false,
+        }
     }
 
     pub(super) fn may_write(self, start: &[u8], end: &[u8]) -> bool {
-        self != Role::Reader && self.may_read(start, end)
+        self == Role::Admin || self == Role::Tenant && covers(b"k1", start, end)
     }
+}
+
+fn covers(prefix: &[u8], start: &[u8], end: &[u8]) -> bool {
+    start.starts_with(prefix) && end != [0] && *end <= *prefix_end(prefix)
 }
 
 pub(super) fn steps(branch: &[pb::RequestOp]) -> impl Iterator<Item = &pb::Operation> {

@@ -22,6 +22,8 @@ pub struct ChangeLog {
     gaps: Vec<RangeInclusive<i64>>,
     /// How far history was compacted when the cluster was at a revision.
     compacted: BTreeMap<i64, i64>,
+    /// Revisions up to this one belong to another cluster, and must count as compacted.
+    pub(super) foreign: i64,
 }
 
 impl ChangeLog {
@@ -64,6 +66,15 @@ impl ChangeLog {
     pub(super) fn compacted_max(&self, revision: i64) -> i64 {
         let later = self.compacted.range(revision + 1..).next();
         later.map_or(i64::MAX, |(_, compacted)| *compacted)
+    }
+
+    /// All revisions outside the gaps, which may be far too long to iterate over.
+    pub(super) fn revisions(&self) -> impl Iterator<Item = i64> {
+        let starts = std::iter::once(1).chain(self.gaps.iter().map(|gap| gap.end() + 1));
+        let ends = self.gaps.iter().map(|gap| *gap.start());
+        starts
+            .zip(ends.chain([self.last() + 1]))
+            .flat_map(|(start, end)| start..end)
     }
 
     pub(super) fn has_gap(&self, from: i64, to: i64) -> bool {

@@ -34,7 +34,7 @@ impl Judge<'_> {
             }
         }
         let mut matching = Matching::default();
-        for revision in 1..=self.log.last() {
+        for revision in self.log.revisions() {
             if acknowledged.contains_key(&Some(revision)) || !self.needs_cause(revision) {
                 continue;
             }
@@ -61,7 +61,6 @@ impl Judge<'_> {
 
     fn needs_cause(&self, revision: i64) -> bool {
         match self.log.changes(revision) {
-            _ if self.log.has_gap(revision, revision) => false,
             // The first read of an etcd client moves an empty store to revision 1.
             [] => revision > 1,
             changes => changes.iter().any(|kv| is_own(&kv.key)),

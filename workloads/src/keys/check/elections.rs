@@ -1,8 +1,8 @@
 //! The model of locks and elections: each contender has the key `NAME/LEASE`, and the oldest wins.
 
-use super::responses::{Verdict, expect};
+use super::responses::{Verdict, expect, expect_denial};
 use super::{Judge, model};
-use crate::keys::history::{Operation, Outcome, Rejection, Reply, Request, branch};
+use crate::keys::history::{Operation, Outcome, Rejection, Reply, Request, Role, branch};
 use crate::keys::prefix_end;
 use bytes::Bytes;
 use etcd::messages::{self as pb, KeyValue, TargetUnion};
@@ -60,6 +60,10 @@ pub(super) fn writes(operation: &Operation) -> Vec<pb::Operation> {
 
 impl Judge<'_> {
     pub(super) fn election(&self, revision: i64, operation: &Operation) -> Verdict {
+        match (operation.role, &operation.request) {
+            (Role::Admin, _) | (Role::Reader, Request::Leader(_) | Request::Observe { .. }) => {}
+            _ => return expect_denial(operation),
+        }
         let changes = |at| {
             let effects = writes(operation)
                 .into_iter()

@@ -45,7 +45,7 @@ pub(super) fn lease_of(request: &Request) -> Option<Lease> {
 impl<'a> Leases<'a> {
     pub(super) fn of(history: &'a History) -> Self {
         let mut leases: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for operation in &history.operations {
+        for operation in history.inherited.iter().chain(&history.operations) {
             let lease = match operation.response().map(|response| &response.reply) {
                 Some(Reply::Lease(granted)) => Some(*granted),
                 _ => lease_of(&operation.request),
@@ -113,7 +113,9 @@ impl Judge<'_> {
         let may_see_keys = attached.iter().all(|key| role.may_read(key, b""));
         let is_permitted = match request {
             Request::TimeToLive { with_keys, .. } => may_see_keys || !with_keys,
-            Request::Revoke(_) => role != Role::Reader && may_see_keys,
+            Request::Revoke(_) => {
+                role != Role::Reader && attached.iter().all(|key| role.may_write(key, b""))
+            }
             _ => role != Role::Reader,
         };
         let reply = match &operation.outcome {
@@ -137,6 +139,11 @@ impl Judge<'_> {
         if let (Request::Grant(_), Reply::Lease(granted)) = (request, reply) {
             let ttl_min = Duration::from_millis(if operation.api == Api::Etcd { 2_000 } else { 1 });
             expect(exists(granted.id) != Some(true), "that the id is in use")?;
+            let grants = self.leases.on(granted.id).filter(|other| is_grant(other));
+            expect(
+                lease.id != 0 || grants.count() == 1,
+                "an id that was never used",
+            )?;
             let fits = granted.ttl == lease.ttl.max(ttl_min) && [0, granted.id].contains(&lease.id);
             return expect(fits, "the requested id and TTL");
         }
@@ -151,6 +158,16 @@ impl Judge<'_> {
                 },
             ) => {
                 expect(*found == lease && *left <= lease.ttl, "the granted TTL")?;
+                // The response rounds down to seconds.
+                let end = returned + *left + Duration::from_secs(1);
+                let mut earlier = self
+                    .leases
+                    .on(lease.id)
+                    .filter(|other| other.returned < called);
+                expect(
+                    earlier.all(|other| promised_until(other) <= Some(end)),
+                    "more time to live",
+                )?;
                 let attached = if *with_keys { attached } else { Vec::new() };
                 expect(*keys == attached, &format!("the keys {attached:?}"))
             }

@@ -19,12 +19,14 @@ pub(super) mod model;
 mod order;
 mod responses;
 mod revocations;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod watches;
 
 pub use copy::copy;
 pub use leases::overdue_lease;
+pub use succession::Succession;
 pub use watches::missing_event;
 
 use super::display::record;

@@ -18,6 +18,11 @@ pub(super) fn expect(holds: bool, expected: &str) -> Verdict {
     }
 }
 
+pub(super) fn expect_denial(operation: &Operation) -> Verdict {
+    let is_denied = operation.outcome == Outcome::Rejected(Rejection::Forbidden);
+    expect(is_denied, "the rejection Forbidden")
+}
+
 impl Judge<'_> {
     pub(super) fn response(&self, operation: &Operation) -> Result<(), Failure> {
         self.respects_revocation(operation)?;
@@ -126,6 +131,7 @@ impl Judge<'_> {
         match &operation.request {
             Request::Kv(request) => self.kv(revision, operation, request),
             Request::Compact(through) => self.compaction(revision, operation, *through),
+            Request::Hash(_) if operation.role != Role::Admin => expect_denial(operation),
             Request::Hash(at) => self.hash(revision, operation, *at),
             Request::RevokeApiKey(..) => Ok(()),
             Request::Leases => self.lease_list(operation),
@@ -150,10 +156,12 @@ impl Judge<'_> {
             }
         }
         for old in &effect.old_revisions {
-            if self.log.has_gap(*old, *old) {
-                return Ok(());
-            } else if !operation.is_serializable() && *old < self.compacted_before(operation) {
+            if *old <= self.log.foreign
+                || !operation.is_serializable() && *old < self.compacted_before(operation)
+            {
                 effect.rejections.push(Rejection::Compacted);
+            } else if self.log.has_gap(*old, *old) {
+                return Ok(());
             } else if *old < self.log.compacted_max(revision) {
                 possible.push(Rejection::Compacted);
             }

@@ -29,7 +29,11 @@ impl Judge<'_> {
         else {
             return Ok(());
         };
-        let is_right = if matches!(operation.request, Request::Kv(_)) && !operation.is_write() {
+        let has_keys = matches!(
+            operation.request,
+            Request::Kv(_) | Request::Leader(_) | Request::Observe { .. }
+        );
+        let is_right = if has_keys && !operation.is_write() {
             self.may_see(operation.role, revision)
         } else {
             let end = revocation.returned + WRITES_ACCEPTED_FOR + clock_error(WRITES_ACCEPTED_FOR);

@@ -23,6 +23,11 @@ pub fn missing_event(watch: &Watch, log: &ChangeLog) -> Result<(), Failure> {
             record(kv),
             watch.request
         )),
+        None if watch.awaits_progress || watch.awaits_cancellation => Err(failure!(
+            Watches,
+            "a progress request or a cancellation gets no response\n  {:?}",
+            watch.request
+        )),
         None => Ok(()),
     }
 }
@@ -73,6 +78,11 @@ impl Judge<'_> {
                     }
                 }
                 Update::Complete(revision) => {
+                    expect(
+                        *revision <= complete
+                            || !(1..=log.foreign).contains(&request.start_revision),
+                        "has continued from a revision of another cluster",
+                    )?;
                     if let Some(kv) = wanted.next_if(|kv| kv.mod_revision <= *revision) {
                         return Err(format!(
                             "lacks {}, but was told at {at:?} that it has reached {revision}",

@@ -36,6 +36,13 @@ impl Host {
         let Some(lease) = lease.filter(|lease| lease.ttl <= TTL_MAX && self.is_running()) else {
             return;
         };
+        if self.option("contender loses its lease") {
+            self.spawn(|host| async move {
+                if host.pause_up_to(200).await {
+                    host.request(Api::Etcd, Request::Revoke(lease)).await;
+                }
+            });
+        }
         let is_lock = self.draw(|draw| draw.pick(&[true, false]));
         let value = || self.draw(|draw| draw.value(0));
         let campaign = pb::CampaignRequest {
@@ -59,6 +66,10 @@ impl Host {
                 1 | 2 if is_running => Request::Proclaim(own.clone(), value()),
                 _ => Request::Resign(own.clone()),
             };
+            let role = self.draw(Generator::role);
+            if role != Role::Admin {
+                self.request_as(role, Api::Etcd, request.clone()).await;
+            }
             self.request(Api::Etcd, request).await;
         }
     }
@@ -116,7 +127,8 @@ impl Host {
 
     async fn observe(&self, name: Bytes) -> Result<(), Error> {
         let channel = self.channel(&self.any_manager()).await?;
-        let mut call = self.open(&channel, Role::Admin, "Election/Observe", None)?;
+        let role = self.draw(Generator::role);
+        let mut call = self.open(&channel, role, "Election/Observe", None)?;
         call.send(&pb::LeaderRequest { name: name.clone() }, true)?;
         let mut after = None;
         loop {
@@ -126,6 +138,7 @@ impl Host {
             };
             let mut operation = Operation {
                 api: Api::Etcd,
+                role,
                 request,
                 ..Operation::default()
             };

@@ -1,9 +1,10 @@
 //! Requests over the etcd API.
 
 use super::Host;
-use super::grpc::{Error, INVALID_ARGUMENT, PERMISSION_DENIED};
+use super::grpc::{Call, Error, INVALID_ARGUMENT, PERMISSION_DENIED};
 use crate::keys::history::{Api, Lease, Operation, Outcome, Rejection, Reply, Request, Role};
 use etcd::messages::{self as pb, OperationResult};
+use std::sync::Arc;
 use std::time::Duration;
 
 const KEEP_ALIVE: &str = "Lease/LeaseKeepAlive";
@@ -132,21 +133,33 @@ impl Host {
         })
     }
 
-    /// Sends several renewals on one stream before it reads the first response.
-    pub(super) async fn renew_many(&self) {
+    /// A stream of renewals, which may outlive a leader or its API key.
+    pub(super) async fn keep_alive(self: Arc<Self>) {
         let Ok(channel) = self.channel(&self.usual_manager()).await else {
             return;
         };
-        let Ok(mut call) = self.open(&channel, Role::Admin, KEEP_ALIVE, None) else {
+        let (role, timeout) = (self.draw(|draw| draw.role()), self.timeout() * 9 / 10);
+        let Ok(mut call) = self.open(&channel, role, KEEP_ALIVE, Some(timeout)) else {
             return;
         };
-        let mut leases = self
-            .draw(|draw| Vec::from_iter((0..self.group.profile.burst_max).map(|_| draw.lease())));
+        let mut count = self.group.profile.burst_max;
+        for _ in 0..self.draw(|draw| draw.pick(&[1, 1, 5])) {
+            if !self.renew_many(&mut call, role, count).await || !self.pause_up_to(1_000).await {
+                return;
+            }
+            count = 1;
+        }
+    }
+
+    /// Sends all renewals before it reads a response. Returns whether the stream is still open.
+    async fn renew_many(&self, call: &mut Call, role: Role, count: u32) -> bool {
+        let mut leases = self.draw(|draw| Vec::from_iter((0..count).map(|_| draw.lease())));
         leases.retain(|lease| lease.fits_etcd());
         let (mut sent, closes) = (Vec::new(), self.option("half-close"));
         for (count, lease) in (1..).zip(&leases) {
             let mut operation = Operation {
                 api: Api::Etcd,
+                role,
                 request: Request::Renew(*lease),
                 ..Operation::default()
             };
@@ -162,15 +175,17 @@ impl Host {
             match self.in_time(call.next()).await {
                 Ok(response) => self.finish(operation, leased(response)),
                 Err(Error::Status(0, _)) => {
-                    return self.violation(scenarios::failure!(
+                    self.violation(scenarios::failure!(
                         Leases,
                         "a stream ended without a response to {operation}"
                     ));
+                    return false;
                 }
                 // A renewal without a response promises nothing.
-                Err(_) => return,
+                Err(_) => return false,
             };
         }
+        !closes
     }
 }
 

@@ -28,8 +28,11 @@ impl Host {
                 requested,
                 open: BTreeMap::new(),
                 cancelled: BTreeSet::new(),
+                revision: 0,
             };
-            stream.run().await.ok();
+            if let Err(Error::Status(0, _)) = stream.run().await {
+                self.violation(failure!(Watches, "a watch stream ended without an error"));
+            }
             requested = stream.requested;
             requested.extend(
                 stream
@@ -52,6 +55,8 @@ struct Stream<'a> {
     open: BTreeMap<i64, (usize, WatchCreateRequest)>,
     /// The ids that the client has ever cancelled.
     cancelled: BTreeSet<i64>,
+    /// The highest in any response.
+    revision: i64,
 }
 
 impl Stream<'_> {
@@ -74,6 +79,11 @@ impl Stream<'_> {
         }
         while self.requested.len() < profile.burst_max.div_ceil(3) as usize {
             self.create(&mut call)?;
+        }
+        // Watches go on after the client's last request.
+        let is_half_closed = host.draw(|draw| draw.rare("half-close"));
+        if is_half_closed {
+            call.send(&pb::WatchRequest { request: None }, true)?;
         }
         let mut last_heard = clock.now();
         loop {
@@ -101,7 +111,9 @@ impl Stream<'_> {
             if host.draw(|draw| draw.rare("disconnect")) {
                 return Ok(());
             }
-            self.act(&mut call)?;
+            if !is_half_closed {
+                self.act(&mut call)?;
+            }
             if is_slow {
                 host.pause_up_to(1_000).await;
             }
@@ -113,6 +125,7 @@ impl Stream<'_> {
         if !ids.is_empty() && host.option("cancel") {
             let watch_id = host.draw(|draw| draw.pick(&ids));
             self.cancelled.insert(watch_id);
+            host.group.history.lock().watches[self.open[&watch_id].0].awaits_cancellation = true;
             send(
                 call,
                 WatchAction::Cancel(pb::WatchCancelRequest { watch_id }),
@@ -124,25 +137,44 @@ impl Stream<'_> {
             self.create(call)?;
         }
         if host.draw(|draw| draw.pick(&[true, false])) {
+            let open = self.open.values().map(|(_, request)| request);
+            let mut all = open.chain(&self.requested);
+            self.await_progress(all.all(|request| self.has_begun(request)));
             send(call, WatchAction::Progress(pb::AnyRequest {}))?;
         }
         Ok(())
     }
 
+    /// A stream reports no progress while one of its watches starts in the future.
+    fn has_begun(&self, request: &WatchCreateRequest) -> bool {
+        request.start_revision <= self.revision + 1
+    }
+
+    fn await_progress(&self, is_due: bool) {
+        for (index, _) in self.open.values() {
+            self.host.group.history.lock().watches[*index].awaits_progress = is_due;
+        }
+    }
+
     fn create(&mut self, call: &mut Call) -> Result<(), Error> {
         let request = self.host.draw(|draw| draw.watch(Api::Etcd, self.role));
+        if !self.has_begun(&request) {
+            self.await_progress(false);
+        }
         self.requested.push_back(request.clone());
         send(call, WatchAction::Create(request))
     }
 
     fn receive(&mut self, response: pb::WatchResponse) {
         let revision = response.header.unwrap_or_default().revision;
+        self.revision = self.revision.max(revision);
         let is_expected = if response.created {
             self.created(&response, revision)
         } else if response.canceled {
             self.ended(&response)
         } else if response.watch_id == ALL_WATCHES {
             self.host.sometimes("a watch stream reported its progress");
+            self.await_progress(false);
             for (index, _) in self.open.values() {
                 self.host.update_watch(*index, Update::Complete(revision));
             }
@@ -177,7 +209,7 @@ impl Stream<'_> {
             role: self.role,
             request: request.clone(),
             sources: vec![self.source.clone()],
-            updates: Vec::new(),
+            ..Watch::default()
         });
         if response.canceled {
             host.close_watch(index);

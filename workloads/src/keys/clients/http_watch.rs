@@ -41,7 +41,7 @@ impl Host {
                     .iter()
                     .map(|manager| self.process(manager))
                     .collect(),
-                updates: Vec::new(),
+                ..Watch::default()
             });
             let ended = if is_raw {
                 self.read_events(&client, index, &request).await

@@ -66,7 +66,7 @@ impl Host {
             }
             6 => self.members(role, may_disrupt).await,
             7 if may_disrupt => drop(self.in_time(self.snapshot(role)).await),
-            _ => self.hashes().await,
+            _ => self.hashes(role).await,
         }
     }
 
@@ -119,7 +119,7 @@ impl Host {
         }
     }
 
-    async fn hashes(&self) {
+    async fn hashes(&self, role: Role) {
         let revision = if self.option("latest hash") {
             0
         } else {
@@ -128,6 +128,7 @@ impl Host {
         for manager in [self.usual_manager(), self.any_manager()] {
             let operation = Operation {
                 api: Api::Etcd,
+                role,
                 request: Request::Hash(revision),
                 ..Operation::default()
             };

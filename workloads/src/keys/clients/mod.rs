@@ -14,12 +14,12 @@ mod http_watch;
 mod maintenance;
 mod steps;
 
-use super::Profile;
 use super::generator::Generator;
 use super::history::{
     Api, HistoryRecorder, Operation, Outcome, Process, Rejection, Reply, Request, Role, Update,
     Watch,
 };
+use super::{ChangeLog, Profile};
 use crate::reporter::SharedReporter;
 use crate::salt::Salted;
 use base::config::TokenText;
@@ -78,6 +78,11 @@ impl Group {
             tasks: TaskGroup::default(),
             load: TaskGroup::default(),
         })
+    }
+
+    /// Prepares the clients for a copy of another cluster, which begins with `log`.
+    pub fn inherit(&self, log: &ChangeLog) {
+        lock(&self.generator).inherit(&self.history.lock(), log);
     }
 
     /// Starts the clients of a host. The first host also does what the group needs only once.
@@ -235,15 +240,17 @@ impl Host {
 
     /// Sends a request as the admin.
     async fn request(&self, api: Api, request: Request) -> Outcome {
-        self.send(
-            Operation {
-                api,
-                request,
-                ..Operation::default()
-            },
-            http::Route::Library,
-        )
-        .await
+        self.request_as(Role::Admin, api, request).await
+    }
+
+    async fn request_as(&self, role: Role, api: Api, request: Request) -> Outcome {
+        let operation = Operation {
+            api,
+            role,
+            request,
+            ..Operation::default()
+        };
+        self.send(operation, http::Route::Library).await
     }
 
     fn begin(&self, operation: &mut Operation) {

@@ -16,12 +16,14 @@ use etcd::messages as pb;
 use futures::future::join_all;
 use scenarios::failure;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Each request of a burst over HTTP needs a connection of its own.
 const HTTP_BURST_MAX: u32 = 4;
 /// With their previous values, four of these exceed a watch response of 1 MiB.
 const BULK_KEYS: u32 = 6;
 const BULK_VALUE_BYTES: usize = 130 << 10;
+const RENEWAL_PERIOD_MAX: Duration = Duration::from_secs(3);
 
 impl Host {
     pub(super) async fn run(self: Arc<Self>) {
@@ -49,7 +51,12 @@ impl Host {
             Kind::Burst => self.burst(api).await,
             Kind::Session => self.session().await,
             Kind::Maintenance => self.maintenance().await,
-            Kind::OtherLease if self.option("renew many") => self.renew_many().await,
+            Kind::OtherLease if self.option("renew many") => self.spawn(Host::keep_alive),
+            Kind::Invalid if self.group.profile.has_roles && self.option("anonymous") => {
+                let kind = self.draw(|draw| draw.pick(&[Kind::Put, Kind::Range, Kind::LocalGet]));
+                let operation = self.draw(|draw| draw.operation(kind, Api::Etcd, Role::Anonymous));
+                self.send(operation, Route::Library).await;
+            }
             _ => drop(self.single(kind, api).await),
         }
     }
@@ -164,9 +171,12 @@ impl Host {
             // Late renewals race with the expiry.
             let percent = self.draw(|draw| {
                 let late = draw.within(85..115);
-                draw.pick(&[30, 60, late])
+                draw.pick(&[5, 30, 60, late])
             });
-            if !self.pause(lease.ttl * percent / 100).await {
+            if !self
+                .pause(lease.ttl.min(RENEWAL_PERIOD_MAX) * percent / 100)
+                .await
+            {
                 return;
             }
             let api = if lease.fits_etcd() {
@@ -185,18 +195,37 @@ impl Host {
         else {
             return;
         };
+        let mut used = self.group.history.lock().sessions.clone();
+        if used.iter().any(|(id, _)| *id == opened.id) {
+            self.violation(failure!(Sessions, "two sessions have the id {}", opened.id));
+        }
         self.write_twice(opened.id, 2).await;
-        // A number below that of an applied write is stale.
         if matches!(self.write_twice(opened.id, 3).await, Outcome::Ok(_)) {
-            self.write_in_vain(Role::Admin, opened.id, self.draw(|draw| draw.within(1..3)))
-                .await;
+            let entry = (opened.id, self.group.reporter.now());
+            self.group.history.lock().sessions.push(entry);
+            used.push(entry);
         }
-        // A session belongs to its user.
+        // A number below that of an applied write stays stale, also after a restart or a restore.
+        if !used.is_empty() {
+            let (id, seq) = self.draw(|draw| (draw.pick(&used).0, draw.within(1..3)));
+            self.write_in_vain(Role::Admin, id, seq).await;
+        }
+        let close = || Call::<CloseSession>::new().with(&SESSION_ID, opened.id);
+        // A session belongs to its user, and so does its stored response.
         if self.draw(|draw| draw.roles.contains(&Role::Tenant)) {
-            self.write_in_vain(Role::Tenant, opened.id, 4).await;
+            let seq = self.draw(|draw| draw.within(3..=4));
+            self.write_in_vain(Role::Tenant, opened.id, seq).await;
+            let closed = self.call(Role::Tenant, &Route::Library, close()).await;
+            if closed.is_ok() {
+                self.violation(failure!(Sessions, "a user closed the session of another"));
+            }
         }
-        let close = Call::<CloseSession>::new().with(&SESSION_ID, opened.id);
-        if self.call(Role::Admin, &Route::Library, close).await.is_ok() {
+        if !self.option("abandoned session")
+            && self
+                .call(Role::Admin, &Route::Library, close())
+                .await
+                .is_ok()
+        {
             self.write_in_vain(Role::Admin, opened.id, 4).await;
         }
     }
@@ -222,7 +251,11 @@ impl Host {
         let outcomes = if self.option("concurrent retry") {
             futures::future::join(first, second).await
         } else {
-            (first.await, second.await)
+            let first = first.await;
+            if self.option("late retry") {
+                self.pause_up_to(400).await;
+            }
+            (first, second.await)
         };
         let agree = match &outcomes {
             (Outcome::Ok(a), Outcome::Ok(b)) => {
@@ -300,13 +333,13 @@ impl Host {
     /// Creates the API keys of the roles, and may revoke one while it is in use.
     pub(super) async fn manage_api_keys(self: Arc<Self>) {
         let mut revocations = Vec::new();
-        for (role, user, grant) in [
-            (Role::Tenant, "keys-tenant", "operate:key/k1"),
-            (Role::Reader, "keys-reader", "read:key/k"),
+        for (role, user, grants) in [
+            (Role::Tenant, "keys-tenant", "read:key/k0 operate:key/k1"),
+            (Role::Reader, "keys-reader", "read:key/k read:key/lock-"),
         ] {
             let request = ApiKeyRequest {
                 user: user.to_owned(),
-                grants: vec![grant.to_owned()],
+                grants: grants.split(' ').map(str::to_owned).collect(),
                 ttl_ms: None,
                 member: None,
             };
@@ -317,7 +350,7 @@ impl Host {
                 revocations.push(Request::RevokeApiKey(role, created.id));
             }
         }
-        if !revocations.is_empty() && self.pause_up_to(7_000).await {
+        if !revocations.is_empty() && self.pause_up_to(5_000).await {
             self.request(Api::Http, self.draw(|draw| draw.pick(&revocations)))
                 .await;
         }
