@@ -87,6 +87,7 @@ impl Users {
             &mut cluster.world.rngs().stream("reachable"),
             cluster.worker_names(),
         );
+        crate::traffic::networks::check_current(cluster)?;
         let services = Vec::from_iter(self.operator.model().servers().cloned());
         let describe = |result: io::Result<()>, from: &str, to: &Destination| {
             result.map_err(|error| {

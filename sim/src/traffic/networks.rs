@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use worker::network::{Attachment, Network, Networking};
 use worker_protocol::assignment::Assignment;
+use workloads::stacks::is_own;
 
 /// The only image that simulated workers run.
 pub const IMAGE: &str = "sim";
@@ -60,6 +61,42 @@ pub fn check_settled(cluster: &Cluster) -> Result<(), Failure> {
                     "networks_differ: on {host}, {} reaches {found:?} instead of {expected:?}",
                     caller.name
                 ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// After the faults, each proxy has the managers' settings of the generated services. Retries would
+/// hide most outdated ones from callers.
+pub(crate) fn check_current(cluster: &Cluster) -> Result<(), Failure> {
+    // Planted bugs falsify the tables, for other checkers.
+    if cluster.plan.planted_bug.is_some() {
+        return Ok(());
+    }
+    let (state, runs) = (crate::workers::newest(cluster), cluster.process_log.runs());
+    let tables = cluster.traffic.state().tables.clone();
+    for (host, table) in &tables {
+        for known in table.services.values().filter(|known| is_own(&known.name)) {
+            let running = runs
+                .iter()
+                .filter(|run| run.service == known.name && run.ended.is_none());
+            let running = BTreeSet::from_iter(running.map(|run| &run.task));
+            let is_current = state.fleet.service(&known.name).is_some_and(|service| {
+                let spec = &service.current.spec;
+                let limits = service::spec::Traffic {
+                    current_percent: service.current_percent(),
+                    ..spec.traffic
+                };
+                known.ports == Vec::from_iter(spec.published_ports())
+                    && known.routes == spec.routes
+                    && known.limits == limits
+                    && known.policy == state.fleet.switches.policy(service)
+                    && known.resets == service.breaker_resets
+                    && known.version == service.current.template_version
+            });
+            if !is_current || !known.starting.is_empty() || !known.tasks.keys().eq(running) {
+                return Err(failure!("table_outdated: {host} has {known:?}"));
             }
         }
     }

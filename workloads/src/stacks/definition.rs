@@ -370,6 +370,7 @@ impl Definition {
         if let Some((host, path)) = self.route() {
             keys["x-routes"] = json!([
                 format!("{host}{path}=80"),
+                format!("{host}{path}/admin=81"),
                 { "host": host, "path": format!("{path}/grpc"), "target": HTTP2_TARGET },
             ]);
         }

@@ -46,6 +46,7 @@ impl Definition {
         // `/cached` is not below `/cache`.
         let kinds = [
             (Entrance::Route, "cached", 80),
+            (Entrance::Route, "admin", 81),
             (Entrance::Http2, "grpc", HTTP2_TARGET),
         ];
         for (entrance, below, target) in kinds {
