@@ -186,6 +186,7 @@ async fn transact(pair: Pair, site: usize) {
             number: 0,
         },
         coordinators: Default::default(),
+        fencing: Default::default(),
         speedup: pair.speedup(),
         is_done: Box::new(move || !state.pair_state().is_writing),
     };

@@ -34,6 +34,7 @@ impl StreamClients {
         if wanted.partitions > 0 {
             let ((client, rng), is_done) = (self.client("creator"), is_done());
             let mut admin = Admin {
+                tombstone_ms: 6_000,
                 client,
                 recorder: self.recorder.clone(),
                 rng,

@@ -38,6 +38,7 @@ use workloads::streams::history::{
 };
 use workloads::streams::member::Member;
 use workloads::streams::producer::Producer;
+use workloads::streams::straggler::Straggler;
 use workloads::streams::transactional::TransactionalProducer;
 use workloads::swarm::{Scale, Swarm};
 
@@ -172,12 +173,16 @@ impl StreamClients {
     fn admin(&self) -> Admin {
         let speedup = self.cluster.plan.scenario.speedup();
         let (client, rng) = self.client("admin");
+        // A copy that misses a tombstone begins again, and promises nothing meanwhile.
+        let drawn = &self.cluster.plan.generated;
+        let is_brief = self.is_generated() && !drawn.standby && !drawn.backups;
         Admin {
             client,
             recorder: self.recorder.clone(),
             rng,
             replicas: self.replicas(),
             retention_bytes: 40_000 / u64::from(speedup.pow(2)),
+            tombstone_ms: if is_brief { 1_000 } else { 6_000 },
             speedup,
         }
     }
@@ -217,6 +222,11 @@ impl StreamClients {
                 async move { auditor.run(audits, pause, is_over).await },
             );
         }
+        if self.is_generated() && self.rng.random_bool(0.7) {
+            let (writer, is_over) = (self.producer("straggler", (300, false), 0), is_done(done));
+            let mut straggler = Straggler::new(writer, self.client("stale-reader").0);
+            self.spawn("straggler", async move { straggler.run(is_over).await });
+        }
         self.start_members(done);
         self.start_transactions(done);
     }
@@ -254,6 +264,7 @@ impl StreamClients {
                     number: 0,
                 },
                 coordinators: Default::default(),
+                fencing: Default::default(),
                 speedup: self.cluster.plan.scenario.speedup(),
                 is_done: Box::new(is_done(done)),
             };

@@ -137,6 +137,19 @@ impl Workload for Streams {
                         .sometimes("the copy of a partition was audited");
                 }
             }
+            // These writes change the copy, so the audit must not begin again.
+            let mut producer = clients.producer("copy-writer", (301, true), 0);
+            for partition in &partitions {
+                let attempt = async || {
+                    let written = partition.write(&mut producer, &mut fetcher).await;
+                    written
+                        .ok_or_else(|| failure!(Partitions, "a copied partition accepts no record"))
+                };
+                if let Err(failure) = eventually(attempt).await {
+                    cluster.recorder.fail(failure);
+                    break;
+                }
+            }
             let wrong = clients
                 .recorder
                 .edit()

@@ -11,18 +11,18 @@ use stream::ErrorCode;
 
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Settings of the compacted topic. Reading it at the end takes less time than tombstones stay.
-const COMPACTION: [(&str, &str); 2] = [
-    ("cleanup.policy", "compact"),
-    ("delete.retention.ms", "6000"),
-];
 pub(super) const REMOTE_STORAGE: [(&str, &str); 2] = [
     ("remote.storage.enable", "true"),
     ("local.retention.bytes", "0"),
 ];
 
 /// Settings that change no result for clients. In generated runs, each topic draws some of them.
-const DRAWN: [(&str, &str); 2] = [("segment.ms", "300"), ("max.compaction.lag.ms", "500")];
+const DRAWN: [(&str, &str); 4] = [
+    ("segment.ms", "300"),
+    ("max.compaction.lag.ms", "500"),
+    ("min.compaction.lag.ms", "300"),
+    ("min.cleanable.dirty.ratio", "0"),
+];
 
 /// Lets a topic accept records while the clock of its leader is far behind.
 pub(super) fn any_time() -> ConfigValue {
@@ -37,6 +37,8 @@ pub struct Admin {
     pub replicas: i16,
     /// `retention.bytes` of the topic that has it.
     pub retention_bytes: u64,
+    /// How long tombstones stay. Reading the compacted topic at the end must take less time.
+    pub tombstone_ms: u64,
     /// Above 1, the replaced topic lives much shorter.
     pub speedup: u32,
 }
@@ -95,7 +97,10 @@ impl Admin {
                     .take(self.rng.random_range(0..3)),
             ),
             Some(bytes) => vec![config(("retention.bytes", &bytes.to_string()))],
-            None if name == COMPACTED => COMPACTION.map(config).into(),
+            None if name == COMPACTED => vec![
+                config(("cleanup.policy", "compact")),
+                config(("delete.retention.ms", &self.tombstone_ms.to_string())),
+            ],
             None if name == TIERED => REMOTE_STORAGE.map(config).into(),
             None => Vec::new(),
         };

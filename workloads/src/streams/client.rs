@@ -155,6 +155,16 @@ impl Client {
         self.keep_connection(address, sent.ok().flatten())
     }
 
+    /// Makes sure that the broker has accepted a connection.
+    pub async fn open(&mut self, address: &str) -> Option<()> {
+        if !self.is_connected(address) {
+            self.call(address, &ApiVersionsRequest::default())
+                .await
+                .ok()?;
+        }
+        Some(())
+    }
+
     /// The last request had `acks=0`.
     pub fn expect_no_response(&mut self, address: &str) {
         if let Some(connection) = self.connections.get_mut(address) {

@@ -1,14 +1,19 @@
 //! A partition of a restored cluster, or of a standby that has taken over, is a prefix of its
 //! source, with everything that was acknowledged before the promised time.
+//! Producers continue at its end, and it still knows those of the source.
 
+use super::batches::seal;
+use super::client::{error, is_transient};
 use super::fetch::Fetcher;
 use super::finish::{FinalPartition, FinalRecord};
 use super::history::{AGING, Fact, REPLACED, RecordId, StreamHistory, TopicPartition};
-use super::requests::{fetch_offsets, offsets_in};
+use super::producer::Producer;
+use super::requests::{fetch_offsets, message, offsets_in, produce};
 use super::transactional::TOPIC;
 use kafka::wire::Wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use stream_log::records::{ProducerStamp, Record, encode};
 
 /// What clients had been told about a partition at some time.
 #[derive(Debug, Default)]
@@ -82,6 +87,65 @@ impl<'a> Copied<'a> {
             copy,
             offsets,
         })
+    }
+
+    /// One attempt to write to the copy. Wrong responses go to the clients' recorder.
+    pub async fn write(&self, producer: &mut Producer, fetcher: &mut Fetcher) -> Option<()> {
+        let (place, recorder) = (&self.copy.place, producer.recorder.clone());
+        self.write_as_old_producer(fetcher).await?;
+        if place.topic != TOPIC {
+            producer.produce(place, 1).await.then_some(())?;
+        }
+        let mut after = self.copy.clone();
+        after.read(fetcher).await?;
+        let mut headers = after.batches.iter().map(|(header, _)| header);
+        let new = headers.find(|header| header.base_offset == self.copy.end);
+        // Only a greater epoch tells a consumer that lost offsets now have other records.
+        let has_old_epoch = new
+            .zip(self.copy.records.last())
+            .is_some_and(|(new, last)| new.leader_epoch <= last.leader_epoch);
+        if has_old_epoch || place.topic != TOPIC && after.end <= self.copy.end {
+            let ends = self.copy.end..after.end;
+            recorder.wrong(format!("{place}: new records got {ends:?}, in {new:?}"));
+        }
+        Some(())
+    }
+
+    /// Repeats the last idempotent batch, or continues the last transaction. The records are not in
+    /// the history, so a reader reports them if they become visible.
+    async fn write_as_old_producer(&self, fetcher: &mut Fetcher) -> Option<()> {
+        let (place, client) = (&self.copy.place, &mut fetcher.client);
+        let mut headers = self.copy.batches.iter().map(|(header, _)| header);
+        let Some(last) =
+            headers.rfind(|it| it.producer_id >= 0 && it.record_count > 0 && !it.is_control())
+        else {
+            return Some(());
+        };
+        let is_transactional = place.topic == TOPIC;
+        let stamp = ProducerStamp {
+            id: last.producer_id,
+            epoch: last.producer_epoch,
+            sequence: last.base_sequence + i32::from(is_transactional),
+        };
+        let record = message!(Record, key: Some("of an old producer".into()));
+        let batch = encode(&vec![record; last.last_offset_delta as usize + 1], stamp);
+        let (address, _) = client.leader(place).await?;
+        let batch = seal(batch, if is_transactional { 16 } else { 0 });
+        let mut request = produce((place, client.topic_id(place)), batch);
+        request.transactional_id = is_transactional.then(|| "old".into());
+        let response = client.call(&address, &request).await.ok()?;
+        let got = &response.responses[0].partition_responses[0];
+        if error(got.error_code).is_some_and(is_transient) {
+            client.forget_leader(place);
+            return None;
+        }
+        // After compaction, it may be too old for its offset.
+        if !is_transactional && !place.is_compacted() && got.base_offset != last.base_offset {
+            fetcher
+                .recorder
+                .wrong(format!("{place}: {last:?} was repeated, and got {got:?}"));
+        }
+        Some(())
     }
 
     fn check(&self, has_retention: bool) -> Result<(), String> {

@@ -239,7 +239,9 @@ pub(super) async fn checked_fetch(
                     Ok(()) => fetched.observe(&request, wanted, client.version(FETCH), &observe),
                     Err(what) => recorder.wrong(format!("{}: {what}", fetched.place)),
                 },
-                Some(ErrorCode::OffsetOutOfRange) => {}
+                Some(ErrorCode::OffsetOutOfRange) => {
+                    observe(&fetched.place, Fact::OutOfRange(wanted.fetch_offset))
+                }
                 Some(code) if is_transient(code) => {
                     if code == ErrorCode::FencedLeaderEpoch {
                         recorder.sometimes("a fetch with an old leader epoch was refused");

@@ -1,7 +1,7 @@
 //! What the clients of streams have sent and seen, for the checks at the end.
 
 use scenarios::{Checker, Failure};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -144,6 +144,8 @@ pub enum Fact {
     /// The records before this offset are acknowledged.
     Written(i64),
     Start(i64),
+    /// A fetch at this offset was refused, which makes a consumer reset its position.
+    OutOfRange(i64),
     /// The high watermark, in a leader epoch; -1 if that is unknown.
     End(i64, i32),
     /// The last stable offset, with the high watermark of the same instant if that is known.
@@ -273,6 +275,8 @@ pub struct StreamHistory {
     pub groups: BTreeMap<String, Offsets>,
     /// The highest offset before which an auditor has asked to delete the records of [`TRIMMED`].
     pub trimmed: i64,
+    /// The ids that idempotent producers have got.
+    pub producer_ids: BTreeSet<i64>,
     /// Situations that should occur in some runs.
     pub probes: BTreeMap<&'static str, u64>,
 }
@@ -330,9 +334,13 @@ impl StreamRecorder {
         (got == expected).then_some(())
     }
 
+    pub fn is_durable(&self, bytes: &[u8]) -> bool {
+        self.disks.as_ref().is_none_or(|have| have(bytes))
+    }
+
     /// A write with these unique bytes was just acknowledged.
     pub fn require_durable(&self, checker: Checker, what: &dyn Debug, bytes: &[u8]) {
-        if self.disks.as_ref().is_some_and(|have| !have(bytes)) {
+        if !self.is_durable(bytes) {
             self.fail(
                 checker,
                 &format!("{what:?} is acknowledged, but not durable"),
@@ -355,6 +363,17 @@ impl StreamRecorder {
                 });
             }
         }
+    }
+
+    /// The end of a partition in the last response about it.
+    pub fn last_end(&self, place: &TopicPartition) -> i64 {
+        let history = self.edit();
+        let mut newest = history.observations.iter().rev();
+        let end = newest.find_map(|seen| match seen.fact {
+            Fact::End(end, _) | Fact::Written(end) if seen.place == *place => Some(end),
+            _ => None,
+        });
+        end.unwrap_or(0).max(0)
     }
 
     /// The id of a record that was read. It must be as its producer has sent it.

@@ -152,6 +152,13 @@ impl Member {
             let what = format!("generation and member {own} got {synced:?}");
             self.fetcher.recorder.fail(Checker::GroupOffsets, &what);
         }
+        // A rebalance may replace an assignment before it is saved, but then the heartbeat fails.
+        let is_durable =
+            synced.assignment.is_empty() || self.fetcher.recorder.is_durable(&synced.assignment);
+        if !is_durable && self.heartbeat(coordinator).await == Some(0) {
+            let what = format!("{synced:?} was sent before it was durable");
+            self.fetcher.recorder.fail(Checker::Rebalances, &what);
+        }
         self.assignment = synced.assignment.clone();
         let assigned = assigned_partitions(&synced.assignment).into_iter();
         let assigned =
@@ -214,21 +221,18 @@ impl Member {
 
     /// The assignment by the group's leader: partitions to members in turn.
     fn assign(&self, members: &[JoinGroupMember]) -> Vec<SyncGroupAssignment> {
-        let mut topics = self.fetcher.recorder.topics();
-        topics.retain(|topic| self.topic.as_ref().is_none_or(|only| *only == topic.name));
-        let places = topics.iter().flat_map(|topic| {
-            (0..topic.partitions).map(move |partition| (topic.name.clone(), partition))
-        });
-        let places: Vec<(String, i32)> = places.collect();
+        let mut places = self.fetcher.recorder.places();
+        places.retain(|place| self.topic.as_ref().is_none_or(|only| *only == place.topic));
         let plan = members.iter().enumerate().map(|(at, member)| {
             let own = places.iter().skip(at).step_by(members.len());
-            let topics = own.map(|(name, partition)| AssignedTopic {
-                name: name.clone(),
-                partitions: vec![*partition],
+            let topics = own.map(|place| AssignedTopic {
+                name: place.topic.clone(),
+                partitions: vec![place.partition],
             });
             // So each member can tell that metadata and assignment have reached the right client.
             let name = &member.metadata[..member.metadata.len().saturating_sub(1)];
-            let user_data = [format!("{} ", self.generation).as_bytes(), name].concat();
+            let prefix = format!("{} {} ", member.member_id, self.generation);
+            let user_data = [prefix.as_bytes(), name].concat();
             let assignment = ConsumerAssignment {
                 user_data: Some(user_data.into()),
                 topics: topics.collect(),
@@ -305,17 +309,9 @@ impl Member {
             if is_hasty && self.commit(coordinator).await.is_none() {
                 return;
             }
-            let request = HeartbeatRequest {
-                group_id: self.group.clone(),
-                generation_id: self.generation,
-                member_id: self.id.clone(),
-                ..HeartbeatRequest::default()
-            };
-            let heard = self.ask(coordinator, &request).await;
-            let Ok::<HeartbeatResponse, _>(heard) = heard else {
+            let Some(code) = self.heartbeat(coordinator).await.map(error) else {
                 return;
             };
-            let code = error(heard.error_code);
             let is_over = self.check(code).is_none();
             let may_commit = !is_over || code == Some(ErrorCode::RebalanceInProgress);
             let is_due = is_over || self.rng.random_bool(0.3);
@@ -329,25 +325,34 @@ impl Member {
         }
     }
 
+    fn classic_heartbeat(&self) -> HeartbeatRequest {
+        message!(HeartbeatRequest, group_id: self.group.clone(), generation_id: self.generation,
+            member_id: self.id.clone(), group_instance_id: self.instance_id.clone())
+    }
+
+    /// Returns the error code, if there is a response.
+    async fn heartbeat(&mut self, coordinator: &str) -> Option<i16> {
+        let request = self.classic_heartbeat();
+        Some(self.ask(coordinator, &request).await.ok()?.error_code)
+    }
+
+    fn commit_request(
+        &self,
+        generation: i32,
+        positions: &BTreeMap<TopicPartition, Position>,
+    ) -> OffsetCommitRequest {
+        let topics = positions.iter().map(|(place, position)| {
+            let offset = message!(CommitPartition, committed_offset: position.offset,
+                committed_leader_epoch: position.epoch);
+            commit_topic((place, self.topic_id(place)), offset)
+        });
+        message!(OffsetCommitRequest, group_id: self.group.clone(), member_id: self.id.clone(),
+            generation_id_or_member_epoch: generation, topics: topics.collect())
+    }
+
     async fn commit(&mut self, coordinator: &str) -> Option<()> {
         let positions = self.fetcher.positions.clone();
-        let topics = positions.iter().map(|(place, position)| CommitTopic {
-            name: place.topic.clone(),
-            topic_id: self.topic_id(place),
-            partitions: vec![CommitPartition {
-                partition_index: place.partition,
-                committed_offset: position.offset,
-                committed_leader_epoch: position.epoch,
-                ..CommitPartition::default()
-            }],
-        });
-        let request = OffsetCommitRequest {
-            group_id: self.group.clone(),
-            generation_id_or_member_epoch: self.generation,
-            member_id: self.id.clone(),
-            topics: topics.collect(),
-            ..OffsetCommitRequest::default()
-        };
+        let request = self.commit_request(self.generation, &positions);
         let began = self.fetcher.recorder.now();
         let answer = self.ask(coordinator, &request).await;
         let answer: OffsetCommitResponse = answer.ok()?;
@@ -376,17 +381,9 @@ impl Member {
     /// Sends a commit of the previous generation, as if a network had delayed it. It would take the
     /// group back to the first record.
     async fn commit_late(&mut self, coordinator: &str) -> Option<()> {
-        let place = self.fetcher.positions.keys().next()?;
-        let request = OffsetCommitRequest {
-            group_id: self.group.clone(),
-            generation_id_or_member_epoch: self.generation - 1,
-            member_id: self.id.clone(),
-            topics: vec![commit_topic(
-                (place, self.topic_id(place)),
-                message!(CommitPartition),
-            )],
-            ..OffsetCommitRequest::default()
-        };
+        let place = self.fetcher.positions.keys().next()?.clone();
+        let first = Position::new(0, -1, Duration::ZERO);
+        let request = self.commit_request(self.generation - 1, &[(place, first)].into());
         let answer = self.ask(coordinator, &request).await;
         let answer: OffsetCommitResponse = answer.ok()?;
         let recorder = &self.fetcher.recorder;
@@ -401,9 +398,15 @@ impl Member {
     }
 
     async fn leave(&mut self, coordinator: &str) {
-        let request = requests::leave(&self.group, &std::mem::take(&mut self.id));
+        let request = requests::leave(&self.group, &self.id);
         let left = self.ask(coordinator, &request).await;
         // Without an answer the membership ends with its session.
-        drop::<Result<LeaveGroupResponse, NoAnswer>>(left);
+        let has_left = left.is_ok_and(|left| left.error_code() == 0);
+        if has_left && self.fetcher.client.is_varied && self.heartbeat(coordinator).await == Some(0)
+        {
+            let what = format!("{} is still a member after LeaveGroup", self.id);
+            self.fetcher.recorder.fail(Checker::Rebalances, &what);
+        }
+        self.id.clear();
     }
 }

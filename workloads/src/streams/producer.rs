@@ -253,6 +253,10 @@ impl Producer {
         if error(answer.error_code).is_some() {
             return None;
         }
+        let is_new = self.recorder.edit().producer_ids.insert(answer.producer_id);
+        if !is_new && self.client.is_varied {
+            self.recorder.wrong(format!("two producers got {answer:?}"));
+        }
         let line = Line {
             producer: Some(answer.producer_id),
             ..Line::default()

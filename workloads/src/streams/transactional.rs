@@ -5,7 +5,7 @@ use super::client::{Client, error, is_transient};
 use super::history::{Ending, RecordId, StreamRecorder, TopicPartition, Transaction};
 use super::requests::{self, *};
 use crate::salt::Salted;
-use kafka::apis::{OFFSET_FETCH, TXN_OFFSET_COMMIT};
+use kafka::apis::{END_TXN, INIT_PRODUCER_ID, OFFSET_FETCH, TXN_OFFSET_COMMIT};
 use kafka::wire::Wire;
 use rand::Rng;
 use scenarios::Checker;
@@ -30,7 +30,17 @@ pub struct TransactionalProducer {
     pub coordinators: [Option<String>; 2],
     /// Factor by which pauses and the time-out of transactions are shorter.
     pub speedup: u32,
+    pub fencing: Fencing,
     pub is_done: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+/// What may justify that the requests of a producer are refused.
+#[derive(Default)]
+pub struct Fencing {
+    /// Its open transaction has not begun before this time. None if it has fenced itself.
+    since: Option<Duration>,
+    /// Requests for a new epoch with an unknown outcome. They may still arrive at any time.
+    unknown_inits: u32,
 }
 
 /// What a producer knows during one epoch.
@@ -43,6 +53,10 @@ struct Epoch {
 /// Which coordinator gets a request: 0 for that of the group, 1 for that of the transactions.
 fn key_type(key: i16) -> usize {
     usize::from(![OFFSET_FETCH, TXN_OFFSET_COMMIT].contains(&key))
+}
+
+fn offset_metadata(id: RecordId) -> String {
+    format!("the offset of transaction {id}.")
 }
 
 impl TransactionalProducer {
@@ -69,9 +83,15 @@ impl TransactionalProducer {
                 1..4 => self.read_offset().await?,
                 _ => {}
             }
-            let pause = Duration::from_millis(self.rng.random_range(0..1_500));
-            self.client.clock.sleep(pause / self.speedup).await;
+            if !self.client.is_varied || self.rng.random_bool(0.3) {
+                self.pause().await;
+            }
         }
+    }
+
+    async fn pause(&mut self) {
+        let pause = Duration::from_millis(self.rng.random_range(0..1_500));
+        self.client.clock.sleep(pause / self.speedup).await;
     }
 
     async fn transact(&mut self, epoch: &mut Epoch) -> Option<()> {
@@ -87,29 +107,44 @@ impl TransactionalProducer {
                 .insert(id, Transaction { partitions, ending });
         };
         record(Ending::Aborted);
+        let (fate, is_varied) = (self.rng.random_range(0..16), self.client.is_varied);
+        // Aborted records get the key of a committed one, which compaction must keep.
+        let is_doomed = is_varied && fate <= 5;
+        let key = self.last_committed().filter(|_| is_doomed).unwrap_or(id);
         let mut offset = -1;
         for some in partitions.chunks(self.rng.random_range(1..=2)) {
             self.add(epoch, some).await?;
             for partition in some {
-                offset = self.write(epoch, *partition, id).await?;
+                offset = self.write(epoch, *partition, id, key).await?;
             }
         }
         self.stage(epoch, id).await?;
+        // So transactions interleave, and faults, compactions and backups meet open ones.
+        if is_varied && self.rng.random_bool(0.7) {
+            self.pause().await;
+        }
+        if is_doomed && self.rng.random() {
+            self.write(epoch, partitions[0], id, key).await?;
+        }
         // They count only if the transaction commits: otherwise it may have timed out before.
         let findings = StreamRecorder::new({
             let now = recorder.now();
             move || now
         });
-        if self.client.is_varied {
+        if is_varied {
             self.inspect(epoch, &partitions, offset, &findings).await;
         }
-        match self.rng.random_range(0..16) {
+        match fate {
             0..=3 => return self.end(epoch, false).await,
             4 | 5 => {
                 self.init(None).await?;
                 recorder.sometimes("a transactional producer was fenced");
+                self.fencing.since = None;
+                if is_varied && self.stage(epoch, id).await.is_some() {
+                    recorder.fail(Checker::Transactions, "a fenced producer staged offsets");
+                }
                 // If the partition takes it, it stays open or joins a later transaction.
-                if self.write(epoch, partitions[0], id).await.is_none() {
+                if self.write(epoch, partitions[0], id, key).await.is_none() {
                     recorder.sometimes("a record of a fenced producer was refused");
                 }
             }
@@ -132,6 +167,13 @@ impl TransactionalProducer {
             recorder.sometimes("a transaction committed offsets of another coordinator");
         }
         Some(())
+    }
+
+    fn last_committed(&self) -> Option<RecordId> {
+        let history = self.recorder.edit();
+        let mut all = history.transactions.iter();
+        all.rfind(|(_, sent)| sent.ending == Ending::Committed)
+            .map(|(id, _)| *id)
     }
 
     /// Compares one description with the open transaction, whose last record is at `offset`.
@@ -216,10 +258,16 @@ impl TransactionalProducer {
 
     async fn create_topic(&mut self, replicas: i16) -> Option<()> {
         let mut configs = vec![super::admin::any_time()];
-        match self.rng.random_range(0..4) {
+        match self.rng.random_range(0..5) {
             _ if !self.client.is_varied => {}
-            // All keys differ, so it removes only aborted records.
-            0 => configs.extend([("cleanup.policy", "compact"), ("segment.ms", "300")].map(config)),
+            // The keys of committed records differ, so it removes only aborted ones.
+            0 | 2 => configs.extend(
+                [
+                    ("cleanup.policy", "compact"),
+                    ("min.cleanable.dirty.ratio", "0"),
+                ]
+                .map(config),
+            ),
             1 => configs.extend(super::admin::REMOTE_STORAGE.map(config)),
             _ => {}
         }
@@ -252,7 +300,19 @@ impl TransactionalProducer {
     async fn read_offset(&mut self) -> Option<()> {
         let request = fetch_offsets(&self.client.name, &[]);
         let topic = offsets_in(self.ask(None, &request).await?).pop();
-        let offset = topic.map(|topic| topic.partitions[0].committed_offset);
+        let got = topic.and_then(|mut topic| topic.partitions.pop());
+        let offset = got.as_ref().map(|got| got.committed_offset);
+        if let Some(got) = got.filter(|_| self.client.is_varied) {
+            let id = RecordId {
+                number: got.committed_offset as u32,
+                ..self.next
+            };
+            let has_epoch = self.client.version(TXN_OFFSET_COMMIT) >= 2;
+            let sent = (if has_epoch { 1 } else { -1 }, Some(offset_metadata(id)));
+            let got = (got.committed_leader_epoch, got.metadata);
+            self.recorder
+                .same(Checker::Transactions, "a staged offset", got, sent);
+        }
         self.recorder
             .edit()
             .transaction_offsets
@@ -273,13 +333,19 @@ impl TransactionalProducer {
         self.ask(None, &request).await.map(drop)
     }
 
-    async fn write(&mut self, epoch: &mut Epoch, index: i32, id: RecordId) -> Option<i64> {
+    async fn write(
+        &mut self,
+        epoch: &mut Epoch,
+        index: i32,
+        id: RecordId,
+        key: RecordId,
+    ) -> Option<i64> {
         let sequence = epoch.sequences[index as usize];
         epoch.sequences[index as usize] += 1;
         let record = Record {
             // Retention keeps it, whatever the clocks of the managers say.
             timestamp: i64::MAX / 2,
-            key: Some(id.text(0).into()),
+            key: Some(key.text(0).into()),
             value: Some(id.text(0).into()),
             ..Record::default()
         };
@@ -307,23 +373,14 @@ impl TransactionalProducer {
                 producer_id: epoch.id, producer_epoch: epoch.epoch, group_id: name.clone());
             self.ask(None, &request).await?;
         }
-        let metadata = format!("the offset of transaction {id}.");
-        let partitions = vec![TxnCommitPartition {
-            committed_offset: id.number.into(),
-            committed_metadata: Some(metadata.clone()),
-            ..TxnCommitPartition::default()
-        }];
-        let request = TxnOffsetCommitRequest {
-            transactional_id: self.client.name.clone(),
-            group_id: self.client.name.clone(),
-            producer_id: epoch.id,
-            producer_epoch: epoch.epoch,
-            topics: vec![TxnCommitTopic {
-                name: TOPIC.to_owned(),
-                partitions,
-            }],
-            ..TxnOffsetCommitRequest::default()
-        };
+        let (metadata, is_varied) = (offset_metadata(id), self.client.is_varied);
+        let offset = message!(TxnCommitPartition, committed_offset: id.number.into(),
+            committed_leader_epoch: if is_varied { 1 } else { -1 },
+            committed_metadata: Some(metadata.clone()));
+        let topics = vec![message!(TxnCommitTopic, name: TOPIC.into(), partitions: vec![offset])];
+        let name = self.client.name.clone();
+        let request = message!(TxnOffsetCommitRequest, transactional_id: name.clone(),
+            group_id: name, producer_id: epoch.id, producer_epoch: epoch.epoch, topics);
         // Not repeated: the protocol lets a late attempt join the next transaction of the epoch.
         let answer: TxnOffsetCommitResponse = self.ask_once(None, &request).await?;
         (answer.topics[0].partitions[0].error_code == 0).then(|| {
@@ -348,14 +405,25 @@ impl TransactionalProducer {
         place: Option<&TopicPartition>,
         request: &R,
     ) -> Option<R::Response> {
+        let began = self.recorder.now();
         while !(self.is_done)() {
             let answer = self.ask_once(place, request).await;
             match answer.as_ref().map_or(Some(NetworkException), |response| {
                 error(response.error_code())
             }) {
-                None => return answer,
+                None => {
+                    if [INIT_PRODUCER_ID, END_TXN].contains(&R::KEY) {
+                        self.fencing.since = Some(began);
+                    }
+                    return answer;
+                }
                 Some(code) if is_transient(code) => {}
-                Some(_) => return None,
+                Some(_) if self.may_be_fenced() => return None,
+                Some(code) => {
+                    self.recorder
+                        .fail(Checker::Transactions, &format!("{request:?} got {code:?}"));
+                    return None;
+                }
             }
             match place {
                 Some(place) => self.client.forget_leader(place),
@@ -364,6 +432,15 @@ impl TransactionalProducer {
             self.client.clock.sleep(RETRY_PAUSE).await;
         }
         None
+    }
+
+    fn may_be_fenced(&self) -> bool {
+        // The coordinator's clock may be fast.
+        let timeout = Duration::from_millis(TIMEOUT_MS.into()) / self.speedup * 3 / 4;
+        let is_late = |since: Duration| self.recorder.now() - since > timeout;
+        !self.client.is_varied
+            || self.fencing.unknown_inits > 0
+            || self.fencing.since.is_none_or(is_late)
     }
 
     async fn ask_once<R: Request>(
@@ -376,11 +453,14 @@ impl TransactionalProducer {
             None => self.find_coordinator(key_type(R::KEY)).await?,
         };
         // As real clients do. So the broker has accepted a connection before `EndTxn` is sent.
-        if !self.client.is_connected(&address) {
-            let hello = ApiVersionsRequest::default();
-            let _: ApiVersionsResponse = self.client.call(&address, &hello).await.ok()?;
-        }
-        self.client.call(&address, request).await.ok()
+        self.client.open(&address).await?;
+        let response = self.client.call(&address, request).await.ok();
+        let code = response
+            .as_ref()
+            .map(|response| error(response.error_code()));
+        let is_executed = matches!(code, Some(None | Some(ConcurrentTransactions)));
+        self.fencing.unknown_inits += u32::from(R::KEY == INIT_PRODUCER_ID && !is_executed);
+        response
     }
 
     async fn find_coordinator(&mut self, key_type: usize) -> Option<String> {

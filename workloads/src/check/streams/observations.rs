@@ -26,11 +26,21 @@ pub(super) fn check(history: &StreamHistory, partition: &FinalPartition) -> Opti
         .iter()
         .filter(|seen| seen.place == *place)
     {
+        // Even a deposed leader must not deny an offset that any broker has reported.
+        let denies_known = match seen.fact {
+            Fact::OutOfRange(offset) => {
+                let mut all = brokers.values().flatten();
+                all.any(|(at, any)| {
+                    *at <= seen.time.start && (partition.start..=any.end).contains(&offset)
+                })
+            }
+            _ => false,
+        };
         let reports = brokers
             .entry(&seen.broker)
             .or_insert_with(|| vec![Default::default()]);
         let (_, known) = *reports.iter().rfind(|(at, _)| *at <= seen.time.start)?;
-        if !model.allows(&seen.fact, known) {
+        if denies_known || !model.allows(&seen.fact, known) {
             let offsets = partition.start..partition.end;
             let text = format!("wrong_answers: {seen:?} after {known:?}; at the end: {offsets:?}");
             let checker = Some(match &*place.topic {
@@ -95,6 +105,7 @@ impl<'a> Model<'a> {
         let at = |offset: i64| self.records(offset..offset + 1).first();
         let next = |offset| self.records(offset..log.end).first();
         match *fact {
+            Fact::OutOfRange(_) => true,
             Fact::Written(end) => end <= log.end,
             Fact::Start(start) => (known.start..=log.start).contains(&start),
             // A leader has all records of earlier epochs.

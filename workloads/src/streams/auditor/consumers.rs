@@ -91,7 +91,7 @@ impl Auditor {
             member_id: id.into(), member_epoch: member.epoch);
         if member.epoch == 0 {
             (request.rebalance_timeout_ms, request.topic_partitions) = (60_000, Some(Vec::new()));
-            request.rack_id = Some(format!("rack {id}"));
+            request.rack_id = Some(format!("rack {id} of {}", group.name));
             request.server_assignor = self
                 .pick(&[None, Some("range"), Some("uniform")])
                 .map(String::from);
@@ -108,6 +108,10 @@ impl Auditor {
         }
         member.reported.clone_from(&member.assigned);
         let response = self.ask(&group.address, &request).await?;
+        if let Some(rack) = &request.rack_id {
+            self.recorder
+                .require_durable(self.checker, &request, rack.as_bytes());
+        }
         self.same(
             "the member epoch",
             response.member_epoch,
@@ -160,7 +164,7 @@ impl Auditor {
             (
                 id,
                 member.epoch,
-                Some(format!("rack {id}")),
+                Some(format!("rack {id} of {name}")),
                 member.assigned.clone(),
             )
         });

@@ -47,7 +47,7 @@ impl Auditor {
             let time = self.draw_time(place);
             request
                 .topics
-                .extend(list_offsets(place, self.pick(&[-1, -2, -3, time, time])).topics);
+                .extend(list_offsets(place, self.pick(&[-1, -2, -3, -4, time, time])).topics);
         }
         let observe = self.recorder.observer(&address);
         let response = self.ask(&address, &request).await?;
@@ -63,6 +63,8 @@ impl Auditor {
                 -1 if is_committed => observe(place, Fact::Stable(offset, None)),
                 -1 => observe(place, Fact::End(offset, -1)),
                 -2 => observe(place, Fact::Start(offset)),
+                // The first local record is anywhere between the start and the end.
+                -4 => observe(place, Fact::Older(Some(offset), i64::MAX)),
                 // The record may be in an open transaction, or may just have been removed.
                 _ if offset < 0 && (wanted == -3 || place.topic == transactional::TOPIC) => {}
                 _ if offset < 0 => observe(place, Fact::Older(None, wanted)),
@@ -102,6 +104,7 @@ impl Auditor {
         if offset == 0 {
             return self.fetch().await;
         }
+        let offset = self.pick(&[0, 1, offset, offset, offset]);
         let (address, _) = self.client.leader(&place).await?;
         let trimmed = self.recorder.edit().trimmed;
         self.recorder.edit().trimmed = trimmed.max(offset);
@@ -118,10 +121,11 @@ impl Auditor {
             .filter(|deleted| deleted.error_code == 0)?;
         observe(&place, Fact::Start(deleted.low_watermark));
         self.recorder.sometimes("a client deleted records");
+        let trimmed = self.recorder.edit().trimmed;
         self.same(
             "DeleteRecords",
             deleted.low_watermark,
-            deleted.low_watermark.max(offset),
+            deleted.low_watermark.clamp(offset, trimmed),
         )
     }
 
@@ -232,16 +236,7 @@ impl Auditor {
 
     /// An offset up to the last known end. Half of them are near it.
     pub(super) fn draw_offset(&mut self, place: &TopicPartition) -> i64 {
-        let history = self.recorder.edit();
-        let end = history
-            .observations
-            .iter()
-            .rev()
-            .find_map(|seen| match seen.fact {
-                Fact::End(end, _) | Fact::Written(end) if seen.place == *place => Some(end),
-                _ => None,
-            });
-        let end = end.unwrap_or(0).max(0);
+        let end = self.recorder.last_end(place);
         let first = if self.rng.random() {
             0
         } else {

@@ -13,7 +13,7 @@ use api_types::params::API_KEY;
 use api_types::quotas::QuotaRequest;
 use base::config::TokenText;
 use bytes::Bytes;
-use kafka::apis::FETCH;
+use kafka::apis::{FETCH, LIST_OFFSETS, OFFSET_FETCH};
 use kafka::wire::Wire;
 use rand::Rng;
 use std::num::NonZeroU64;
@@ -57,6 +57,9 @@ impl Auditor {
                 transaction_timeout_ms
             )
         };
+        let mut stale = list_offsets(&place, -1);
+        stale.topics[0].partitions[0].current_leader_epoch = 0;
+        self.client.require(LIST_OFFSETS, 4..=i16::MAX);
         self.client.require(FETCH, 9..=i16::MAX);
         some_of! { self.expect(address), 0.2;
             ProduceRequest { acks: 2, ..with_bits(0) } => InvalidRequiredAcks,
@@ -75,6 +78,7 @@ impl Auditor {
             fetch(target, 0, 1 << 30) => UnknownLeaderEpoch,
             FetchRequest { session_id: 1, ..fetch(target, 0, epoch) } => FetchSessionIdNotFound,
             list_offsets(&place, -9) => InvalidRequest,
+            stale => FencedLeaderEpoch,
             end_of_epoch(&place, 0, 0) => FencedLeaderEpoch,
             create_topic("no name", (1, 1), vec![]) => InvalidTopic,
             create_topic(GUARDED, (0, 1), vec![]) => InvalidPartitions,
@@ -95,6 +99,7 @@ impl Auditor {
             CreateAclsRequest { creations: vec![message!(NewAcl)] } => SecurityDisabled,
             DeleteAclsRequest { filters: vec![message!(DescribeAclsRequest)] } => SecurityDisabled,
             delete_records(&TopicPartition::new(REPLICATED, 0), 1 << 40) => OffsetOutOfRange,
+            delete_records(&TopicPartition::new(REPLICATED, 0), -2) => OffsetOutOfRange,
         }
         Some(())
     }
@@ -102,7 +107,9 @@ impl Auditor {
     /// Creates an API key with drawn permissions, uses it, and revokes it.
     pub(super) async fn use_limited_key(&mut self) -> Option<()> {
         let (locator, address) = (Arc::clone(&self.client.locator), &self.client.next_broker());
-        locator().options.api_key.and(self.draw_places(1))?;
+        let place = locator().options.api_key.and(self.draw_places(1))?.pop()?;
+        self.client.leader(&place).await?;
+        let existing = (&place, self.client.topic_id(&place));
         let roles = ["", "read", "operate", "write"];
         let roles = [
             self.pick(&roles),
@@ -129,7 +136,10 @@ impl Auditor {
         });
         let mut other = Client::new(&self.env, request.user, limited, self.client.timeout);
         std::mem::swap(&mut self.client, &mut other);
-        let used = self.try_permissions(address, roles).await;
+        let mut used = self.try_permissions(address, roles).await;
+        if used.is_some() {
+            used = self.try_existing(address, roles, existing).await;
+        }
         std::mem::swap(&mut self.client, &mut other);
         used?;
         self.http(
@@ -199,23 +209,66 @@ impl Auditor {
         request
             .topics
             .extend(fetch((&TopicPartition::new("secret", 0), TopicId::NONE), 0, -1).topics);
-        let got = self
-            .client
-            .call(address, &request)
-            .await
-            .ok()?
-            .responses
-            .pop()?;
-        self.same(
-            "a forbidden topic",
-            error(got.error_code()),
-            Some(TopicAuthorizationFailed),
-        );
+        let response = self.client.call(address, &request).await.ok()?;
+        let code = response.responses.last()?.error_code();
+        self.same_code(&request, code, Some(TopicAuthorizationFailed))?;
         let topics = vec![commit_topic(readable, message!(CommitPartition))];
         let request = message!(OffsetCommitRequest, group_id: "secret".into(), topics);
         self.expect(address, &request, GroupAuthorizationFailed)
             .await?;
         self.compare_lists(address).await
+    }
+
+    /// Uses an existing topic, in any version and so also by its id. The key may at most read it.
+    async fn try_existing(
+        &mut self,
+        address: &str,
+        roles: [&str; 3],
+        target: Target<'_>,
+    ) -> Option<()> {
+        // The permission for the first topic of a request must not count for the second one.
+        let mut both = produce(
+            (&TopicPartition::new(GUARDED, 0), TopicId::NONE),
+            Bytes::new(),
+        );
+        both.topic_data
+            .extend(produce(target, Bytes::new()).topic_data);
+        let response = self.client.call(address, &both).await.ok()?;
+        let code = response.responses.last()?.error_code();
+        self.same_code(&both, code, Some(TopicAuthorizationFailed))?;
+        if roles[0] == "read" {
+            let create = message!(MetadataRequest, topics: metadata(&[GUARDED]).topics);
+            let code = self.client.call(address, &create).await.ok()?.error_code();
+            self.same("a reader has created a topic", code == 0, false)?;
+        }
+        self.client.vary(&mut *self.rng);
+        self.expect(
+            address,
+            &produce(target, Bytes::new()),
+            TopicAuthorizationFailed,
+        )
+        .await?;
+        let (name, partitions) = (target.0.topic.clone(), vec![message!(TxnCommitPartition)]);
+        let stage = message!(TxnOffsetCommitRequest, transactional_id: GUARDED.into(),
+            group_id: "secret".into(), topics: vec![message!(TxnCommitTopic, name, partitions)]);
+        if target.0.topic == REPLICATED {
+            let code = match roles[2] {
+                "operate" => GroupAuthorizationFailed,
+                _ => TransactionalIdAuthorizationFailed,
+            };
+            return self.expect(address, &stage, code).await.map(drop);
+        }
+        let first = match roles[1] {
+            "" => GroupAuthorizationFailed,
+            _ => TopicAuthorizationFailed,
+        };
+        self.client.require(OFFSET_FETCH, 2..=i16::MAX);
+        some_of! { self.expect(address), 0.7;
+            stage => TopicAuthorizationFailed,
+            fetch(target, 0, -1) => TopicAuthorizationFailed,
+            fetch_offsets(GUARDED, &[target]) => first,
+        }
+        Some(())
     }
 
     /// Lists show only what the key may read.

@@ -120,12 +120,7 @@ impl Member {
     /// Sends a heartbeat. None without an answer.
     async fn beat(&mut self, coordinator: &str, is_classic: bool) -> Option<Result<(), ErrorCode>> {
         let code = if is_classic {
-            let request = HeartbeatRequest {
-                group_id: self.group.clone(),
-                generation_id: self.generation,
-                member_id: self.id.clone(),
-                group_instance_id: self.instance_id.clone(),
-            };
+            let request = self.classic_heartbeat();
             let answer: HeartbeatResponse =
                 self.fetcher.client.call(coordinator, &request).await.ok()?;
             answer.error_code
