@@ -1,7 +1,7 @@
 //! Requests over the etcd API.
 
 use super::Host;
-use super::grpc::{Call, Error, INVALID_ARGUMENT, PERMISSION_DENIED};
+use super::grpc::{Call, Error, INVALID_ARGUMENT, NEVER_TRANSIENT, PERMISSION_DENIED};
 use crate::keys::history::{Api, Lease, Operation, Outcome, Rejection, Reply, Request, Role};
 use etcd::messages::{self as pb, OperationResult};
 use std::sync::Arc;
@@ -209,7 +209,7 @@ fn failed(role: Role, error: &Error) -> Outcome {
         "mvcc: required revision is a future revision" => Rejection::FutureRevision,
         "requested lease not found" => Rejection::LeaseNotFound,
         "lease already exists" => Rejection::LeaseExists,
-        _ if code == INVALID_ARGUMENT => Rejection::Invalid,
+        _ if code == INVALID_ARGUMENT || NEVER_TRANSIENT.contains(&code) => Rejection::Invalid,
         _ if code == PERMISSION_DENIED && role != Role::Admin => Rejection::Forbidden,
         _ => return Outcome::Unknown,
     })

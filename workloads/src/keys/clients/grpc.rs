@@ -21,6 +21,8 @@ pub(super) const WINDOW_BYTES: u32 = 1 << 20;
 pub(super) const INVALID_ARGUMENT: u32 = 3;
 pub(super) const PERMISSION_DENIED: u32 = 7;
 pub(super) const UNIMPLEMENTED: u32 = 12;
+/// `NotFound`, `OutOfRange`, `Unimplemented` and `Internal`: no fault explains them.
+pub(super) const NEVER_TRANSIENT: [u32; 4] = [5, 11, UNIMPLEMENTED, 13];
 const UNAVAILABLE: u32 = 14;
 
 /// A connection, which carries any number of calls.
