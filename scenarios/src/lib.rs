@@ -295,6 +295,9 @@ pub struct Workload {
     /// predictions of `cluster what-if`. Needs workers and `streams`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub what_if: bool,
+    /// In place of a cluster, one proxy gets generated tables and calls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_alone: bool,
     /// Whether Kafka clients write and read topics in every run. Other scenarios without workers
     /// have them in a share of the runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -445,6 +448,9 @@ impl Scenario {
         let has_nodes = self.workload.streams && self.cluster.workers.low >= 1.0;
         if self.workload.what_if && !(is_bare && has_nodes) {
             return Err("what_if needs workers and streams, and draws its own steps and services");
+        }
+        if self.workload.proxy_alone && !is_bare {
+            return Err("proxy_alone draws its own steps and services");
         }
         if !self.has_operator_script() {
             return Ok(());

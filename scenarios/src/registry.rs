@@ -161,6 +161,7 @@ const FILES: &[(&str, &str)] = files![
     "short-workers",
     "short-what-if",
     "short-callers",
+    "short-proxy",
     "short-streams",
     "short-backups",
     "short-sites",
@@ -259,7 +260,7 @@ mod tests {
     fn every_scenario_is_complete() {
         for scenario in super::all() {
             assert!(
-                !scenario.expect.is_empty(),
+                !scenario.expect.is_empty() || scenario.workload.proxy_alone,
                 "{} has no expectations",
                 scenario.name
             );

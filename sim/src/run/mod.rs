@@ -66,7 +66,11 @@ pub fn run_monitored(plan: Plan, keep: Option<Level>, monitor: Option<Monitor>) 
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_allow_system_thread(true);
     // Only a hang of the simulator itself reaches this.
-    runtime.set_time_limit(plan.duration + 5 * RECOVERY_MAX);
+    runtime.set_time_limit(if plan.scenario.workload.proxy_alone {
+        crate::traffic::alone::DURATION_MAX
+    } else {
+        plan.duration + 5 * RECOVERY_MAX
+    });
     let recorder = Recorder::new(keep, virtual_now);
     if let Ok(mut watched) = RECORDER.lock() {
         *watched = Some(recorder.clone());
@@ -122,8 +126,14 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     if !scenario.procedure.is_empty() {
         return crate::procedure::simulate(&plan, world, recorder).await;
     }
-    let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     let mut report = Report::of(&plan);
+    if scenario.workload.proxy_alone {
+        crate::traffic::alone::simulate(&world, &recorder, &mut report).await;
+        world.network.shutdown();
+        finish_report(&mut report, &recorder);
+        return report;
+    }
+    let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     if let Some(trial) = &plan.trial {
         crate::rehearse::simulate(&cluster, trial, &mut report).await;
     } else if let Err(failure) = setup::form(&cluster).await {

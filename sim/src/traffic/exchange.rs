@@ -27,6 +27,8 @@ pub(crate) struct Order {
     pub(crate) shape: Shape,
     /// How long the task works on it.
     pub(crate) delay: Duration,
+    /// The silence within the body of the request, and within that of the response.
+    pub(crate) pauses: [Duration; 2],
     pub(crate) needs_upstreams: bool,
     /// The request that the task sends before it responds.
     pub(crate) next: Option<Arc<Order>>,
@@ -65,10 +67,15 @@ impl Order {
         matches!(self.to.entrance, Entrance::Route | Entrance::Http2)
     }
 
+    pub(super) fn has_bad_path(&self) -> bool {
+        self.to.prefix.contains("%2e")
+    }
+
     pub(super) fn framing(&self, broken: Shape) -> Framing {
         Framing {
             is_chunked: self.is_chunked,
             breaks_off: self.shape == broken,
+            pause: self.pauses[usize::from(broken == Shape::BrokenResponse)],
         }
     }
 
@@ -76,7 +83,13 @@ impl Order {
         let prefix = self.to.prefix.trim_end_matches('/');
         let mut head = Head::new(self.method, format!("{prefix}/a%20b?id={id}"));
         head.add("host", &self.to.host);
-        head.add("x-forwarded-for", "forged");
+        let claims = [
+            "x-forwarded-for",
+            "x-forwarded-proto",
+            "x_forwarded_for",
+            "x-real-ip",
+        ];
+        head.add(claims[id as usize % claims.len()], "forged");
         head.add("proxy-authorization", "private");
         self.with_common_headers(id, head)
     }
@@ -96,13 +109,13 @@ impl Order {
     }
 
     /// Whether a task has got the head that was sent, with the changes that a route must make.
-    pub(super) fn check_head(&self, id: u64, found: &Head) -> io::Result<()> {
+    pub(super) fn check_head(&self, id: u64, client: &str, found: &Head) -> io::Result<()> {
         let mut expected = self.request(id);
         if self.is_routed() {
             expected
                 .headers
                 .retain(|_, value| !["forged", "private"].contains(&&**value));
-            expected.add("x-forwarded-for", super::caller::HOST);
+            expected.add("x-forwarded-for", client);
             expected.add("x-forwarded-host", &self.to.host);
             expected.add("x-forwarded-proto", "http");
         }
@@ -151,11 +164,11 @@ impl Traffic {
     }
 }
 
-async fn exchange(link: &mut Link, id: u64, order: &Order) -> io::Result<Response> {
+pub(super) async fn exchange(link: &mut Link, id: u64, order: &Order) -> io::Result<Response> {
     let (request, sent) = (order.request(id), payload(id, order.request_bytes));
     let framing = order.framing(Shape::BrokenRequest);
     let (head, body) = match link {
-        Link::Http2(sender) => http2::call(sender, request, sent, framing.breaks_off).await?,
+        Link::Http2(sender) => http2::call(sender, request, sent, framing).await?,
         Link::Http1(connection) => {
             connection.write(&request, &sent, framing).await?;
             if order.shape == Shape::HalfClose {
@@ -172,6 +185,7 @@ async fn exchange(link: &mut Link, id: u64, order: &Order) -> io::Result<Respons
     let status = head.words[1].parse().unwrap_or(0);
     let is_right = match head.get("x-id") {
         Some(of) => of == id.to_string() && body == payload(!id, order.response_bytes),
+        None if order.has_bad_path() => status == 400,
         None => order.is_routed() && [404, 408, 429, 502, 503, 504].contains(&status),
     };
     if !is_right {

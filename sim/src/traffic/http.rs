@@ -4,6 +4,7 @@ use futures::FutureExt;
 use rt::{Net, Stream};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const BUFFER_BYTES: usize = 512;
@@ -41,6 +42,8 @@ pub(super) struct Framing {
     pub(super) is_chunked: bool,
     /// The sender fails in the middle of it.
     pub(super) breaks_off: bool,
+    /// The sender is silent for this long in the middle of it.
+    pub(super) pause: Duration,
 }
 
 /// Its errors have the kind `InvalidData` if bytes arrive that nobody has sent.
@@ -98,6 +101,12 @@ impl Connection {
                 .write_all(&bytes[..bytes.len() - body.len() / 2 - 8])
                 .await?;
             return Err(ErrorKind::ConnectionAborted.into());
+        }
+        if !framing.pause.is_zero() && !body.is_empty() {
+            let rest = bytes.split_off(bytes.len() - body.len() / 2);
+            self.0.write_all(&bytes).await?;
+            madsim::time::sleep(framing.pause).await;
+            bytes = rest;
         }
         self.0.write_all(&bytes).await
     }

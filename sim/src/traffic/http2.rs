@@ -1,6 +1,6 @@
 //! The messages of [`super::http`] over HTTP/2. Each body ends with trailers, as in gRPC.
 
-use super::http::{Head, invalid};
+use super::http::{Framing, Head, invalid};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
@@ -22,7 +22,7 @@ pub(super) async fn call(
     sender: &SendRequest<Bytes>,
     mut head: Head,
     body: Bytes,
-    breaks_off: bool,
+    framing: Framing,
 ) -> io::Result<(Head, Vec<u8>)> {
     let host = head.headers.remove("host").unwrap_or_default();
     let [method, path] = &head.words;
@@ -35,7 +35,7 @@ pub(super) async fn call(
     let request = request.body(()).map_err(Error::other)?;
     let mut sender = sender.clone().ready().await.map_err(Error::other)?;
     let (response, stream) = sender.send_request(request, false).map_err(Error::other)?;
-    write_body(stream, body, breaks_off).await?;
+    write_body(stream, body, framing).await?;
     let (parts, stream) = response.await.map_err(Error::other)?.into_parts();
     let head = with_headers(Head::new("", parts.status.as_u16()), &parts.headers);
     // The proxy's own responses have no trailers.
@@ -50,7 +50,7 @@ pub(super) fn head_of(request: &Request<RecvStream>) -> Head {
     let uri = request.uri();
     let path = uri.path_and_query().map_or("", |path| path.as_str());
     let mut head = Head::new(request.method().as_str(), path);
-    head.add("host", uri.host().unwrap_or_default());
+    head.add("host", uri.authority().map_or("", |host| host.as_str()));
     with_headers(head, request.headers())
 }
 
@@ -58,14 +58,14 @@ pub(super) async fn respond(
     mut sender: SendResponse<Bytes>,
     head: Head,
     body: Bytes,
-    breaks_off: bool,
+    framing: Framing,
 ) -> io::Result<()> {
     let mut response = Response::builder().status(&*head.words[1]);
     for (name, value) in &head.headers {
         response = response.header(name, value);
     }
     let stream = sender.send_response(response.body(()).map_err(Error::other)?, false);
-    write_body(stream.map_err(Error::other)?, body, breaks_off).await
+    write_body(stream.map_err(Error::other)?, body, framing).await
 }
 
 pub(super) async fn read_body(mut stream: RecvStream) -> io::Result<Vec<u8>> {
@@ -86,14 +86,17 @@ pub(super) async fn read_body(mut stream: RecvStream) -> io::Result<Vec<u8>> {
 async fn write_body(
     mut stream: SendStream<Bytes>,
     body: Bytes,
-    breaks_off: bool,
+    framing: Framing,
 ) -> io::Result<()> {
     stream.send_data(body, false).map_err(Error::other)?;
-    if breaks_off {
+    if framing.breaks_off {
         // An immediate reset would discard the head, too.
         madsim::time::sleep(std::time::Duration::from_millis(30)).await;
         stream.send_reset(h2::Reason::CANCEL);
         return Err(ErrorKind::ConnectionAborted.into());
+    }
+    if !framing.pause.is_zero() {
+        madsim::time::sleep(framing.pause).await;
     }
     let mut trailers = HeaderMap::new();
     trailers.insert(TRAILER, HeaderValue::from_static("0"));

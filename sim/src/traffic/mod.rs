@@ -8,8 +8,9 @@
 //! Reading order: `exchange`, one request, over `http` or `http2`; `caller` and `pool`, who send
 //! them; `programs`, what runs on a machine beside its worker, with `task`, `proxy_process` and
 //! `bridge`; [`authority`] and [`networks`], which check the tables of proxies; [`bugs`]. This file
-//! has what they share, the steps of scenarios, and the checks.
+//! has what they share, the steps of scenarios, and the checks. `alone` needs no cluster.
 
+pub(crate) mod alone;
 pub mod authority;
 mod bridge;
 pub mod bugs;

@@ -209,7 +209,7 @@ impl Server {
                     sender,
                     head,
                     body,
-                    arrival.order.shape == Shape::BrokenResponse,
+                    arrival.order.framing(Shape::BrokenResponse),
                 )
                 .await
             });
@@ -230,7 +230,7 @@ impl Server {
             .get_mut(&id)
             .ok_or_else(|| invalid(&head.words[1]))?;
         processes.push(program.process);
-        order.check_head(id, head)?;
+        order.check_head(id, super::caller::HOST, head)?;
         let (to, here) = (&order.to, (own.spec.name.clone(), port));
         // Other workers may not know yet that a later attempt has begun.
         let is_starting = program.attempt == 1

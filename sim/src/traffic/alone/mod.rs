@@ -1,0 +1,193 @@
+//! One production proxy without a cluster. Idle time costs nothing here, so calls reach timeouts of
+//! minutes and hours. The network has no latency, so the model can demand a reason for each error.
+//!
+//! A round edits the table, sends a few calls at once, disturbs them, and judges them. Reading
+//! order: `setup`, the tables and calls; `wire`, the network and the tasks; `check`, the rules.
+
+mod check;
+mod setup;
+mod wire;
+
+use super::exchange::{Link, Response, Shape, exchange};
+use super::http::{Connection, Framing, Head};
+use super::{http2, lock};
+use crate::cluster::operator::NoJournal;
+use crate::env::world::SimWorld;
+use crate::run::report::Report;
+use crate::trace::{Level, Recorder};
+use futures::future::{join, join_all};
+use madsim::time::{sleep, timeout};
+use proxy::{Limits, Named, Proxy};
+use rand::Rng;
+use rt::{Net, Stream};
+use scenarios::failure;
+use setup::{Call, Setup, one_of};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use wire::Wire;
+use workloads::stacks::Entrance;
+
+const EPISODES: u32 = 10;
+const ROUNDS: u32 = 10;
+/// Longer than all pauses of a call.
+const CALL_MAX: Duration = Duration::from_secs(20_000);
+pub(crate) const DURATION_MAX: Duration = CALL_MAX.saturating_mul(EPISODES * ROUNDS);
+/// The proxy keeps the idle connections of HTTP clients for 30 s.
+const KEEP_ALIVE: Duration = ms(25_000);
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+pub(crate) async fn simulate(world: &SimWorld, recorder: &Recorder, report: &mut Report) {
+    let mut stream = world.stream("proxy alone");
+    let rng = &mut *stream;
+    for _ in 0..EPISODES {
+        let wire = Wire::new(Setup::draw(rng), recorder.clone());
+        let mut env = world.env("proxy", NoJournal);
+        env.net = Net::new(wire.clone());
+        let tasks = env.tasks();
+        let proxy = Proxy::new(&env, &tasks, "proxy".to_owned(), Limits::default());
+        let episode = Episode {
+            wire,
+            proxy,
+            idle: Mutex::default(),
+        };
+        episode.run(rng).await;
+        if timeout(ms(1_000), tasks.finish()).await.is_err() {
+            recorder.fail("connection_left_behind: the proxy does not finish draining");
+        }
+        let setup = episode.wire.setup().clone();
+        for counts in episode.proxy.counts() {
+            if !setup.explains(&counts) {
+                recorder.fail(failure!("counts_differ: {counts:?}"));
+            }
+        }
+        report.calls += setup.calls.len() as u64;
+        tasks.stop().await;
+    }
+}
+
+/// The life of one proxy.
+struct Episode {
+    wire: Wire,
+    proxy: Proxy,
+    /// Connections to routes with their last use, by client and by whether they speak HTTP/2.
+    idle: Mutex<BTreeMap<(&'static str, bool), (Link, Duration)>>,
+}
+
+impl Episode {
+    async fn run(&self, rng: &mut impl Rng) {
+        let (wire, recorder) = (&self.wire, &self.wire.recorder);
+        let (tables, followed) = watch::channel(Arc::default());
+        drop(madsim::task::spawn(self.proxy.clone().run(followed)));
+        let mut tables = Some(tables);
+        for round in 1..=ROUNDS {
+            let publish = |to: &watch::Sender<_>| drop(to.send_replace(wire.setup().table()));
+            wire.setup().edit(recorder.now(), rng);
+            tables.iter().for_each(publish);
+            sleep(ms(10)).await;
+            let ids = wire.setup().draw_calls(recorder.now(), rng);
+            let disturb = async {
+                sleep(ms(10 + 20 * rng.random_range(0..10))).await;
+                wire.setup().disturb(recorder.now(), rng);
+                wire.disturbed.notify_waiters();
+                tables.iter().for_each(publish);
+                sleep(ms(200)).await;
+                // The last calls must survive a drain.
+                tables.take_if(|_| round == ROUNDS);
+            };
+            join(join_all(ids.clone().map(|id| self.call(id))), disturb).await;
+            if wire.setup().calls[ids.clone()]
+                .iter()
+                .any(|call| call.status().is_none())
+            {
+                // A connection whose only stream was reset may hold the probe of a breaker.
+                lock(&self.idle).retain(|(_, is_http2), _| !is_http2);
+            }
+            let rest = wire.setup().rest(ids.clone());
+            sleep(rest).await;
+            wire.setup().judge(ids, recorder);
+            if wire.setup().fault.take().is_some() {
+                recorder.count_fault();
+            }
+            sleep(ms(one_of(&[1, 1, 1, 700, 6_100, 21_000], rng))).await;
+        }
+        lock(&self.idle).clear();
+        sleep(ms(10)).await;
+    }
+
+    async fn call(&self, id: usize) {
+        let (call, recorder) = (self.wire.setup().calls[id].clone(), &self.wire.recorder);
+        sleep(call.began.saturating_sub(recorder.now())).await;
+        let result = timeout(call.patience, Box::pin(self.send(id, &call))).await;
+        let result = result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
+        recorder.log(
+            call.client,
+            Level::Detail,
+            format!("call {id} to {:?}: {result:?}", call.to),
+        );
+        let response = self.wire.check_bytes(result);
+        let call = &mut self.wire.setup().calls[id];
+        (call.response, call.ended) = (response, recorder.now());
+    }
+
+    async fn send(&self, id: usize, call: &Call) -> io::Result<Response> {
+        let (order, recorder) = (&call.order, &self.wire.recorder);
+        let key = (call.client, order.to.entrance == Entrance::Http2);
+        let idle = order
+            .is_routed()
+            .then(|| lock(&self.idle).remove(&key))
+            .flatten();
+        let mut link = match idle.filter(|(_, used)| recorder.now() < *used + KEEP_ALIVE) {
+            Some((link, _)) => link,
+            None if key.1 => Link::Http2(http2::handshake(self.connect(call)?).await?),
+            None => Link::Http1(Connection::new(self.connect(call)?)),
+        };
+        if let Link::Http2(sender) = &link {
+            lock(&self.idle).insert(key, (Link::Http2(sender.clone()), recorder.now()));
+        }
+        let response = exchange(&mut link, id as u64, order).await?;
+        let Link::Http1(mut connection) = link else {
+            return Ok(response);
+        };
+        if response.status == 101 {
+            connection.half_close().await?;
+            let head = connection.read_head().await?;
+            connection.read_body(&head).await?;
+        } else if order.is_routed() && response.is_of_task {
+            lock(&self.idle).insert(key, (Link::Http1(connection), recorder.now()));
+        } else if !order.is_routed() && order.shape == Shape::Plain {
+            // The task closes its direction first, and the other one must still work.
+            connection.read_end().await?;
+            sleep(order.pauses[0].min(KEEP_ALIVE)).await;
+            connection
+                .write(&Head::new("BYE", "/"), b"", Framing::default())
+                .await?;
+            sleep(ms(2)).await;
+            if !self.wire.setup().calls[id].has_parted {
+                return Err(ErrorKind::BrokenPipe.into());
+            }
+        }
+        Ok(response)
+    }
+
+    fn connect(&self, call: &Call) -> io::Result<Stream> {
+        let (to, (near, far)) = (&call.order.to, wire::socket_pair());
+        if to.entrance == Entrance::Name {
+            let named = Named {
+                name: to.host.clone(),
+                stack: None,
+                port: to.port,
+            };
+            self.proxy
+                .adopt(named, call.client.parse().map_err(io::Error::other)?, far);
+        } else {
+            self.wire.deliver(to.port, call.client, far)?;
+        }
+        Ok(near)
+    }
+}
