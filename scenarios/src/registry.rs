@@ -164,6 +164,7 @@ const FILES: &[(&str, &str)] = files![
     "short-proxy",
     "short-streams",
     "short-backups",
+    "short-standby",
     "short-sites",
     "short-site-topics",
     "short-witness",

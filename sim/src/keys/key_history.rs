@@ -39,7 +39,7 @@ pub(super) async fn poll_nodes(cluster: Cluster) {
 }
 
 /// Reads new changes, first from the nodes with the newest revision.
-pub(super) async fn read_nodes(cluster: &Cluster) {
+pub(crate) async fn read_nodes(cluster: &Cluster) {
     let mut handles = Vec::from_iter(
         cluster
             .manager_names()
@@ -87,7 +87,7 @@ async fn read_new(cluster: &Cluster, handle: &Handle) -> Result<(), Error> {
 }
 
 /// All keys at one revision, without the leases.
-pub(super) async fn read_all(handle: &Handle, consistency: Consistency) -> Result<Snapshot, Error> {
+pub(crate) async fn read_all(handle: &Handle, consistency: Consistency) -> Result<Snapshot, Error> {
     let query = Get {
         key: UNBOUNDED,
         range_end: UNBOUNDED,

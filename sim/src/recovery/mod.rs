@@ -5,6 +5,7 @@
 //! with its usual model: it must have what was promised, and nothing that never existed.
 
 mod backups;
+mod claims;
 mod restore;
 mod standby;
 pub(crate) mod storage;
@@ -56,6 +57,10 @@ async fn start_cluster(source: &Cluster, name: &str) -> Result<Cluster, Failure>
         two_versions: false,
         generated: Generated::default(),
         planted_bug: None,
+        knobs: match name {
+            standby::NAME => standby::knobs(source),
+            _ => source.plan.knobs.clone(),
+        },
         ..Plan::clone(&source.plan)
     };
     let recorder = source.recorder.for_other_cluster();

@@ -113,6 +113,20 @@ impl ChangeLog {
         self.range(UNBOUNDED, UNBOUNDED, revision)
     }
 
+    /// How `kvs` differ from all keys at `revision`. None also if the log lacks that revision.
+    pub fn difference(&self, revision: i64, kvs: &[KeyValue]) -> Option<String> {
+        if revision > self.last() || self.has_gap(revision, revision) {
+            return None;
+        }
+        let mut expected = self.all(revision);
+        let found = kvs.iter().map(Some).chain([None]);
+        let pair = found
+            .map(|kv| [kv, expected.next()])
+            .find(|[a, b]| a != b)?;
+        let [found, wanted] = pair.map(|kv| kv.map(super::display::record));
+        Some(format!("{found:?} instead of {wanted:?}"))
+    }
+
     pub(super) fn keys_of(&self, lease: i64, revision: i64) -> Vec<Bytes> {
         let attached = self.all(revision).filter(|kv| kv.lease == lease);
         attached.map(|kv| kv.key.clone()).collect()

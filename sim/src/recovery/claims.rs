@@ -1,0 +1,248 @@
+//! A standby claims to have everything that is older than its lag. [`watch`] checks that under
+//! load, before later writes hide a mistake. [`Expected`] checks it when the primary is idle.
+
+use super::{manager, objects};
+use crate::cluster::Cluster;
+use crate::cluster::operator::{HOST, NoJournal};
+use crate::keys::key_history::{read_all, read_nodes};
+use crate::run::ending::eventually;
+use crate::run::endpoints;
+use api_types::Call;
+use api_types::operations::{ListGroups, ShowGroup};
+use api_types::params::GROUP;
+use base::error::Error;
+use base::types::Consistency;
+use client::Client;
+use cluster_types::site::{PEER_KEY_SECRET, SiteRole};
+use handle::Handle;
+use madsim::time::{sleep, timeout};
+use rt::TaskGroup;
+use scenarios::{Failure, failure};
+use state::ClusterState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A check is skipped if a site does not respond within this time.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the primary had committed at a time of the standby's clock.
+struct Sample {
+    time_ms: u64,
+    revision: i64,
+    state: Arc<ClusterState>,
+}
+
+/// Runs until it is aborted, which must precede the failover.
+pub(super) async fn watch(source: Cluster, standby: Cluster) {
+    let (mut samples, mut checked) = (Vec::new(), None);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        samples.extend(leader(&source).ok().map(|primary| Sample {
+            time_ms: wall_ms(&standby),
+            revision: primary.status().revision.0 as i64,
+            state: primary.cluster(),
+        }));
+        let applied = leader(&standby)
+            .ok()
+            .map(|handle| handle.status().applied_index);
+        if std::mem::replace(&mut checked, applied) != applied
+            && let Ok(Some(why)) =
+                timeout(CHECK_TIMEOUT, violation(&source, &standby, &samples)).await
+        {
+            return source
+                .recorder
+                .fail(failure!(SitesEqual, "sites_differ: the standby {why}"));
+        }
+    }
+}
+
+async fn violation(source: &Cluster, standby: &Cluster, samples: &[Sample]) -> Option<String> {
+    let own = current_state(standby).await.ok()?;
+    let synced_ms = own.site.as_ref()?.synced_ms?;
+    let keys = read_all(&leader(standby).ok()?, Consistency::Local)
+        .await
+        .ok()?;
+    // A second attempt to pair the sites withdraws the claim.
+    leader(standby).ok()?.site()?.synced_ms?;
+    read_nodes(source).await;
+    let revision = keys.revision;
+    if let Some(why) = source.key_history.lock().difference(revision, &keys.kvs) {
+        return Some(format!("has at revision {revision} {why}"));
+    }
+    let claimed = samples.iter().rfind(|sample| sample.time_ms < synced_ms)?;
+    source
+        .recorder
+        .sometimes("the lag of a standby was verified");
+    if revision < claimed.revision {
+        return Some(format!(
+            "has revision {revision}, but by its lag {}",
+            claimed.revision
+        ));
+    }
+    // An object may differ only if the primary has changed it since.
+    let (own, mut lacking) = (catalog(&own), catalog(&claimed.state));
+    lacking.retain(|object, _| !own.contains_key(object));
+    lacking.first_key_value()?;
+    let newest = catalog(&*current_state(source).await.ok()?);
+    lacking.retain(|object, version| newest.get(object) == Some(&*version));
+    Some(format!(
+        "lacks {}, which is older than its lag",
+        lacking.keys().next()?
+    ))
+}
+
+/// What sites share of each service and secret, with a version that never repeats on one site.
+fn catalog(state: &ClusterState) -> BTreeMap<String, String> {
+    let mut objects = BTreeMap::new();
+    for service in state
+        .fleet
+        .view
+        .services
+        .values()
+        .filter(|service| !service.removing)
+    {
+        let object = format!("service {}", serde_json::json!(*service.current.spec));
+        objects.insert(
+            object,
+            format!("{:?} {}", service.id, service.current.version),
+        );
+    }
+    for (name, secret) in state
+        .fleet
+        .secrets
+        .iter()
+        .filter(|(name, _)| *name != PEER_KEY_SECRET)
+    {
+        let object = format!("secret {name} {} of {:?}", secret.newest(), secret.stack);
+        objects.insert(object, serde_json::json!(secret.versions).to_string());
+    }
+    objects
+}
+
+/// The state of an idle primary. Leases still expire and rollouts end, so its objects are read
+/// before and after the standby catches up.
+pub(super) struct Expected {
+    with_topics: bool,
+    before: BTreeSet<String>,
+    after: BTreeSet<String>,
+    offsets: Offsets,
+}
+
+/// By group, topic and partition: the committed offset, and the end of the partition if known.
+type Offsets = BTreeMap<(String, String, u32), (i64, Option<i64>)>;
+
+impl Expected {
+    pub(super) async fn read(source: &Cluster) -> Result<Self, Failure> {
+        let with_topics = source.plan.streams;
+        Ok(Expected {
+            with_topics,
+            offsets: offsets(source, with_topics).await?,
+            before: shared_objects(source, with_topics).await?,
+            after: BTreeSet::new(),
+        })
+    }
+
+    pub(super) async fn read_again(&mut self, source: &Cluster) -> Result<(), Failure> {
+        self.after = shared_objects(source, self.with_topics).await?;
+        Ok(())
+    }
+
+    pub(super) async fn check_objects(&self, standby: &Cluster) -> Result<(), Failure> {
+        let found = eventually(async || shared_objects(standby, self.with_topics).await).await?;
+        let mut required = &self.before & &self.after;
+        if leader(standby)?
+            .site()
+            .is_some_and(|site| site.state.role == SiteRole::Primary)
+        {
+            // They can expire there now.
+            required.retain(|object| !object.starts_with("lease"));
+        }
+        let (lacks, has) = (&required - &found, &found - &(&self.before | &self.after));
+        if lacks.is_empty() && has.is_empty() {
+            return Ok(());
+        }
+        Err(failure!(
+            SitesEqual,
+            "sites_differ: the standby lacks {lacks:?}, and has {has:?}"
+        ))
+    }
+
+    pub(super) async fn check_offsets(&self, standby: &Cluster) -> Result<(), Failure> {
+        let found = offsets(standby, self.with_topics).await?;
+        for place in self.offsets.keys().chain(found.keys()) {
+            match (self.offsets.get(place).copied(), found.get(place).copied()) {
+                (Some((_, None)), _) => {}
+                // A standby stores no offset beyond its records.
+                (Some((wanted, Some(end))), Some((offset, _)))
+                    if (wanted.min(end)..=wanted).contains(&offset) => {}
+                both => {
+                    return Err(failure!(
+                        SitesEqual,
+                        "sites_differ: offset and end of {place:?} are {both:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn shared_objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String>, Failure> {
+    let state = current_state(cluster).await?;
+    let mut all = objects(cluster, with_topics).await?;
+    all.extend(catalog(&state).into_keys());
+    let leases = leader(cluster)?.leases(None).await;
+    let leases = leases.map_err(|error| failure!("reading the leases: {error}"))?;
+    for lease in leases.iter().filter(|lease| lease.ttl_ms > 0) {
+        all.insert(format!("lease {} of {} ms", lease.id.0, lease.ttl_ms));
+    }
+    Ok(all)
+}
+
+async fn offsets(cluster: &Cluster, with_topics: bool) -> Result<Offsets, Failure> {
+    if !with_topics {
+        return Ok(Offsets::new());
+    }
+    let (env, tasks) = (cluster.world.env(HOST, NoJournal), TaskGroup::default());
+    let (endpoints, options) = (
+        endpoints(&cluster.member_names()),
+        cluster.access.client_options(),
+    );
+    let read = read_offsets(&Client::with_options(&env, &tasks, endpoints, options)).await;
+    tasks.stop().await;
+    read.map_err(|error| failure!("reading the committed offsets: {error}"))
+}
+
+async fn read_offsets(client: &Client) -> Result<Offsets, Error> {
+    let mut offsets = Offsets::new();
+    let groups = client.call(Call::<ListGroups>::new()).await?.groups;
+    for group in groups.iter().filter(|group| !group.topics.is_empty()) {
+        let call = Call::<ShowGroup>::new().with(&GROUP, group.name.clone());
+        for row in client.call(call).await?.offsets {
+            let place = (group.name.clone(), row.topic, row.partition);
+            offsets.extend(row.offset.map(|offset| (place, (offset, row.end_offset))));
+        }
+    }
+    Ok(offsets)
+}
+
+/// Linearizable: a manager that has just started shows older states while it replays its log.
+pub(super) async fn current_state(cluster: &Cluster) -> Result<Arc<ClusterState>, Failure> {
+    let read = leader(cluster)?
+        .read_cluster(Consistency::Linearizable, None)
+        .await;
+    Ok(read
+        .map_err(|error| failure!("reading the state: {error}"))?
+        .0)
+}
+
+pub(super) fn wall_ms(standby: &Cluster) -> u64 {
+    rt::Clock::new(standby.world.clocks.of(&manager(standby))).wall_ms()
+}
+
+fn leader(cluster: &Cluster) -> Result<Handle, Failure> {
+    let leader = cluster.leader().and_then(|name| cluster.handle(&name));
+    Ok(leader.ok_or("there is no leader")?)
+}
