@@ -26,7 +26,8 @@ pub(crate) use checks::read_keys;
 use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
 use crate::planted::PlantedBug;
-use crate::procedure::script::{Script, WAIT_MAX};
+use crate::procedure::script::Script;
+use crate::run::ending::RECOVERY_MAX;
 use crate::run::finish_report;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
@@ -150,7 +151,7 @@ impl Run {
     async fn wait_for<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> Result<T, Failure> {
         self.poll(POLL_INTERVAL, find).await.ok_or_else(|| {
             let nodes = crate::oracle::checks::describe_disagreement(&self.cluster);
-            failure!("waited {WAIT_MAX:?} for {what}: {nodes}")
+            failure!("waited {RECOVERY_MAX:?} for {what}: {nodes}")
         })
     }
 

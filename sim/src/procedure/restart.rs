@@ -1,8 +1,9 @@
 //! Rolling restarts and upgrades while clients write (`docs/operate/install.md`).
 
 use super::load::Load;
-use super::{POLL_INTERVAL, Run, WAIT_MAX, checks};
+use super::{POLL_INTERVAL, Run, checks};
 use crate::cluster::levels::NEXT;
+use crate::run::ending::RECOVERY_MAX;
 use crate::trace::Level;
 use base::feature_level::MAX;
 use handle::Condition;
@@ -141,11 +142,11 @@ async fn install(run: &Run, name: &str, level: u32) -> Result<(), Failure> {
 async fn wait_until_spare(run: &Run, name: &str) -> Result<(), Failure> {
     let (line, end) = (
         format!("cluster restart --check {name}"),
-        run.now() + WAIT_MAX,
+        run.now() + RECOVERY_MAX,
     );
     while run.command(&line).await.exit != 0 {
         if run.now() > end {
-            return Err(failure!("`{line}` fails for {WAIT_MAX:?}"));
+            return Err(failure!("`{line}` fails for {RECOVERY_MAX:?}"));
         }
         run.pause(500..1_000).await;
     }

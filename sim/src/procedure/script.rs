@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, setup};
 use crate::env::world::SimWorld;
 use crate::nemesis::{CommandRun, Faults, Schedule};
 use crate::recovery::storage::MemoryStorage;
+use crate::run::ending::RECOVERY_MAX;
 use crate::run::plan::{Plan, PlannedStep};
 use crate::run::report::Report;
 use crate::run::set_limits;
@@ -23,9 +24,6 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use workloads::salt::Salted;
-
-/// Longest wait for something that must happen.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(40);
 
 /// One run of a script. A clone is the same run.
 #[derive(Clone)]
@@ -96,13 +94,13 @@ impl Script {
             .log("storm", Level::Story, format!("— {text}"));
     }
 
-    /// Calls `find` at each `interval` until it finds something, for at most [`WAIT_MAX`].
+    /// Calls `find` at each `interval` until it finds something, for at most [`RECOVERY_MAX`].
     pub(crate) async fn poll<T>(
         &self,
         interval: Duration,
         find: impl Fn() -> Option<T>,
     ) -> Option<T> {
-        let end = self.now() + WAIT_MAX;
+        let end = self.now() + RECOVERY_MAX;
         while self.now() < end {
             if let Some(found) = find() {
                 return Some(found);

@@ -1,9 +1,10 @@
 //! A third cluster that follows one of the two sites: its faults, its operator, and its checks.
 
 use super::checks::{self, Data};
-use super::{NAMES, Pair, WAIT_MAX};
+use super::{NAMES, Pair};
 use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
+use crate::run::ending::RECOVERY_MAX;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
 use crate::run::{finish_report, set_limits};
@@ -141,7 +142,10 @@ impl Chain {
         if pair.draw(0..4) == 0 && self.follow(pair, 1 - source).await.is_ok() {
             pair.recorder.sometimes("a follower changed its source");
         }
-        let (end, primary) = (pair.recorder.now() + WAIT_MAX, pair.pair_state().primary);
+        let (end, primary) = (
+            pair.recorder.now() + RECOVERY_MAX,
+            pair.pair_state().primary,
+        );
         let began_ms = pair.wall_ms();
         loop {
             pair.pause(400..500).await;

@@ -1,7 +1,8 @@
 //! What must hold for two sites.
 
+use super::Pair;
 use super::load::Write;
-use super::{NAMES, Pair, WAIT_MAX};
+use crate::run::ending::eventually;
 use base::types::Consistency;
 use bytes::Bytes;
 use cluster_types::site::{Failover, PEER_KEY_SECRET};
@@ -81,58 +82,23 @@ pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
 
 /// Without writes, the short leases expire, and both sites have the same data.
 pub(super) async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Data, Failure> {
-    let end = pair.recorder.now() + WAIT_MAX;
-    loop {
+    eventually(async || {
         pair.pause(400..500).await;
         let is_quiet = pair.pair_state().in_flight == 0;
-        let both = (
-            read(pair.leader(primary)).await,
-            read(pair.leader(1 - primary)).await,
-        );
-        let difference = match both {
-            (Some(a), Some(b)) if is_quiet => {
-                let differences = [
-                    (a.keys != b.keys, "the keys differ"),
-                    (a.leases != b.leases, "the leases differ"),
-                    (a.services != b.services, "the services differ"),
-                    (a.secrets != b.secrets, "the secrets differ"),
-                    (
-                        a.keys.iter().any(|kv| kv.lease != 0),
-                        "a lease does not expire",
-                    ),
-                ];
-                match differences.into_iter().find(|(differs, _)| *differs) {
-                    Some((_, what)) => what,
-                    None => return Ok(a),
-                }
-            }
-            _ => "a site cannot be read",
+        let both = read(pair.leader(primary))
+            .await
+            .zip(read(pair.leader(1 - primary)).await);
+        let difference = match both.filter(|_| is_quiet) {
+            None => "a site cannot be read",
+            Some((a, b)) if a.keys != b.keys => "the keys differ",
+            Some((a, b)) if a.leases != b.leases => "the leases differ",
+            Some((a, b)) if a != b => "the services or secrets differ",
+            Some((a, _)) if a.keys.iter().any(|kv| kv.lease != 0) => "a lease does not expire",
+            Some((a, _)) => return Ok(a),
         };
-        if pair.recorder.now() > end {
-            return Err(failure!(SitesEqual, "sites_differ: {difference}"));
-        }
-    }
-}
-
-/// No site ever shows a part of a transaction.
-pub(super) async fn watch_transactions(pair: Pair) {
-    for site in (0..2).cycle() {
-        pair.pause(20..100).await;
-        let Some(leader) = pair.leader(site) else {
-            continue;
-        };
-        match read_keys(&leader, "t/", "t0").await.as_deref() {
-            None | Some([]) => {}
-            Some([one, two]) if one.value == two.value => {}
-            Some(_) => {
-                let name = NAMES[site];
-                return pair.recorder.fail(failure!(
-                    SiteTransactions,
-                    "site_transaction_torn: t/1 and t/2 differ on {name}"
-                ));
-            }
-        }
-    }
+        Err(failure!(SitesEqual, "sites_differ: {difference}"))
+    })
+    .await
 }
 
 /// Checks the writes of an incident against the final state. `former` was the primary before it.

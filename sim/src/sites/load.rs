@@ -1,6 +1,5 @@
 //! The clients of a site. They never move to the other site: they write whenever theirs lets them.
 
-use super::resume::Grant;
 use super::{NAMES, Pair};
 use crate::cluster::operator::NoJournal;
 use base::error::Error;
@@ -113,15 +112,7 @@ async fn change_others(
     let (name, text) = (format!("n{}", pair.draw(0..3)), format!("{site}-{number}"));
     let (condition, timeout) = (PutCondition::None, Some(Duration::from_secs(1)));
     let command = match pair.draw(0..24) {
-        0 => {
-            let grant = Grant {
-                site,
-                id: client.grant_lease(600_000).await?.id,
-                acknowledged_ms: pair.wall_ms(),
-            };
-            pair.pair_state().grants.push(grant);
-            return Ok(());
-        }
+        0 => return client.grant_lease(600_000).await.map(drop),
         1 | 2 => {
             let lease = Some(
                 client

@@ -1,5 +1,6 @@
 //! A run with two clusters, a primary and its standby, which an operator controls with the
-//! production command line.
+//! production command line. It judges what needs clients on both sites: one primary, the printed
+//! loss, the export and the witness. [`crate::recovery`] judges the copy itself.
 //!
 //! Reading order: [`simulate`], here; `operator`; `incidents`; `load`, the clients; `checks`;
 //! `resume`; `witness`; `hooks`; `chain`, a third site; `seed`; `runbook`; `topics`; `bugs`,
@@ -20,7 +21,7 @@ mod witness;
 
 use crate::cluster::Cluster;
 use crate::env::world::SimWorld;
-use crate::procedure::script::{Script, WAIT_MAX};
+use crate::procedure::script::Script;
 use crate::run::finish_report;
 use crate::run::plan::Plan;
 use crate::run::report::Report;
@@ -82,7 +83,6 @@ struct PairState {
     in_flight: u32,
     /// Writes that were acknowledged since the last incident.
     acknowledged: Vec<load::Write>,
-    grants: Vec<resume::Grant>,
     topics: topics::History,
     /// Since when the link between the sites is cut.
     cut_at: Option<Duration>,
@@ -155,7 +155,6 @@ impl Pair {
         load::start(self, 1);
         topics::start(self, 1);
         madsim::task::spawn(self.clone().watch_roles_and_clocks());
-        madsim::task::spawn(checks::watch_transactions(self.clone()));
         self.settle().await?;
         if let Some(chain) = &self.chain {
             chain.join(self, delay).await?;
@@ -186,7 +185,7 @@ impl Pair {
             let state = self.settle().await?;
             // `state` must have all acknowledged writes.
             self.pair_state().is_writing = false;
-            if let Err(failure) = resume::check(self, former, printed).await {
+            if let Err(failure) = resume::check(self, former).await {
                 self.recorder.fail(failure);
             }
             checks::check_writes(self, incident, former, printed, &state)?;

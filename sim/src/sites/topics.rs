@@ -1,14 +1,14 @@
 //! Clients of the topics that two sites share, and what must hold for their records.
 //!
 //! [`ORDERS`] keeps every record, and groups commit offsets in it. The topic for transactions has a
-//! Kafka producer on each site. [`SCRATCH`] is compacted, grows, and is removed and created again.
+//! Kafka producer on each site.
 
-use super::{NAMES, Pair, WAIT_MAX};
+use super::{NAMES, Pair};
 use crate::cluster::operator::NoJournal;
+use crate::run::ending::eventually;
 use api_types::Call;
 use api_types::operations::{
-    AddPartitions, CreateTopic, DeleteTopic, ListTopics, ProduceRecords, ReadRecords, ResetGroup,
-    SetTopic, ShowGroup, ShowTopic,
+    CreateTopic, ListTopics, ProduceRecords, ReadRecords, ResetGroup, ShowGroup, ShowTopic,
 };
 use api_types::params::{GROUP, PARTITION, RECORD_OFFSET, RecordOffset, TOPIC};
 use api_types::streams::{NewRecord, ProduceRequest, RecordInfo};
@@ -27,7 +27,6 @@ use workloads::streams::transactional::{self, TransactionalProducer};
 
 pub(super) const PATTERNS: &str = "orders*,transactions";
 const ORDERS: &str = "orders";
-const SCRATCH: &str = "orders.scratch";
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the clients have done since the last incident.
@@ -61,8 +60,7 @@ struct Acknowledged {
 #[derive(Debug, Default, PartialEq)]
 struct Contents {
     settings: BTreeMap<String, Vec<(String, String)>>,
-    /// By topic and partition: the end, and the records by offset. Of a compacted topic, only the
-    /// last one of each key, and no tombstones.
+    /// By topic and partition: the end, and the records by offset.
     partitions: BTreeMap<(String, u32), (i64, BTreeMap<i64, String>)>,
     /// The offsets of the groups in the history.
     commits: BTreeMap<String, Option<i64>>,
@@ -74,7 +72,6 @@ pub(super) fn start(pair: &Pair, site: usize) {
     }
     madsim::task::spawn(produce(pair.clone(), site));
     madsim::task::spawn(transact(pair.clone(), site));
-    madsim::task::spawn(change_scratch(pair.clone(), site));
 }
 
 fn client(pair: &Pair, host: &str, site: usize, tasks: &TaskGroup) -> Client {
@@ -200,60 +197,6 @@ async fn transact(pair: Pair, site: usize) {
     }
 }
 
-async fn change_scratch(pair: Pair, site: usize) {
-    let tasks = TaskGroup::default();
-    let client = client(&pair, "admin", site, &tasks);
-    loop {
-        pair.pause(50..250).await;
-        // A change on the standby would only be undone.
-        let is_primary = pair.site(site).is_some_and(|info| info.refusal().is_none());
-        if is_primary {
-            unless_resting(&pair, change_once(&pair, &client)).await;
-        }
-    }
-}
-
-async fn change_once(pair: &Pair, client: &Client) -> Result<(), Error> {
-    match pair.draw(0..100) {
-        0 => {
-            let call = Call::<DeleteTopic>::new().with(&TOPIC, SCRATCH);
-            client.call(call).await.map(drop)
-        }
-        1 | 2 => {
-            let request = body(json!({ "partitions": 2 }));
-            let call = Call::<AddPartitions>::new().with(&TOPIC, SCRATCH);
-            client.call(call.body(&request)).await.map(drop)
-        }
-        3 | 4 => {
-            let bytes = pair.draw(10_000..20_000).to_string();
-            let request = body(json!({ "settings": { "max.message.bytes": bytes } }));
-            let call = Call::<SetTopic>::new().with(&TOPIC, SCRATCH);
-            client.call(call.body(&request)).await.map(drop)
-        }
-        _ => {
-            let (key, value) = (pair.draw(0..8).to_string(), pair.draw(0..30).to_string());
-            let value = (value.len() > 1).then_some(value.as_bytes());
-            let request = ProduceRequest {
-                partition: None,
-                records: vec![NewRecord::new(Some(key.as_bytes()), value)],
-            };
-            let call = Call::<ProduceRecords>::new().with(&TOPIC, SCRATCH);
-            match client.call(call.body(&request)).await {
-                Err(error) if error.code == Code::NotFound => {
-                    let request = body(json!({ "name": SCRATCH, "settings": {
-                        "cleanup.policy": "compact",
-                        "delete.retention.ms": "0",
-                        "min.cleanable.dirty.ratio": "0",
-                    }}));
-                    let call = Call::<CreateTopic>::new().body(&request);
-                    client.call(call).await.map(drop)
-                }
-                produced => produced.map(drop),
-            }
-        }
-    }
-}
-
 /// An error also while a transaction is open.
 async fn read(client: &Client, groups: &[String]) -> Result<Contents, Error> {
     let mut contents = Contents::default();
@@ -262,16 +205,10 @@ async fn read(client: &Client, groups: &[String]) -> Result<Contents, Error> {
         let call = Call::<ShowTopic>::new().with(&TOPIC, name.clone());
         let topic = client.call(call).await?;
         for info in topic.partitions {
-            let (end, mut records) = read_partition(client, &name, info.partition).await?;
+            let (end, records) = read_partition(client, &name, info.partition).await?;
             if Some(end) != info.end_offset {
                 let message = format!("a transaction does not end in {name}");
                 return Err(Error::new(Code::Conflict, message));
-            }
-            if name == SCRATCH {
-                let last = records
-                    .into_iter()
-                    .map(|record| (record.key.clone(), record));
-                records = BTreeMap::from_iter(last).into_values().collect();
             }
             let records = records.into_iter();
             let records = records.filter_map(|record| Some((record.offset, record.value?)));
@@ -321,26 +258,25 @@ async fn read_partition(
 
 /// While the clients rest, waits until both sites have the same topics, and returns them.
 async fn wait_until_equal(pair: &Pair, primary: usize) -> Result<Contents, Failure> {
-    let (end, tasks) = (pair.recorder.now() + WAIT_MAX, TaskGroup::default());
+    let tasks = TaskGroup::default();
     let [first, second] = [primary, 1 - primary].map(|site| client(pair, "checker", site, &tasks));
     let mut groups = pair.pair_state().topics.acknowledged.clone();
     groups.retain(|write| write.is_commit);
     let groups = groups.into_iter().map(|write| write.text);
     let groups: Vec<String> = groups.chain([0, 1].map(transactor)).collect();
-    let result = loop {
+    let result = eventually(async || {
         let difference = match tokio::join!(read(&first, &groups), read(&second, &groups)) {
-            (Ok(a), Ok(b)) if a == b => break Ok(a),
+            (Ok(a), Ok(b)) if a == b => return Ok(a),
             (Ok(a), Ok(b)) if a.settings != b.settings => "the topics differ".to_owned(),
             (Ok(a), Ok(b)) if a.commits != b.commits => "committed offsets differ".to_owned(),
             (Ok(_), Ok(_)) => "the records differ".to_owned(),
             (Err(error), _) | (_, Err(error)) => error.message,
         };
-        if pair.recorder.now() > end {
-            let site = pair.site(1 - primary).map(|site| site.topics.clone());
-            break Err(failure!(SitesEqual, "sites_differ: {difference}: {site:?}"));
-        }
         pair.pause(400..500).await;
-    };
+        let site = pair.site(1 - primary).map(|site| site.topics.clone());
+        Err(failure!(SitesEqual, "sites_differ: {difference}: {site:?}"))
+    })
+    .await;
     tasks.stop().await;
     result
 }
