@@ -103,8 +103,10 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
     let (log, recorder) = (cluster.process_log.clone(), cluster.recorder.clone());
     let follow = move |old: &ClusterState, new: &ClusterState| {
         log.volumes.follow(old, new);
-        reports::check(old, new, &log).unwrap_or_else(|failure| recorder.fail(failure));
-        state_file::check_reports(old, new).unwrap_or_else(|failure| recorder.fail(failure));
+        reports::check(old, new, &log)
+            .and(state_file::check_reports(old, new))
+            .and(state_file::check_assignments(old, new))
+            .unwrap_or_else(|failure| recorder.fail(failure));
         let (mut observed, view) = (base::sync::lock(&observed), &new.fleet.view);
         observed.has_lost_workers |= view
             .workers

@@ -12,6 +12,7 @@ const HEADER_BYTES: usize = 24;
 
 #[derive(Default, Deserialize)]
 struct StateFile {
+    assignments_version: u64,
     tasks: BTreeMap<TaskId, SavedTask>,
     reports: SavedReports,
 }
@@ -25,6 +26,13 @@ struct SavedReports {
 struct SavedTask {
     state: State,
     attempts: u32,
+    assignment: SavedAssignment,
+}
+
+#[derive(Debug, Deserialize)]
+struct SavedAssignment {
+    #[serde(default)]
+    desired: Desired,
 }
 
 fn durable(host: &str, name: &str) -> Option<Vec<u8>> {
@@ -105,6 +113,40 @@ pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<()
                 WorkerDurability,
                 "reported_before_durable: task {id} is {state}, but {saved:?} on the disk of {host}"
             ));
+        }
+    }
+    Ok(())
+}
+
+/// A worker that has stored a version of its assignments must have applied all of it. This is
+/// checked when the next version appears, which would hide the mistake.
+pub(crate) fn check_assignments(old: &ClusterState, new: &ClusterState) -> Result<(), Failure> {
+    let view = &old.fleet.view;
+    for (worker, details) in &old.fleet.worker_details {
+        let (version, next) = (
+            details.assignments_version,
+            new.fleet.worker_details.get(worker),
+        );
+        if next.is_none_or(|next| next.assignments_version == version) {
+            continue;
+        }
+        let host = view.worker_name(*worker);
+        let file = read(&host);
+        let assigned = view.tasks.of_worker(*worker).map(|task| task.id);
+        for id in assigned.chain(file.tasks.keys().copied()) {
+            let task = view.tasks.get(&id);
+            let wanted = task.map_or(Desired::Remove, |task| task.desired);
+            let saved = file
+                .tasks
+                .get(&id)
+                .map_or(Desired::Remove, |task| task.assignment.desired);
+            // A task that has ended is assigned as one that must stop.
+            let is_over = task.is_some_and(|task| task.state.is_end()) && saved > wanted;
+            if file.assignments_version == version && saved != wanted && !is_over {
+                return Err(failure!(
+                    "assignment_ignored: task {id} must {wanted:?}, but {host} has {saved:?}"
+                ));
+            }
         }
     }
     Ok(())
