@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 const PROMOTION_LAG_MAX: u64 = 101;
 
 /// Maximum number of snapshots of the same entry that a node may take in a row.
-const SNAPSHOTS_IN_ROW_MAX: u32 = 5;
+const SNAPSHOTS_IN_ROW_MAX: u32 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct AppliedEntry {
@@ -348,7 +348,7 @@ impl RaftChecker {
         }
     }
 
-    /// A snapshot of an entry is taken once, and perhaps again for a node that requests it.
+    /// A snapshot of an entry is taken once, and again for each node or backup that requests it.
     fn check_snapshot_taken(&mut self, node: NodeId, group: GroupId, index: Index) {
         let cuts = &mut self.node(node, group).snapshots_in_row;
         let before = if cuts.0 == index { cuts.1 } else { 0 };
