@@ -34,7 +34,7 @@ fn leader_state(cluster: &Cluster) -> Option<Arc<ClusterState>> {
 }
 
 impl StreamClients {
-    fn state(&self) -> Result<Arc<ClusterState>, Failure> {
+    pub(super) fn state(&self) -> Result<Arc<ClusterState>, Failure> {
         leader_state(&self.cluster).ok_or_else(|| "the managers have no leader".into())
     }
 

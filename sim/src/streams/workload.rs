@@ -137,11 +137,17 @@ impl Workload for Streams {
                         .sometimes("the copy of a partition was audited");
                 }
             }
+            let state = clients.state()?;
             // These writes change the copy, so the audit must not begin again.
             let mut producer = clients.producer("copy-writer", (301, true), 0);
             for partition in &partitions {
+                // `restore-topic` forgets the producers: they may count from 0 again.
+                let topic = state.streams.topics.get(&partition.source.place.topic);
+                let deduplicates = topic.is_some_and(|topic| topic.restored_ms.is_none());
                 let attempt = async || {
-                    let written = partition.write(&mut producer, &mut fetcher).await;
+                    let written = partition
+                        .write(&mut producer, &mut fetcher, deduplicates)
+                        .await;
                     written
                         .ok_or_else(|| failure!(Partitions, "a copied partition accepts no record"))
                 };

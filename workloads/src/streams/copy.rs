@@ -56,7 +56,7 @@ impl Promise {
 
 /// A partition at the end of its source, and in the copy.
 pub struct Copied<'a> {
-    source: &'a FinalPartition,
+    pub source: &'a FinalPartition,
     promise: Promise,
     copy: FinalPartition,
     offsets: BTreeMap<String, i64>,
@@ -90,9 +90,16 @@ impl<'a> Copied<'a> {
     }
 
     /// One attempt to write to the copy. Wrong responses go to the clients' recorder.
-    pub async fn write(&self, producer: &mut Producer, fetcher: &mut Fetcher) -> Option<()> {
+    pub async fn write(
+        &self,
+        producer: &mut Producer,
+        fetcher: &mut Fetcher,
+        deduplicates: bool,
+    ) -> Option<()> {
         let (place, recorder) = (&self.copy.place, producer.recorder.clone());
-        self.write_as_old_producer(fetcher).await?;
+        if deduplicates || place.topic == TOPIC {
+            self.write_as_old_producer(fetcher).await?;
+        }
         if place.topic != TOPIC {
             producer.produce(place, 1).await.then_some(())?;
         }
