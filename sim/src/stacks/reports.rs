@@ -75,6 +75,10 @@ fn contradiction(
         State::Rejected if !may_be_rejected => Some("it could run"),
         State::Stopped if task.desired == Desired::Run && !spec.lease => Some("it is wanted"),
         State::Complete if process.is_none() => Some("it never ran"),
+        // A worker forgets a removed task, and may register before it has reported the exit.
+        State::Stopped if task.desired == Desired::Remove => {
+            process?.0.ended.is_none().then_some("its process runs")
+        }
         state if state.is_end() => {
             // The exit status of a process that dies with its worker is lost.
             let (run, _) = process.filter(|_| !spec.lease)?;
