@@ -2,6 +2,7 @@
 //! the archive, an entry or a time. Some topics are then restored again, with `restore-topic`.
 
 use super::backups::Operator;
+use super::claims::Expected;
 use super::storage::entries;
 use super::{Copy, compare_objects, manager, run, run_until, separate, start_cluster};
 use crate::cluster::Cluster;
@@ -83,6 +84,8 @@ impl<'a> Restore<'a> {
         }
         if target.is_final {
             compare_objects(source, &cluster).await?;
+            let expected = eventually(async || Expected::read(source).await).await?;
+            eventually(async || expected.check_offsets(&cluster).await).await?;
         }
         Ok(Copy {
             cluster,
