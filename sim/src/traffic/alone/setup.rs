@@ -163,11 +163,7 @@ impl Setup {
             routes: [((1, 2), draw_target(rng))].into(),
             entrances: Swarm::draw(&[], &[(Port, 1), (Name, 1), (Route, 3), (Http2, 1)], rng),
             shapes: Swarm::draw(&[(Plain, 5)], &shapes.map(|shape| (shape, 1)), rng),
-            pauses_ms: Swarm::draw(
-                &[(0, 12), (307, 2)],
-                &PAUSES_MS.map(|pause| (pause, 1)),
-                rng,
-            ),
+            pauses_ms: Swarm::draw(&[(0, 12)], &PAUSES_MS.map(|pause| (pause, 1)), rng),
         };
         for service in &mut setup.services {
             service.limits.timeouts.idle_ms = rng.random_bool(0.25).then_some(2_003);
@@ -207,7 +203,13 @@ impl Setup {
     pub(super) fn disturb(&mut self, now: Duration, rng: &mut impl Rng) {
         let tries = self.calls.iter().rev().flat_map(|call| &call.tries);
         let task = tries.take(3).map(|tried| tried.task).choose(rng);
-        match rng.random_range(0..8) {
+        // Faults mostly hit a task in the middle of a call.
+        let open = self.calls.iter().filter(|call| call.ended.is_zero());
+        let busy = open
+            .filter_map(|call| Some(call.tries.last()?.task))
+            .choose(rng);
+        let task = busy.or(task);
+        match rng.random_range(0..if busy.is_some() { 5 } else { 12 }) {
             0 => self.fault = task.map(|task| (task, Fault::Crash)),
             1 => self.fault = task.map(|task| (task, Fault::SilentUntil(now + SILENCE))),
             2 | 3 => self.replace_task(now, rng),
@@ -341,6 +343,9 @@ impl Setup {
         (order.request_bytes, order.response_bytes) = (one_of(&sizes, rng), one_of(&sizes, rng));
         [order.delay, order.pauses[0], order.pauses[1]] =
             [(); 3].map(|()| ms(self.pauses_ms.pick(rng)));
+        if order.delay.is_zero() && rng.random() {
+            order.delay = ms(307);
+        }
         order.shape = self.shapes.pick(rng);
         match (order.shape, order.to.entrance) {
             (Shape::Upgrade, Entrance::Route) => (order.method, order.response_bytes) = ("GET", 0),
