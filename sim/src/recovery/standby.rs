@@ -9,6 +9,7 @@ use crate::run::ending::{Attempt, Ending, RECOVERY_MAX, Workload, eventually};
 use crate::run::report::Report;
 use base::knobs::Knobs;
 use cluster_types::site::{Site, SiteRole};
+use fleet::{Command, PutCondition};
 use futures::future::LocalBoxFuture;
 use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::{sleep, timeout};
@@ -50,8 +51,8 @@ pub(super) fn knobs(source: &Cluster) -> Knobs {
     let (plan, mut rng) = (&source.plan, source.world.stream("standby.knobs"));
     let scale = plan.generated.keys.max(plan.generated.streams);
     let mut knobs = plan.knobs.clone();
-    if !plan.machines && rng.random_bool(0.8) {
-        let bytes_min: u64 = scale.map_or(64, |scale| [128, 512, 1_024][scale as usize]);
+    if !plan.machines && rng.random_bool(0.6) {
+        let bytes_min: u64 = scale.map_or(128, |scale| [128, 512, 1_024][scale as usize]);
         knobs.append_bytes_max = bytes_min * rng.random_range(1..=4_u64);
     }
     knobs
@@ -191,6 +192,9 @@ impl Pair {
         let reset_share = *[0.0, 0.1, 0.3].choose(&mut rng).expect("not empty");
         while !done.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(rng.random_range(1..100))).await;
+            if source.plan.workers == 0 && rng.random_bool(0.4) {
+                spawn_local(change_catalog(source.clone(), rng.random()));
+            }
             if rng.random_bool(reset_share) {
                 for host in source.manager_names() {
                     network.reset(&host, &name);
@@ -304,4 +308,30 @@ impl Pair {
             )),
         }
     }
+}
+
+/// Without stacks, services and secrets change too rarely to meet a fault within a standby's round.
+async fn change_catalog(source: Cluster, choice: u32) -> Option<()> {
+    let leader = source.handle(&source.leader()?)?;
+    let (name, text) = (format!("followed{}", choice % 5), choice.to_string());
+    let condition = PutCondition::None;
+    let command = match choice % 6 {
+        0 => Command::SecretRemove { name },
+        1 => Command::ServiceRemove { name, condition },
+        2 | 3 => {
+            let is_new = !leader.cluster().fleet.secrets.contains_key(&name);
+            let value = secrets::Plaintext::new(text.into_bytes());
+            return leader
+                .put_secret(&name, &value, is_new, None)
+                .await
+                .ok()
+                .map(drop);
+        }
+        _ => {
+            let mut spec = service::Spec::new(&name, &[&text]);
+            spec.replicas = 0;
+            Command::ServicePut { spec, condition }
+        }
+    };
+    leader.command(&command, None).await.ok().map(drop)
 }
