@@ -526,7 +526,7 @@ impl Generator {
         let (lease, is_etcd) = (self.lease(), self.api == Api::Etcd);
         match self.within(0..if is_etcd { 7 } else { 2 }) {
             0 => Request::Revoke(lease),
-            1 if !is_etcd || lease.fits_etcd() => Request::Renew(lease),
+            1 => Request::Renew(lease),
             2 => Request::Leases,
             3 if lease.id > CHOSEN_LEASES_FROM => Request::Grant(lease),
             _ => Request::TimeToLive {
@@ -572,12 +572,5 @@ impl Generator {
             },
             fragment: api == Api::Etcd && self.rng.random(),
         }
-    }
-}
-
-impl Lease {
-    /// Whether etcd's renewal can tell it from an expired lease, whose TTL is zero seconds.
-    pub(super) fn fits_etcd(self) -> bool {
-        self.ttl.as_secs() > 0
     }
 }

@@ -123,7 +123,7 @@ fn response(call: &Call, revision: u64, done: &Done) -> Result<LeaseResponse, St
         Done::Lease(done) => Ok(LeaseResponse {
             header: call.header(revision),
             id: done.id.cast_signed(),
-            ttl: seconds(done.ttl_ms),
+            ttl: live_seconds(done.ttl_ms),
         }),
         other => Err(Call::unexpected(other)),
     }
@@ -176,4 +176,14 @@ pub(crate) async fn list(call: &Call, _: AnyRequest) -> Result<LeaseLeasesRespon
 /// Whole seconds, as in etcd.
 fn seconds(ms: u64) -> i64 {
     signed(ms / 1_000)
+}
+
+/// The HTTP API grants leases of less than a second. To etcd clients, zero would mean expired.
+fn live_seconds(ms: u64) -> i64 {
+    seconds(ms).max(1)
+}
+
+#[test]
+fn a_renewed_lease_never_looks_expired() {
+    assert_eq!([1, 999, 1_999, 2_000].map(live_seconds), [1, 1, 1, 2]);
 }

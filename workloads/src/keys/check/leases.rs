@@ -134,7 +134,9 @@ impl Judge<'_> {
         };
         expect(is_permitted, "the rejection Forbidden")?;
         if operation.api == Api::Etcd {
-            lease.ttl = Duration::from_secs(lease.ttl.as_secs());
+            // A renewal for zero seconds would mean that the lease has expired.
+            let least = u64::from(matches!(request, Request::Renew(_)));
+            lease.ttl = Duration::from_secs(lease.ttl.as_secs().max(least));
         }
         if let (Request::Grant(_), Reply::Lease(granted)) = (request, reply) {
             let ttl_min = Duration::from_millis(if operation.api == Api::Etcd { 2_000 } else { 1 });
@@ -268,8 +270,11 @@ impl Judge<'_> {
 
 /// The time until which a successful grant or renewal keeps its lease alive.
 fn promised_until(operation: &Operation) -> Option<Duration> {
-    match operation.response()?.reply {
-        Reply::Lease(Lease { ttl, .. }) => (operation.called + ttl).checked_sub(clock_error(ttl)),
+    match (&operation.request, &operation.response()?.reply) {
+        // The request has the exact TTL, which an etcd response rounds.
+        (Request::Renew(lease), _) | (_, Reply::Lease(lease)) => {
+            (operation.called + lease.ttl).checked_sub(clock_error(lease.ttl))
+        }
         _ => None,
     }
 }

@@ -153,8 +153,7 @@ impl Host {
 
     /// Sends all renewals before it reads a response. Returns whether the stream is still open.
     async fn renew_many(&self, call: &mut Call, role: Role, count: u32) -> bool {
-        let mut leases = self.draw(|draw| Vec::from_iter((0..count).map(|_| draw.lease())));
-        leases.retain(|lease| lease.fits_etcd());
+        let leases = self.draw(|draw| Vec::from_iter((0..count).map(|_| draw.lease())));
         let (mut sent, closes) = (Vec::new(), self.option("half-close"));
         for (count, lease) in (1..).zip(&leases) {
             let mut operation = Operation {

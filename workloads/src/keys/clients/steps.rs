@@ -179,11 +179,7 @@ impl Host {
             {
                 return;
             }
-            let api = if lease.fits_etcd() {
-                self.draw(Generator::api)
-            } else {
-                Api::Http
-            };
+            let api = self.draw(Generator::api);
             self.request(api, Request::Renew(lease)).await;
         }
     }
