@@ -104,6 +104,7 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
     let follow = move |old: &ClusterState, new: &ClusterState| {
         log.volumes.follow(old, new);
         reports::check(old, new, &log)
+            .and(reports::check_references(&old.fleet, &new.fleet))
             .and(state_file::check_reports(old, new))
             .and(state_file::check_assignments(old, new))
             .unwrap_or_else(|failure| recorder.fail(failure));

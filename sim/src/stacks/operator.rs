@@ -61,6 +61,9 @@ enum Step {
     RestartWorker,
     Crash,
     Hang,
+    Rotate,
+    StaleWrite,
+    RemoveVolume,
     Move,
     Export,
     Import,
@@ -83,15 +86,18 @@ const OF_SERVICES: [(Step, u32); 15] = [
     (Step::Canary, 1),
     (Step::Switch, 1),
 ];
-const OF_WORKERS: [(Step, u32); 8] = [
+const OF_WORKERS: [(Step, u32); 11] = [
     (Step::Drain, 1),
     (Step::Label, 1),
     (Step::RestartWorker, 1),
     (Step::Crash, 2),
     (Step::Hang, 1),
-    (Step::Move, 3),
+    (Step::Rotate, 2),
+    (Step::StaleWrite, 1),
+    (Step::RemoveVolume, 1),
+    (Step::Move, 4),
     (Step::Export, 2),
-    (Step::Import, 2),
+    (Step::Import, 3),
 ];
 
 pub(super) struct Operator {
@@ -265,6 +271,9 @@ impl Operator {
             Step::RestartWorker => drop(self.call(node::<RestartWorker>(worker)).await?),
             Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
             Step::Hang => cluster.process_log.hang(name),
+            Step::Rotate => self.set_password().await?,
+            Step::StaleWrite => self.write_stale(name, rng).await?,
+            Step::RemoveVolume => self.remove_volume(rng).await?,
             Step::Move => self.move_volume(worker, rng).await?,
             Step::Export | Step::Import if rng.random_bool(0.25) => self.back_up(rng).await?,
             Step::Export => self.export(rng).await?,
@@ -350,6 +359,33 @@ impl Operator {
         self.call(node::<LabelNode>(worker).body(&LabelsRequest { labels }))
             .await
             .map(drop)
+    }
+
+    /// Writes with the ETag of an earlier version, or of an earlier service with this name.
+    async fn write_stale(&self, name: &str, rng: &mut impl Rng) -> Option<()> {
+        let found = self.call(service::<ShowService>(name)).await?.service;
+        let (mut id, mut version) = (found.id, found.version);
+        if version > 1 && rng.random() {
+            version -= 1;
+        } else {
+            id.0 -= 1;
+        }
+        let stale = IfMatch::Version(ETag { id, version });
+        if rng.random() {
+            self.call(
+                service::<PutService>(name)
+                    .with(&IF_MATCH, stale)
+                    .body(&found.spec),
+            )
+            .await?;
+        } else {
+            self.call(service::<RemoveService>(name).with(&IF_MATCH, stale))
+                .await?;
+        }
+        self.cluster.recorder.fail(format!(
+            "stale_write_accepted: {name} as {id}, version {version}"
+        ));
+        Some(())
     }
 
     /// Changes settings for which Compose has no keys.

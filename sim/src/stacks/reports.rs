@@ -3,14 +3,14 @@
 //! A task that fails without a reason is replaced, so the final state would not show it.
 
 use crate::workers::process_log::ProcessLog;
-use fleet::TaskDetails;
+use fleet::{Fleet, TaskDetails};
 use scenarios::{Failure, failure};
 use scheduler::model::Task;
 use service::spec::RestartCondition;
 use service::{Desired, Spec, State};
 use state::ClusterState;
 use workloads::ledger::{DONE, STOPPED};
-use workloads::stacks::is_own;
+use workloads::stacks::{PASSWORD, is_own};
 
 /// Checks the tasks and services that have changed between two states.
 pub(super) fn check(
@@ -52,6 +52,61 @@ pub(super) fn check(
     Ok(())
 }
 
+/// Checks that nothing is deleted while it is needed. Workers have their own copies, so the loss
+/// would show only at some later restart or rollback.
+pub(super) fn check_references(old: &Fleet, new: &Fleet) -> Result<(), Failure> {
+    for task in new
+        .view
+        .tasks
+        .values()
+        .filter(|task| task.state.is_on_worker())
+    {
+        let is_new = old
+            .view
+            .tasks
+            .get(&task.id)
+            .is_none_or(|task| task.worker.is_none());
+        // Other names are removed and created again.
+        let has_password = task.secrets.get(PASSWORD).is_none_or(|version| {
+            new.secrets
+                .get(PASSWORD)
+                .is_some_and(|secret| secret.versions.contains_key(version))
+                && (!is_new || old.view.secrets.get(PASSWORD) <= Some(version))
+        });
+        let has_volumes = task.lost_ms.is_some()
+            || task
+                .volumes
+                .iter()
+                .all(|mount| new.view.volumes.contains_key(&mount.volume));
+        if !has_password || !has_volumes || !new.specs.contains_key(&(task.service, task.version)) {
+            return Err(failure!(
+                "dangling_reference: a secret, a volume or the specification of {task:?}"
+            ));
+        }
+    }
+    for name in old
+        .secrets
+        .keys()
+        .filter(|name| !new.secrets.contains_key(*name))
+    {
+        let mut services = new.view.services.values().filter(|service| {
+            let before = old.view.services.get(&service.id);
+            !service.removing && before.is_some_and(|before| before.current == service.current)
+        });
+        let is_used = services.any(|service| {
+            let mut mounts = service.versions().flat_map(|version| &version.spec.secrets);
+            mounts.any(|mount| mount.secret == *name)
+        });
+        if is_used {
+            return Err(failure!(
+                Secrets,
+                "dangling_reference: secret {name} is removed while in use"
+            ));
+        }
+    }
+    Ok(())
+}
+
 fn contradiction(
     task: &Task,
     details: &TaskDetails,
@@ -70,15 +125,15 @@ fn contradiction(
             .iter()
             .any(|word| word == "refuse" || word == "prepare-fails");
     match task.state {
+        // A worker forgets a removed task, and may register before it has reported the exit.
+        state if state.is_end() && task.desired == Desired::Remove => {
+            process?.0.ended.is_none().then_some("its process runs")
+        }
         State::Running if !task.restarting && !was_healthy => Some("it was never healthy"),
         State::Failed if !may_fail => Some("it has restarts left"),
         State::Rejected if !may_be_rejected => Some("it could run"),
         State::Stopped if task.desired == Desired::Run && !spec.lease => Some("it is wanted"),
         State::Complete if process.is_none() => Some("it never ran"),
-        // A worker forgets a removed task, and may register before it has reported the exit.
-        State::Stopped if task.desired == Desired::Remove => {
-            process?.0.ended.is_none().then_some("its process runs")
-        }
         state if state.is_end() => {
             // The exit status of a process that dies with its worker is lost.
             let (run, _) = process.filter(|_| !spec.lease)?;

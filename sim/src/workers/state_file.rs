@@ -78,6 +78,22 @@ pub(crate) fn check_reports(old: &ClusterState, new: &ClusterState) -> Result<()
         if before.is_some_and(|before| before.acknowledged < number) {
             let host = view.worker_name(*id);
             let file: &StateFile = files.entry(*id).or_insert_with(|| read(&host));
+            // The next report of the task would hide one that was acknowledged but not applied.
+            let skipped = view.tasks.of_worker(*id).find(|task| {
+                task.desired != Desired::Remove
+                    && file
+                        .tasks
+                        .get(&task.id)
+                        .is_some_and(|saved| saved.state.rank() > task.state.rank())
+            });
+            if let Some(task) = skipped.filter(|_| file.reports.newest == number) {
+                return Err(failure!(
+                    ExitReports,
+                    "report_skipped: task {} is still {} after report {number}",
+                    task.id,
+                    task.state
+                ));
+            }
             if file.reports.newest < number {
                 return Err(failure!(
                     WorkerDurability,
