@@ -308,11 +308,17 @@ pub(crate) async fn make_tables(
 
 /// Writes each change of the catalog to the disk, for the next start of the worker.
 pub(crate) async fn save_changes(clock: Clock, disk: Disk, mut catalog: watch::Receiver<Catalog>) {
-    while catalog.changed().await.is_ok() {
+    let mut has_failed = false;
+    while has_failed || catalog.changed().await.is_ok() {
         let newest = catalog.borrow_and_update().clone();
-        if let Err(error) = disk.save_catalog(&newest).await {
+        let saved = disk.save_catalog(&newest).await;
+        if let Err(error) = &saved
+            && !has_failed
+        {
             tracing::warn!(%error, "cannot save the tasks behind published ports");
         }
+        // The next change may be days away, so a failed write is retried.
+        has_failed = saved.is_err();
         clock.sleep(SAVE_PAUSE).await;
     }
 }
@@ -320,6 +326,28 @@ pub(crate) async fn save_changes(clock: Clock, disk: Disk, mut catalog: watch::R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_failed_save_is_retried_without_another_change() {
+        let (env, root) = (rt::real::env("test").unwrap(), tempfile::tempdir().unwrap());
+        let dir = root.path().join("missing");
+        let disk = Disk::new(env.io_threads.open("test"), dir.clone());
+        let (catalog, known) = watch::channel(Catalog::default());
+        catalog.send_modify(|catalog| catalog.index = 7);
+        let repair = async {
+            // The I/O thread runs this read after the first write.
+            assert_eq!(disk.catalog().await.index, 0);
+            std::fs::create_dir(dir).unwrap();
+            while disk.catalog().await.index != 7 {
+                env.clock.sleep(SAVE_PAUSE / 20).await;
+            }
+        };
+        tokio::select! {
+            biased; // The first write begins before the repair.
+            () = save_changes(env.clock.clone(), disk.clone(), known) => unreachable!(),
+            saved = env.clock.timeout(30 * SAVE_PAUSE, repair) => assert!(saved.is_ok()),
+        }
+    }
 
     fn answer(index: u64, tasks: &[(u64, u64)]) -> EndpointsAnswer {
         let endpoint = |&(task, worker): &(u64, u64)| Endpoint {
