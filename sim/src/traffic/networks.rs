@@ -77,6 +77,10 @@ pub(crate) fn check_current(cluster: &Cluster) -> Result<(), Failure> {
     let (state, runs) = (crate::workers::newest(cluster), cluster.process_log.runs());
     let tables = cluster.traffic.state().tables.clone();
     for (host, table) in &tables {
+        // The wait for the next write can take a second.
+        if cluster.plan.seed.is_multiple_of(4) {
+            check_saved(host, table)?;
+        }
         for known in table.services.values().filter(|known| is_own(&known.name)) {
             let running = runs
                 .iter()
@@ -98,6 +102,36 @@ pub(crate) fn check_current(cluster: &Cluster) -> Result<(), Failure> {
             if !is_current || !known.starting.is_empty() || !known.tasks.keys().eq(running) {
                 return Err(failure!("table_outdated: {host} has {known:?}"));
             }
+        }
+    }
+    Ok(())
+}
+
+/// A worker that restarts without managers must find the same services and tasks on its disk.
+fn check_saved(host: &str, table: &Table) -> Result<(), Failure> {
+    #[derive(Default, serde::Deserialize)]
+    struct Saved {
+        services: BTreeMap<u64, worker_protocol::ServiceEndpoints>,
+    }
+    let bytes = simdisk::disk(host).read_file("worker/endpoints.json");
+    let file: Saved = serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default();
+    for (id, known) in table
+        .services
+        .iter()
+        .filter(|(_, known)| is_own(&known.name))
+    {
+        let saved = file.services.get(&id.0);
+        let is_same = saved.is_some_and(|saved| {
+            let tasks = BTreeSet::from_iter(saved.tasks.iter().map(|endpoint| &endpoint.task));
+            known.tasks.keys().eq(tasks)
+                && saved.ports == known.ports
+                && saved.routes == known.routes
+                && saved.traffic == known.limits
+        });
+        if !is_same {
+            return Err(failure!(
+                "table_unsaved: {host} has {saved:?} for {known:?}"
+            ));
         }
     }
     Ok(())

@@ -315,6 +315,11 @@ impl Case<'_> {
             !call.is_buffered() || order.pauses[0] < READ_MAX,
             "limit_exceeded: upload",
         )?;
+        let is_out = self.setup.tasks[last.task].listed.end < call.ended;
+        ensure(
+            order.is_routed() || !is_out || last.delay < ms(600_000),
+            "limit_exceeded: idle with a task that was taken out",
+        )?;
         // Other streams keep a connection of HTTP/2 busy.
         let has_paused = order.to.entrance != Entrance::Http2
             && (order.response_bytes > 0 || order.shape == Shape::Upgrade);

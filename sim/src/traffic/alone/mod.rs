@@ -50,7 +50,12 @@ pub(crate) async fn simulate(world: &SimWorld, recorder: &Recorder, report: &mut
         let mut env = world.env("proxy", NoJournal);
         env.net = Net::new(wire.clone());
         let tasks = env.tasks();
-        let proxy = Proxy::new(&env, &tasks, "proxy".to_owned(), Limits::default());
+        // Enough for one round, so that a leak soon refuses calls.
+        let limits = Limits {
+            connections_max: 32,
+            ..Limits::default()
+        };
+        let proxy = Proxy::new(&env, &tasks, "proxy".to_owned(), limits);
         let episode = Episode {
             wire,
             proxy,
@@ -71,23 +76,39 @@ pub(crate) async fn simulate(world: &SimWorld, recorder: &Recorder, report: &mut
     }
 }
 
+/// A client, and whether it speaks HTTP/2.
+type PoolKey = (&'static str, bool);
+
 /// The life of one proxy.
 struct Episode {
     wire: Wire,
     proxy: Proxy,
-    /// Connections to routes with their last use, by client and by whether they speak HTTP/2.
-    idle: Mutex<BTreeMap<(&'static str, bool), (Link, Duration)>>,
+    /// Connections to routes with their last use.
+    idle: Mutex<BTreeMap<PoolKey, (Link, Duration)>>,
 }
 
 impl Episode {
     async fn run(&self, rng: &mut impl Rng) {
         let (wire, recorder) = (&self.wire, &self.wire.recorder);
-        let (tables, followed) = watch::channel(Arc::default());
+        let (tables, followed) = watch::channel(wire.setup().table());
         drop(madsim::task::spawn(self.proxy.clone().run(followed)));
+        for is_taken in [true, false] {
+            wire.setup().are_ports_taken = is_taken;
+            sleep(ms(1_500)).await;
+            if self.proxy.problems().is_empty() == is_taken {
+                recorder.fail(failure!("problems_differ: {:?}", self.proxy.problems()));
+            }
+        }
         let mut tables = Some(tables);
         for round in 1..=ROUNDS {
-            let publish = |to: &watch::Sender<_>| drop(to.send_replace(wire.setup().table()));
-            wire.setup().edit(recorder.now(), rng);
+            // A worker never repeats a table, which would hide a change that is applied late.
+            let publish = |to: &watch::Sender<Arc<proxy::Table>>| {
+                let table = wire.setup().table();
+                to.send_if_modified(|old| std::mem::replace(old, Arc::clone(&table)) != table);
+            };
+            for _ in 0..one_of(&[0, 1, 1, 2, 6], rng) {
+                wire.setup().edit(recorder.now(), rng);
+            }
             tables.iter().for_each(publish);
             sleep(ms(10)).await;
             let ids = wire.setup().draw_calls(recorder.now(), rng);
@@ -176,7 +197,7 @@ impl Episode {
     }
 
     fn connect(&self, call: &Call) -> io::Result<Stream> {
-        let (to, (near, far)) = (&call.order.to, wire::socket_pair());
+        let (to, (near, far)) = (&call.order.to, wire::socket_pair(12 << 10));
         if to.entrance == Entrance::Name {
             let named = Named {
                 name: to.host.clone(),

@@ -47,6 +47,8 @@ pub(super) struct Setup {
     pub(super) calls: Vec<Call>,
     /// The task that fails in this round.
     pub(super) fault: Option<(usize, Fault)>,
+    /// Whether another program listens on all ports.
+    pub(super) are_ports_taken: bool,
     ports: BTreeMap<u16, Target>,
     /// By host and path, so the first one that matches wins.
     routes: BTreeMap<(usize, usize), Target>,
@@ -60,6 +62,7 @@ pub(super) struct Model {
     pub(super) limits: Traffic,
     is_off: bool,
     is_feature_off: bool,
+    resets: u64,
     /// When a task may last have given its breaker a reason to open.
     pub(super) blamed: Option<Duration>,
     /// An upper bound for what calls have taken from the retry budgets.
@@ -159,6 +162,7 @@ impl Setup {
             tasks: Vec::new(),
             calls: Vec::new(),
             fault: None,
+            are_ports_taken: false,
             ports: [(7_000, draw_target(rng))].into(),
             routes: [((1, 2), draw_target(rng))].into(),
             entrances: Swarm::draw(&[], &[(Port, 1), (Name, 1), (Route, 3), (Http2, 1)], rng),
@@ -178,11 +182,11 @@ impl Setup {
 
     /// A change between two rounds.
     pub(super) fn edit(&mut self, now: Duration, rng: &mut impl Rng) {
-        let (target, port) = (draw_target(rng), rng.random_range(7_000..=7_001));
+        let (target, port) = (draw_target(rng), rng.random_range(7_000..=7_001_u16));
         let route = (rng.random_range(0..3), rng.random_range(0..3));
         let service = &mut self.services[target.0];
         (service.is_off, service.is_feature_off) = (rng.random_bool(0.03), rng.random_bool(0.1));
-        match rng.random_range(0..16) {
+        match rng.random_range(0..19) {
             0 => self.ports.retain(|other, _| *other != port),
             // One route stays, and with it their listener.
             1 => self
@@ -194,6 +198,15 @@ impl Setup {
                 // Open connections would keep the old idle timeout.
                 let old = std::mem::replace(&mut service.limits, draw_limits(rng));
                 service.limits.timeouts.idle_ms = old.timeouts.idle_ms;
+            }
+            10 | 11 => {
+                let moved = self.ports.remove(&port);
+                self.ports.extend(moved.map(|target| (port ^ 1, target)));
+            }
+            12 => {
+                // Open breakers become half-open at once.
+                service.resets += 1;
+                service.blamed = service.blamed.and(Some(Duration::ZERO));
             }
             _ => self.replace_task(now, rng),
         }
@@ -243,6 +256,7 @@ impl Setup {
             Service {
                 name: format!("s{index}"),
                 limits: model.limits,
+                resets: model.resets,
                 policy: from_value(policy).expect("the policy is valid"),
                 replicas: 3,
                 version: 1,

@@ -39,8 +39,8 @@ struct Arrival {
     order: Order,
 }
 
-pub(super) fn socket_pair() -> (Stream, Stream) {
-    let (near, far) = tokio::io::duplex(12 << 10);
+pub(super) fn socket_pair(buffer_bytes: usize) -> (Stream, Stream) {
+    let (near, far) = tokio::io::duplex(buffer_bytes);
     (Box::new(near), Box::new(far))
 }
 
@@ -193,6 +193,9 @@ impl Wire {
 
 impl NetDriver for Wire {
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
+        if self.setup().are_ports_taken {
+            return Box::pin(async { Err(Error::from(ErrorKind::AddrInUse)) });
+        }
         let (sender, receiver) = mpsc::channel(64);
         lock(&self.listeners).insert(address.to_owned(), sender);
         let listener: Box<dyn Listener> = Box::new(Backlog(address.to_owned(), receiver));
@@ -202,13 +205,14 @@ impl NetDriver for Wire {
     /// The host of a task is its number.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let (this, (task, port)) = (self.clone(), address.split_once(':').unwrap_or_default());
-        let (task, port) = (task.parse().unwrap_or(0), port.parse().unwrap_or(0));
+        let (task, port): (usize, u16) = (task.parse().unwrap_or(0), port.parse().unwrap_or(0));
         Box::pin(async move {
             this.wait_for_machine(task).await;
             if this.has_crashed(task) {
                 return Err(Error::from(ErrorKind::ConnectionRefused));
             }
-            let (near, far) = socket_pair();
+            // Other sizes than the client's make the proxy's writes partial.
+            let (near, far) = socket_pair([9 << 10, 32 << 10][task % 2]);
             drop(spawn(this.serve(task, port, far)));
             Ok(near)
         })
