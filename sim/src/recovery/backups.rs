@@ -1,13 +1,17 @@
 //! An operator who takes backups, prunes them and runs the archiver, while the cluster and the
 //! storage have faults. [`super::restore`] has the ending.
 
+use super::claims::current_state;
 use super::restore::Restore;
 use super::storage::{MemoryStorage, entries};
 use super::{Copy, run, run_until};
 use crate::cluster::Cluster;
+use crate::cluster::operator::HOST;
 use crate::cluster::shell::{STORAGE, Shell};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
 use crate::run::report::Report;
+use backup::Manifest;
+use backup::topics::StoredTopics;
 use futures::future::{LocalBoxFuture, join};
 use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::sleep;
@@ -21,6 +25,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use workloads::streams::transactional::TOPIC;
 use workloads::swarm::Swarm;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,8 @@ pub(super) struct Operator {
     pub(super) complete_until: Cell<Option<Duration>>,
     /// Whether the archiver has warned of a backup without topics.
     pub(super) may_lack_topics: Cell<bool>,
+    /// Whether it has stopped at a backup that is hard to restore.
+    pub(super) is_cut_short: Cell<bool>,
 }
 
 impl Backups {
@@ -63,6 +70,7 @@ impl Backups {
             created: RefCell::default(),
             complete_until: Cell::default(),
             may_lack_topics: Cell::default(),
+            is_cut_short: Cell::default(),
         });
         let working = spawn_local(Rc::clone(&operator).work(Arc::clone(done)));
         Ok(Backups { operator, working })
@@ -109,13 +117,20 @@ impl Operator {
             .set_latency(if rng.random_bool(0.7) { 3 } else { 30 });
         loop {
             sleep(Duration::from_millis(rng.random_range(0..pause_ms_max))).await;
-            if done.load(Ordering::Relaxed) {
+            if done.load(Ordering::Relaxed) || self.is_cut_short.get() {
                 return self.storage.set_latency(3);
             }
             let step = steps.pick(&mut *rng);
             let has_faults = step != Step::Archive && rng.random_bool(0.3);
             if has_faults {
                 self.storage.fail(rng.random_range(0.0..0.15));
+            }
+            // More then happens between the requests of a command.
+            if !self.source.plan.machines && rng.random_bool(0.15) {
+                let [extra, span] = [rng.random_range(10..50), 500].map(Duration::from_millis);
+                for name in self.source.manager_names() {
+                    self.source.world.network.slow(HOST, &name, extra, span);
+                }
             }
             match step {
                 Step::Create => drop(self.create("", &mut rng).await),
@@ -124,7 +139,64 @@ impl Operator {
                 Step::Archive => self.archive(&mut rng).await,
             }
             self.storage.fail(0.0);
+            if matches!(step, Step::Create | Step::Prune) && rng.random_bool(0.4) {
+                let is_hard = self.has_ending_transaction().await;
+                self.is_cut_short.set(is_hard == Some(true));
+            }
         }
+    }
+
+    pub(super) async fn manifest(&self, name: &str) -> Result<Manifest, Failure> {
+        let listed = backup::archive::list(&self.storage.open()).await;
+        let found = listed
+            .into_iter()
+            .flatten()
+            .find(|listed| listed.object.name == name);
+        let manifest = found.and_then(|listed| listed.manifest.ok());
+        manifest.ok_or_else(|| failure!(RestoreComplete, "{name} is unreadable"))
+    }
+
+    /// Whether the newest backup has caught a transaction between its decision and its markers.
+    async fn has_ending_transaction(&self) -> Option<bool> {
+        let manifest = self.manifest(&self.storage.backups().pop()?).await.ok()?;
+        let stored = StoredTopics::list(&self.storage.open(), &manifest)
+            .await
+            .ok()?;
+        let (mut open, mut undecided) = (Vec::new(), Vec::new());
+        for partition in &stored.partitions {
+            if ![topics::OFFSETS, TOPIC].contains(&partition.topic.as_str()) {
+                continue;
+            }
+            let mut reader = stored.reader(partition);
+            while let Some(part) = reader.next_part().await.ok()? {
+                if let Some(checkpoint) = part.checkpoint {
+                    let begun = checkpoint.partition.transactions.open();
+                    open.extend(begun.map(|begin| begin.serial.number));
+                    undecided.extend(checkpoint.undecided);
+                }
+            }
+        }
+        Some(open.iter().any(|number| !undecided.contains(number)))
+    }
+
+    /// Runs the archiver until it has everything. It must repeat a failed upload although nothing
+    /// changes any more.
+    pub(super) async fn archive_idle_cluster(&self) -> Result<(), Failure> {
+        let (source, storage) = (&self.source, &self.storage);
+        let has_topics = !current_state(source).await?.streams.partitions.is_empty();
+        let count = || storage.names(".records").len() + storage.backups().len();
+        let (before, mut result) = (count(), Err(failure!("the archiver has exited")));
+        storage.fail_next_cut(true);
+        let stop = async {
+            while has_topics && count() == before {
+                sleep(Duration::from_millis(50)).await;
+            }
+            result = self.catch_up().await;
+        };
+        let line = format!("backup archive {STORAGE} --interval 100ms");
+        run_until(source, &self.shell(), &line, stop).await.ok();
+        storage.fail_next_cut(false);
+        result
     }
 
     /// Runs a command, and sometimes interrupts it. Returns its output if it has succeeded.

@@ -201,7 +201,7 @@ async fn shared_objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet
     Ok(all)
 }
 
-async fn offsets(cluster: &Cluster, with_topics: bool) -> Result<Offsets, Failure> {
+pub(super) async fn offsets(cluster: &Cluster, with_topics: bool) -> Result<Offsets, Failure> {
     if !with_topics {
         return Ok(Offsets::new());
     }

@@ -29,6 +29,8 @@ pub(crate) struct Copy {
     pub(crate) complete_until: Duration,
     /// Whether a command has warned that it may have only a part of a Kafka transaction.
     pub(crate) splits_transactions: bool,
+    /// The groups' offsets in the topic of transactions, if one cut has them and its records.
+    pub(crate) transaction_offsets: Option<Vec<(String, i64)>>,
 }
 
 /// Sets up what the plan has of them, before the faults begin.

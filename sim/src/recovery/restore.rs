@@ -2,7 +2,7 @@
 //! the archive, an entry or a time. Some topics are then restored again, with `restore-topic`.
 
 use super::backups::Operator;
-use super::claims::Expected;
+use super::claims::{Expected, current_state, offsets};
 use super::storage::entries;
 use super::{Copy, compare_objects, manager, run, run_until, separate, start_cluster};
 use crate::cluster::Cluster;
@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use workloads::salt::Salted;
 use workloads::streams::history::REPLACED;
+use workloads::streams::transactional::TOPIC;
 
 pub(super) struct Restore<'a> {
     operator: &'a Operator,
@@ -87,10 +88,21 @@ impl<'a> Restore<'a> {
             let expected = eventually(async || Expected::read(source).await).await?;
             eventually(async || expected.check_offsets(&cluster).await).await?;
         }
+        let state = eventually(async || current_state(&cluster).await).await?;
+        let mut transaction_offsets = None;
+        if !splits_transactions && state.streams.topics.contains_key(TOPIC) {
+            let all = eventually(async || offsets(&cluster, true).await).await?;
+            let own = all.into_iter().filter(|((_, topic, _), _)| topic == TOPIC);
+            transaction_offsets = Some(
+                own.map(|((group, ..), (offset, _))| (group, offset))
+                    .collect(),
+            );
+        }
         Ok(Copy {
             cluster,
             complete_until: target.complete_until,
             splits_transactions,
+            transaction_offsets,
         })
     }
 
@@ -98,12 +110,16 @@ impl<'a> Restore<'a> {
         let operator = self.operator;
         let (source, storage) = (&operator.source, &operator.storage);
         let has_topics = !operator.may_lack_topics.get();
+        let is_cut_short = operator.is_cut_short.get();
         let under_load = operator
             .complete_until
             .get()
-            .filter(|_| has_topics && self.rng.random_bool(0.4));
+            .filter(|_| has_topics && (is_cut_short || self.rng.random_bool(0.4)));
         let complete_until = under_load.unwrap_or(source.recorder.now());
-        if under_load.is_none() {
+        if under_load.is_none() && has_topics && !source.plan.machines && self.rng.random_bool(0.3)
+        {
+            eventually(async || operator.archive_idle_cluster().await).await?;
+        } else if under_load.is_none() {
             // It builds on what the commands under faults have left.
             let command = if self.rng.random_bool(0.6) {
                 "archive --once"
@@ -118,17 +134,19 @@ impl<'a> Restore<'a> {
         let chosen = created
             .filter(|(name, _)| kept.contains(name))
             .choose(&mut *self.rng);
-        let Some((name, began)) = chosen.filter(|_| has_topics && self.rng.random_bool(0.5)) else {
+        let Some((name, began)) =
+            chosen.filter(|_| has_topics && !is_cut_short && self.rng.random_bool(0.5))
+        else {
             let newest = kept.pop().ok_or("the storage has no backup")?;
             return Ok(Target {
-                backup: self.manifest(&newest).await?,
+                backup: operator.manifest(&newest).await?,
                 arguments: String::new(),
                 last_entry: storage.log_end(entries(&newest).0),
                 complete_until,
                 is_final: under_load.is_none(),
             });
         };
-        let backup = self.manifest(&name).await?;
+        let backup = operator.manifest(&name).await?;
         let end = storage.log_end(backup.index.0);
         let earlier = match self.rng.random_range(0..6) {
             0 => None,
@@ -183,16 +201,6 @@ impl<'a> Restore<'a> {
             format!(" {} --to-time {time}", backup.object_name()),
             next - 1,
         ))
-    }
-
-    async fn manifest(&self, name: &str) -> Result<Manifest, Failure> {
-        let listed = backup::archive::list(&self.operator.storage.open()).await;
-        let found = listed
-            .into_iter()
-            .flatten()
-            .find(|listed| listed.object.name == name);
-        let manifest = found.and_then(|listed| listed.manifest.ok());
-        manifest.ok_or_else(|| failure!(RestoreComplete, "{name} is unreadable"))
     }
 
     /// Failed commands and pruning must have left all backups intact. Returns whether one warns of
@@ -292,7 +300,8 @@ impl<'a> Restore<'a> {
             if !target.arguments.is_empty() {
                 line += &format!(" --backup {}", target.backup.object_name());
             }
-            if self.rng.random_bool(0.6) {
+            // Otherwise groups that the named backup lacks would keep later offsets.
+            if self.rng.random_bool(0.6) || name == TOPIC && !target.arguments.is_empty() {
                 run(source, &shell, &format!("topic rm {name}")).await.ok();
             } else if target.is_final && self.rng.random_bool(0.5) {
                 line += &format!(

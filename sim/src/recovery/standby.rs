@@ -102,6 +102,7 @@ impl Standby {
             .sometimes("a standby of a generated workload took over");
         Ok(Copy {
             splits_transactions: false,
+            transaction_offsets: None,
             cluster: standby.clone(),
             complete_until,
         })

@@ -25,6 +25,7 @@ struct Objects {
     intact: BTreeMap<String, Bytes>,
     rng: Salted,
     failure_share: f64,
+    fails_next_cut: bool,
     latency_ms_max: u64,
 }
 
@@ -44,6 +45,7 @@ impl MemoryStorage {
             deleted: BTreeSet::new(),
             intact: BTreeMap::new(),
             failure_share: 0.0,
+            fails_next_cut: false,
             latency_ms_max: 30,
         })))
     }
@@ -51,6 +53,11 @@ impl MemoryStorage {
     /// Makes this share of the calls fail from now on.
     pub(crate) fn fail(&self, share: f64) {
         self.objects().failure_share = share;
+    }
+
+    /// Whether the next upload of archived records fails.
+    pub(super) fn fail_next_cut(&self, fails: bool) {
+        self.objects().fails_next_cut = fails;
     }
 
     pub(crate) fn set_latency(&self, ms_max: u64) {
@@ -198,6 +205,9 @@ impl StorageDriver for MemoryStorage {
             let parts = content.try_collect::<Vec<Bytes>>().await;
             let parts = parts.map_err(|error| Error::Failed(error.to_string()))?;
             let stored = storage.call(move |objects| {
+                if name.ends_with(".records") && std::mem::take(&mut objects.fails_next_cut) {
+                    return Err(Error::Failed("500 Internal Server Error".to_owned()));
+                }
                 objects.by_name.insert(name, parts.concat().into());
                 Ok(())
             });

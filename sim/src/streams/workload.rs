@@ -124,8 +124,12 @@ impl Workload for Streams {
                 ..history.clone()
             };
             let (mut fetcher, mut partitions) = (clients.fetcher("copy-reader"), Vec::new());
+            let offsets = copy.transaction_offsets.as_deref();
             for source in &self.snapshot.partitions {
-                if let Some(promise) = Promise::of(&history, &source.place, copy.complete_until) {
+                // Transactions must be whole even if no client has seen them.
+                let is_atomic = offsets.is_some() && source.place.topic == TOPIC;
+                let promise = Promise::of(&history, &source.place, copy.complete_until);
+                if let Some(promise) = promise.or(is_atomic.then(Promise::default)) {
                     let read = Copied::read(source, promise, &mut fetcher).await;
                     partitions.push(
                         read.ok_or_else(|| {
@@ -161,7 +165,8 @@ impl Workload for Streams {
                 .edit()
                 .wrong
                 .first()
-                .map(ToString::to_string);
+                .map(ToString::to_string)
+                .or_else(|| copy::split_offset(&partitions, offsets?));
             if let Some(why) =
                 wrong.or(copy::check(&history, &partitions, !copy.splits_transactions).err())
             {

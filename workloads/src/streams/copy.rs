@@ -246,6 +246,25 @@ pub fn check(
     Ok(())
 }
 
+/// A transaction whose records are copied without its offset, or the reverse. Each one writes to
+/// partition 1, and commits its number for partition 0, to whose end a restore limits it.
+pub fn split_offset(partitions: &[Copied<'_>], offsets: &[(String, i64)]) -> Option<String> {
+    let find = |index| {
+        let mut copies = partitions.iter().map(|partition| &partition.copy);
+        copies.find(|copy| copy.place == TopicPartition::new(TOPIC, index))
+    };
+    // An empty topic may be newer than the backup.
+    let end = find(0).filter(|copy| copy.end > 0)?.end;
+    let ids = find(1)?.records.iter().map(|record| record.id);
+    let wanted = BTreeMap::from_iter(ids.map(|id| (id.producer, end.min(id.number.into()))));
+    let found = BTreeMap::from_iter(offsets.iter().filter_map(|(group, offset)| {
+        let (producer, _) = group.strip_prefix("transactor")?.split_once('-')?;
+        Some((producer.parse::<u32>().ok()?, *offset))
+    }));
+    (found != wanted)
+        .then(|| format!("transactions have offsets {found:?}, but records {wanted:?}"))
+}
+
 /// The records that compaction would keep.
 fn lasting(partition: &FinalPartition) -> Vec<&FinalRecord> {
     if !partition.place.is_compacted() {
