@@ -231,16 +231,19 @@ pub async fn remove_old(
     cluster: ClusterId,
     keep: usize,
 ) -> Result<Vec<String>, Error> {
-    let own = list(storage).await?.into_iter().filter_map(|backup| {
-        let manifest = backup.manifest.ok()?;
-        let is_complete = manifest.volumes.iter().all(|volume| volume.error.is_none());
-        (manifest.cluster == cluster).then_some((
-            manifest.position(),
-            backup.object.name,
-            is_complete,
-        ))
-    });
-    let mut own: Vec<_> = own.collect();
+    let mut own = Vec::new();
+    for backup in list(storage).await? {
+        match backup.manifest {
+            Ok(manifest) if manifest.cluster == cluster => {
+                let is_complete = manifest.volumes.iter().all(|volume| volume.error.is_none());
+                own.push((manifest.position(), backup.object.name, is_complete));
+            }
+            Ok(_) | Err(Error::Damaged { .. }) => {}
+            Err(_) if backup.object.bytes == 0 => {}
+            // The backup may be intact, and one to keep. It would lose the archive after it.
+            Err(error) => return Err(error),
+        }
+    }
     own.sort_unstable();
     let mut complete = own
         .iter()

@@ -29,6 +29,9 @@ use store::snapshot;
 
 type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
+/// Reads of an object with these contents fail.
+const UNAVAILABLE: &str = "unavailable";
+
 /// A storage in memory.
 #[derive(Clone, Default)]
 struct InMemory(Objects);
@@ -52,6 +55,9 @@ impl StorageDriver for InMemory {
         let name = name.to_owned();
         Box::pin(async move {
             let found = found.ok_or(StorageError::NotFound(name))?;
+            if found == UNAVAILABLE {
+                return Err(StorageError::Failed("503".to_owned()));
+            }
             Ok(found.slice(range.start as usize..range.end as usize))
         })
     }
@@ -233,6 +239,18 @@ async fn retention_keeps_the_newest_backups_of_each_cluster() {
     assert!(left.contains(&other.object_name()) && left.contains(&foreign));
     assert!(left.contains(&unreadable), "it may be of a newer version");
     assert_eq!(left.len(), 4);
+}
+
+#[tokio::test]
+async fn retention_keeps_the_log_of_a_backup_that_it_fails_to_read() {
+    let world = World::new();
+    let older = world.back_up(1, 5, None).await.object_name();
+    world.back_up(1, 20, None).await;
+    let part = format!("{}-{:020}-{:020}.log", ClusterId(1), 6, 10);
+    let objects = [older, part.clone()].map(|name| (name, Bytes::from(UNAVAILABLE)));
+    world.objects.lock().unwrap().extend(objects);
+    assert!(remove_old(&world.storage, ClusterId(1), 2).await.is_err());
+    assert!(world.objects.lock().unwrap().contains_key(&part));
 }
 
 #[tokio::test]
