@@ -86,3 +86,29 @@ async fn a_recovery_key_is_sent_again_after_an_unknown_outcome_and_then_printed(
         assert_eq!(request.body, body);
     }
 }
+
+#[tokio::test]
+async fn a_fenced_follower_that_is_behind_the_failover_can_be_exported() {
+    // The fields of all responses. The feed is empty, at revision 0.
+    let response = json!({
+        "cluster_id": "ab", "applied_index": 1, "revision": 0,
+        "source": {"cluster_id": "ab", "feature_level": 1}, "data_base64": "", "digest": 0,
+        "site": {
+            "name": "north", "pair": 1, "role": "fenced", "epoch": 1, "version": 2,
+            "peer_version": 0, "has_standby": false, "is_follower": true, "is_copying": false,
+            "peer": {"name": "west", "cluster_id": "cd", "endpoints": []},
+            "failover": {"epoch": 2, "revision": 53, "time_ms": 1},
+        },
+    });
+    let terminal = TestTerminal::new(move |request| {
+        if request.body.contains(r#""revision":53"#) {
+            return refused(Code::FutureRevision);
+        }
+        (200, response.to_string())
+    })
+    .await;
+    let run = terminal.run("site rejoin --export lost.jsonl").await;
+    // The last part of the export. This terminal cannot save the file.
+    let last = terminal.request_lines().pop().unwrap();
+    assert_eq!(last, "POST /v1/site/feed/catalog", "{run:?}");
+}

@@ -70,7 +70,10 @@ pub async fn read(
             .add_current_keys(first, after + 1..=history_after)
             .await?;
     }
-    export.add_history(history_after).await?;
+    // A follower that was fenced for a service or a secret may not have reached that revision.
+    if revisions > 0 {
+        export.add_history(history_after).await?;
+    }
     export.add_objects().await?;
     let (mut records, mut gaps) = (0, 0_u64);
     if let Some(takeover) = &takeover {
