@@ -8,20 +8,24 @@ use crate::keys::key_history::{read_all, read_nodes};
 use crate::run::ending::eventually;
 use crate::run::endpoints;
 use api_types::Call;
-use api_types::operations::{ListGroups, ShowGroup};
+use api_types::operations::{DeleteGroup, ListGroups, ShowGroup};
 use api_types::params::GROUP;
 use base::error::Error;
 use base::types::Consistency;
 use client::Client;
 use cluster_types::site::{PEER_KEY_SECRET, SiteRole};
+use fleet::{Command, PutCondition};
 use handle::Handle;
 use madsim::time::{sleep, timeout};
 use rt::TaskGroup;
 use scenarios::{Failure, failure};
 use state::ClusterState;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use workloads::streams::transactional::TOPIC;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A check is skipped if a site does not respond within this time.
@@ -34,8 +38,11 @@ struct Sample {
     state: Arc<ClusterState>,
 }
 
+/// See [`super::Copy::cuts`].
+pub(super) type Cuts = Rc<RefCell<BTreeSet<[i64; 2]>>>;
+
 /// Runs until it is aborted, which must precede the failover.
-pub(super) async fn watch(source: Cluster, standby: Cluster) {
+pub(super) async fn watch(source: Cluster, standby: Cluster, cuts: Cuts) {
     let (mut samples, mut checked) = (Vec::new(), None);
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -44,6 +51,7 @@ pub(super) async fn watch(source: Cluster, standby: Cluster) {
             revision: primary.status().revision.0 as i64,
             state: primary.cluster(),
         }));
+        cuts.borrow_mut().extend(last_cut(&standby));
         let applied = leader(&standby)
             .ok()
             .map(|handle| handle.status().applied_index);
@@ -56,6 +64,18 @@ pub(super) async fn watch(source: Cluster, standby: Cluster) {
                 .fail(failure!(SitesEqual, "sites_differ: the standby {why}"));
         }
     }
+}
+
+fn last_cut(standby: &Cluster) -> Option<[i64; 2]> {
+    let site = leader(standby).ok()?.site()?;
+    site.topics
+        .copies
+        .topics
+        .get(TOPIC)?
+        .offsets
+        .as_slice()
+        .try_into()
+        .ok()
 }
 
 async fn violation(source: &Cluster, standby: &Cluster, samples: &[Sample]) -> Option<String> {
@@ -205,14 +225,49 @@ pub(super) async fn offsets(cluster: &Cluster, with_topics: bool) -> Result<Offs
     if !with_topics {
         return Ok(Offsets::new());
     }
-    let (env, tasks) = (cluster.world.env(HOST, NoJournal), TaskGroup::default());
-    let (endpoints, options) = (
-        endpoints(&cluster.member_names()),
-        cluster.access.client_options(),
-    );
-    let read = read_offsets(&Client::with_options(&env, &tasks, endpoints, options)).await;
+    let tasks = TaskGroup::default();
+    let read = read_offsets(&connect(cluster, &tasks)).await;
     tasks.stop().await;
     read.map_err(|error| failure!("reading the committed offsets: {error}"))
+}
+
+/// Deletes the groups without members, the services and the secrets. Refusals do not matter.
+pub(super) async fn delete_objects(source: &Cluster) -> Result<(), Failure> {
+    let offsets = offsets(source, source.plan.streams).await?;
+    let (primary, tasks) = (leader(source)?, TaskGroup::default());
+    let (client, state) = (connect(source, &tasks), primary.cluster());
+    for group in BTreeSet::from_iter(offsets.into_keys().map(|(group, ..)| group)) {
+        client
+            .call(Call::<DeleteGroup>::new().with(&GROUP, group))
+            .await
+            .ok();
+    }
+    tasks.stop().await;
+    for service in state.fleet.view.services.values() {
+        let (name, condition) = (service.current.spec.name.clone(), PutCondition::None);
+        let remove = Command::ServiceRemove { name, condition };
+        primary.command(&remove, None).await.ok();
+    }
+    for name in state
+        .fleet
+        .secrets
+        .keys()
+        .filter(|name| *name != PEER_KEY_SECRET)
+    {
+        let remove = Command::SecretRemove { name: name.clone() };
+        primary.command(&remove, None).await.ok();
+    }
+    Ok(())
+}
+
+fn connect(cluster: &Cluster, tasks: &TaskGroup) -> Client {
+    let (env, names) = (cluster.world.env(HOST, NoJournal), cluster.member_names());
+    Client::with_options(
+        &env,
+        tasks,
+        endpoints(&names),
+        cluster.access.client_options(),
+    )
 }
 
 async fn read_offsets(client: &Client) -> Result<Offsets, Error> {

@@ -31,6 +31,8 @@ pub(crate) struct Copy {
     pub(crate) splits_transactions: bool,
     /// The groups' offsets in the topic of transactions, if one cut has them and its records.
     pub(crate) transaction_offsets: Option<Vec<(String, i64)>>,
+    /// The stable offsets of that topic in each cut at which a standby could have taken over.
+    pub(crate) cuts: BTreeSet<[i64; 2]>,
 }
 
 /// Sets up what the plan has of them, before the faults begin.

@@ -103,6 +103,7 @@ impl<'a> Restore<'a> {
             complete_until: target.complete_until,
             splits_transactions,
             transaction_offsets,
+            cuts: Default::default(),
         })
     }
 

@@ -27,7 +27,10 @@ pub(crate) struct Standby {
     pair: Pair,
     faults: JoinHandle<()>,
     checker: JoinHandle<()>,
+    cuts: claims::Cuts,
     failover: Failover,
+    /// Whether the primary loses its objects at the end: an empty list must be followed, too.
+    is_emptied: bool,
 }
 
 #[derive(Clone)]
@@ -73,14 +76,21 @@ impl Standby {
         // A primary that yields stops its tasks, and is no source for a backup any more. And a
         // standby that is off could miss a whole rotation of the CA.
         let may_yield = plan.workers == 0 && !plan.generated.backups && !plan.auth;
+        let cuts = claims::Cuts::default();
         Ok(Standby {
+            is_emptied: may_yield && rng.random_bool(0.45),
             failover: match rng.random_range(0..10) {
                 0..4 => Failover::Early,
                 4..7 if may_yield => Failover::Planned,
                 _ => Failover::CaughtUp,
             },
             faults: spawn_local(pair.clone().disturb(pairing_delay, Arc::clone(done))),
-            checker: spawn_local(claims::watch(source.clone(), pair.standby.clone())),
+            checker: spawn_local(claims::watch(
+                source.clone(),
+                pair.standby.clone(),
+                claims::Cuts::clone(&cuts),
+            )),
+            cuts,
             pair,
         })
     }
@@ -95,6 +105,12 @@ impl Standby {
         let site = eventually(async || pair.site().await).await?;
         let complete_until = match (self.failover, pair.synced_until(&site)) {
             (Failover::Early, Some(synced)) => pair.force().await.map(|()| synced)?,
+            (Failover::CaughtUp, _) if self.is_emptied => {
+                eventually(async || claims::delete_objects(source).await).await?;
+                pair.fail_over_without_loss(self.failover).await?;
+                // The clients' models know nothing of these deletions.
+                Duration::ZERO
+            }
             _ => pair.fail_over_without_loss(self.failover).await?,
         };
         source
@@ -103,6 +119,7 @@ impl Standby {
         Ok(Copy {
             splits_transactions: false,
             transaction_offsets: None,
+            cuts: self.cuts.take(),
             cluster: standby.clone(),
             complete_until,
         })
@@ -329,8 +346,9 @@ async fn change_catalog(source: Cluster, choice: u32) -> Option<()> {
                 .map(drop);
         }
         _ => {
-            let mut spec = service::Spec::new(&name, &[&text]);
-            spec.replicas = 0;
+            // Half of the updates start no rollout.
+            let mut spec = service::Spec::new(&name, &[&(choice / 30 % 2).to_string()]);
+            spec.replicas = choice / 60 % 3;
             Command::ServicePut { spec, condition }
         }
     };

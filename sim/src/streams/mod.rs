@@ -143,8 +143,9 @@ impl StreamClients {
             StreamClients::new(cluster, locator),
             cluster.recorder.clone(),
         );
-        // Transactions are the hard part of a backup.
-        if cluster.plan.generated.backups && clients.rng.random_bool(0.5) {
+        // Transactions are the hard part of a copy.
+        let drawn = cluster.plan.generated;
+        if (drawn.backups || drawn.standby) && clients.rng.random_bool(0.5) {
             clients.mix.transactors = clients.mix.transactors.max(2);
         }
         let disks = move |bytes: &[u8]| recorder.read(|recorded| recorded.oracle.is_durable(bytes));

@@ -166,6 +166,7 @@ impl Workload for Streams {
                 .wrong
                 .first()
                 .map(ToString::to_string)
+                .or_else(|| copy::split_cut(&self.snapshot.partitions, &copy.cuts))
                 .or_else(|| copy::split_offset(&partitions, offsets?));
             if let Some(why) =
                 wrong.or(copy::check(&history, &partitions, !copy.splits_transactions).err())

@@ -265,6 +265,35 @@ pub fn split_offset(partitions: &[Copied<'_>], offsets: &[(String, i64)]) -> Opt
         .then(|| format!("transactions have offsets {found:?}, but records {wanted:?}"))
 }
 
+/// A cut that has a transaction in one partition, while an earlier one of that producer is still
+/// undecided in the other. Each cut is given as the stable offsets of the partitions.
+pub fn split_cut(source: &[FinalPartition], cuts: &BTreeSet<[i64; 2]>) -> Option<String> {
+    let records = |index| {
+        let place = TopicPartition::new(TOPIC, index);
+        Some(
+            &source
+                .iter()
+                .find(|partition| partition.place == place)?
+                .records,
+        )
+    };
+    let records = [records(0)?, records(1)?];
+    let check = |cut: &[i64; 2], behind: usize| {
+        let mut rest = records[behind].iter();
+        let undecided = rest.find(|record| record.offset == cut[behind])?.id;
+        let next = rest
+            .find(|record| record.id.producer == undecided.producer)?
+            .id;
+        let other = records[1 - behind]
+            .iter()
+            .find(|record| record.id == next)?;
+        (next != undecided && other.offset < cut[1 - behind])
+            .then(|| format!("the cut {cut:?} has transaction {next}, but not all of {undecided}"))
+    };
+    cuts.iter()
+        .find_map(|cut| check(cut, 0).or_else(|| check(cut, 1)))
+}
+
 /// The records that compaction would keep.
 fn lasting(partition: &FinalPartition) -> Vec<&FinalRecord> {
     if !partition.place.is_compacted() {
