@@ -30,7 +30,7 @@ fn round_has_each_script_and_a_thousand_runs_of_the_four_outages() {
         assert!(count(&name) >= 1, "{name}");
         let has_page = scenario.handbook && !scenario.short;
         let fixed = scenario.sweep.regressions.into_iter();
-        for seed in fixed.chain(has_page.then_some(1)) {
+        for seed in fixed.chain((has_page && count(&name) > 1).then_some(1)) {
             assert!(runs.contains(&(name.clone(), seed)), "{name} {seed}");
         }
     }
@@ -49,7 +49,7 @@ fn round_keeps_its_budget_by_the_stored_costs() {
 }
 
 #[test]
-fn processor_time_is_divided_by_weight() {
+fn cpu_time_is_divided_by_weight() {
     let named = |name: &str, weight| {
         let mut scenario = Scenario::parse("").unwrap();
         (scenario.name, scenario.sweep.weight) = (name.to_owned(), weight);

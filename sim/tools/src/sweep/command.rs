@@ -32,7 +32,7 @@ const RUNS_MAX: u64 = 1_000_000_000;
 /// Which runs to make.
 #[derive(Args)]
 pub(crate) struct SweepArgs {
-    /// Number of runs. Most are short; 10000 have every scenario at least twice
+    /// Number of runs. Most are short; 10000 include every scenario
     #[arg(long, value_name = "N", default_value_t = 300)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=RUNS_MAX))]
     pub(crate) seeds: usize,

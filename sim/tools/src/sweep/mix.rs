@@ -14,8 +14,8 @@ pub const ROUND: u64 = 10_000;
 /// Smallest number of runs of a scenario in a round.
 const RUNS_MIN: u64 = 2;
 /// A script whose run takes more CPU time than this needs only one.
-const LONG_RUN_MS: u64 = 3_000;
-/// The first run of a script with a handbook page has this seed, so that every sweep repeats one of
+const LONG_RUN_MS: u64 = 1_000;
+/// The second run of a script with a handbook page has this seed, so that a sweep repeats one of
 /// the plans that the page was measured with.
 const HANDBOOK_SEED: u64 = 1;
 
@@ -91,13 +91,13 @@ impl Mix {
             let (scenario, turn) = (&self.scenarios[index], made[index]);
             made[index] += 1;
             let is_fixed = self.has_fixed_seeds && scenario.handbook && !scenario.short;
-            let seed = if is_fixed && turn == 0 {
+            let seed = if is_fixed && turn == 1 {
                 HANDBOOK_SEED
             } else {
                 first_seed.wrapping_add(turn)
             };
             let is_saved = self.has_fixed_seeds && scenario.sweep.regressions.contains(&seed);
-            let is_repeated = is_saved || is_fixed && turn > 0 && seed == HANDBOOK_SEED;
+            let is_repeated = is_saved || is_fixed && turn != 1 && seed == HANDBOOK_SEED;
             (!is_repeated).then_some(Run { scenario, seed })
         });
         let saved = regressions(&self.scenarios).filter(|_| self.has_fixed_seeds);
