@@ -165,6 +165,13 @@ impl Client {
         Some(())
     }
 
+    /// Keeps a connection open under `alias`. The next request to `address` opens another one.
+    pub fn set_aside(&mut self, address: &str, alias: &str) -> Option<()> {
+        let connection = self.connections.remove(address)?;
+        self.connections.insert(alias.to_owned(), connection);
+        Some(())
+    }
+
     /// The last request had `acks=0`.
     pub fn expect_no_response(&mut self, address: &str) {
         if let Some(connection) = self.connections.get_mut(address) {

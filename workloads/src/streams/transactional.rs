@@ -17,6 +17,8 @@ use stream_log::records::{ProducerStamp, Record, encode};
 pub const TOPIC: &str = "transactions";
 pub const PARTITIONS: i32 = 2;
 const TIMEOUT_MS: u16 = 4_000;
+/// Alias of the connection on which a duplicate of the last `EndTxn` will arrive.
+const OLD_CONNECTION: &str = "old";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub struct TransactionalProducer {
@@ -48,6 +50,8 @@ struct Epoch {
     id: i64,
     epoch: i16,
     sequences: [i32; PARTITIONS as usize],
+    /// Arrives again during the next transaction, which it must not end.
+    delayed_end: Option<EndTxnRequest>,
 }
 
 /// Which coordinator gets a request: 0 for that of the group, 1 for that of the transactions.
@@ -116,6 +120,9 @@ impl TransactionalProducer {
             self.add(epoch, some).await?;
             for partition in some {
                 offset = self.write(epoch, *partition, id, key).await?;
+                if let Some(request) = epoch.delayed_end.take() {
+                    self.client.send(OLD_CONNECTION, &request).await.ok();
+                }
             }
         }
         self.stage(epoch, id).await?;
@@ -294,6 +301,7 @@ impl TransactionalProducer {
             id: answer.producer_id,
             epoch: answer.producer_epoch,
             sequences: Default::default(),
+            delayed_end: None,
         })
     }
 
@@ -389,14 +397,24 @@ impl TransactionalProducer {
         })
     }
 
-    async fn end(&mut self, epoch: &Epoch, committed: bool) -> Option<()> {
+    async fn end(&mut self, epoch: &mut Epoch, committed: bool) -> Option<()> {
         let request = EndTxnRequest {
             transactional_id: self.client.name.clone(),
             producer_id: epoch.id,
             producer_epoch: epoch.epoch,
             committed,
         };
-        self.ask(None, &request).await.map(drop)
+        self.ask(None, &request).await?;
+        if self.client.is_varied
+            && self.rng.random_bool(0.1)
+            && let Some(address) = &self.coordinators[key_type(END_TXN)]
+        {
+            epoch.delayed_end = self
+                .client
+                .set_aside(address, OLD_CONNECTION)
+                .and(Some(request));
+        }
+        Some(())
     }
 
     /// Asks the leader of `place`, or the coordinator, until it accepts or refuses the request.
