@@ -78,6 +78,19 @@ fn manager(cluster: &Cluster) -> String {
     cluster.manager_names().concat()
 }
 
+/// Whether a partition has lost its quorum with a replaced manager. No copy can be complete then.
+fn has_lost_partition(source: &Cluster) -> bool {
+    let Some(leader) = source.leader().and_then(|name| source.handle(&name)) else {
+        return false;
+    };
+    let (members, state) = (leader.status().members, leader.cluster());
+    let ids = BTreeSet::from_iter(members.iter().map(|member| member.member.id));
+    state.streams.partitions.values().any(|partition| {
+        let left = partition.voters.iter().filter(|id| ids.contains(&id.0));
+        2 * left.count() <= partition.voters.len()
+    })
+}
+
 /// Cuts a copy off from its source, which the disaster would have destroyed.
 fn separate(source: &Cluster, copy: &Cluster) {
     let machines = source.all_names();

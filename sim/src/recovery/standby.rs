@@ -151,6 +151,9 @@ impl Workload for Standby {
     }
 
     fn copy(&mut self) -> Option<LocalBoxFuture<'_, Result<Copy, Failure>>> {
+        if self.failover != Failover::Early && super::has_lost_partition(&self.pair.source) {
+            return None;
+        }
         Some(Box::pin(self.fail_over()))
     }
 
