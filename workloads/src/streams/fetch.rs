@@ -208,11 +208,8 @@ pub(super) async fn checked_fetch(
     address: &str,
     mut request: FetchRequest,
 ) -> Vec<Fetched> {
-    request.topics.dedup_by(|next, first| {
-        if next.topic == first.topic {
-            first.partitions.append(&mut next.partitions);
-        }
-        next.partitions.is_empty()
+    merge_topics(&mut request.topics, |topic| {
+        (&topic.topic, &mut topic.partitions)
     });
     let (began, observe) = (recorder.now(), recorder.observer(address));
     // A broker without memory responds with no topics.

@@ -92,6 +92,20 @@ pub(super) use message;
 /// A partition with the id of its topic: the version decides whether name or id is sent.
 pub(super) type Target<'a> = (&'a TopicPartition, TopicId);
 
+/// Lists adjacent partitions of one topic in one entry, as real clients do.
+pub(super) fn merge_topics<T, P>(
+    topics: &mut Vec<T>,
+    parts: impl Fn(&mut T) -> (&String, &mut Vec<P>),
+) {
+    topics.dedup_by(|next, first| {
+        let (next, first) = (parts(next), parts(first));
+        if next.0 == first.0 {
+            first.1.append(next.1);
+        }
+        next.0 == first.0
+    });
+}
+
 pub(super) fn produce((place, topic_id): Target<'_>, batch: Bytes) -> ProduceRequest {
     let partition = message!(ProducePartition, index: place.partition, records: Some(batch));
     let (name, partition_data) = (place.topic.clone(), vec![partition]);

@@ -50,14 +50,19 @@ impl Auditor {
                 .extend(list_offsets(place, self.pick(&[-1, -2, -3, -4, time, time])).topics);
         }
         let observe = self.recorder.observer(&address);
-        let response = self.ask(&address, &request).await?;
+        let mut merged = request.clone();
+        merge_topics(&mut merged.topics, |topic| {
+            (&topic.name, &mut topic.partitions)
+        });
+        let topics = self.ask(&address, &merged).await?.topics;
+        let listed = Vec::from_iter(topics.into_iter().flat_map(|topic| topic.partitions));
         for (at, (place, _)) in places.iter().enumerate() {
             let ListedPartition {
                 offset,
                 timestamp,
                 leader_epoch,
                 ..
-            } = response.topics[at].partitions[0];
+            } = listed[at];
             let wanted = request.topics[at].partitions[0].timestamp;
             match wanted {
                 -1 if is_committed => observe(place, Fact::Stable(offset, None)),

@@ -15,6 +15,8 @@ use stream::ErrorCode::*;
 
 /// Groups that auditors use at a time.
 const GROUPS: usize = 3;
+/// Partitions that no topic has.
+const ABSENT: [i32; 2] = [-1, 1_000];
 
 impl Auditor {
     /// Compares all groups with their models, for the last time. None after a transient error.
@@ -100,15 +102,18 @@ impl Auditor {
     ) -> Option<()> {
         let mut request = message!(OffsetCommitRequest, group_id: name.into());
         let (mut codes, mut unique) = (Vec::new(), None);
-        for mut place in places.iter().cloned() {
-            let (topic_id, text) = (self.client.topic_id(&place), self.new_name() + ".");
+        let (mut places, at) = (places.to_vec(), self.rng.random_range(0..places.len()));
+        if self.rng.random_bool(0.3) {
+            let absent = TopicPartition::new(&places[at].topic, self.pick(&ABSENT));
+            places.insert(at + self.pick(&[0_usize, 1]), absent);
+        }
+        for place in places {
+            let first = TopicPartition::new(&place.topic, 0);
+            let (topic_id, text) = (self.client.topic_id(&first), self.new_name() + ".");
             let (offset, epoch) = (self.rng.random_range(0..30), self.rng.random_range(-1..3));
             let (metadata, code) = match self.rng.random_range(0..16) {
+                _ if ABSENT.contains(&place.partition) => (None, Some(UnknownTopicOrPartition)),
                 0 => (Some(format!("{text:4097}")), Some(OffsetMetadataTooLarge)),
-                1 => {
-                    place.partition = self.pick(&[-1, 1_000]);
-                    (None, Some(UnknownTopicOrPartition))
-                }
                 2 => (Some(format!("{text:4096}")), None),
                 3..6 => (None, None),
                 _ => (Some(unique.insert(text).clone()), None),
@@ -131,9 +136,18 @@ impl Auditor {
                 .push(commit_topic((&place, topic_id), offset));
             codes.push(code);
         }
+        merge_topics(&mut request.topics, |topic| {
+            (&topic.name, &mut topic.partitions)
+        });
         let response = self.client.call(address, &request).await.ok()?;
+        let got = Vec::from_iter(
+            response
+                .topics
+                .into_iter()
+                .flat_map(|topic| topic.partitions),
+        );
         for (at, code) in codes.into_iter().enumerate() {
-            self.same_code(&request, response.topics[at].partitions[0].error_code, code)?;
+            self.same_code(&request, got[at].error_code, code)?;
         }
         if let Some(text) = unique {
             self.recorder
@@ -207,6 +221,12 @@ impl Auditor {
         );
         let mut request = fetch_offsets(name, &targets);
         request.require_stable = self.rng.random();
+        for topics in [&mut request.topics, &mut request.groups[0].topics]
+            .into_iter()
+            .flatten()
+        {
+            merge_topics(topics, |topic| (&topic.name, &mut topic.partition_indexes));
+        }
         request
             .groups
             .insert(0, message!(OffsetFetchGroup, group_id: "unused".into()));
