@@ -7,9 +7,10 @@ use crate::cluster::operator::{HOST, NoJournal};
 use crate::keys::key_history::{read_all, read_nodes};
 use crate::run::ending::eventually;
 use crate::run::endpoints;
+use crate::streams::{CLIENT_TIMEOUT, locator};
 use api_types::Call;
-use api_types::operations::{DeleteGroup, ListGroups, ShowGroup};
-use api_types::params::GROUP;
+use api_types::operations::{DeleteGroup, ListGroups, ShowGroup, ShowTopic};
+use api_types::params::{self, GROUP};
 use base::error::Error;
 use base::types::Consistency;
 use client::Client;
@@ -25,6 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use workloads::streams::client::Client as KafkaClient;
+use workloads::streams::copy::trim;
+use workloads::streams::history::{REPLICATED, TopicPartition};
 use workloads::streams::transactional::TOPIC;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -258,6 +262,33 @@ pub(super) async fn delete_objects(source: &Cluster) -> Result<(), Failure> {
         primary.command(&remove, None).await.ok();
     }
     Ok(())
+}
+
+/// Deletes the records of an idle partition. The standby must follow, although no batch arrives.
+pub(super) async fn delete_records(source: &Cluster, standby: &Cluster) -> Result<(), Failure> {
+    let env = source.world.env(HOST, NoJournal);
+    let brokers = locator(source, source.member_names());
+    let mut kafka = KafkaClient::new(&env, HOST.to_owned(), brokers, CLIENT_TIMEOUT);
+    let Some(start) = trim(&mut kafka, &TopicPartition::new(REPLICATED, 0)).await else {
+        return Ok(());
+    };
+    let tasks = TaskGroup::default();
+    let client = connect(standby, &tasks);
+    let result = eventually(async || {
+        let call = Call::<ShowTopic>::new().with(&params::TOPIC, REPLICATED);
+        let topic = client.call(call).await.ok();
+        let found = topic.and_then(|topic| topic.partitions.first()?.start_offset);
+        if found == Some(start) {
+            return Ok(());
+        }
+        Err(failure!(
+            SitesEqual,
+            "sites_differ: a copy starts at {found:?}, not at {start}"
+        ))
+    })
+    .await;
+    tasks.stop().await;
+    result
 }
 
 fn connect(cluster: &Cluster, tasks: &TaskGroup) -> Client {

@@ -107,6 +107,9 @@ impl Standby {
             (Failover::Early, Some(synced)) => pair.force().await.map(|()| synced)?,
             (Failover::CaughtUp, _) if self.is_emptied => {
                 eventually(async || claims::delete_objects(source).await).await?;
+                if source.plan.streams {
+                    claims::delete_records(source, standby).await?;
+                }
                 pair.fail_over_without_loss(self.failover).await?;
                 // The clients' models know nothing of these deletions.
                 Duration::ZERO

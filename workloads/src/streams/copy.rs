@@ -3,12 +3,12 @@
 //! Producers continue at its end, and it still knows those of the source.
 
 use super::batches::seal;
-use super::client::{error, is_transient};
+use super::client::{Client, error, is_transient};
 use super::fetch::Fetcher;
 use super::finish::{FinalPartition, FinalRecord};
 use super::history::{AGING, Fact, REPLACED, RecordId, StreamHistory, TopicPartition};
 use super::producer::Producer;
-use super::requests::{fetch_offsets, message, offsets_in, produce};
+use super::requests::{delete_records, fetch_offsets, message, offsets_in, produce};
 use super::transactional::TOPIC;
 use kafka::wire::Wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -292,6 +292,17 @@ pub fn split_cut(source: &[FinalPartition], cuts: &BTreeSet<[i64; 2]>) -> Option
     };
     cuts.iter()
         .find_map(|cut| check(cut, 0).or_else(|| check(cut, 1)))
+}
+
+/// One attempt to delete all records of a partition. Returns its new start.
+pub async fn trim(client: &mut Client, place: &TopicPartition) -> Option<i64> {
+    let (address, _) = client.leader(place).await?;
+    let response = client
+        .call(&address, &delete_records(place, -1))
+        .await
+        .ok()?;
+    let result = &response.topics[0].partitions[0];
+    (result.error_code == 0).then_some(result.low_watermark)
 }
 
 /// The records that compaction would keep.
