@@ -6,18 +6,24 @@ use super::restore::Restore;
 use super::storage::{MemoryStorage, entries};
 use super::{Copy, run, run_until};
 use crate::cluster::Cluster;
-use crate::cluster::operator::HOST;
+use crate::cluster::operator::{HOST, NoJournal};
 use crate::cluster::shell::{STORAGE, Shell};
 use crate::run::ending::{Attempt, Ending, Workload, eventually};
+use crate::run::endpoints;
 use crate::run::report::Report;
+use api_types::Call;
+use api_types::backup::{CutRequest, CutStep};
+use api_types::operations::CutTopics;
 use backup::Manifest;
 use backup::topics::StoredTopics;
+use client::Client;
 use futures::future::{LocalBoxFuture, join};
 use madsim::task::{JoinHandle, spawn_local};
 use madsim::time::sleep;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
+use rt::TaskGroup;
 use scenarios::{Failure, failure};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -111,6 +117,9 @@ impl Operator {
         } else {
             300
         };
+        let (plan, recorder) = (&self.source.plan, &self.source.recorder);
+        let has_race = plan.streams && plan.nodes == 1 && rng.random_bool(0.25);
+        let halfway = recorder.now() + plan.duration / 2;
         let keep = rng.random_range(1..=3);
         // Only a fast storage allows long chains of incremental backups.
         self.storage
@@ -119,6 +128,9 @@ impl Operator {
             sleep(Duration::from_millis(rng.random_range(0..pause_ms_max))).await;
             if done.load(Ordering::Relaxed) || self.is_cut_short.get() {
                 return self.storage.set_latency(3);
+            }
+            if has_race && recorder.now() > halfway {
+                return self.race_archivers(&mut rng).await;
             }
             let step = steps.pick(&mut *rng);
             let has_faults = step != Step::Archive && rng.random_bool(0.3);
@@ -286,6 +298,30 @@ impl Operator {
         if ended.is_err_and(|failure| failure.text.contains("without topics for now")) {
             self.may_lack_topics.set(true);
         }
+    }
+
+    /// Takes the last cut over a slow link, while another archiver keeps ending the pause of
+    /// transaction markers. The cut must not rely on that pause.
+    async fn race_archivers(&self, rng: &mut ChaCha8Rng) {
+        let (world, names) = (&self.source.world, self.source.manager_names());
+        let (env, tasks) = (world.env("archiver", NoJournal), TaskGroup::default());
+        let options = self.source.access.client_options();
+        let client = Client::with_options(&env, &tasks, endpoints(&names), options);
+        let [extra, span] = [200, 1_200].map(Duration::from_millis);
+        self.storage.set_latency(3);
+        world.network.slow(HOST, &names[0], extra, span);
+        let other = async {
+            for _ in 0..30 {
+                sleep(span / 30).await;
+                let end = Call::<CutTopics>::new().body(&CutRequest { step: CutStep::End });
+                if client.call(end).await.is_err() {
+                    break;
+                }
+            }
+        };
+        join(self.attempt("archive --once", rng), other).await;
+        tasks.stop().await;
+        self.is_cut_short.set(true);
     }
 
     /// An archiver that has not exited must eventually store what is applied now.

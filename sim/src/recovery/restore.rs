@@ -11,7 +11,10 @@ use crate::oracle::checks::converge;
 use crate::run::ending::eventually;
 use backup::Manifest;
 use backup::log::{decode_entries, fetch_part, list_log, time_of};
-use base::types::{Index, NodeId};
+use base::error::Code;
+use base::types::{Index, NodeId, Revision};
+use bytes::Bytes;
+use kv::HistoryQuery;
 use madsim::time::sleep;
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -80,6 +83,7 @@ impl<'a> Restore<'a> {
         source
             .recorder
             .sometimes("a backup of a generated workload was restored");
+        eventually(async || check_old_watch(source, &cluster).await).await?;
         if self.rng.random_bool(0.4) {
             self.restore_topics(&cluster, &target).await?;
         }
@@ -320,5 +324,22 @@ impl<'a> Restore<'a> {
                 .sometimes("a topic was restored into a running cluster");
         }
         Ok(())
+    }
+}
+
+/// A watcher of the source may have seen changes that the copy lacks, so it must not resume there.
+async fn check_old_watch(source: &Cluster, copy: &Cluster) -> Result<(), Failure> {
+    let next = source.key_history.lock().last() as u64 + 1;
+    let handle = copy
+        .handle(&manager(copy))
+        .ok_or("the restored manager has exited")?;
+    let unbounded = Bytes::from_static(&[0]);
+    let query = HistoryQuery::new(Revision(next), unbounded.clone(), unbounded);
+    match handle.history(query).await {
+        Err(error) if error.code == Code::Compacted => Ok(()),
+        _ => Err(failure!(
+            OldClients,
+            "old_client_misled: revision {next} is not compacted after a restore"
+        )),
     }
 }
