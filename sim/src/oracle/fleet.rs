@@ -59,6 +59,14 @@ impl FleetObserver {
         Arc::clone(&self.lock().observations.newest)
     }
 
+    /// The state after exactly this entry, if it was seen recently.
+    pub(crate) fn at(&self, index: u64) -> Option<Arc<ClusterState>> {
+        self.lock()
+            .history
+            .get(&index)
+            .map(|(_, state)| Arc::clone(state))
+    }
+
     /// Calls `listener` with the old and the new state whenever the newest one changes.
     pub(crate) fn on_change(&self, listener: Listener) {
         self.lock().listener = Some(listener);

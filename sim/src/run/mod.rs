@@ -111,6 +111,13 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     if plan.planted_bug.is_some_and(|bug| bug.skips_verification()) {
         world.objects.hide_damage();
     }
+    let mut report = Report::of(&plan);
+    if scenario.workload.proxy_alone {
+        crate::traffic::alone::simulate(&world, &recorder, &mut report).await;
+        world.network.shutdown();
+        finish_report(&mut report, &recorder);
+        return report;
+    }
     let profile = format!("{:?}", plan.profile).to_lowercase();
     recorder.log(
         "storm",
@@ -125,13 +132,6 @@ async fn simulate(plan: Plan, recorder: Recorder, monitor: Option<Monitor>) -> R
     }
     if !scenario.procedure.is_empty() {
         return crate::procedure::simulate(&plan, world, recorder).await;
-    }
-    let mut report = Report::of(&plan);
-    if scenario.workload.proxy_alone {
-        crate::traffic::alone::simulate(&world, &recorder, &mut report).await;
-        world.network.shutdown();
-        finish_report(&mut report, &recorder);
-        return report;
     }
     let cluster = Cluster::start(&plan, "n", world, recorder.clone());
     if let Some(trial) = &plan.trial {

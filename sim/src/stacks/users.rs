@@ -68,7 +68,19 @@ impl Users {
                 madsim::time::sleep(Duration::from_millis(rng.random_range(0..300))).await;
             }
         };
-        join_all((0..self.count).map(user)).await;
+        let check_tables = async {
+            let cluster = &self.operator.cluster;
+            let workers = cluster.worker_names();
+            for host in workers
+                .iter()
+                .cycle()
+                .take_while(|_| !done.load(Ordering::Relaxed))
+            {
+                crate::traffic::networks::check_changes(cluster, host);
+                madsim::time::sleep(Duration::from_millis(250)).await;
+            }
+        };
+        join(join_all((0..self.count).map(user)), check_tables).await;
     }
 
     /// Closes the idle connections of users and of tasks.

@@ -107,14 +107,61 @@ pub(crate) fn check_current(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
+#[derive(Default, serde::Deserialize)]
+struct Saved {
+    index: u64,
+    services: BTreeMap<u64, worker_protocol::ServiceEndpoints>,
+}
+
+fn read_saved(host: &str) -> Saved {
+    let bytes = simdisk::disk(host).read_file("worker/endpoints.json");
+    serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
+}
+
+/// At any time, the changes that a worker has got add up to the managers' state at their index. The
+/// next change of a service would hide a mistake.
+pub(crate) fn check_changes(cluster: &Cluster, host: &str) {
+    let file = read_saved(host);
+    let Some(state) = cluster
+        .observer
+        .as_ref()
+        .and_then(|observer| observer.at(file.index))
+    else {
+        return;
+    };
+    let (fleet, mut expected) = (&state.fleet, BTreeMap::new());
+    for service in fleet.view.services.values() {
+        let spec = &service.current.spec;
+        if !service.removing && spec.is_reachable() {
+            // Tasks of other workloads may have no ports.
+            let tasks = fleet.view.tasks.of_service(service.id);
+            let tasks = tasks.filter(|task| {
+                let details = fleet.task_details.get(&task.id);
+                is_own(&spec.name)
+                    && task.is_available()
+                    && details.is_some_and(|details| !details.ports.is_empty())
+            });
+            expected.insert(service.id, BTreeSet::from_iter(tasks.map(|task| task.id)));
+        }
+    }
+    let found = BTreeMap::from_iter(file.services.values().map(|saved| {
+        let tasks = saved.tasks.iter().filter(|_| is_own(&saved.name));
+        (
+            saved.service,
+            BTreeSet::from_iter(tasks.map(|endpoint| endpoint.task)),
+        )
+    }));
+    if found != expected {
+        cluster.recorder.fail(failure!(
+            "table_differs: at entry {}, {host} has {found:?} instead of {expected:?}",
+            file.index
+        ));
+    }
+}
+
 /// A worker that restarts without managers must find the same services and tasks on its disk.
 fn check_saved(host: &str, table: &Table) -> Result<(), Failure> {
-    #[derive(Default, serde::Deserialize)]
-    struct Saved {
-        services: BTreeMap<u64, worker_protocol::ServiceEndpoints>,
-    }
-    let bytes = simdisk::disk(host).read_file("worker/endpoints.json");
-    let file: Saved = serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default();
+    let file = read_saved(host);
     for (id, known) in table
         .services
         .iter()

@@ -71,7 +71,7 @@ pub(crate) async fn simulate(world: &SimWorld, recorder: &Recorder, report: &mut
                 recorder.fail(failure!("counts_differ: {counts:?}"));
             }
         }
-        report.calls += setup.calls.len() as u64;
+        report.operations += setup.calls.len() as u64;
         tasks.stop().await;
     }
 }
@@ -148,8 +148,11 @@ impl Episode {
         let result = result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
         recorder.log(
             call.client,
-            Level::Detail,
-            format!("call {id} to {:?}: {result:?}", call.to),
+            Level::Story,
+            format!(
+                "call {id}, {} by {:?} to {:?}: {result:?}",
+                call.order.method, call.order.to.entrance, call.to
+            ),
         );
         let response = self.wire.check_bytes(result);
         let call = &mut self.wire.setup().calls[id];
