@@ -101,9 +101,13 @@ impl GeneratedStacks {
 /// Compares each change of the replicated state with the disks, at the instant of its commit.
 fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
     let (log, recorder) = (cluster.process_log.clone(), cluster.recorder.clone());
+    let mut steps = cluster.plan.steps.iter();
+    let executor_fails =
+        steps.any(|planned| matches!(planned.step.action, Action::ExecutorFails { .. }));
     let follow = move |old: &ClusterState, new: &ClusterState| {
         log.volumes.follow(old, new);
-        reports::check(old, new, &log)
+        reports::check(old, new, &log, executor_fails)
+            .and(reports::check_removals(old, new))
             .and(reports::check_references(&old.fleet, &new.fleet))
             .and(state_file::check_reports(old, new))
             .and(state_file::check_assignments(old, new))

@@ -3,9 +3,11 @@
 //! A task that fails without a reason is replaced, so the final state would not show it.
 
 use crate::workers::process_log::ProcessLog;
-use fleet::{Fleet, TaskDetails};
+use base::records::EntryContext;
+use base::types::Term;
+use fleet::{Command, Fleet, TaskDetails};
 use scenarios::{Failure, failure};
-use scheduler::model::Task;
+use scheduler::model::{Status, Task};
 use service::spec::RestartCondition;
 use service::{Desired, Spec, State};
 use state::ClusterState;
@@ -17,6 +19,7 @@ pub(super) fn check(
     old: &ClusterState,
     new: &ClusterState,
     log: &ProcessLog,
+    executor_fails: bool,
 ) -> Result<(), Failure> {
     let (before, fleet) = (&old.fleet, &new.fleet);
     let mut tasks = fleet.view.tasks.differences(&before.view.tasks);
@@ -40,7 +43,7 @@ pub(super) fn check(
         if let Some((task, details)) = fleet.view.tasks.get(id).zip(fleet.task_details.get(id))
             && let Some(spec) = fleet.specs.get(&(task.service, task.version))
             && is_own(&spec.name)
-            && let Some(why) = contradiction(task, details, spec, log)
+            && let Some(why) = contradiction(task, details, spec, log, executor_fails)
         {
             return Err(failure!(
                 ExitReports,
@@ -107,11 +110,40 @@ pub(super) fn check_references(old: &Fleet, new: &Fleet) -> Result<(), Failure> 
     Ok(())
 }
 
+/// Tries `node rm` on a copy of the state, for each worker that has changed. A real request could
+/// arrive later, when it is allowed, and take a worker from the run.
+pub(super) fn check_removals(old: &ClusterState, new: &ClusterState) -> Result<(), Failure> {
+    let view = &new.fleet.view;
+    let changed = view.workers.differences(&old.fleet.view.workers);
+    for worker in changed.into_iter().filter_map(|id| view.workers.get(id)) {
+        let is_needed = view.tasks.of_worker(worker.id).any(|task| {
+            let is_exclusive = task.needs_lease || task.volumes.iter().any(|mount| !mount.shared);
+            !task.state.is_end() && (is_exclusive || worker.status != Status::Down)
+        });
+        let removal = Command::WorkerRemove {
+            name: worker.name.clone(),
+            force: false,
+        };
+        let at = EntryContext {
+            index: new.index + 1,
+            term: Term(1),
+            time_ms: new.newest_ms(),
+            feature_level: base::feature_level::MAX,
+        };
+        let result = new.clone().apply(&removal.into(), at);
+        if result.is_ok() == is_needed {
+            return Err(failure!("wrong_removal: {result:?} for {worker:?}"));
+        }
+    }
+    Ok(())
+}
+
 fn contradiction(
     task: &Task,
     details: &TaskDetails,
     spec: &Spec,
     log: &ProcessLog,
+    executor_fails: bool,
 ) -> Option<&'static str> {
     let process = log.attempt(task.id, details.attempts);
     let was_healthy = process
@@ -119,7 +151,8 @@ fn contradiction(
         .is_some_and(|(_, launch)| spec.health.is_none() || launch.has_passed);
     let may_fail = spec.restart.condition == RestartCondition::Never
         || (1..details.attempts).contains(&spec.restart.attempts_max);
-    let may_be_rejected = task.desired != Desired::Run
+    let may_be_rejected = executor_fails
+        || task.desired != Desired::Run
         || spec
             .command
             .iter()
