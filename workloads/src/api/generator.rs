@@ -404,6 +404,11 @@ impl Generator {
             caller
                 .expiries
                 .push(earliest..exchange.ended + ttl + CLOCK_MARGIN);
+        } else if !matches!(caller.credential, Credential::ApiKey) {
+            // Only API keys have no default lifetime. The others last at least a minute.
+            caller
+                .expiries
+                .push(exchange.sent + Duration::from_secs(60)..Duration::MAX);
         }
         Some(caller)
     }

@@ -87,8 +87,8 @@ fn sort_key(item: &Value) -> ([u64; 3], &str) {
 fn selected<'a>(exchange: &Exchange, index: u64, log: &Log<'a>) -> BTreeMap<&'a str, Object> {
     let (request, kind) = (&exchange.request, &exchange.request.kind());
     let mut objects = log.all_at(kind, index);
-    // Join tokens also end with their CA.
-    if kind == "token" && log.history.may_have_new_ca() {
+    // Join tokens also end with their CA, or when a clock jumps past their default lifetime.
+    if kind == "token" && (log.history.may_have_new_ca() || !log.history.has_steady_clocks) {
         objects.clear();
     }
     objects.retain(|name, object| {
