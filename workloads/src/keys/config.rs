@@ -14,6 +14,8 @@ pub enum Kind {
     Get,
     Delete,
     Txn,
+    /// A transaction without writes.
+    ReadTxn,
     /// A put that the client library retries in a session.
     SessionPut,
     /// A read that states its maximum age.

@@ -172,6 +172,7 @@ impl Generator {
                 let only_reads = self.option("read-only txn");
                 self.txn(only_reads, 0)
             }
+            Kind::ReadTxn => self.txn(true, 0),
             Kind::Fill => {
                 let keys = self.profile.config.keys;
                 let (first, count) = (self.within(0..keys), self.within(1..=keys.min(100)));

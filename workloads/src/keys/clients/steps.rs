@@ -48,6 +48,9 @@ impl Host {
             Kind::Lease => self.spawn(Host::hold_lease),
             Kind::Lock => self.start_election(),
             Kind::Pages => self.pages(api).await,
+            Kind::Burst if self.group.target.managers().len() > 1 && self.option("chase") => {
+                self.chase(api).await
+            }
             Kind::Burst => self.burst(api).await,
             Kind::Session => self.session().await,
             Kind::Maintenance => self.maintenance().await,
@@ -95,6 +98,22 @@ impl Host {
             self.draw(|draw| (draw.within(2..=count_max), draw.within(1..=kinds.len())));
         let request = |_| self.single(self.draw(|draw| draw.pick(&kinds[..variety])), api);
         join_all((0..count).map(request)).await;
+    }
+
+    /// Reads right after a write, at a manager that may not have applied it yet. Only there does a
+    /// read that skips the leader's confirmation differ from a linearizable one.
+    async fn chase(&self, api: Api) {
+        self.single(Kind::Put, api).await;
+        let manager = self.any_manager();
+        let others = [Kind::Get, Kind::Range, Kind::LocalGet, Kind::OtherLease];
+        let other = self.draw(|draw| draw.pick(&others));
+        let reads = [Kind::ReadTxn, Kind::ReadTxn, other]
+            .into_iter()
+            .map(|kind| {
+                let operation = self.draw(|draw| draw.operation(kind, api, Role::Admin));
+                self.send(operation, Route::Direct(manager.clone()))
+            });
+        join_all(reads).await;
     }
 
     /// Reads a range in growing pages, all at the revision of the first or at an old one.
