@@ -72,11 +72,11 @@ jobs:
           overwrite: true
           retention-days: 7
 
-  # A shard takes about two hours of processor time.
+  # A shard takes about three CPU hours.
   sweep:
     needs: build
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 270
     strategy:
       fail-fast: false
       matrix:

@@ -1,5 +1,5 @@
-# The nightly sweep on Kubernetes 1.29 or newer: a million simulated runs, about 42 hours of
-# processor time and 2 GB of reports.
+# The nightly sweep on Kubernetes 1.29 or newer: a million simulated runs, about 60 hours of
+# CPU time and 2 GB of reports.
 #
 # 1. Create the claim `storm` (ReadWriteMany, 5 GB). Build the program with
 #    `cargo run -p storm -- list`, and copy target/sim/sim/storm to the top of the volume.
