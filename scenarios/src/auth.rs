@@ -41,7 +41,7 @@ impl Scenario {
                 Action::StealCertificate { .. } | Action::WithholdTokens { .. }
             )
         };
-        (self.step.iter().any(needs_auth) && !self.requires_auth())
+        (self.step.iter().any(needs_auth) && !self.requires_auth() && self.cluster.machines < 1.0)
             .then_some("a step needs certificates: set cluster.auth = \"required\"")
     }
 }
@@ -52,6 +52,21 @@ mod tests {
 
     fn problem(text: &str) -> String {
         Scenario::parse(text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn settings_that_a_run_would_ignore_are_refused() {
+        for (text, reason) in [
+            (
+                "cluster = { machines = 1, auth = 'off' }",
+                "with authentication",
+            ),
+            ("cluster = { machines = 1, nodes = [5] }", "3 managers"),
+            ("cluster.machines = 5", "cluster.machines is a share"),
+            ("workload.generated.services = 1", "needs workers"),
+        ] {
+            assert!(problem(text).contains(reason), "{text}");
+        }
     }
 
     #[test]

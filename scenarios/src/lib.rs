@@ -472,9 +472,57 @@ impl Scenario {
         procedures.try_for_each(|procedure| procedure.check(self))
     }
 
+    /// Checks the shares of seeds, and what the machines and workloads that they draw need.
+    fn check_shares(&self) -> Result<(), String> {
+        let (cluster, generated) = (&self.cluster, self.workload.generated);
+        let shares = [
+            ("cluster.machines", cluster.machines),
+            ("cluster.random_knobs", cluster.random_knobs),
+            ("generated.keys", generated.keys),
+            ("generated.streams", generated.streams),
+            ("generated.services", generated.services),
+            ("generated.api", generated.api),
+            ("generated.backups", generated.backups),
+            ("generated.standby", generated.standby),
+        ];
+        if let Some((name, share)) = shares
+            .iter()
+            .find(|(_, share)| !(0.0..=1.0).contains(share))
+        {
+            return Err(format!("{name} is a share of seeds, 0 to 1, not {share}"));
+        }
+        let has_machines = cluster.machines > 0.0;
+        let removes = |step: &Step| matches!(step.action, Action::RemoveManager { .. });
+        let conflicts = [
+            (
+                has_machines && generated.services > 0.0 && self.step.iter().any(removes),
+                "generated.services cannot lose a machine for good: remove the step remove_manager",
+            ),
+            (
+                generated.services > 0.0 && !has_machines && cluster.workers.high < 1.0,
+                "generated.services needs workers: set cluster.machines or cluster.workers",
+            ),
+            (
+                has_machines && (cluster.auth == Some(Auth::Off) || !cluster.nodes.contains(&3)),
+                "cluster.machines means 3 managers with authentication: remove nodes and auth",
+            ),
+            (
+                has_machines && (self.workload.proxy_alone || !self.procedure.is_empty()),
+                "procedures and proxy_alone do not run on whole machines: remove cluster.machines",
+            ),
+        ];
+        match conflicts.iter().find(|(exists, _)| *exists) {
+            Some((_, message)) => Err((*message).to_owned()),
+            None => Ok(()),
+        }
+    }
+
     /// Checks what the types cannot.
     fn check(&self) -> Result<(), Error> {
-        let wrong = |message: String| Err(Error::whole(format!("{}: {message}", self.name)));
+        let wrong = |message: String| match self.name.as_str() {
+            "" => Err(Error::whole(message)),
+            name => Err(Error::whole(format!("{name}: {message}"))),
+        };
         if self.cluster.nodes.is_empty() || self.cluster.profiles.is_empty() {
             return wrong("cluster.nodes and cluster.profiles need at least one choice".to_owned());
         }
@@ -484,7 +532,7 @@ impl Scenario {
         let mut actions = self.step.iter().map(|step| &step.action);
         let needs_streams = !self.streams.is_empty() || actions.any(Action::needs_streams);
         // A seed that draws no streams skips these steps.
-        if needs_streams && !self.workload.streams && !self.workload.generated.scales {
+        if needs_streams && !self.workload.streams && self.workload.generated.streams == 0.0 {
             return wrong("topics need Kafka clients: set workload.streams".to_owned());
         }
         let churns = |step: &Step| matches!(step.action, Action::GroupChurn { .. });
@@ -512,6 +560,11 @@ impl Scenario {
                 return wrong(format!(
                     "times must be 0 to {TIMES_MAX}, or such a range [low, high]"
                 ));
+            }
+            if let Action::LoseResponses { share, .. } = &step.action
+                && !(is_count(share) && share.high <= 1.0)
+            {
+                return wrong("the share of lose_responses must be 0 to 1".to_owned());
             }
             if let Some(label) = step.label.as_ref().filter(|_| step.times.high > 1.0) {
                 return wrong(format!(
@@ -553,27 +606,8 @@ impl Scenario {
                 return wrong(format!("expectation {} has no bound", expectation.id));
             }
         }
-        let Generated {
-            keys,
-            streams,
-            services,
-            api,
-            backups,
-            standby,
-            ..
-        } = self.workload.generated;
-        let shares = [
-            self.cluster.machines,
-            self.cluster.random_knobs,
-            keys,
-            streams,
-            services,
-            api,
-            backups,
-            standby,
-        ];
-        if let Some(share) = shares.iter().find(|share| !(0.0..=1.0).contains(*share)) {
-            return wrong(format!("a share of seeds must be 0 to 1, not {share}"));
+        if let Err(message) = self.check_shares() {
+            return wrong(message);
         }
         if !self.service.is_empty() && self.cluster.workers.low < 1.0 && self.cluster.machines < 1.0
         {
