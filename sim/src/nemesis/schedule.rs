@@ -50,7 +50,15 @@ impl Schedule<'_> {
             log: RefCell::default(),
             destroyed: Cell::new(Destroyed::Nothing),
         };
-        let each = steps.iter().map(|step| schedule.run_step(step));
+        let each = steps.iter().map(async |planned| {
+            if schedule.run_step(planned).await.is_none() {
+                let text = format!(
+                    "skips the step at {:.1?}: its situation did not occur",
+                    planned.at
+                );
+                faults.cluster.recorder.log("storm", Level::Story, text);
+            }
+        });
         join(join_all(each), sleep(schedule.time_until(schedule.end))).await;
         schedule.log.into_inner()
     }

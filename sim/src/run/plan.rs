@@ -207,7 +207,7 @@ impl Plan {
     }
 
     /// Checks what a run relies on.
-    fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         let sound = |step: &PlannedStep| {
             step.shares.len() >= SHARES
                 && step.shares.iter().all(|share| (0.0..1.0).contains(share))
@@ -237,6 +237,11 @@ impl Plan {
             (
                 self.streams || !self.steps.iter().any(|it| it.step.action.needs_streams()),
                 "a step needs streams",
+            ),
+            (
+                (self.streams || self.generated.streams.is_none())
+                    && (self.etcd || self.generated.keys.is_none()),
+                "generated.streams needs streams, and generated.keys needs etcd",
             ),
             (
                 !self.machines

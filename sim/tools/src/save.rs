@@ -160,6 +160,7 @@ pub fn scenario_of(
             profiles: vec![format!("{:?}", plan.profile).to_lowercase()],
             duration_s: Span::one(tenths(plan.duration.as_secs_f64())),
             random_knobs: 0.0,
+            machines: plan.machines.into(),
             workers: Span::one(plan.workers.into()),
             knobs: knobs.clone(),
             auth: if plan.auth {
@@ -182,6 +183,15 @@ pub fn scenario_of(
             always: mix.keys().cloned().collect(),
             mix,
             watchers: plan.watchers,
+            generated: scenarios::Generated {
+                keys: plan.generated.keys.is_some().into(),
+                streams: plan.generated.streams.is_some().into(),
+                services: plan.generated.services.is_some().into(),
+                api: plan.generated.api.is_some().into(),
+                backups: plan.generated.backups.into(),
+                standby: plan.generated.standby.into(),
+                ..plan.scenario.workload.generated
+            },
             ..plan.scenario.workload.clone()
         },
         step: plan

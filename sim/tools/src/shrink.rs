@@ -10,6 +10,7 @@ use scenarios::{Action, Failure, Span};
 use sim::run::plan::Plan;
 use std::time::Duration;
 use workloads::sampling::busy_times;
+use workloads::swarm::Scale;
 
 /// Shortest fault phase, and the shortest time after the last step.
 const TAIL: Duration = Duration::from_secs(1);
@@ -75,7 +76,9 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
         let mut smaller = plan.clone();
         change(&mut smaller);
         remove_stale_expectations(&mut smaller);
-        all.push(smaller);
+        if smaller.check().is_ok() {
+            all.push(smaller);
+        }
     };
     fewer_steps(plan, &mut offer);
     // Early, because it makes all further runs cheaper.
@@ -115,6 +118,9 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
         offer(&|candidate| drop(candidate.scenario.service.remove(place)));
     }
     let switches: [fn(&mut Plan) -> &mut bool; _] = [
+        |plan| &mut plan.generated.standby,
+        |plan| &mut plan.generated.backups,
+        |plan| &mut plan.machines,
         |plan| &mut plan.auth,
         |plan| &mut plan.streams,
         |plan| &mut plan.etcd,
@@ -139,9 +145,17 @@ fn fewer_clients(plan: &Plan, offer: Offer<'_>) {
     for clients in smaller_counts(plan.clients) {
         offer(&|candidate| candidate.clients = clients);
     }
-    for scale in [None, Some(workloads::swarm::Scale::Small)] {
-        if scale < plan.generated.keys {
-            offer(&|candidate| candidate.generated.keys = scale);
+    let workloads: [fn(&mut Plan) -> &mut Option<Scale>; _] = [
+        |plan| &mut plan.generated.streams,
+        |plan| &mut plan.generated.services,
+        |plan| &mut plan.generated.api,
+        |plan| &mut plan.generated.keys,
+    ];
+    for workload in workloads {
+        for scale in [None, Some(Scale::Small)] {
+            if scale < *workload(&mut plan.clone()) {
+                offer(&|candidate| *workload(candidate) = scale);
+            }
         }
     }
     if plan.watchers > 0 {

@@ -97,6 +97,18 @@ fn failing_plan_shrinks_to_the_cause() {
 }
 
 #[test]
+fn shrinking_removes_generated_workloads_and_tries_only_valid_plans() {
+    let scenario = scenarios::find("machines").unwrap();
+    for seed in 0..4 {
+        let small = shrink(&Plan::of(&scenario, seed, None), "lost", 1_000, |plan| {
+            Plan::from_json(&plan.to_json().unwrap()).unwrap();
+            Vec::from_iter(plan.machines.then(|| failure!("lost")))
+        });
+        assert_eq!(small.generated, Default::default());
+    }
+}
+
+#[test]
 fn failure_kind_ignores_numbers() {
     assert_eq!(
         kind_of(&"T-3 (a new leader): 1203 ms, the bound is 1000".into()),

@@ -37,8 +37,8 @@ struct Part {
     totals: Totals,
     /// Number of runs that hit each probe.
     probes: BTreeMap<String, u64>,
-    /// The measured values of each expectation that has a bound for a quantile, by its index.
-    values: BTreeMap<usize, Vec<f64>>,
+    /// Values and seeds of each expectation that has a bound for a quantile, by its index.
+    values: BTreeMap<usize, Vec<(f64, u64)>>,
 }
 
 /// Sums over runs.
@@ -97,7 +97,9 @@ impl Summary {
     /// Short runs that do too little, and runs that cost more than `stored` says. For sweeps that
     /// were divided by cost.
     pub fn mix_problems(&self, stored: &Costs) -> Vec<String> {
-        let (all, short) = (self.totals(|_| true), self.totals(|part| part.short));
+        let all = self.totals(|_| true);
+        // The many cheap faults of a lone proxy would hide clusters that have none.
+        let short = self.totals(|part| part.short && !part.workload.proxy_alone);
         let mut problems = Vec::new();
         if all.runs < MIX_RUNS_MIN {
             return problems;
@@ -214,7 +216,7 @@ impl Part {
                 self.values
                     .entry(index)
                     .or_default()
-                    .extend(report.measure_of(expectation));
+                    .extend(report.measure_of(expectation).zip(Some(report.seed)));
             }
         }
     }
@@ -238,11 +240,14 @@ impl Part {
         for (index, values) in &self.values {
             let (name, expectation) = (&self.scenario.name, &self.scenario.expect[*index]);
             for (quantile, share, bound) in expectation.quantiles() {
-                let above = values.iter().filter(|value| **value > bound).count();
+                let above = values.iter().filter(|(value, _)| *value > bound).count();
                 let (key, runs) = (expectation.key(), values.len());
-                if exceeds_share(above, runs, share) {
+                if exceeds_share(above, runs, share)
+                    && let Some((worst, seed)) = values.iter().max_by(|a, b| a.0.total_cmp(&b.0))
+                {
                     problems.push(format!(
-                        "{key} is above the bound of its {quantile} in {above} of {runs} runs of {name}"
+                        "{key} is above {bound}, the bound of its {quantile}, in {above} of {runs} \
+                         runs of {name}; the worst is {worst:.0}, with seed {seed}"
                     ));
                 }
             }
