@@ -198,6 +198,7 @@ impl Users {
             to,
             method,
             is_post: matches!(method, "POST" | "PATCH"),
+            is_patient: !may_fail,
             is_chunked: rng.random_bool(0.3),
             shape,
             delay: Duration::from_millis(if may_fail && rng.random_bool(0.15) {

@@ -29,6 +29,8 @@ pub(crate) struct Order {
     pub(crate) delay: Duration,
     /// The silence within the body of the request, and within that of the response.
     pub(crate) pauses: [Duration; 2],
+    /// Whether its client waits long enough for the slowest network.
+    pub(crate) is_patient: bool,
     pub(crate) needs_upstreams: bool,
     /// The request that the task sends before it responds.
     pub(crate) next: Option<Arc<Order>>,

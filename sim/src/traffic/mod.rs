@@ -75,7 +75,7 @@ struct State {
     rates: BTreeMap<String, u32>,
     /// The steps `requests_fail` that are under way.
     faults: BTreeMap<u64, Fault>,
-    /// The newest table of each machine's proxy.
+    /// The newest table of each running proxy.
     tables: BTreeMap<String, Arc<proxy::Table>>,
     authority: authority::Ledger,
     /// The containers that were ever started.

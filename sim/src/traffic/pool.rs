@@ -20,6 +20,14 @@ use workloads::stacks::Entrance;
 /// A client gives up after this time, unless its request cannot fail.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
+fn patience(order: &Order) -> Duration {
+    if order.is_patient {
+        RECOVERY_MAX / 10
+    } else {
+        TIMEOUT
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Pool(Mutex<Vec<Pooled>>);
 
@@ -50,7 +58,7 @@ impl Pool {
             Some(pooled) => pooled,
             None => {
                 let opened = traffic.recorder.now();
-                let stream = timeout(TIMEOUT, connect)
+                let stream = timeout(patience(&order), connect)
                     .await
                     .map_err(io::Error::other)??;
                 let link = match order.to.entrance {
@@ -117,7 +125,7 @@ impl Pooled {
             ) && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
         let wait_max = async {
-            sleep(TIMEOUT).await;
+            sleep(patience(&order)).await;
             while must_succeed() && recorder.now() - began < RECOVERY_MAX / 10 {
                 sleep(TIMEOUT).await;
             }

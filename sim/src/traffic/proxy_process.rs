@@ -60,6 +60,7 @@ impl ProxyProcess {
 
     pub(super) fn kill(&self) {
         self.traffic.state().proxy_ended = Some(self.traffic.recorder.now());
+        self.traffic.state().tables.remove(&self.host);
         self.has_ended.send_replace(true);
     }
 
