@@ -74,8 +74,12 @@ pub(super) fn check(exchange: &Exchange, log: &Log<'_>) -> Result<(), String> {
         verdict != Refused || exchange.success().is_none(),
         "the caller must be refused"
     );
+    // A worker whose clock is days ahead refuses the manager that forwards the request.
+    let mut responses = exchange.response.iter();
+    let blames_clock = !history.has_steady_clocks
+        && responses.any(|response| response.text.contains("by the clock of this worker"));
     ensure!(
-        verdict != Allowed || !exchange.is_refused(Code::Forbidden),
+        verdict != Allowed || blames_clock || !exchange.is_refused(Code::Forbidden),
         "the caller must be allowed"
     );
     check_scope(exchange)
