@@ -328,6 +328,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test uses real files")]
     async fn a_failed_save_is_retried_without_another_change() {
         let (env, root) = (rt::real::env("test").unwrap(), tempfile::tempdir().unwrap());
         let dir = root.path().join("missing");
