@@ -220,14 +220,11 @@ fn is_lasting(cluster: &Cluster, condition: &HealthCondition) -> bool {
             true
         }
         // Most replicas of a partition were lost with their managers.
-        Subject::Topics => state.streams.partitions.values().any(|partition| {
-            let is_member = |id: &&_| {
-                members
-                    .iter()
-                    .any(|member| base::types::NodeId(member.member.id) == **id)
-            };
-            let left = partition.voters.iter().filter(is_member).count();
-            partition.topic == condition.object && 2 * left <= partition.voters.len()
+        Subject::Topics => state.streams.partitions.iter().any(|(group, partition)| {
+            partition.topic == condition.object
+                && crate::streams::has_lost_quorum(cluster, *group, partition, |id| {
+                    members.iter().any(|member| member.member.id == id.0)
+                })
         }),
         // The checks of services judge whether it should have a task.
         Subject::Services => state

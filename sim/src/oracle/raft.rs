@@ -117,6 +117,12 @@ impl RaftChecker {
         &self.violations
     }
 
+    /// The voters after the last change that any replica has applied.
+    pub fn voters(&self, group: GroupId) -> Option<Vec<NodeId>> {
+        let known = self.configurations.get(&group)?;
+        known.values().next_back().cloned()
+    }
+
     /// The entry of the last change of the members.
     pub fn last_change(&self) -> Index {
         let known = self.configurations.get(&CONTROL_GROUP);

@@ -85,9 +85,8 @@ fn has_lost_partition(source: &Cluster) -> bool {
     };
     let (members, state) = (leader.status().members, leader.cluster());
     let ids = BTreeSet::from_iter(members.iter().map(|member| member.member.id));
-    state.streams.partitions.values().any(|partition| {
-        let left = partition.voters.iter().filter(|id| ids.contains(&id.0));
-        2 * left.count() <= partition.voters.len()
+    state.streams.partitions.iter().any(|(group, partition)| {
+        crate::streams::has_lost_quorum(source, *group, partition, |id| ids.contains(&id.0))
     })
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod workload;
 
 pub use observer::StreamObserver;
 pub(crate) use observer::is_moving;
+pub(crate) use replicas::has_lost_quorum;
 
 use crate::cluster::Cluster;
 use crate::cluster::operator::NoJournal;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stream_log::batch::Header;
 use topics::Partition;
-use workloads::streams::history::TopicPartition;
+use workloads::streams::history::{RESIZED, TopicPartition};
 
 /// Tells the Raft checker the first voters of new partitions. No event of a journal has them.
 pub(super) async fn report_founders(cluster: Cluster, is_done: impl Fn() -> bool) {
@@ -27,6 +27,24 @@ pub(super) async fn report_founders(cluster: Cluster, is_done: impl Fn() -> bool
         }
         madsim::time::sleep(LOOK_PAUSE).await;
     }
+}
+
+/// Whether a partition has lost its quorum with managers that were removed.
+pub(crate) fn has_lost_quorum(
+    cluster: &Cluster,
+    group: GroupId,
+    partition: &Partition,
+    is_member: impl Fn(NodeId) -> bool,
+) -> bool {
+    let is_lost =
+        |voters: &[NodeId]| 2 * voters.iter().filter(|id| is_member(**id)).count() <= voters.len();
+    // A group that was told to shrink may lose its quorum before it reports the new voters.
+    let is_shrinking =
+        partition.topic == RESIZED && partition.replicas.len() < partition.voters.len();
+    let actual = cluster
+        .recorder
+        .read(|recorded| recorded.oracle.voters(group));
+    is_lost(&partition.voters) || is_shrinking && actual.is_some_and(|voters| is_lost(&voters))
 }
 
 fn leader_state(cluster: &Cluster) -> Option<Arc<ClusterState>> {
@@ -70,10 +88,10 @@ impl StreamClients {
         members.map(|(name, status)| (status.id, name)).collect()
     }
 
-    pub(super) fn is_majority_left(&self, voters: &[NodeId]) -> bool {
-        let members = self.members();
-        let left = voters.iter().filter(|id| members.contains_key(id));
-        left.count() * 2 > voters.len()
+    pub(super) fn is_lost(&self, place: &TopicPartition) -> Result<bool, Failure> {
+        let ((group, partition), members) = (self.group_of(place)?, self.members());
+        let is_member = |id: NodeId| members.contains_key(&id);
+        Ok(has_lost_quorum(&self.cluster, group, &partition, is_member))
     }
 
     /// Does what a manager asks for that has lost the log of its partitions: empties its directory.

@@ -232,7 +232,7 @@ impl Snapshot {
         let (recorder, mut places) = (&clients.recorder, Vec::new());
         self.are_offsets_lost = clients.are_offsets_lost()?;
         for place in recorder.all_places() {
-            if !clients.is_majority_left(&clients.group_of(&place)?.1.voters) {
+            if clients.is_lost(&place)? {
                 recorder.sometimes("a partition was lost with its managers");
             } else if !self.settled.contains(&place) {
                 places.push(place);
