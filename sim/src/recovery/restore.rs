@@ -333,8 +333,8 @@ async fn check_old_watch(source: &Cluster, copy: &Cluster) -> Result<(), Failure
     let handle = copy
         .handle(&manager(copy))
         .ok_or("the restored manager has exited")?;
-    let unbounded = Bytes::from_static(&[0]);
-    let query = HistoryQuery::new(Revision(next), unbounded.clone(), unbounded);
+    let no_limit = Bytes::from_static(&[0]);
+    let query = HistoryQuery::new(Revision(next), no_limit.clone(), no_limit);
     match handle.history(query).await {
         Err(error) if error.code == Code::Compacted => Ok(()),
         _ => Err(failure!(

@@ -20,7 +20,7 @@ use workloads::stacks::Entrance;
 /// A client gives up after this time, unless its request cannot fail.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
-fn patience(order: &Order) -> Duration {
+fn time_limit(order: &Order) -> Duration {
     if order.is_patient {
         RECOVERY_MAX / 10
     } else {
@@ -58,7 +58,7 @@ impl Pool {
             Some(pooled) => pooled,
             None => {
                 let opened = traffic.recorder.now();
-                let stream = timeout(patience(&order), connect)
+                let stream = timeout(time_limit(&order), connect)
                     .await
                     .map_err(io::Error::other)??;
                 let link = match order.to.entrance {
@@ -125,7 +125,7 @@ impl Pooled {
             ) && process().is_some_and(|process| traffic.is_intact(process, opened))
         };
         let wait_max = async {
-            sleep(patience(&order)).await;
+            sleep(time_limit(&order)).await;
             while must_succeed() && recorder.now() - began < RECOVERY_MAX / 10 {
                 sleep(TIMEOUT).await;
             }

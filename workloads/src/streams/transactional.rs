@@ -111,9 +111,9 @@ impl TransactionalProducer {
                 .insert(id, Transaction { partitions, ending });
         };
         record(Ending::Aborted);
-        let (fate, is_varied) = (self.rng.random_range(0..16), self.client.is_varied);
+        let (outcome, is_varied) = (self.rng.random_range(0..16), self.client.is_varied);
         // Aborted records get the key of a committed one, which compaction must keep.
-        let is_doomed = is_varied && fate <= 5;
+        let is_doomed = is_varied && outcome <= 5;
         let key = self.last_committed().filter(|_| is_doomed).unwrap_or(id);
         let mut offset = -1;
         for some in partitions.chunks(self.rng.random_range(1..=2)) {
@@ -141,7 +141,7 @@ impl TransactionalProducer {
         if is_varied {
             self.inspect(epoch, &partitions, offset, &findings).await;
         }
-        match fate {
+        match outcome {
             0..=3 => return self.end(epoch, false).await,
             4 | 5 => {
                 self.init(None).await?;

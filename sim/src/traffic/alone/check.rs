@@ -35,7 +35,7 @@ impl Call {
 
     fn is_abandoned(&self) -> bool {
         self.order.shape == Shape::BrokenRequest
-            || self.patience < CALL_MAX && self.response.is_none()
+            || self.time_limit < CALL_MAX && self.response.is_none()
     }
 
     /// Whether the proxy reads the whole request before it sends it.

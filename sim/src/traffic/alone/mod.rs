@@ -144,7 +144,7 @@ impl Episode {
     async fn call(&self, id: usize) {
         let (call, recorder) = (self.wire.setup().calls[id].clone(), &self.wire.recorder);
         sleep(call.began.saturating_sub(recorder.now())).await;
-        let result = timeout(call.patience, Box::pin(self.send(id, &call))).await;
+        let result = timeout(call.time_limit, Box::pin(self.send(id, &call))).await;
         let result = result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
         recorder.log(
             call.client,

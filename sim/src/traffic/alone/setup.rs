@@ -94,7 +94,7 @@ pub(super) struct Call {
     pub(super) is_off: bool,
     /// Whether only its first try is slow or fails.
     pub(super) recovers: bool,
-    pub(super) patience: Duration,
+    pub(super) time_limit: Duration,
     pub(super) began: Duration,
     pub(super) tries: Vec<Try>,
     /// Whether the task has got a message after closing its own direction.
@@ -307,7 +307,7 @@ impl Setup {
             // Otherwise the proxy could not notice at once that the client is gone.
             let may_give_up =
                 order.is_routed() && order.shape == Shape::Plain && order.request_bytes == 0;
-            call.patience = if may_give_up && rng.random_bool(0.2) {
+            call.time_limit = if may_give_up && rng.random_bool(0.2) {
                 ms(155)
             } else {
                 CALL_MAX
