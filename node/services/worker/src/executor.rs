@@ -8,6 +8,7 @@
 use crate::core::types::RunningAttempt;
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
+use crate::image_cache::ImageUse;
 use crate::network::Networking;
 use crate::process::permanent_error;
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
@@ -51,6 +52,9 @@ pub trait Executor: Send + Sync {
     ) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async { Err("this worker has no container runtime".to_owned()) })
     }
+
+    /// Replaces the set of images to keep. No image is collected before the first call.
+    fn retain_images(&self, _images: Vec<ImageUse>) {}
 
     /// Whether a program of the machine has this UDP port. Simulated machines have no UDP.
     fn is_udp_port_taken(&self, _port: u16) -> bool {

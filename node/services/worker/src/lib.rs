@@ -112,6 +112,7 @@ pub mod disk;
 pub mod executor;
 pub mod files;
 pub mod http_server;
+pub mod image_cache;
 mod manager_client;
 pub mod network;
 pub mod process;
