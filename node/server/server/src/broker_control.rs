@@ -60,7 +60,9 @@ impl ControlGroup for BrokerControl {
     fn status(&self) -> Status {
         let status = self.status.borrow();
         let members = status.members.iter().map(|known| NodeId(known.member.id));
+        let roles = status.members.iter().map(|known| known.role);
         Status {
+            voter_count: roles.filter(|role| *role != Role::Learner).count(),
             cluster_id: status.cluster_id,
             id: status.id,
             is_running: is_running(&status),

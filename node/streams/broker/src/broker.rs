@@ -247,9 +247,10 @@ impl Broker for ClusterBroker {
     }
 
     fn defaults(&self) -> Defaults {
+        let (view, status) = (self.shared.control.view(), self.shared.control.status());
         Defaults {
             partitions: self.num_partitions,
-            replicas: self.shared.control.view().streams().default_replicas() as usize,
+            replicas: view.streams().default_topic_replicas(status.voter_count) as usize,
             create_on_use: self.create_on_use,
         }
     }

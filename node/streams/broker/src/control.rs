@@ -61,6 +61,7 @@ pub struct Status {
     /// Zero if unknown.
     pub leader: NodeId,
     pub members: Vec<NodeId>,
+    pub voter_count: usize,
     /// The members to which it is connected.
     pub connected: Vec<NodeId>,
 }

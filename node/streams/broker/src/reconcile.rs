@@ -248,6 +248,7 @@ impl Reconciler {
             self.shared.control.propose("", &command).await?;
         }
         self.confirm_deletions(streams, me).await?;
+        crate::rebuild::report_lost_quorums(&self.shared, streams).await?;
         is_moving |= crate::rebuild::advance(&self.shared, streams).await?;
         crate::replicas::add_third_replicas(&self.shared, streams).await;
         let is_busy = has_reported || self.is_beginning || is_moving || !self.removals.is_empty();

@@ -64,7 +64,8 @@ impl ClusterBroker {
         let partitions = number(shape.partitions.unwrap_or(self.num_partitions));
         let replicas = shape.replicas.map(number);
         let streams = view.streams();
-        let replicas = streams.effective_replicas(replicas.unwrap_or(streams.default_replicas()));
+        let default = streams.default_topic_replicas(self.shared.control.status().voter_count);
+        let replicas = streams.effective_replicas(replicas.unwrap_or(default));
         streams.check_create(name, partitions, replicas, &settings)?;
         Settings::read(&settings)?.check_replicas(replicas as usize)?;
         self.check_remote(&settings)?;

@@ -118,7 +118,8 @@ pub enum Command {
         terms: Vec<(GroupId, Term)>,
     },
     /// The leader of a partition's group reports its voters, after a replica has moved. Ignored
-    /// from the leader of an older term, and after a later report.
+    /// from the leader of an older term, and after a later report. If the group has lost its
+    /// quorum for good, a remaining voter reports them.
     PartitionVoters {
         group: GroupId,
         term: Term,

@@ -402,7 +402,19 @@ impl Streams {
         found.map(|(group, partition)| (*group, partition))
     }
 
-    /// Replicas of a topic that asks for no number: three, or one with fewer brokers.
+    /// Replicas of a topic that asks for no number, if the control group has `voter_count` voters.
+    ///
+    /// Two voters usually wait for the replacement of the third. A single replica would stay
+    /// single after that, and be lost with the next machine. A pair grows to three by itself.
+    pub fn default_topic_replicas(&self, voter_count: usize) -> u32 {
+        if voter_count == 2 && self.undrained() == 2 {
+            2
+        } else {
+            self.default_replicas()
+        }
+    }
+
+    /// Three, or one with fewer brokers.
     pub fn default_replicas(&self) -> u32 {
         match self.undrained() {
             0..=2 => 1,

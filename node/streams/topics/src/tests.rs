@@ -494,3 +494,62 @@ fn a_rebuild_waits_for_fencing_and_discards_the_copies_of_unfinished_moves() {
     let rebuilt = partition(streams);
     assert_eq!((rebuilt.rebuild, rebuilt.replicas.len()), (None, 3));
 }
+
+fn report_voters(group: GroupId, voters: &[NodeId]) -> Command {
+    Command::PartitionVoters {
+        group,
+        term: Term(1),
+        index: Index(1),
+        voters: voters.to_vec(),
+        absent: Vec::new(),
+    }
+}
+
+#[test]
+fn a_partition_that_lost_its_quorum_while_it_shrank_can_be_rebuilt() {
+    let mut streams = with_brokers(3);
+    run(&mut streams, &create("a", 1, 3)).unwrap();
+    let group = streams.topic("a").unwrap().partitions[0];
+    let partition = streams.partitions.get(&group).unwrap().clone();
+    let pair = [1, 2].map(NodeId);
+    assert!(!streams.has_unreported_loss(&partition, &pair));
+    run(&mut streams, &Command::BrokerRemove { node: NodeId(2) }).unwrap();
+    assert!(!streams.has_unreported_loss(&partition, &[1, 3].map(NodeId)));
+    assert!(streams.has_unreported_loss(&partition, &pair));
+    assert!(streams.rebuildable("a").is_empty());
+    run(&mut streams, &report_voters(group, &pair)).unwrap();
+    assert_eq!(streams.rebuildable("a"), [group]);
+}
+
+#[test]
+fn all_brokers_can_be_replaced_in_either_order() {
+    for joins_first in [false, true] {
+        let mut streams = with_brokers(3);
+        run(&mut streams, &create("a", 4, 3)).unwrap();
+        for old in 1..=3 {
+            let mut commands = [
+                Command::BrokerRemove { node: NodeId(old) },
+                Command::BrokerRegister {
+                    node: NodeId(old + 3),
+                    address: format!("h{old}:9092"),
+                    is_full: false,
+                    zone: None,
+                },
+            ];
+            commands.rotate_left(usize::from(joins_first));
+            for command in &commands {
+                run(&mut streams, command).unwrap();
+                let partitions = streams.partitions.clone();
+                for (group, partition) in partitions.iter() {
+                    run(&mut streams, &report_voters(*group, &partition.replicas)).unwrap();
+                }
+                assert!(streams.default_topic_replicas(streams.brokers.len()) >= 2);
+            }
+            for partition in streams.partitions.values() {
+                let voters = BTreeSet::from_iter(partition.voters.iter().map(|node| node.0));
+                assert_eq!(voters, BTreeSet::from([old + 1, old + 2, old + 3]));
+            }
+        }
+    }
+    assert_eq!(with_brokers(2).default_topic_replicas(1), 1);
+}

@@ -207,6 +207,9 @@ impl Streams {
             if is_rebuilt {
                 self.replace_missing_replicas(at);
             }
+            if at.feature_level >= base::feature_level::V0_2 {
+                self.replace_lost_offsets(at);
+            }
             self.advance_rebalance(at);
         }
     }

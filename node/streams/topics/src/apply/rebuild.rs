@@ -20,6 +20,15 @@ impl Streams {
         (left.next().is_none() && partition.voters.len() > 1).then_some(last)
     }
 
+    /// Whether a group has shrunk to `voters`, and lost its quorum with removed brokers before its
+    /// leader could report that.
+    pub fn has_unreported_loss(&self, partition: &Partition, voters: &[NodeId]) -> bool {
+        let left = voters.iter().filter(|node| self.brokers.contains_key(node));
+        voters.len() < partition.voters.len()
+            && voters.iter().all(|node| partition.voters.contains(node))
+            && left.count() * 2 <= voters.len()
+    }
+
     /// The partitions of a topic that have only their [`Streams::last_replica`].
     pub fn rebuildable(&self, name: &str) -> Vec<GroupId> {
         let groups = self
