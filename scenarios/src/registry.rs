@@ -210,9 +210,10 @@ mod tests {
     const READS: &str = "check describe diagnose events explain health info inspect logs ls \
         partitions ps status verify wal";
     /// Commands that the simulator runs by itself: in procedures and sites, with auth, and in the
-    /// steps `transfer`, `add_manager` and `remove_manager`.
-    const BUILT_IN: [&str; 9] = [
+    /// steps `transfer`, `add_manager`, `remove_manager` and `machine`.
+    const BUILT_IN: [&str; 15] = [
         "backup ",
+        "cluster invite",
         "cluster members",
         "cluster recover",
         "cluster repair",
@@ -220,6 +221,11 @@ mod tests {
         "cluster token",
         "cluster transfer",
         "cluster upgrade",
+        "init ",
+        "join ",
+        "leave ",
+        "node demote",
+        "node promote",
         "site ",
     ];
 
