@@ -243,6 +243,7 @@ impl<'a> Thief<'a> {
             purpose: Purpose::Rpc as i32,
             name: member.name.clone(),
             peer: member.peer.clone(),
+            has_moved: false,
         };
         let expected = Expected::Manager(NodeId(hello.to));
         let mut stream = self.connect(&format!("{name}:8101"), expected).await?;

@@ -183,6 +183,9 @@ pub fn prepare(setup: Setup) -> Prepared {
         inbound,
         advertise: advertised_addresses(&config),
     });
+    if config.listen.announce_peer {
+        transport.announce_address();
+    }
     let (manager, calls) = mpsc::channel(knobs.request_queue_len_max);
     let describe_group = move |group| {
         let cluster = applied.borrow();

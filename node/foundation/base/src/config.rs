@@ -59,6 +59,9 @@ settings! {
         advertise_http: Option<String> = None;
         /// peer address that others use, if it differs
         advertise_peer: Option<String> = None;
+        /// ask managers that do not reach this one to try its current peer address; never set it on
+        /// a copy of a data directory
+        announce_peer: bool = false;
         /// additional host names of this node, separated by commas
         // Such as the name of a reverse proxy. Requests for other names are rejected, because a web
         // page can make them (see `crate::browsers`).

@@ -4,7 +4,8 @@
 //! This node tries the recorded address first, then the one in its own configuration. After the
 //! handshake the peer advertises its addresses. An incoming connection alone never changes a peer's
 //! address: a copy of a peer's data directory has the same id and incarnation, and would vote in
-//! the peer's place.
+//! the peer's place. Only a peer that is configured to announce its address is also tried there,
+//! last. That needs no quorum, which may depend on this very peer.
 
 use super::PeerAddress;
 use base::feature_level::Release;
@@ -37,6 +38,8 @@ struct PeerEntry {
     found: String,
     /// The addresses that the peer advertised there.
     advertised: Addresses,
+    /// The address to which the peer says that it has moved.
+    announced: String,
     /// The peer's program; none while it is not connected, because it may return with another one.
     release: Option<Release>,
     /// Why the last attempt to connect was refused, by the peer or by this node.
@@ -56,13 +59,18 @@ impl AddressBook {
     pub(super) fn candidates(&self, id: NodeId, address: &PeerAddress) -> Vec<String> {
         let book = self.lock();
         let found = book.get(&id).map_or("", |entry| &entry.found);
+        let announced = book.get(&id).map_or("", |entry| &entry.announced);
         let mut all: Vec<String> = Vec::new();
-        for place in [found, &address.peer, &address.listed] {
+        for place in [found, &address.peer, &address.listed, announced] {
             if !place.is_empty() && !all.iter().any(|known| known == place) {
                 all.push(place.to_owned());
             }
         }
         all
+    }
+
+    pub(super) fn announce(&self, id: NodeId, address: &str) {
+        address.clone_into(&mut self.lock().entry(id).or_default().announced);
     }
 
     /// Stores that `id` was reached at `found`, and its greeting.

@@ -18,6 +18,7 @@ use rand_chacha::ChaCha8Rng;
 use rt::clock::Elapsed;
 use rt::net::Stream;
 use rt::{Backoff, Clock, Instant};
+use std::sync::atomic::Ordering;
 use tls::Expected;
 use tokio::io::{ReadHalf, WriteHalf};
 
@@ -210,6 +211,7 @@ fn hello(shared: &Shared, me: Identity, id: NodeId, purpose: Purpose) -> Hello {
         purpose: purpose.into(),
         name: me.name,
         peer: shared.advertise.peer.clone(),
+        has_moved: shared.has_moved.load(Ordering::Relaxed),
     }
 }
 

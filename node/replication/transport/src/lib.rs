@@ -162,6 +162,8 @@ struct Shared {
     inbound: mpsc::Sender<Inbound>,
     /// The addresses at which others reach this node.
     advertise: Addresses,
+    /// See [`Transport::announce_address`].
+    has_moved: AtomicBool,
     /// Current addresses of the peers.
     address_book: address_book::AddressBook,
     /// True while this node refuses writes because its disk is nearly full; sent with every Raft
@@ -258,6 +260,7 @@ impl Transport {
             security: setup.security,
             inbound: setup.inbound,
             advertise: setup.advertise,
+            has_moved: AtomicBool::new(false),
             address_book: address_book::AddressBook::default(),
             read_only: AtomicBool::new(false),
             reports: report::Reports::default(),
@@ -300,6 +303,12 @@ impl Transport {
                 .entry(id)
                 .or_insert_with(|| start_peer(&self.shared, id, address));
         }
+    }
+
+    /// Asks peers to try this node's advertised address if it does not respond at the one that they
+    /// know. Call it before [`Transport::set_peers`].
+    pub fn announce_address(&self) {
+        self.shared.has_moved.store(true, Ordering::Relaxed);
     }
 
     /// Ends the connections to and from all peers at once.
@@ -415,6 +424,9 @@ fn learn_peer(shared: &Arc<Shared>, hello: &Hello) {
         incarnation: Incarnation(hello.incarnation),
     };
     let id = hello.sender();
+    if hello.has_moved {
+        shared.address_book.announce(id, &hello.peer);
+    }
     let mut peers = shared.peers();
     peers
         .entry(id)

@@ -19,6 +19,7 @@ fn hello() -> Hello {
         purpose: Purpose::Raft.into(),
         name: "n2".to_owned(),
         peer: String::new(),
+        has_moved: false,
     }
 }
 

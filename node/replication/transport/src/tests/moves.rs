@@ -40,6 +40,19 @@ async fn copy_of_a_peer_does_not_change_its_address() {
 }
 
 #[tokio::test]
+async fn moved_peer_is_found_at_the_address_that_it_announces() {
+    let net = TestNet::default();
+    let one = start(&net, 1, knobs(), 64).await;
+    one.call(2);
+    let two = two_at(&net, "moved:1").await;
+    two.transport.announce_address();
+    two.call(1);
+    found(&one, "moved:1").await;
+    let advertised = one.transport.addresses(NodeId(1));
+    assert_eq!(advertised[&NodeId(2)].http, "http.moved:1");
+}
+
+#[tokio::test]
 async fn moved_peer_is_found_by_its_configured_address() {
     let net = TestNet::default();
     let one = start(&net, 1, knobs(), 64).await;

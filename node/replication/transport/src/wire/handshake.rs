@@ -41,10 +41,12 @@ pub struct Hello {
     /// The caller's name, for people.
     #[prost(string, tag = "6")]
     pub name: String,
-    /// The caller's peer address. A node that does not know the caller yet, or knows an old
-    /// address, connects to it there.
+    /// The caller's peer address. A node that does not know the caller yet connects to it there.
     #[prost(string, tag = "7")]
     pub peer: String,
+    /// The caller has moved to `peer`, so nodes that know an old address try that one, too.
+    #[prost(bool, tag = "8")]
+    pub has_moved: bool,
 }
 
 impl Hello {
