@@ -43,8 +43,8 @@ struct CertificateKeeper {
     current: Option<Issued>,
     /// Whether the data directory has the current certificate.
     is_saved: bool,
-    /// The hosts for Kafka and etcd for which `current` was issued in this run.
-    for_clients: Vec<Host>,
+    /// The hosts for which `current` was issued in this run.
+    hosts: Vec<Host>,
 }
 
 /// A certificate of this manager.
@@ -166,7 +166,7 @@ pub async fn run(handle: Handle, vault: Vault, tls: Tls) {
         tls,
         current: None,
         is_saved: false,
-        for_clients: Vec::new(),
+        hosts: Vec::new(),
     };
     keeper.load().await;
     let mut status = keeper.handle.subscribe_status();
@@ -244,12 +244,11 @@ impl CertificateKeeper {
         let mut names = hosts(&own.name, &own.http);
         let broker = state.streams.brokers.get(&status.id);
         let for_clients = client_hosts(broker, &own.etcd, &names);
-        names.extend(for_clients.clone());
+        names.extend(for_clients);
         let is_current = |issued: &Issued| {
             let certificate = issued.credentials.certificate();
             (certificate.valid_from_ms()..issued.renewal_ms).contains(&now_ms)
-                && (for_clients == self.for_clients
-                    || for_clients.iter().all(|host| host.is_named_in(certificate)))
+                && (names == self.hosts || names.iter().all(|host| host.is_named_in(certificate)))
                 && *issued.credentials.identity() == identity
                 && *issued.credentials.trust() == trust
         };
@@ -272,7 +271,7 @@ impl CertificateKeeper {
             .install(&issued.credentials)
             .map_err(|error| broken(error.to_string()))?;
         self.current = Some(issued);
-        self.for_clients = for_clients;
+        self.hosts = names;
         self.is_saved = false;
         self.save(state).await
     }
