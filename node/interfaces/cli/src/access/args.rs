@@ -39,10 +39,35 @@ Examples:
   SEAWORTHY_API_KEY=swk-... seaworthy context set prod
 
 Saves SEAWORTHY_API_KEY or the path in SEAWORTHY_CERTIFICATE, SEAWORTHY_AUTHORITY, and --endpoints.
-Without endpoints, it begins with a copy of the current context.")]
+Without endpoints, it begins with a copy of the current context. An existing context keeps its
+credentials and its CA when only its endpoints change.")]
     Set {
         /// Name of the context
         name: String,
+    },
+    /// Create an API key, and print a context with it for another computer
+    #[command(after_help = "\
+Example, on a laptop:
+  ssh m1 sudo seaworthy context export ann | seaworthy context import prod
+
+The context has the endpoints of all managers and the cluster's CA. Keep it secret.")]
+    Export {
+        /// Who uses the new API key
+        user: String,
+        /// Permission of the key, such as read; repeat for several [default: all]
+        #[arg(long = "grant", value_name = "PERMISSION")]
+        grants: Vec<String>,
+        /// Time to live of the key [default: unlimited]
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        ttl: Option<Duration>,
+    },
+    /// Save the output of `context export` under a name, and select it
+    Import {
+        /// Name of the context
+        name: String,
+        /// File with the context; - for standard input
+        #[arg(default_value = "-")]
+        file: String,
     },
     /// List the contexts, without their API keys
     #[command(visible_alias = "list")]

@@ -5,10 +5,16 @@
 
 use crate::access::args::Contexts as Verb;
 use crate::access::discovery::Cache;
-use crate::args::{ENDPOINTS, Global};
+use crate::args::{ENDPOINTS, Global, to_millis};
 use crate::{CommandOutput, Context, Error, table};
+use api_types::Call;
+use api_types::access::ApiKeyRequest;
+use api_types::cluster::Discovery;
+use api_types::operations::{CreateApiKey, ShowCluster};
+use api_types::params::LINEARIZABLE;
 use base::config::TokenText;
-use client::remote::address;
+use client::remote::{Remote, address};
+use identity::Grants;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -39,6 +45,36 @@ pub(crate) struct Cluster {
     pub(crate) authority: Option<String>,
 }
 
+impl Cluster {
+    /// Fills in the CA and the credentials of an `earlier` context, unless this is another CA.
+    fn inherit(&mut self, earlier: Cluster) {
+        if self.authority.is_some() && self.authority != earlier.authority {
+            return;
+        }
+        self.authority = earlier.authority;
+        if self.api_key.is_none() && self.certificate.is_none() {
+            (self.api_key, self.certificate) = (earlier.api_key, earlier.certificate);
+        }
+    }
+
+    /// The CA turns TLS on, whatever the scheme. Without one, `https://` must not mean plaintext.
+    fn resolve_https(&mut self) -> Result<(), Error> {
+        for url in &mut self.endpoints {
+            let Some(rest) = url.trim().strip_prefix("https://") else {
+                continue;
+            };
+            if self.authority.is_none() && self.certificate.is_none() {
+                return Err(Error::usage(
+                    format!("cannot verify {url} without the cluster's CA"),
+                    "set SEAWORTHY_AUTHORITY to the fingerprint from `seaworthy cluster auth`",
+                ));
+            }
+            *url = rest.to_owned();
+        }
+        Ok(())
+    }
+}
+
 /// The cluster of a command: of `--context`, of the endpoints in flags or variables, or of the
 /// current context. The credentials of a context are never sent to other endpoints, and those in
 /// variables never to the cluster of `--context`.
@@ -51,6 +87,12 @@ pub(crate) fn select_with_cache(
     global: &Global,
     context: &Context,
 ) -> Result<(Cluster, Option<Cache>), Error> {
+    let (mut cluster, cache) = configured(global, context)?;
+    cluster.resolve_https()?;
+    Ok((cluster, cache))
+}
+
+fn configured(global: &Global, context: &Context) -> Result<(Cluster, Option<Cache>), Error> {
     let variable = |name: &str| variable(context, name);
     let api_key = variable("SEAWORTHY_API_KEY").map(|key| TokenText(key.to_owned()));
     // A context is also used in other directories.
@@ -109,17 +151,55 @@ pub(crate) async fn run(
     let mut contexts = load(context)?;
     let text = match verb {
         Verb::Set { name } => {
-            let (cluster, copied) = select_with_cache(global, context)?;
+            let (mut cluster, mut copied) = configured(global, context)?;
+            let has_endpoints =
+                !global.endpoints.is_empty() || variable(context, "SEAWORTHY_ENDPOINTS").is_some();
+            if has_endpoints
+                && global.context.is_none()
+                && let Some(mut earlier) = contexts.clusters.remove(&name)
+            {
+                let cache = Cache::of(&earlier, context);
+                add_learned(&mut earlier, context);
+                // Only the same CA shows that the learned managers belong to this cluster.
+                copied =
+                    cache.filter(|_| earlier.authority.is_some() && cluster.authority.is_none());
+                cluster.inherit(earlier);
+            }
+            cluster.resolve_https()?;
             if let Some(cache) = Cache::of(&cluster, context) {
                 // A restore may have brought back an older CA than the learned one.
                 let mut known = copied.map(|cache| cache.load(context)).unwrap_or_default();
                 known.authority = None;
                 cache.store(&known, context).await?;
             }
-            let text = format!("context {name} saved and selected\n");
-            contexts.clusters.insert(name.clone(), cluster);
-            contexts.current = Some(name);
-            text
+            contexts.insert(name, cluster)
+        }
+        Verb::Export {
+            user,
+            mut grants,
+            ttl,
+        } => {
+            if grants.is_empty() {
+                grants = Grants::all().iter().map(ToString::to_string).collect();
+            }
+            let request = ApiKeyRequest {
+                user,
+                grants,
+                ttl_ms: ttl.map(to_millis),
+                member: None,
+            };
+            let remote = crate::connect::connect(global, context)?;
+            return export(&request, &remote).await;
+        }
+        Verb::Import { name, file } => {
+            let cluster: Cluster = serde_json::from_slice(&context.read(&file)?).map_err(|_| {
+                let hint = "use the output of `seaworthy context export USER`";
+                Error::usage("the input is not a context", hint)
+            })?;
+            if let Some(cache) = Cache::of(&cluster, context) {
+                cache.store(&Discovery::default(), context).await?;
+            }
+            contexts.insert(name, cluster)
         }
         Verb::Use { name } => {
             contexts.find(&name)?;
@@ -145,6 +225,24 @@ pub(crate) async fn run(
     Ok(CommandOutput::new(json, text))
 }
 
+/// A context with a new API key. The key belongs to no machine, so it outlives them all.
+async fn export(request: &ApiKeyRequest, remote: &Remote) -> Result<CommandOutput, Error> {
+    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+    let members = remote.call(call).await?.0.members;
+    let (created, _) = remote
+        .call(Call::<CreateApiKey>::new().body(request))
+        .await?;
+    let cluster = Cluster {
+        endpoints: members.into_iter().map(|member| member.http).collect(),
+        api_key: Some(TokenText(created.key)),
+        certificate: None,
+        authority: created.authority,
+    };
+    let json = json!(cluster);
+    let text = format!("{json}\n");
+    Ok(CommandOutput::new(json, text))
+}
+
 fn add_learned(cluster: &mut Cluster, context: &Context) {
     let Some(mut learned) = Cache::of(cluster, context).map(|cache| cache.load(context)) else {
         return;
@@ -158,6 +256,14 @@ fn add_learned(cluster: &mut Cluster, context: &Context) {
 }
 
 impl Contexts {
+    /// Adds and selects a context. Returns the line for the user.
+    fn insert(&mut self, name: String, cluster: Cluster) -> String {
+        let text = format!("context {name} saved and selected\n");
+        self.clusters.insert(name.clone(), cluster);
+        self.current = Some(name);
+        text
+    }
+
     fn find(&self, name: &str) -> Result<&Cluster, Error> {
         self.clusters.get(name).ok_or_else(|| {
             let message = format!("there is no context {name}");
@@ -238,6 +344,34 @@ async fn save(contexts: &Contexts, context: &Context) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_are_inherited_only_under_the_same_ca() {
+        let with_ca = |authority: Option<&str>| Cluster {
+            authority: authority.map(str::to_owned),
+            ..Cluster::default()
+        };
+        let mut earlier = with_ca(Some("a"));
+        earlier.api_key = Some(TokenText("swk-1-2".to_owned()));
+        for (authority, keeps_key) in [(None, true), (Some("a"), true), (Some("b"), false)] {
+            let mut cluster = with_ca(authority);
+            cluster.inherit(earlier.clone());
+            assert_eq!(cluster.api_key.is_some(), keeps_key);
+            assert_eq!(cluster.authority.as_deref(), authority.or(Some("a")));
+        }
+    }
+
+    #[test]
+    fn https_never_falls_back_to_plaintext() {
+        let mut cluster = Cluster {
+            endpoints: vec!["https://a:1".to_owned()],
+            ..Cluster::default()
+        };
+        assert!(cluster.resolve_https().is_err());
+        cluster.authority = Some("a".to_owned());
+        cluster.resolve_https().unwrap();
+        assert_eq!(cluster.endpoints, ["a:1"]);
+    }
 
     #[test]
     fn file_has_one_table_per_cluster() {
