@@ -252,7 +252,8 @@ impl Generator {
             Id::CutTopics | Id::BeginTopicRestore => false,
             Id::Transact | Id::GrantLease | Id::OpenSession | Id::SetQuota | Id::SetFeature => true,
             Id::CreateToken | Id::IssueSignedToken | Id::IssueCertificate => true,
-            Id::VerifyState
+            Id::CheckJoin
+            | Id::VerifyState
             | Id::VerifyReplica
             | Id::TransferLeadership
             | Id::RunbookRemoveMember => true,

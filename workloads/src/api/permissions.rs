@@ -209,7 +209,7 @@ impl Model<'_> {
             Role::Admin => "admin",
         };
         match (credential, route.id) {
-            (Credential::JoinToken, Id::ShowCluster | Id::ShowNode) => Allowed,
+            (Credential::JoinToken, Id::ShowCluster | Id::ShowNode | Id::CheckJoin) => Allowed,
             (Credential::JoinToken, Id::AddMember) => Either,
             (Credential::Invalid | Credential::JoinToken, _) => Refused,
             (Credential::Derived, Id::IssueSignedToken | Id::IssueCertificate) => Refused,

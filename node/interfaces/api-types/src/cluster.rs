@@ -18,6 +18,27 @@ pub struct Discovery {
     pub authority: Option<String>,
 }
 
+/// What a joining machine sends to whoever connects to the ports of a [`JoinCheckRequest`].
+pub const JOIN_CHECK_GREETING: &[u8] = b"seaworthy join check\n";
+
+/// Asks a manager to connect to a machine that is about to join.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = JoinCheckRequest::default())]
+pub struct JoinCheckRequest {
+    /// At most eight addresses, `ip:port`.
+    pub addresses: Vec<String>,
+}
+
+/// What a manager has found out about a joining machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JoinCheckResponse {
+    /// The manager's wall clock, milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The addresses at which no joining machine responded.
+    pub unreachable: Vec<String>,
+}
+
 /// Adds a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

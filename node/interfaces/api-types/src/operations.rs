@@ -483,6 +483,10 @@ operations! {
     /// Lets the leader replace voters that are down by spare managers, or ends that.
     SetRepair: PUT "/v1/cluster/repair" (Json<RepairRequest>) -> Json<WriteHeader>,
         Write, Admin + Tokens, [], [NotFound, Conflict];
+    /// For `seaworthy join`: returns this manager's time, and connects back to the new machine.
+    /// Takes up to three seconds. A join token may do this.
+    CheckJoin: POST "/v1/cluster/join-check" (Json<JoinCheckRequest>) -> Json<JoinCheckResponse>,
+        Node, Admin, [], [];
     /// Adds a member as a learner, which has no vote.
     AddMember: POST "/v1/cluster/members" (Json<MemberRequest>) -> Created<MemberAnswer>,
         Write, Admin + AllRights, [], [Conflict];

@@ -17,7 +17,7 @@ pub(crate) fn has_join_token(call: &ApiRequest) -> bool {
 pub(super) fn authorize(token: &Token, call: &ApiRequest) -> Result<(), Error> {
     match (call.route.id, token.role) {
         // To find the managers, and to check that a name is free. The node's tasks are left out.
-        (Id::ShowCluster | Id::ShowNode, _) => Ok(()),
+        (Id::ShowCluster | Id::ShowNode | Id::CheckJoin, _) => Ok(()),
         (Id::AddMember, TokenRole::Manager) => check_new_member(token, call),
         (Id::RemoveMember, TokenRole::Manager) if is_surplus(call) => Ok(()),
         (_, role) => {
@@ -67,9 +67,9 @@ mod tests {
         load_sample_fleet(&world).await;
         set_up(&world, access::AuthMode::Required, &[]);
         let headers = "content-type: application/json\r\nauthorization: Bearer swt-a\r\n";
-        let all = [Id::ShowCluster, Id::ShowNode, Id::AddMember];
+        let all = [Id::ShowCluster, Id::ShowNode, Id::CheckJoin, Id::AddMember];
         for (role, expires_ms, allowed) in [
-            (TokenRole::Worker, u64::MAX, &all[..2]),
+            (TokenRole::Worker, u64::MAX, &all[..3]),
             (TokenRole::Manager, u64::MAX, &all[..]),
             (TokenRole::Manager, 1, &[]),
         ] {

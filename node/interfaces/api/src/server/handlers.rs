@@ -225,6 +225,7 @@ handlers! {
     VerifyReplica => crate::cluster::repair::verify_replica,
     ShowRepair => crate::cluster::repair::show,
     SetRepair => crate::cluster::repair::set,
+    CheckJoin => cluster::join_check::check,
     AddMember => cluster::add,
     RemoveMember => cluster::remove,
     PromoteMember => cluster::promote,
