@@ -34,6 +34,7 @@ pub(crate) fn config(plan: &Plan, name: &str, names: &[String]) -> Config {
             peer: format!("{name}:8101"),
             advertise_http: None,
             advertise_peer: None,
+            announce_peer: false,
             hosts: None,
             kafka: plan.streams.then(|| crate::streams::address(name)),
             advertise_kafka: None,
