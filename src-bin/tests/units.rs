@@ -23,7 +23,8 @@ fn worker_unit_keeps_tasks_across_a_restart() {
         "OOMPolicy=continue",
         "Delegate=yes",
         "DelegateSubgroup=supervisor",
-        "LimitNOFILE=1024:524288",
+        "LimitNOFILE=1024:1048576",
+        "LimitNPROC=infinity",
     ] {
         assert!(lines.contains(&line), "{line}");
     }

@@ -5,7 +5,7 @@
 //! signals; [`init`], process 1 of a container; [`dev`] with [`dev_workers`], a development
 //! cluster; [`start`], the start of a node; [`restore_env`] and [`drill`], restored clusters;
 //! [`site_drill`] and [`drill_copy`]; [`restart`]; [`witness`]; [`os`]; [`logs`]; [`profiles`];
-//! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`.
+//! [`wal`]; [`shim`]; [`terminal`]; [`machine`], the commands `init` and `join`; [`data_mount`].
 //!
 //! Every command that a scenario can run is in the crate `cli`.
 #![expect(
@@ -14,6 +14,7 @@
 )]
 
 mod crashes;
+mod data_mount;
 mod dev;
 mod dev_workers;
 mod drill;
@@ -95,6 +96,12 @@ fn abort_on_panic() {
 fn run(args: Vec<String>) -> io::Result<u8> {
     if args.get(1).is_some_and(|word| word == shim::RUN_SHIM) {
         return shim::run(&args[2..]);
+    }
+    match args.as_slice() {
+        [_, word, dir] if word == data_mount::CHECK_MOUNT => {
+            return data_mount::check_for_unit(Path::new(dir)).map(|()| 0);
+        }
+        _ => {}
     }
     let runtime = runtime(&args)?;
     if std::process::id() == 1 && has_command(&args, &["worker", "dev", "init", "join"]) {

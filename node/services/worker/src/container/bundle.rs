@@ -260,7 +260,7 @@ impl Bundle<'_> {
             "env": self.env(mark),
             "cwd": cwd,
             "capabilities": { "bounding": bounding, "effective": bounding, "permitted": bounding },
-            "rlimits": Vec::from_iter(rlimits),
+            "rlimits": super::host::with_default_rlimits(rlimits.collect()),
             "noNewPrivileges": container.no_new_privileges,
         }))
     }

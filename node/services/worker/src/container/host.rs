@@ -1,9 +1,10 @@
 //! The parts of a container's configuration that depend on its machine: devices, the init program,
-//! the limit for swap, and the capabilities of a privileged container.
+//! resource limits, and the capabilities of a privileged container.
 
 use super::{PATH, permanent_error, temporary_error};
 use crate::task::types::ExecutorError;
 use rustix::fs::{major, minor};
+use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 use service::Spec;
 use service::container::{Container, Device};
@@ -26,6 +27,12 @@ const INIT_TARGET: &str = "/dev/init";
 const SWAP_FILES: [&str; 2] = [
     "/sys/fs/cgroup/seaworthy/memory.swap.max",
     "/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes",
+];
+/// The limits that Docker's systemd units give containers.
+const RLIMITS: [(&str, Resource, u64); 3] = [
+    ("RLIMIT_NOFILE", Resource::Nofile, 1 << 20),
+    ("RLIMIT_NPROC", Resource::Nproc, u64::MAX),
+    ("RLIMIT_CORE", Resource::Core, u64::MAX),
 ];
 /// Each container has these for itself.
 const OWN_DEVICES: [&str; 5] = [
@@ -59,6 +66,18 @@ pub(super) fn configure(
     }
     limit_swap(spec, config);
     add_devices(&spec.container, &mut config["linux"])
+}
+
+/// Otherwise a container inherits the worker's soft limits, such as 1,024 open files. The worker
+/// may lack the capability to exceed its own hard limits.
+pub(super) fn with_default_rlimits(mut rlimits: Vec<Value>) -> Vec<Value> {
+    for (kind, resource, wanted) in RLIMITS {
+        if rlimits.iter().all(|limit| limit["type"] != kind) {
+            let limit = getrlimit(resource).maximum.unwrap_or(u64::MAX).min(wanted);
+            rlimits.push(json!({ "type": kind, "soft": limit, "hard": limit }));
+        }
+    }
+    rlimits
 }
 
 /// They are a side channel that tells what other programs compute.

@@ -5,7 +5,7 @@ use super::layers::Budget;
 use super::tree::{Missing, Tree};
 use super::{permanent_error, temporary_error};
 use crate::files::secret_files::path_of;
-use crate::files::volumes;
+use crate::files::{mount_guard, volumes};
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -89,6 +89,12 @@ pub(super) fn prepare_binds(dir: &Path, assignment: &Assignment) -> Result<(), E
     for bind in &assignment.spec.container.binds {
         let (source, path) = (&bind.source, Path::new(&bind.source));
         check_no_link(&format!("mount {source}"), path)?;
+        if bind.shared || bind.is_local_data() {
+            let records = dir.join(volumes::RECORDS);
+            mount_guard::verify(path, &records)
+                .and_then(|()| mount_guard::remember(path, &records))
+                .map_err(|error| temporary_error(error.to_string()))?;
+        }
         let mut mounts = assignment.spec.volumes.iter();
         let is_lost = mounts.any(|mount| {
             mount.target == bind.target && assignment.lost_volumes.contains(&mount.volume)

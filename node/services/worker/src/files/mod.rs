@@ -3,6 +3,7 @@
 mod log_index;
 pub mod log_writer;
 pub mod logs;
+pub mod mount_guard;
 pub mod secret_files;
 pub(crate) mod size_limit;
 pub(crate) mod space;

@@ -67,6 +67,7 @@ impl LocalHost {
         if options.systemd {
             systemd::check()?;
         }
+        crate::data_mount::verify_machine(&options.data_dir)?;
         let _lock = lock(&options.data_dir)?;
         let setup = Setup {
             env: self.env.clone(),
@@ -79,6 +80,7 @@ impl LocalHost {
             self.say("\nIt runs in the background. Its log: journalctl -u 'seaworthy-*'");
             return Ok(());
         }
+        crate::data_mount::remember_machine(&options.data_dir);
         self.say("\nCtrl-C stops Seaworthy on this machine, and Ctrl-\\ also its tasks.");
         self.say("The same command starts it again; with --systemd, in the background.");
         let context = self.cli_context();
