@@ -174,6 +174,10 @@ kinds! {
     WorkerDiskFull "worker_disk_full": Failure Workers "WorkerDegraded",
         ["worker has a full disk or volume", "workers have full disks or volumes"],
         "free space; if its own disk is full, until then: seaworthy node drain NAME";
+    /// A firewall blocks the worker's containers, or their network cannot be set up.
+    ContainerNetwork "container_network": Failure Workers "WorkerDegraded",
+        ["worker has no container network", "workers have no container network"],
+        "on its machine, list the firewall's rules: nft list ruleset; iptables -S";
     /// The worker has crashed repeatedly, and has not run for long since.
     WorkerCrashLoop "worker_crash_loop": Failure Workers "WorkerDegraded",
         ["worker keeps crashing", "workers keep crashing"],

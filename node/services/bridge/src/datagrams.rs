@@ -8,7 +8,7 @@ use nix::sys::socket::{
 };
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
@@ -32,11 +32,16 @@ enum Own {
 /// Binds `host:port`.
 pub(crate) async fn bind(address: &str) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(address).await?;
-    match socket.local_addr()? {
-        SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
-        SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
-    }
+    report_destinations(&socket, socket.local_addr()?.is_ipv6())?;
     Ok(socket)
+}
+
+/// Makes the kernel tell [`receive`] at which address a datagram has arrived.
+pub(crate) fn report_destinations(socket: &impl AsFd, is_ipv6: bool) -> io::Result<()> {
+    if is_ipv6 {
+        setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true)?;
+    }
+    Ok(setsockopt(socket, sockopt::Ipv4PacketInfo, &true)?)
 }
 
 /// A socket with a port of its own that exchanges datagrams only with `server`.
@@ -53,11 +58,14 @@ pub(crate) async fn connect(server: SocketAddr) -> io::Result<UdpSocket> {
 /// Returns the length of the next datagram, and its sender.
 pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Client)> {
     let receive = || {
-        let (mut parts, mut space) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in6_pktinfo));
+        let (mut parts, mut space) = (
+            [IoSliceMut::new(buffer)],
+            nix::cmsg_space!(in6_pktinfo, in_pktinfo),
+        );
         let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
         let message = recvmsg::<SockaddrStorage>(socket, &mut parts, Some(&mut space), flags)?;
         // Without an interface, the routes of the machine decide where a response goes.
-        let own = message.cmsgs()?.find_map(|control| match control {
+        let own = message.cmsgs()?.filter_map(|control| match control {
             ControlMessageOwned::Ipv4PacketInfo(own) => Some(Own::V4(in_pktinfo {
                 ipi_ifindex: 0,
                 ..own
@@ -68,6 +76,8 @@ pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result
             })),
             _ => None,
         });
+        // IPv4 on a dual-stack socket has both. Only the last has a local address for a broadcast.
+        let own = own.last();
         let address = message.address.and_then(|from| {
             let four = from.as_sockaddr_in().map(|from| SocketAddr::from(*from));
             four.or_else(|| from.as_sockaddr_in6().map(|from| SocketAddr::from(*from)))

@@ -5,6 +5,8 @@
     reason = "programs of the operating system, and its files on an I/O thread; never simulated"
 )]
 
+use crate::firewall::Firewalls;
+use crate::sockets::Sockets;
 use crate::subnet::{HALF_PREFIX_LEN, Subnet, mac, veth};
 use crate::supervisor::Supervisor;
 use crate::{rules, sockets};
@@ -13,7 +15,6 @@ use ipnet::Ipv4Net;
 use rt::{Clock, Env, IoThread};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -75,7 +76,7 @@ impl Host {
     }
 
     /// Checks privileges and programs, and changes nothing. The error says what to do.
-    pub(crate) async fn probe(&self) -> Result<(), String> {
+    pub(crate) async fn check_tools(&self) -> Result<(), String> {
         if !rustix::process::geteuid().is_root() {
             return Err("run the worker as root".to_owned());
         }
@@ -93,6 +94,36 @@ impl Host {
         earlier: Option<Subnet>,
         proxy: &Supervisor,
     ) -> Result<Subnet, String> {
+        let (range, candidates) = self.candidates(mode, earlier).await?;
+        let mut why = "this machine has routes to all of them".to_owned();
+        for subnet in candidates {
+            match proxy.open_gateway(subnet).await {
+                Ok(()) => return Ok(subnet),
+                Err(error) => why = format!("cannot listen on {}: {error}", subnet.gateway()),
+            }
+        }
+        Err(no_subnet(range, &why))
+    }
+
+    /// Takes a free subnet without a proxy, until the sockets are dropped.
+    pub(crate) async fn reserve(&self, mode: NetworkMode) -> Result<(Subnet, Sockets), String> {
+        let (range, candidates) = self.candidates(mode, None).await?;
+        let mut why = "this machine has routes to all of them".to_owned();
+        for subnet in candidates {
+            match sockets::bind_gateway(subnet) {
+                Ok(lock) => return Ok((subnet, lock)),
+                Err(error) => why = format!("cannot listen on {}: {error}", subnet.gateway()),
+            }
+        }
+        Err(no_subnet(range, &why))
+    }
+
+    /// The range of addresses, and those of its subnets that this worker may take, the best first.
+    async fn candidates(
+        &self,
+        mode: NetworkMode,
+        earlier: Option<Subnet>,
+    ) -> Result<(Ipv4Net, Vec<Subnet>), String> {
         self.remove_abandoned().await?;
         let (links, routes) = (self.links().await?, self.routes().await?);
         // Broader routes are like default routes: those of a VPN, or ones that the operator knows.
@@ -114,16 +145,7 @@ impl Host {
                 .filter(is_free)
                 .collect(),
         };
-        let mut why = "this machine has routes to all of them".to_owned();
-        for subnet in candidates {
-            match proxy.open_gateway(subnet).await {
-                Ok(()) => return Ok(subnet),
-                Err(error) => why = format!("cannot listen on {}: {error}", subnet.gateway()),
-            }
-        }
-        Err(format!(
-            "no /{SUBNET_PREFIX_LEN} subnet of {range} is free ({why}): choose other addresses with `worker start --container-network`"
-        ))
+        Ok((range, candidates))
     }
 
     /// Removes the bridges that have neither containers nor a running worker or proxy.
@@ -174,8 +196,9 @@ impl Host {
             .fold(MTU_MAX, u32::min))
     }
 
-    /// The bridge goes last: it is how a later run finds the table.
+    /// The bridge goes last: it is how a later run finds the rules.
     pub(crate) async fn remove_bridge(&self, subnet: Subnet) -> Result<(), String> {
+        Firewalls::close(self, subnet).await;
         let table = subnet.table();
         let delete =
             |family| format!("add table {family} {table}\ndelete table {family} {table}\n");
@@ -211,16 +234,14 @@ impl Host {
         Ok(Some(script))
     }
 
-    /// No table can accept a packet that another one drops. Docker and ufw have such a policy.
-    pub(crate) async fn warn_of_firewall(&self) {
-        let listed: Value = self.json("nft -j list chains").await.unwrap_or_default();
-        for entry in listed["nftables"].as_array().into_iter().flatten() {
-            let chain = &entry["chain"];
-            let is_passed = chain["hook"] == "forward" || chain["hook"] == "input";
-            if is_passed && chain["policy"] == "drop" && chain["family"] != "ip6" {
-                tracing::warn!(table = %chain["table"], chain = %chain["name"], "a firewall drops packets by default: it must accept those of the interfaces swb* (docs/use/networking.md)");
-            }
-        }
+    /// In doubt it exists, and running it reports the error.
+    pub(crate) async fn has_program(&self, name: &'static str) -> bool {
+        let find = move || {
+            Ok(PATH
+                .split(':')
+                .any(|dir| Path::new(dir).join(name).exists()))
+        };
+        self.on_thread(find).await.unwrap_or(true)
     }
 
     /// Whether an earlier run of this worker has left its bridge.
@@ -328,7 +349,7 @@ route add default via {gateway}"
         format!("seaworthy-{:016x}", self.worker)
     }
 
-    fn namespace(&self, task: TaskId) -> String {
+    pub(crate) fn namespace(&self, task: TaskId) -> String {
         format!("{}-{task}", self.label())
     }
 
@@ -351,13 +372,13 @@ route add default via {gateway}"
         self.run("ip -batch -", script).await.map(drop)
     }
 
-    async fn json<T: DeserializeOwned>(&self, line: &str) -> Result<T, String> {
+    pub(crate) async fn json<T: DeserializeOwned>(&self, line: &str) -> Result<T, String> {
         let parsed = serde_json::from_str(&self.run(line, "").await?);
         parsed.map_err(|error| format!("cannot read the output of `{line}`: {error}"))
     }
 
     /// Runs a command with `input`, and returns its output.
-    async fn run(&self, line: &str, input: &str) -> Result<String, String> {
+    pub(crate) async fn run(&self, line: &str, input: &str) -> Result<String, String> {
         let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
         let mut command = tokio::process::Command::new(program);
         // Its own process group: Ctrl-C is for the worker, which then cleans up.
@@ -389,4 +410,10 @@ route add default via {gateway}"
         let stderr: Vec<&str> = stderr.lines().take(2).map(str::trim).collect();
         Err(format!("{program} failed: {}", stderr.join("; ")))
     }
+}
+
+fn no_subnet(range: Ipv4Net, why: &str) -> String {
+    format!(
+        "no /{SUBNET_PREFIX_LEN} subnet of {range} is free ({why}): choose other addresses with `worker start --container-network`"
+    )
 }

@@ -16,19 +16,21 @@
 //!
 //! Reading order: `subnet`, addresses and names of interfaces, and `rules`, the nftables table
 //! (both pure); `host`, the commands; `sockets`; `network`, the state of one worker, with
-//! `host_ports`. The proxy's process (`docs/internals/decisions/proxy-process.md`): `control`, its
+//! `host_ports`; `firewall`, exceptions in the rules of other programs, and `probe`, their test.
+//! The proxy's process (`docs/internals/decisions/proxy-process.md`): `control`, its
 //! protocol; in the worker `supervisor`, with `proxy_client`; in the process itself
 //! `proxy_process`, with `gateway`, `handshake`, `names` and `dns`, the servers for containers, and
 //! `relay` for UDP, with `sessions`, `resolver`, `datagrams`, `conntrack` and `netlink`; `tunnels`,
 //! for other workers.
 //!
 //! The simulator does not link this crate: it uses sockets and processes directly. Not supported:
-//! IPv6.
+//! IPv6 in containers.
 
 mod conntrack;
 mod control;
 mod datagrams;
 pub mod dns;
+mod firewall;
 mod gateway;
 mod handshake;
 mod host;
@@ -36,6 +38,7 @@ mod host_ports;
 mod names;
 mod netlink;
 mod network;
+mod probe;
 mod proxy_client;
 mod proxy_process;
 mod relay;
@@ -47,6 +50,7 @@ mod subnet;
 mod supervisor;
 mod tunnels;
 
+pub use probe::{RUN_PROBE, run_probe};
 pub use proxy_process::{ProxyOptions, RUN_PROXY, run_proxy};
 pub use supervisor::Supervisor;
 
@@ -73,7 +77,7 @@ pub async fn networking(
         // A passing error must not move the containers of a restarted worker out of their network.
         Ok(())
     } else {
-        host.probe().await
+        host.check_tools().await
     };
     let Err(why) = possible else {
         let bridge = network::Bridge::new(env, host, worker, config, proxy);
@@ -83,6 +87,26 @@ pub async fn networking(
         return Ok(Networking::Host(why)); // Only tasks with `cluster_dns` miss the bridge.
     }
     without_bridge(config.mode, rustix::process::geteuid().is_root(), &why)
+}
+
+/// Tests the network that the containers of a new worker would get, on a temporary bridge. IP
+/// forwarding stays on. The error says what to do. This program must handle [`RUN_PROBE`].
+pub async fn check_network(
+    env: &Env,
+    worker: &WorkerConfig,
+    config: &NetworkConfig,
+) -> Result<(), String> {
+    let host = host::Host::new(env, &worker.data_dir);
+    // A worker that has its bridge already probes it itself.
+    if config.mode == NetworkMode::Host
+        || host.check_tools().await.is_err()
+        || host.has_bridge().await
+    {
+        return Ok(());
+    }
+    let (subnet, _lock) = host.reserve(config.mode).await?;
+    let probed = probe::try_bridge(&host, subnet).await;
+    probed.and(host.remove_bridge(subnet).await)
 }
 
 /// A container in the network of the machine can use a manager on loopback to run commands as the

@@ -1,11 +1,12 @@
 //! The network of one worker: its containers, and the bridge and the rules that follow from them.
 
 use crate::control::Caller;
+use crate::firewall::Firewalls;
 use crate::host::Host;
 use crate::rules::Rules;
 use crate::subnet::{CONTAINERS_MAX, Subnet, veth};
 use crate::supervisor::{HostPort, Supervisor};
-use crate::{dns, host_ports, sockets};
+use crate::{dns, host_ports, probe, sockets};
 use base::sync::lock;
 use base::types::TaskId;
 use rt::net::BoxFuture;
@@ -45,6 +46,8 @@ struct State {
     /// That of the machine.
     resolv_conf: String,
     problem: Option<String>,
+    /// What the probe has found.
+    blocked: Option<String>,
 }
 
 struct Container {
@@ -140,7 +143,9 @@ impl Bridge {
         let (wanted, applied) = (self.rules(device.subnet), device.applied.take());
         // New rules would hide from `repair` that all tables were removed.
         let is_change = applied.as_ref() != Some(&wanted);
-        if applied.is_none() || is_change && !self.host.is_intact(device.subnet).await {
+        let is_missing =
+            applied.is_none() || is_change && !self.host.is_intact(device.subnet).await;
+        if is_missing {
             device.mtu = self.host.create_bridge(device.subnet).await?;
             device.no_routing = self
                 .host
@@ -149,6 +154,10 @@ impl Bridge {
         }
         if is_change {
             self.host.nft(&wanted.script()).await?;
+        }
+        // Only now: the worker's own rules must separate the networks first.
+        if is_missing {
+            Firewalls::open(&self.host, device.subnet).await;
         }
         device.applied = Some(wanted);
         Ok((device.subnet, device.mtu))
@@ -167,7 +176,6 @@ impl Bridge {
             .await?;
         tracing::info!(bridge = subnet.bridge(), subnet = %subnet.0, "containers have their own network");
         self.read_resolv_conf().await;
-        self.host.warn_of_firewall().await;
         Ok(Device {
             subnet,
             mtu: 0,
@@ -209,6 +217,7 @@ impl Bridge {
 
     /// Restores what others have removed, and retries what has failed.
     async fn repair(self) {
+        let mut probes = probe::Schedule::default();
         loop {
             self.clock.sleep(CHECK_PAUSE).await;
             match &mut *self.device.lock().await {
@@ -222,7 +231,37 @@ impl Bridge {
                 _ => {}
             }
             self.read_resolv_conf().await;
-            self.sync().await.ok();
+            if let Ok((subnet, mtu)) = self.sync().await {
+                self.check_firewalls(subnet, mtu, &mut probes).await;
+            }
+        }
+    }
+
+    /// Other firewalls start and reload at any time.
+    async fn check_firewalls(&self, subnet: Subnet, mtu: u32, probes: &mut probe::Schedule) {
+        let device = self.device.lock().await;
+        let firewalls = Firewalls::open(&self.host, subnet).await;
+        drop(device);
+        // Without tasks, there may be no proxy that accepts the probe's connections.
+        if !self.has_attached() {
+            *probes = probe::Schedule::default();
+            lock(&self.state).blocked = None;
+            return;
+        }
+        if !probes.is_due(firewalls.fingerprint, self.clock.now()) {
+            return;
+        }
+        for why in &firewalls.errors {
+            tracing::warn!(why, "cannot update the firewall");
+        }
+        let found = probe::run(&self.host, subnet, mtu, &firewalls).await;
+        let found = found
+            .unwrap_or_else(|why| Some(format!("cannot test the network of containers: {why}")));
+        let is_confirmed = probes.record(found.is_some(), firewalls.fingerprint, self.clock.now());
+        let blocked = found.filter(|_| is_confirmed);
+        let before = std::mem::replace(&mut lock(&self.state).blocked, blocked.clone());
+        if let Some(why) = blocked.filter(|_| before.is_none()) {
+            tracing::error!("{why}");
         }
     }
 
@@ -425,19 +464,23 @@ impl Network for Bridge {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.host.unname_namespaces(None).await;
             let mut device = self.device.lock().await;
+            self.tasks.stop().await;
+            if let Some(device) = &*device {
+                probe::clean_up(&self.host, device.subnet).await;
+            }
+            self.host.unname_namespaces(None).await;
             if let Some(Device { subnet, .. }) = device.take().filter(|_| !self.has_attached()) {
                 if let Err(why) = self.host.remove_bridge(subnet).await {
                     tracing::warn!(why, "cannot remove the network of containers");
                 }
                 self.proxy.close_gateway().await;
             }
-            self.tasks.stop().await;
         })
     }
 
     fn problem(&self) -> Option<String> {
-        lock(&self.state).problem.clone()
+        let state = lock(&self.state);
+        state.problem.as_ref().or(state.blocked.as_ref()).cloned()
     }
 }

@@ -22,7 +22,7 @@ use rt::net::{BoxFuture, Listener, NetDriver};
 use rt::{Env, IoThread, Net, Stream, real};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -391,9 +391,12 @@ impl Process {
                 while let Some(accepted) = stop.run_until_cancelled(TcpListener::accept(&tcp)).await
                 {
                     match accepted {
-                        Ok((client, from)) => {
-                            gateway::adopt(&context.proxy, named.clone(), from.ip(), client)
-                        }
+                        Ok((client, from)) => gateway::adopt(
+                            &context.proxy,
+                            named.clone(),
+                            from.ip().to_canonical(),
+                            client,
+                        ),
                         Err(_) => context.clock.sleep(ERROR_PAUSE).await,
                     }
                 }
@@ -531,6 +534,8 @@ impl Listener for InUse<TcpListener> {
         Box::pin(async move {
             let (stream, from) = TcpListener::accept(self).await?;
             stream.set_nodelay(true)?;
+            // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
+            let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             Ok((Box::new(stream) as Stream, from.to_string()))
         })
     }
@@ -642,7 +647,7 @@ mod tests {
         let proxy = start(true).await;
         let own = test_ports::address().port();
         let listen = format!("0.0.0.0:{own}");
-        let supervisor = Supervisor::new(&proxy.env, proxy.options, &listen).unwrap();
+        let supervisor = Supervisor::new(&proxy.env, proxy.options, &listen, true).unwrap();
         let (_tables, followed) = watch::channel(Arc::new(proxy.table));
         supervisor.run(followed).await;
         let port = test_ports::address().port();

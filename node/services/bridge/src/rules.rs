@@ -92,6 +92,7 @@ table bridge {table} {{
         } else {
             format!("ip saddr {{ {internal} }} jump internal")
         };
+        let probe = subnet.probe();
         let both = "meta l4proto { tcp, udp } th";
         let host_ports = match self.publish {
             Some(Ipv4Addr::UNSPECIFIED) => dnat(both, &self.host_ports),
@@ -143,6 +144,10 @@ table ip {table} {{
 {neighbours}
     iifname "{bridge}" oifname "{bridge}" drop
     {internal}
+  }}
+  chain probe {{
+    type filter hook forward priority 2147483647;
+    ip saddr {probe} reject with icmp type prot-unreachable
   }}
   chain input {{
     type filter hook input priority 0;

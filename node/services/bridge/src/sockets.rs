@@ -9,7 +9,7 @@ use crate::{datagrams, handshake};
 use socket2::{Domain, SockRef, Socket, Type};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -108,6 +108,23 @@ pub(crate) async fn bind(role: Role, address: &str) -> io::Result<OwnedFd> {
     let listener = TcpListener::bind(address).await?;
     SockRef::from(&listener).listen(BACKLOG)?;
     Ok(listener.into_std()?.into())
+}
+
+/// Binds a port on all IPv4 and IPv6 addresses, whatever `net.ipv6.bindv6only` is.
+pub(crate) fn bind_dual_stack(role: Role, port: u16) -> io::Result<OwnedFd> {
+    let is_udp = matches!(role, Role::HostUdp | Role::PortUdp);
+    let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
+    let socket = Socket::new(Domain::IPV6, kind, None)?;
+    socket.set_only_v6(false)?;
+    socket.set_nonblocking(true)?;
+    socket.set_reuse_address(!is_udp)?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())?;
+    if is_udp {
+        datagrams::report_destinations(&socket, true)?;
+    } else {
+        socket.listen(BACKLOG)?;
+    }
+    Ok(socket.into())
 }
 
 pub(crate) fn gateway_names(gateway: Ipv4Addr) -> [String; 5] {

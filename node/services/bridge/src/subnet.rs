@@ -61,6 +61,11 @@ impl Subnet {
         self.at(2 + (number % u64::from(CONTAINERS_MAX)) as u32)
     }
 
+    /// The address of the probe's namespace, after those of containers.
+    pub(crate) fn probe(self) -> Ipv4Addr {
+        self.at(2 + CONTAINERS_MAX)
+    }
+
     pub(crate) fn names(self) -> Ipv4Net {
         Ipv4Net::new_assert(self.at(HALF), HALF_PREFIX_LEN)
     }

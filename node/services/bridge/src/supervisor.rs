@@ -49,6 +49,9 @@ struct Shared {
     options: ProxyOptions,
     /// The address on which the worker itself listens.
     listen: String,
+    /// Whether ports on `0.0.0.0` serve IPv6, too. They keep that name, by which other versions
+    /// take their sockets over.
+    is_dual_stack: bool,
     /// Those of a proxy that this worker starts.
     arguments: Vec<String>,
     state: Mutex<State>,
@@ -97,7 +100,12 @@ impl Drop for HostPort {
 impl Supervisor {
     /// Does nothing before [`ProxyHandle::run`]. This program must call [`crate::run_proxy`] if its
     /// first argument is [`crate::RUN_PROXY`]. `listen` is the worker's own address.
-    pub fn new(env: &Env, options: ProxyOptions, listen: &str) -> io::Result<Self> {
+    pub fn new(
+        env: &Env,
+        options: ProxyOptions,
+        listen: &str,
+        is_dual_stack: bool,
+    ) -> io::Result<Self> {
         let (asks, queue) = mpsc::channel(ASKS_LEN_MAX);
         Ok(Supervisor(Arc::new(Shared {
             clock: env.clock.clone(),
@@ -106,6 +114,7 @@ impl Supervisor {
             arguments: options.arguments()?,
             options,
             listen: listen.to_owned(),
+            is_dual_stack,
             state: Mutex::new(State {
                 asks: Some(queue),
                 tables: watch::Sender::default().subscribe(),
@@ -269,6 +278,15 @@ impl Shared {
         let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
         if port(address) == port(&self.listen) {
             return Err(io::Error::other("this worker uses that port"));
+        }
+        // A machine without IPv6 falls back to IPv4. If the port is in use, that fails, too.
+        if self.is_dual_stack
+            && matches!(role, Role::Port | Role::PortUdp | Role::HostTcp)
+            && address.starts_with("0.0.0.0:")
+            && let Some(port) = port(address)
+            && let Ok(socket) = sockets::bind_dual_stack(role, port)
+        {
+            return Ok(socket);
         }
         sockets::bind(role, address).await
     }

@@ -676,6 +676,7 @@ impl Agent {
             unsaved: self.unsaved.clone(),
             refused: self.rejected.clone(),
             unpublished: [self.context.proxy.problems(), self.context.ports.problems()].concat(),
+            network: self.context.ports.network_problem(),
             tasks: self.worker.tasks().map(TaskStatus::of).collect(),
         };
         // The caller may have stopped waiting.

@@ -16,6 +16,8 @@ pub const SUBNET_PREFIX_LEN: u8 = 20;
 #[derive(Clone, Debug, Default)]
 pub struct NetworkConfig {
     pub mode: NetworkMode,
+    /// Whether the operator has chosen where ports are published. Then `0.0.0.0` means only IPv4.
+    pub has_publish_address: bool,
 }
 
 /// Which network the operator wants for containers.

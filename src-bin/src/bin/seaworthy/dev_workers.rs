@@ -51,6 +51,7 @@ pub(crate) async fn start(
         log: log.to_owned(),
         network: NetworkConfig {
             mode: NetworkMode::BridgeOrHost,
+            has_publish_address: false,
         },
         ..ExecutorOptions::default()
     };

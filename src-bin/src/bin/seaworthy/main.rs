@@ -101,6 +101,10 @@ fn run(args: Vec<String>) -> io::Result<u8> {
         [_, word, dir] if word == data_mount::CHECK_MOUNT => {
             return data_mount::check_for_unit(Path::new(dir)).map(|()| 0);
         }
+        [_, word, gateway] if word == bridge::RUN_PROBE => {
+            let blocked = bridge::run_probe(gateway.parse().map_err(io::Error::other)?);
+            return io::Write::write_all(&mut io::stdout(), blocked.as_bytes()).map(|()| 0);
+        }
         _ => {}
     }
     let runtime = runtime(&args)?;

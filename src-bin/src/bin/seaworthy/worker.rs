@@ -217,7 +217,8 @@ fn proxy_supervisor(
         ends_with_worker: means.ends_with_program,
         allows_loopback: base::config::is_loopback_address(advertised),
     };
-    bridge::Supervisor::new(env, options, &worker.listen)
+    let is_dual_stack = !means.network.has_publish_address;
+    bridge::Supervisor::new(env, options, &worker.listen, is_dual_stack)
 }
 
 /// Runs the proxy of the worker that has started this process.

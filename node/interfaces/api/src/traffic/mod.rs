@@ -204,6 +204,7 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
     struct Health {
         disk: Option<String>,
         unpublished: Vec<String>,
+        network: Option<String>,
         crash_loop: Option<String>,
     }
     let asking = requests::<Health>(api, &cluster.fleet, "/health".to_owned());
@@ -215,12 +216,18 @@ pub(crate) async fn worker_conditions(api: &Api, cluster: &ClusterState) -> Vec<
         let Health {
             disk,
             unpublished,
+            network,
             crash_loop,
         } = health.unwrap_or_default();
         let disk = disk.map(|why| (ConditionKind::WorkerDiskFull, why));
-        let port = unpublished.into_iter().next();
+        // Managers of 0.1 do not know its kind, so until the upgrade it counts as a port.
+        let network = network.filter(|_| crash_loops::are_reported(api));
+        let port = unpublished
+            .into_iter()
+            .find(|why| Some(why) != network.as_ref());
         for (kind, why) in disk
             .into_iter()
+            .chain(network.map(|why| (ConditionKind::ContainerNetwork, why)))
             .chain(port.map(|why| (ConditionKind::WorkerDegraded, why)))
             .chain(crash_loop.map(|why| (ConditionKind::WorkerCrashLoop, why)))
         {

@@ -63,8 +63,8 @@ pub struct Start {
     /// Further host names that clients such as Prometheus use for the worker
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub hosts: Vec<String>,
-    /// Address on which published ports answer [default: 0.0.0.0; with a loopback --listen, its
-    /// host]
+    /// Address on which published ports answer [default: all, with IPv4 and IPv6; with a loopback
+    /// --listen, its host]
     #[arg(long, value_name = "ADDRESS")]
     pub publish_address: Option<String>,
     /// Ports for tasks behind published ports; other workers must reach them
@@ -180,6 +180,7 @@ pub(super) fn worker_options(start: Start, token: Option<String>) -> Result<Work
         }
         None => String::new(),
     };
+    let has_publish_address = start.publish_address.is_some();
     let publish_host = start
         .publish_address
         .unwrap_or_else(|| publish_host(&listen));
@@ -208,6 +209,7 @@ pub(super) fn worker_options(start: Start, token: Option<String>) -> Result<Work
         stop_tasks: start.stop_tasks,
         network: NetworkConfig {
             mode: start.container_network,
+            has_publish_address,
         },
         runtime: start.runtime,
         registry_credentials: start.registry_credentials,

@@ -276,6 +276,9 @@ async fn health(server: &Server) -> Result<HttpResponse, Error> {
         "disk": full.or(status.unsaved),
         "unpublished": status.unpublished,
     });
+    if let Some(message) = status.network {
+        answer["network"] = json!(message);
+    }
     if let Some(message) = crash_loop {
         answer["crash_loop"] = json!(message);
     }

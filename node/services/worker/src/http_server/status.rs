@@ -36,6 +36,9 @@ pub struct Status {
     /// Ports, routes and networks that do not work on this worker, one sentence each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unpublished: Vec<String>,
+    /// The entry of `unpublished` that says why containers are cut off.
+    #[serde(skip)]
+    pub network: Option<String>,
     pub tasks: Vec<TaskStatus>,
 }
 

@@ -93,6 +93,11 @@ impl TaskPorts {
         })
     }
 
+    /// Why the containers of this worker are cut off.
+    pub(crate) fn network_problem(&self) -> Option<String> {
+        self.networking.own()?.problem()
+    }
+
     /// The task does not run again.
     pub(crate) fn release(&self, task: TaskId) {
         lock(&self.taken).retain(|_, by| *by != task);
