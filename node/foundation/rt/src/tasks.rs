@@ -1,7 +1,7 @@
 //! Async tasks that belong to one node and end with it.
 
 use super::net::BoxFuture;
-use crate::real::ConsensusThread;
+use crate::real::ExecutorThread;
 use base::sync::lock;
 use std::future::Future;
 use std::panic::Location;
@@ -25,8 +25,9 @@ pub trait SpawnerDriver: Send + Sync {
 pub struct Spawner {
     driver: Option<Arc<dyn SpawnerDriver>>,
     /// Where consensus runs; none if it has no executor of its own.
-    consensus: Option<Arc<ConsensusThread>>,
-    is_for_consensus: bool,
+    consensus: Option<Arc<ExecutorThread>>,
+    /// Where new tasks run; none for the current runtime.
+    executor: Option<Arc<ExecutorThread>>,
 }
 
 impl Spawner {
@@ -40,8 +41,18 @@ impl Spawner {
 
     pub(crate) fn with_consensus_thread() -> Self {
         Spawner {
-            consensus: Some(Arc::default()),
+            consensus: Some(Arc::new(ExecutorThread::new("consensus"))),
             ..Spawner::default()
+        }
+    }
+
+    /// A spawner for work that may hold up its executor. In production its tasks run on a new
+    /// thread, which ends when the last clone is dropped.
+    pub fn on_new_thread(&self, name: &'static str) -> Self {
+        let has_threads = self.consensus.is_some();
+        Spawner {
+            executor: has_threads.then(|| Arc::new(ExecutorThread::new(name))),
+            ..self.clone()
         }
     }
 
@@ -57,9 +68,9 @@ impl Spawner {
             None => work,
             Some(driver) => driver.wrap(work, Location::caller()),
         };
-        match &self.consensus {
-            Some(executor) if self.is_for_consensus => executor.spawn(work),
-            _ => tokio::spawn(work),
+        match &self.executor {
+            Some(executor) => executor.spawn(work),
+            None => tokio::spawn(work),
         }
     }
 }
@@ -123,7 +134,7 @@ impl TaskGroup {
     /// executor on which they were created.
     pub fn on_consensus(&self) -> TaskGroup {
         let mut group = self.clone();
-        group.spawner.is_for_consensus = true;
+        group.spawner.executor.clone_from(&self.spawner.consensus);
         group
     }
 

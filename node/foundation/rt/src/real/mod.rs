@@ -328,16 +328,25 @@ impl Listener for TcpServer {
 
 /// An async runtime on a thread of its own. It starts with its first task, and ends when this is
 /// dropped.
-#[derive(Default)]
-pub(crate) struct ConsensusThread(OnceLock<(Handle, oneshot::Sender<()>)>);
+pub(crate) struct ExecutorThread {
+    name: &'static str,
+    runtime: OnceLock<(Handle, oneshot::Sender<()>)>,
+}
 
-impl ConsensusThread {
+impl ExecutorThread {
+    pub(crate) fn new(name: &'static str) -> Self {
+        ExecutorThread {
+            name,
+            runtime: OnceLock::new(),
+        }
+    }
+
     pub(crate) fn spawn(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
-        let (runtime, _) = self.0.get_or_init(|| {
+        let (runtime, _) = self.runtime.get_or_init(|| {
             let runtime = Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("cannot create a runtime: raise the limit of open files");
             let (handle, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
-            let thread = std::thread::Builder::new().name("consensus".to_owned());
+            let thread = std::thread::Builder::new().name(self.name.to_owned());
             let thread = thread.spawn(move || runtime.block_on(dropped));
             thread.expect("cannot create a thread: raise the process limit (ulimit -u)");
             (handle, alive)
