@@ -195,6 +195,7 @@ pub fn compare(
         access.api_keys,
         access.revocations,
         backup,
+        backup_status,
         repair,
         site,
         is_sole_site,

@@ -14,7 +14,7 @@ use api_types::params::{self, GROUP};
 use base::error::Error;
 use base::types::Consistency;
 use client::Client;
-use cluster_types::site::{PEER_KEY_SECRET, SiteRole};
+use cluster_types::site::SiteRole;
 use fleet::{Command, PutCondition};
 use handle::Handle;
 use madsim::time::{sleep, timeout};
@@ -137,7 +137,7 @@ fn catalog(state: &ClusterState) -> BTreeMap<String, String> {
         .fleet
         .secrets
         .iter()
-        .filter(|(name, _)| *name != PEER_KEY_SECRET)
+        .filter(|(name, _)| !cluster_types::is_internal_secret(name))
     {
         let object = format!("secret {name} {} of {:?}", secret.newest(), secret.stack);
         objects.insert(object, serde_json::json!(secret.versions).to_string());
@@ -256,7 +256,7 @@ pub(super) async fn delete_objects(source: &Cluster) -> Result<(), Failure> {
         .fleet
         .secrets
         .keys()
-        .filter(|name| *name != PEER_KEY_SECRET)
+        .filter(|name| !cluster_types::is_internal_secret(name))
     {
         let remove = Command::SecretRemove { name: name.clone() };
         primary.command(&remove, None).await.ok();

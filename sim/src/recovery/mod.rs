@@ -137,7 +137,7 @@ async fn objects(cluster: &Cluster, with_topics: bool) -> Result<BTreeSet<String
         .fleet
         .secrets
         .keys()
-        .filter(|name| *name != cluster_types::site::PEER_KEY_SECRET)
+        .filter(|name| !cluster_types::is_internal_secret(name))
     {
         let opened = leader.open_secret(&state, name).await;
         let opened = opened.map_err(|error| failure!(RestoreComplete, "secret {name}: {error}"))?;

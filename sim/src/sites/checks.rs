@@ -5,7 +5,7 @@ use super::load::Write;
 use crate::run::ending::eventually;
 use base::types::Consistency;
 use bytes::Bytes;
-use cluster_types::site::{Failover, PEER_KEY_SECRET};
+use cluster_types::site::Failover;
 use handle::Handle;
 use kv::command::{Get, KeyValue};
 use scenarios::{Failure, Incident, failure};
@@ -64,7 +64,7 @@ pub(super) async fn read(handle: Option<Handle>) -> Option<Data> {
         .fleet
         .secrets
         .keys()
-        .filter(|name| *name != PEER_KEY_SECRET)
+        .filter(|name| !cluster_types::is_internal_secret(name))
     {
         let (version, value) = handle.open_secret(&state, name).await.ok()??;
         secrets.insert(name.clone(), (version, value.to_vec()));

@@ -36,6 +36,9 @@ fn needed_by_json(json: &[u8]) -> u32 {
     if let Ok(command) = serde_json::from_slice::<topics::Command>(json) {
         return command.feature_level();
     }
+    if let Ok(command) = serde_json::from_slice::<crate::ControlCommand>(json) {
+        return command.feature_level();
+    }
     fleet::Command::feature_level(json)
 }
 

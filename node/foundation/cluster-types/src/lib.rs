@@ -2,11 +2,18 @@
 //!
 //! Reading order: [`site`], the role of a cluster in a pair; [`site_topics`], the topics that both
 //! share; [`repair`], the automatic replacement of managers; [`backup`], the recovery key and the
-//! origin of a restored cluster.
+//! origin of a restored cluster; [`backup_schedule`], when backups run and how they ended.
 //!
 //! Not here: the commands that change them (`state::cluster`).
 
 pub mod backup;
+pub mod backup_schedule;
 pub mod repair;
 pub mod site;
 pub mod site_topics;
+
+/// Whether a secret holds credentials of the cluster itself. It is encrypted and rotated like any
+/// other, but users cannot see, mount or remove it, and a standby does not copy it.
+pub fn is_internal_secret(name: &str) -> bool {
+    name.starts_with('_')
+}

@@ -128,6 +128,9 @@ unlabelled! {
     connections_refused: Counter "seaworthy_http_connections_refused_total";
     /// Resident memory of the process: the state, its caches, and what clients hold.
     resident_bytes: Gauge "seaworthy_memory_resident_bytes";
+    /// Age of the last good backup: of the schedule if there is one, otherwise of `backup create`.
+    /// Zero without either.
+    backup_age_seconds: Gauge "seaworthy_backup_age_seconds";
     /// Keys in the store.
     keys: Gauge "seaworthy_storage_keys_total";
     /// Size of the store on disk.

@@ -66,7 +66,7 @@ async fn take(call: &Call) -> Result<Manifest, Status> {
             .fleet
             .secrets
             .keys()
-            .any(|name| name != cluster_types::site::PEER_KEY_SECRET)
+            .any(|name| !cluster_types::is_internal_secret(name))
     {
         return Err(Status::new(Code::FailedPrecondition, NO_RECOVERY_KEY));
     }

@@ -9,7 +9,6 @@ use api_types::site::{
     OBJECTS_MAX, SECRET_PREFIX, SERVICE_PREFIX, SiteCatalogRequest, SiteObjectsRequest, SiteSecret,
 };
 use base::error::Error;
-use cluster_types::site::PEER_KEY_SECRET;
 use secrets::seal::SealContext;
 use service::Spec;
 use state::cluster::SiteChange;
@@ -101,7 +100,7 @@ impl Catalog {
             .fleet
             .secrets
             .keys()
-            .filter(|name| *name != PEER_KEY_SECRET);
+            .filter(|name| !cluster_types::is_internal_secret(name));
         let own = services.chain(secrets.map(|name| format!("{SECRET_PREFIX}{name}")));
         self.pending
             .extend(own.filter(|name| !listed.contains_key(name)));

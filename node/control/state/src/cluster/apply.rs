@@ -63,10 +63,27 @@ impl ClusterState {
             ControlCommand::RecoveryKeySet { public_key } => {
                 Ok(self.set_recovery_key(*public_key, at))
             }
+            ControlCommand::Backup { change } => self.change_backups(change, at),
             ControlCommand::RepairSet { settings } => self.set_repair(settings.as_ref(), at),
             ControlCommand::RepairRecord { term, change } => self.record_repair(*term, change, at),
             ControlCommand::WorkersAdopt { from } => self.adopt_workers(*from, at),
         }
+    }
+
+    /// Sets or removes one of the [internal secrets](cluster_types::is_internal_secret). `value` is
+    /// sealed as version 1.
+    pub(super) fn set_internal_secret(
+        &mut self,
+        name: &str,
+        value: Option<&fleet::secret::Version>,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
+        let Some(value) = value else {
+            self.fleet.drop_secret(name);
+            return Ok(());
+        };
+        let keyring = &self.access.keyring;
+        self.fleet.replace_secret(name, 1, value, None, keyring, at)
     }
 
     /// Must follow each change by the entry `index`. Returns whether a record has changed.

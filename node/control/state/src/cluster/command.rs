@@ -1,6 +1,7 @@
 //! The commands of all subjects, and those about the cluster as a whole.
 
 use super::audit::AuditEntry;
+use super::backup_schedule::BackupChange;
 use base::json_text;
 use base::records::{JsonCommand, write};
 use base::tolerant::UnknownFields;
@@ -39,6 +40,8 @@ pub enum ControlCommand {
     AuditRecord { entries: Vec<AuditEntry> },
     /// Sets the key for which backups seal the data key.
     RecoveryKeySet { public_key: PublicKey },
+    /// Changes the backup schedule, or records the progress of a backup.
+    Backup { change: Box<BackupChange> },
     /// Turns automatic repair on or off.
     RepairSet { settings: Option<RepairSettings> },
     /// Records a step of a repair. Refused from the leader of another term.
@@ -125,6 +128,26 @@ impl JsonCommand for ClusterCommand {
             ClusterCommand::Topics(command) => command.to_json(),
             ClusterCommand::Access(command) => command.to_json(),
             ClusterCommand::Control(command) => command.to_json(),
+        }
+    }
+}
+
+impl ControlCommand {
+    /// The feature level from which on leaders may propose it.
+    pub fn feature_level(&self) -> u32 {
+        let is_in_first_release = matches!(
+            self,
+            ControlCommand::PreviousKeyDrop { .. }
+                | ControlCommand::AuditRecord { .. }
+                | ControlCommand::RecoveryKeySet { .. }
+                | ControlCommand::RepairSet { .. }
+                | ControlCommand::RepairRecord { .. }
+                | ControlCommand::WorkersAdopt { .. }
+        );
+        if is_in_first_release {
+            1
+        } else {
+            base::feature_level::V0_2
         }
     }
 }

@@ -5,11 +5,12 @@
 //! numbered, and the changes that span subjects are composed: those of a site, and a restore.
 //!
 //! Reading order: [`ClusterState`], here; `command`; `apply`; `events` with [`audit`]; `records`;
-//! `backup`; `repair`; `site`, with `site_change`, `site_topics` and `follower`.
+//! `backup`, `backup_schedule`; `repair`; `site`, with `site_change`, `site_topics` and `follower`.
 
 mod apply;
 pub mod audit;
 mod backup;
+mod backup_schedule;
 mod command;
 mod events;
 mod follower;
@@ -19,6 +20,7 @@ mod site;
 mod site_change;
 mod site_topics;
 
+pub use backup_schedule::BackupChange;
 pub use command::{ClusterCommand, ControlCommand};
 pub use events::EVENTS_MAX;
 pub use site_change::{KeySummary, Pairing, SiteChange};
@@ -26,6 +28,7 @@ pub use site_change::{KeySummary, Pairing, SiteChange};
 use access::{Access, AccessSettings};
 use base::records::Changes;
 use cluster_types::backup::{BackupSettings, RestoredFrom};
+use cluster_types::backup_schedule::BackupStatus;
 use cluster_types::repair::RepairState;
 use cluster_types::site::Site;
 use fleet::Fleet;
@@ -40,6 +43,7 @@ pub struct ClusterState {
     pub access: Access,
     /// The recovery key, and the backup from which the cluster was restored.
     pub backup: BackupSettings,
+    pub backup_status: Arc<BackupStatus>,
     pub repair: Arc<RepairState>,
     /// None if the cluster is not paired with another one.
     pub site: Option<Arc<Site>>,

@@ -26,6 +26,7 @@ pub(super) enum Key {
     Event(u64, u32),
     Audit(u64, u32),
     Backup,
+    BackupStatus,
     Repair,
     Site,
 }
@@ -76,6 +77,7 @@ impl ClusterState {
                     self.audit.get((index, number)).map(write),
                 ),
                 Key::Backup => (key(BACKUP, &[], &[]), Some(write(&self.backup))),
+                Key::BackupStatus => (key(BACKUP, &[], b"s"), Some(write(&*self.backup_status))),
                 Key::Repair => (key(REPAIR, &[], &[]), Some(write(&*self.repair))),
                 Key::Site => (key(SITE, &[], &[]), self.site.as_deref().map(write)),
             };
@@ -113,6 +115,7 @@ impl ClusterState {
                 part.insert(position(), event);
             }
             (BACKUP, 0) => self.backup = record.read()?,
+            (BACKUP, 1) => self.backup_status = Arc::new(record.read()?),
             (REPAIR, 0) => self.repair = Arc::new(record.read()?),
             (SITE, 0) => self.site = Some(Arc::new(record.read()?)),
             _ => return Err(record.unknown_key()),

@@ -10,7 +10,6 @@ use cluster_types::site::{
 };
 use cluster_types::site_topics::SiteTopics;
 use fleet::PutCondition;
-use fleet::secret::Version;
 use std::sync::Arc;
 
 impl ClusterState {
@@ -62,7 +61,7 @@ impl ClusterState {
                     return refuse(Refusal::Conflict, message);
                 }
                 self.check_topics(&site.topics.patterns, pairing)?;
-                self.set_peer_key(pairing.peer_key.as_ref(), at)?;
+                self.set_internal_secret(PEER_KEY_SECRET, pairing.peer_key.as_ref(), at)?;
                 site.topics = self.pair_topics(site.topics, pairing, at);
                 (site.name, site.peer) = (pairing.name.clone(), pairing.peer.clone());
                 (site.witness, site.witness_problem) = (pairing.witness.clone(), None);
@@ -197,7 +196,7 @@ impl ClusterState {
             .fleet
             .secrets
             .keys()
-            .any(|name| name != PEER_KEY_SECRET);
+            .any(|name| !cluster_types::is_internal_secret(name));
         let has_data =
             keys.count > 0 || has_secrets || self.fleet.view.services.values().next().is_some();
         if has_data && !pairing.is_primary && !pairing.discard {
@@ -208,7 +207,7 @@ impl ClusterState {
             return refuse(Refusal::Conflict, message);
         }
         self.check_topics(&[], pairing)?;
-        self.set_peer_key(pairing.peer_key.as_ref(), at)?;
+        self.set_internal_secret(PEER_KEY_SECRET, pairing.peer_key.as_ref(), at)?;
         let site = Site {
             name: pairing.name.clone(),
             state: SiteState {
@@ -363,21 +362,6 @@ impl ClusterState {
         self.fleet.set_site(site.as_ref());
         self.site = site.map(Arc::new);
         self.mark_dirty(Key::Site);
-    }
-
-    fn set_peer_key(&mut self, key: Option<&Version>, at: EntryContext) -> Result<(), Refused> {
-        match key {
-            Some(key) => self.fleet.replace_secret(
-                PEER_KEY_SECRET,
-                1,
-                key,
-                None,
-                &self.access.keyring,
-                at,
-            )?,
-            None => self.fleet.drop_secret(PEER_KEY_SECRET),
-        }
-        Ok(())
     }
 }
 

@@ -79,7 +79,7 @@ pub(crate) async fn snapshot(call: ApiRequest) -> Result<BackupSnapshot, Error> 
             .fleet
             .secrets
             .keys()
-            .filter(|name| *name != cluster_types::site::PEER_KEY_SECRET)
+            .filter(|name| !cluster_types::is_internal_secret(name))
             .count() as u64,
         recovery_key: key.map(|key| key.public_key.to_string()),
         sealed: (sealed.iter())

@@ -69,7 +69,9 @@ pub(crate) async fn compare(call: ApiRequest) -> Result<SecretCompared, Error> {
 
 fn find<'a>(fleet: &'a Fleet, name: &str) -> Result<&'a Secret, Error> {
     let names = fleet.secrets.keys().map(String::as_str);
+    let names = names.filter(|name| !cluster_types::is_internal_secret(name));
     let secret = fleet.secrets.get(name);
+    let secret = secret.filter(|_| !cluster_types::is_internal_secret(name));
     secret.ok_or_else(|| not_found("secret", name, names))
 }
 
@@ -98,7 +100,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<SecretsAnswer, Error> {
         .fleet
         .secrets
         .iter()
-        .filter(|(name, _)| *name != cluster_types::site::PEER_KEY_SECRET);
+        .filter(|(name, _)| !cluster_types::is_internal_secret(name));
     let visible = Visibility::of(&call)?;
     let secrets = secrets.filter(|(name, secret)| {
         name.starts_with(&prefix) && visible.includes(Kind::Secret, secret.stack.as_deref(), name)

@@ -13,7 +13,6 @@ use base::types::Consistency;
 use base::view::record_hash;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cluster_types::site::PEER_KEY_SECRET;
 use fleet::Fleet;
 use handle::Handle;
 use kv::site::{Cursor, Feed, FeedQuery};
@@ -111,7 +110,7 @@ fn stamps(fleet: &Fleet) -> impl Iterator<Item = (&'static str, &str, u64)> {
     let secrets = fleet
         .secrets
         .iter()
-        .filter(|(name, _)| *name != PEER_KEY_SECRET);
+        .filter(|(name, _)| !cluster_types::is_internal_secret(name));
     services.chain(secrets.filter_map(|(name, secret)| {
         let (version, data) = secret.versions.last_key_value()?;
         // A ciphertext starts with its random nonce.
@@ -153,7 +152,7 @@ pub(crate) async fn objects(
             .fleet
             .secrets
             .get(name)
-            .filter(|_| name != PEER_KEY_SECRET)
+            .filter(|_| !cluster_types::is_internal_secret(name))
         {
             let secret = SiteSecret {
                 version: secret.newest(),

@@ -7,7 +7,6 @@ use access::{Keyring, SEALED_LEN_MAX};
 use base::error::Refusal;
 use base::records::{CommandResult, EntryContext, Refused, refuse};
 use base::types::TaskId;
-use cluster_types::site::PEER_KEY_SECRET;
 use service::check;
 use std::collections::BTreeSet;
 
@@ -89,7 +88,7 @@ impl Fleet {
         name: &str,
         at: EntryContext,
     ) -> Result<CommandResult, Refused> {
-        if !self.secrets.contains_key(name) || name == PEER_KEY_SECRET {
+        if !self.secrets.contains_key(name) || cluster_types::is_internal_secret(name) {
             let name = name.escape_debug();
             let message = format!("there is no secret `{name}`: list them with `secret ls`");
             return refuse(Refusal::NotFound, message);
