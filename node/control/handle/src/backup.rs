@@ -1,5 +1,5 @@
-//! What a backup needs from a manager: the file of a snapshot, and the keys of the cluster, sealed
-//! for the recovery key.
+//! What a backup needs from a manager: the file of a snapshot, the keys of the cluster, sealed for
+//! the recovery key, and the check of a schedule's storage.
 
 use crate::Handle;
 use crate::vault::no_share;
@@ -8,6 +8,7 @@ use base::sync::lock;
 use base::types::{Index, Term};
 use cluster_types::backup::DATA_KEY;
 use rt::io_thread::Closed;
+use rt::net::BoxFuture;
 use rt::{Clock, Env, Instant, IoThread, TaskGroup};
 use secrets::Sealed;
 use std::collections::BTreeMap;
@@ -27,6 +28,19 @@ const OPEN_MAX: usize = 4;
 
 /// Index and term of the last entry in a snapshot.
 type Entry = (Index, Term);
+
+/// A storage to check for a backup schedule.
+pub struct StorageCheck {
+    pub location: String,
+    /// They include credentials.
+    pub variables: BTreeMap<String, String>,
+    /// An object that another manager has stored. Without one, this manager asks the others.
+    pub object: Option<String>,
+}
+
+/// Carries out a check, and says why it has failed.
+pub type StorageChecker =
+    Arc<dyn Fn(Handle, StorageCheck) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// Reads this manager's snapshot files. A file that is being downloaded stays open, so that it can
 /// be read to its end although newer snapshots have replaced it. Clones share the files.
@@ -146,6 +160,20 @@ impl SnapshotReader {
 }
 
 impl Handle {
+    /// Also applies to all clones.
+    pub fn set_storage_checker(&self, checker: StorageChecker) {
+        *lock(&self.storage_checker) = Some(checker);
+    }
+
+    pub async fn check_storage(&self, check: StorageCheck) -> Result<(), Error> {
+        let checker = lock(&self.storage_checker).clone();
+        let checked = match checker {
+            Some(checker) => checker(self.clone(), check).await,
+            None => Err("this manager runs no scheduled backups".to_owned()),
+        };
+        checked.map_err(|why| Error::new(Code::Conflict, why))
+    }
+
     /// Keeps the snapshot that was just taken at an entry readable, for a client that downloads
     /// it.
     pub async fn hold_snapshot(&self, entry: Entry) -> Result<(), Error> {

@@ -355,6 +355,8 @@ pub struct Handle {
     user: Arc<str>,
     /// Reads snapshot files for backups; none in tests without a node.
     snapshots: Option<SnapshotReader>,
+    /// None on a node that runs no scheduled backups.
+    storage_checker: Arc<Mutex<Option<backup::StorageChecker>>>,
     clock: Clock,
     /// Timeout of requests that set none.
     timeout: Duration,
@@ -389,6 +391,7 @@ impl Handle {
             tls: None,
             user: Arc::from(""),
             snapshots: None,
+            storage_checker: Arc::default(),
             clock,
             timeout,
             metrics,

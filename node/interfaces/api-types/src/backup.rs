@@ -2,6 +2,8 @@
 //! cluster that was restored.
 
 use base::types::{ClusterId, Index, Revision, Term};
+pub use cluster_types::backup_schedule::BackupReport;
+use cluster_types::backup_schedule::{BackupSchedule, BackupStatus, LockStep};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -223,6 +225,8 @@ pub struct BackupSettingsAnswer {
     /// The cluster from which this one was restored; absent if it was not restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<RestoredFromInfo>,
+    #[serde(default)]
+    pub status: BackupStatus,
 }
 
 /// The cluster from which this one was restored.
@@ -235,4 +239,62 @@ pub struct RestoredFromInfo {
     pub time_ms: u64,
     /// Whether the workers of that cluster, and of those before it, may register in this one.
     pub adopts_workers: bool,
+}
+
+/// Sets the backup schedule.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = example_schedule())]
+pub struct BackupScheduleRequest {
+    pub schedule: BackupSchedule,
+    /// For S3: `AWS_ACCESS_KEY_ID` and the like. They are stored encrypted, and never returned.
+    #[serde(default)]
+    pub variables: BTreeMap<String, String>,
+}
+
+fn example_schedule() -> BackupScheduleRequest {
+    BackupScheduleRequest {
+        schedule: BackupSchedule {
+            storage: "/mnt/backups".to_owned(),
+            interval_ms: 21_600_000,
+            keep: 28,
+            ..BackupSchedule::default()
+        },
+        variables: BTreeMap::new(),
+    }
+}
+
+/// Asks a manager whether it can use a storage.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = StorageCheckRequest { storage: "/mnt/backups".to_owned(), ..Default::default() })]
+pub struct StorageCheckRequest {
+    pub storage: String,
+    pub variables: BTreeMap<String, String>,
+    /// An object that the sender has just stored there.
+    pub object: String,
+}
+
+/// The manager can use the storage.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct StorageChecked {
+    /// Name of the responding manager.
+    pub node: String,
+}
+
+/// Changes the lock on backup commands. It expires after a minute without a renewal.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(example = BackupLockRequest { holder: 7, step: LockStep::Acquire })]
+pub struct BackupLockRequest {
+    /// A random number of the backup.
+    pub holder: u64,
+    pub step: LockStep,
+}
+
+/// The result of a change of that lock.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BackupLockAnswer {
+    /// False if another backup holds the lock, or has held it since the last renewal.
+    pub accepted: bool,
 }

@@ -204,6 +204,13 @@ kinds! {
     /// Partitions of the topic lack a replica.
     UnderReplicated "under_replicated": Warning Topics "TopicUnderReplicated",
         ["topic lacks replicas", "topics lack replicas"], INSPECT_TOPIC;
+    /// The schedule has had no good backup for two intervals.
+    BackupOverdue "backup_overdue": Warning Managers "BackupOverdue",
+        ["backup is overdue"; 2], "seaworthy backup schedule show";
+    /// The last scheduled or manual backup has failed, or a restore has ended the schedule.
+    BackupFailed "backup_failed": Warning Managers "BackupFailed",
+        ["backup has failed", "backups have failed"],
+        "fix the cause and repeat the backup; see: seaworthy backup schedule show";
     /// `backup archive` has stopped, or cannot keep up with the topics.
     ArchiveLags "archive_lags": Warning Topics "ArchiveLags",
         ["archive of topics lags"; 2], "on its machine: journalctl -u seaworthy-archive";

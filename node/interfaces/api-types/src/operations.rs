@@ -525,12 +525,30 @@ operations! {
 
     // Backups.
 
-    /// Returns the recovery key's public part, and the cluster from which this one was restored.
+    /// Returns the schedule, the last results, the public recovery key, and the cluster's origin.
     ShowBackupSettings: GET "/v1/backup" -> Json<BackupSettingsAnswer>,
         Read, Read, [], [];
     /// Sets the key for which backups encrypt the keys of the cluster.
     SetRecoveryKey: PUT "/v1/backup/key" (Json<RecoveryKeyRequest>) -> Json<WriteHeader>,
         Write, Admin + AllRights, [], [];
+    /// Sets the backup schedule, after the managers have checked its storage.
+    SetBackupSchedule: PUT "/v1/backup/schedule" (Json<BackupScheduleRequest>) -> Json<WriteHeader>,
+        Write, Admin + AllRights, [], [Conflict, TooStale];
+    /// Starts a scheduled backup now, or after the current one.
+    RunBackupSchedule: POST "/v1/backup/schedule/run" -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// Removes the backup schedule, and forgets failed backups. Stored backups stay.
+    RemoveBackupSchedule: DELETE "/v1/backup/schedule" -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// For other managers: checks that this one can use the storage of a schedule.
+    CheckBackupStorage: POST "/v1/backup/storage" (Json<StorageCheckRequest>) -> Json<StorageChecked>,
+        Read, Admin + AllRights, [], [Conflict];
+    /// Tells the cluster how a manual backup has ended.
+    ReportBackup: POST "/v1/backup/result" (Json<BackupReport>) -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// Lets one backup at a time run the backup commands of services.
+    LockBackupCommands: PUT "/v1/backup/lock" (Json<BackupLockRequest>) -> Json<BackupLockAnswer>,
+        IdempotentWrite, Admin, [], [];
     /// Takes a snapshot on this node for a backup. Responds when it is durable.
     TakeBackupSnapshot: POST "/v1/backup/snapshot" -> Json<BackupSnapshot>,
         Node, Admin, [], [NoLeader, Timeout, TooStale, Conflict, ReadOnly, ShuttingDown, Poisoned];

@@ -159,6 +159,7 @@ impl TestServer {
         let handle = handle.with_vault(vault.clone()).with_snapshots(snapshots);
         let handle = handle.with_tls(tls.clone());
         handle.allow_restart();
+        handle.set_storage_checker(Arc::new(|_, _| Box::pin(async { Ok(()) })));
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address();
         let fake = Arc::new(Mutex::new(FakeReplica::default()));

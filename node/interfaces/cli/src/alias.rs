@@ -184,10 +184,6 @@ pub const ANSWERS: &[(&[&str], &str)] = &[
         &["test", "run"],
         "`seaworthy backup drill` restores a backup to a temporary cluster, checks it, and removes it; `seaworthy site drill --check PROGRAM` does so with a standby",
     ),
-    (
-        &["backup", "schedule"],
-        "systemctl enable --now seaworthy-backup.timer; to lose only seconds: seaworthy backup archive",
-    ),
 ];
 
 /// Flags that do not exist here, each with the first words of its command, and what to do instead.

@@ -61,7 +61,7 @@ const ANSWERED: &str = "
     site set-readonly --site=a | site promote --site=a | site verify --site=a
     site prepare --site=a | site activate --site=a | dns update --primary=a
     replication wait-sync --timeout=10s | replication lag --format=table
-    backup create --type=full | backup create --type=full --tag=a | backup schedule
+    backup create --type=full | backup create --type=full --tag=a
     backup list --limit=1 --type=full | backup verify --id=a | backup restore --id=a
     backup restore --id=a --target=b | wal replay --since=a --target=b | data verify --site=a
     test-env create --name=a | test-env destroy --name=a | test run --suite=a --env=b";

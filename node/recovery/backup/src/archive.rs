@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use rt::IoThread;
 use rt::storage::{Object, Storage};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -223,18 +223,60 @@ pub async fn fetch_snapshot(
     })
 }
 
+/// Makes `new` sort after the stored backups of the same entry, even if its manager's clock is
+/// behind. Its time is an upper bound, so it may grow.
+pub async fn order_last(storage: &Storage, new: &mut Manifest) -> Result<(), Error> {
+    for object in storage.list().await? {
+        if let Some(other) = parse_name(&object.name)
+            && (other.cluster, other.index) == (new.cluster, new.index)
+            && let Some(time_ms) = other.time_ms
+        {
+            new.time_ms = new.time_ms.max(time_ms.saturating_add(1));
+        }
+    }
+    Ok(())
+}
+
+/// An object that a new backup needs, and that another command's [`remove_old`] has taken.
+///
+/// Call it again after the backup is stored. If the backup `base`, on which it builds, still exists
+/// then, whoever removes `base` will see the new backup, and leave their common objects.
+pub async fn find_missing(
+    storage: &Storage,
+    new: &Manifest,
+    base: Option<&str>,
+) -> Result<Option<String>, Error> {
+    let name = new.object_name();
+    let mut needed = Vec::from_iter(base.map(str::to_owned));
+    for stored in new.topics.iter().flat_map(|topics| &topics.partitions) {
+        needed.extend(stored.object_names(&name));
+    }
+    for stored in &new.volumes {
+        needed.extend(stored.object_names(&name));
+    }
+    if needed.is_empty() {
+        return Ok(None);
+    }
+    let objects = storage.list().await?.into_iter();
+    let present: BTreeSet<String> = objects.map(|object| object.name).collect();
+    Ok(needed.into_iter().find(|name| !present.contains(name)))
+}
+
 /// Removes the oldest backups of a cluster, with their topics and the parts of its archive, unless
-/// another backup needs them. `keep` counts only readable backups in which no volume has failed.
-/// Returns the names of those removed.
+/// another backup needs them. Returns the names of those removed.
+///
+/// `keep` counts only readable backups in which no volume has failed, up to `newest`, which the
+/// caller has verified. A later one belongs to another command, which may still withdraw it.
 pub async fn remove_old(
     storage: &Storage,
-    cluster: ClusterId,
+    newest: Position,
     keep: usize,
 ) -> Result<Vec<String>, Error> {
-    let mut own = Vec::new();
+    let (cluster, mut own, mut seen) = (newest.cluster, Vec::new(), BTreeSet::new());
     for backup in list(storage).await? {
+        seen.insert(backup.object.name.clone());
         match backup.manifest {
-            Ok(manifest) if manifest.cluster == cluster => {
+            Ok(manifest) if manifest.cluster == cluster && manifest.position() <= newest => {
                 let is_complete = manifest.volumes.iter().all(|volume| volume.error.is_none());
                 own.push((manifest.position(), backup.object.name, is_complete));
             }
@@ -249,20 +291,27 @@ pub async fn remove_old(
         .iter()
         .enumerate()
         .filter(|(_, (.., is_complete))| *is_complete);
-    let gone = complete.nth_back(keep.max(1) - 1).map_or(0, |(at, _)| at);
-    let oldest_kept = own.get(gone).map(|(position, ..)| *position);
+    // With fewer backups, an older one that is still being created is wanted, too.
+    let Some((gone, &(oldest, ..))) = complete.nth_back(keep.max(1) - 1) else {
+        return Ok(Vec::new());
+    };
     own.truncate(gone);
     let mut removed = Vec::new();
     for (_, name, _) in own {
         storage.delete(&name).await?;
         removed.push(name);
     }
-    if let Some(oldest) = oldest_kept {
-        removed.extend(super::log::remove_before(storage, cluster, oldest.index).await?);
-        super::records::remove_before(storage, cluster, oldest.index).await?;
-        // Also those that interrupted commands have left.
-        let is_older = |of: Position| of.cluster == cluster && of < oldest;
-        super::topics::remove_unused(storage, is_older).await?;
+    removed.extend(super::log::remove_before(storage, cluster, oldest.index).await?);
+    super::records::remove_before(storage, cluster, oldest.index).await?;
+    // Also those that interrupted commands have left.
+    let is_older = |of: Position| of.cluster == cluster && of < oldest;
+    super::topics::remove_unused(storage, is_older).await?;
+    // A slower command may have stored its backup just before that took its objects.
+    for Object { name, .. } in storage.list().await? {
+        if !seen.contains(&name) && parse_name(&name).is_some_and(is_older) {
+            storage.delete(&name).await?;
+            removed.push(name);
+        }
     }
     Ok(removed)
 }

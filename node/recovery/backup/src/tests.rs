@@ -218,7 +218,8 @@ async fn every_damaged_byte_of_a_backup_is_found() {
 #[tokio::test]
 async fn retention_keeps_the_newest_backups_of_each_cluster() {
     let world = World::new();
-    for index in [5, 100, 20] {
+    let last = world.back_up(1, 100, None).await.position();
+    for index in [5, 20] {
         world.back_up(1, index, None).await;
     }
     let other = world.back_up(2, 3, None).await;
@@ -228,10 +229,10 @@ async fn retention_keeps_the_newest_backups_of_each_cluster() {
         let content = Bytes::from_static(b"not a backup");
         world.objects.lock().unwrap().insert(name.clone(), content);
     }
-    let removed = remove_old(&world.storage, ClusterId(1), 2).await.unwrap();
+    let removed = remove_old(&world.storage, last, 2).await.unwrap();
     assert_eq!(removed.len(), 1, "{removed:?}");
     assert!(removed[0].contains("00005-"), "{removed:?}");
-    remove_old(&world.storage, ClusterId(1), 0).await.unwrap();
+    remove_old(&world.storage, last, 0).await.unwrap();
     let left = world.storage.list().await.unwrap();
     let left: Vec<String> = left.into_iter().map(|object| object.name).collect();
     let newest = left.iter().any(|name| name.contains("0100-"));
@@ -245,11 +246,11 @@ async fn retention_keeps_the_newest_backups_of_each_cluster() {
 async fn retention_keeps_the_log_of_a_backup_that_it_fails_to_read() {
     let world = World::new();
     let older = world.back_up(1, 5, None).await.object_name();
-    world.back_up(1, 20, None).await;
+    let last = world.back_up(1, 20, None).await.position();
     let part = format!("{}-{:020}-{:020}.log", ClusterId(1), 6, 10);
     let objects = [older, part.clone()].map(|name| (name, Bytes::from(UNAVAILABLE)));
     world.objects.lock().unwrap().extend(objects);
-    assert!(remove_old(&world.storage, ClusterId(1), 2).await.is_err());
+    assert!(remove_old(&world.storage, last, 2).await.is_err());
     assert!(world.objects.lock().unwrap().contains_key(&part));
 }
 

@@ -129,7 +129,7 @@ pub(crate) fn rest_of_gap(header: &Header, offset: i64) -> Option<Vec<u8>> {
 
 impl StoredPartition {
     /// The names of all objects that it needs, in order. It is in the backup called `backup`.
-    fn object_names(&self, backup: &str) -> Vec<String> {
+    pub(crate) fn object_names(&self, backup: &str) -> Vec<String> {
         let earlier = self
             .earlier
             .iter()
@@ -302,7 +302,7 @@ impl<'a> PartitionWriter<'a> {
 #[derive(Clone)]
 pub struct StoredTopics {
     pub(crate) storage: Storage,
-    backup: String,
+    pub backup: String,
     /// Lengths of the objects, by name.
     objects: BTreeMap<String, u64>,
     pub partitions: Vec<StoredPartition>,

@@ -34,6 +34,18 @@ impl StoredVolume {
             ..StoredVolume::default()
         }
     }
+
+    pub(crate) fn object_names(&self, backup: &str) -> Vec<String> {
+        let numbers = 0..self.bytes.div_ceil(OBJECT_BYTES as u64);
+        numbers
+            .map(|number| self.object_name(backup, number))
+            .collect()
+    }
+
+    fn object_name(&self, backup: &str, number: u64) -> String {
+        let stem = backup.trim_end_matches(BACKUP_SUFFIX);
+        format!("{stem}.{}_{number:06}{SUFFIX}", self.name)
+    }
 }
 
 /// Writes or reads the archive of one volume, from its start.
@@ -125,8 +137,7 @@ impl<'a> VolumeObjects<'a> {
     }
 
     fn name(&self, number: u64) -> String {
-        let stem = self.backup.trim_end_matches(BACKUP_SUFFIX);
-        format!("{stem}.{}_{number:06}{SUFFIX}", self.done.name)
+        self.done.object_name(self.backup, number)
     }
 
     fn damaged(&self, why: &str) -> Error {

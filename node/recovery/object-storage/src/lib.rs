@@ -33,6 +33,7 @@ const PARTS_MAX: usize = 4;
 /// Whether a storage is opened for reading or also for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
+    /// The directory must exist. Writes are not prevented.
     Read,
     /// Creates the directory if it is missing.
     Write,

@@ -2,7 +2,7 @@
 //! interrupted command leaves this file, and no list shows it.
 #![expect(
     clippy::disallowed_methods,
-    reason = "short calls, only in the command line"
+    reason = "short calls, only in the CLI and on the thread of a scheduled backup"
 )]
 
 use std::fs;

@@ -67,6 +67,7 @@ pub struct Running {
     ended: oneshot::Receiver<Ended>,
     tasks: TaskGroup,
     rngs: rt::Rngs,
+    backups: backup_schedule::Setup,
 }
 
 impl Running {
@@ -75,6 +76,11 @@ impl Running {
     pub fn order_certificates(&self, authority: Arc<dyn manager::acme::Authority>) {
         let (handle, rng) = (self.handle.clone(), self.rngs.stream("acme"));
         self.tasks.spawn(manager::acme::run(handle, authority, rng));
+    }
+
+    /// From now on, the node runs the backup schedule while it leads. Call it at most once.
+    pub fn run_backups(&self, open: backup_schedule::StorageOpener) {
+        backup_schedule::start(self.backups.clone(), open, self.handle.clone(), &self.tasks);
     }
 
     /// Waits until the node has ended.
@@ -195,6 +201,12 @@ pub async fn start_with_remote(
         watch_progress: knobs.watch_progress,
     };
 
+    let backups = backup_schedule::Setup {
+        env: env.clone(),
+        temp_dir: config.data_dir.join("backup-temp"),
+        free_bytes_min: knobs.disk_low_bytes,
+        metrics: metrics.clone(),
+    };
     let snapshots = SnapshotReader::new(&env, &tasks, &config.data_dir);
     let Prepared {
         replica,
@@ -300,6 +312,7 @@ pub async fn start_with_remote(
     });
     Ok(Running {
         budget: reserved,
+        backups,
         handle,
         groups,
         broker,

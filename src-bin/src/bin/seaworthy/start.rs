@@ -12,6 +12,9 @@ pub(crate) async fn start(env: Env, config: Config) -> Result<Running, StartErro
     let authority = acme::open(&config.acme).map_err(StartError::Config)?;
     let running = start_copy(env, config).await?;
     running.order_certificates(authority);
+    running.run_backups(std::sync::Arc::new(|location, variables| {
+        object_storage::open(location, variables, object_storage::Access::Read)
+    }));
     Ok(running)
 }
 

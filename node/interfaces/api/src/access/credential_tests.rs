@@ -152,6 +152,7 @@ async fn tokens_and_certificates_get_nothing_that_outlasts_them() {
             Id::AddMember,
             Id::SetAuth,
             Id::SetRecoveryKey,
+            Id::SetBackupSchedule,
             Id::PairSite,
         ] {
             let (status, answer) = send(&world, &header, id, None).await;

@@ -1,6 +1,6 @@
-//! Routes for backups. The command line stores them: a manager only takes snapshots and hands them
-//! out.
+//! Routes for backups. The caller stores them: a manager only takes snapshots and hands them out.
 
+pub(crate) mod schedule;
 pub(crate) mod topics;
 
 use crate::server::request::{ApiRequest, invalid};
@@ -21,6 +21,7 @@ pub(crate) async fn settings(call: ApiRequest) -> Result<BackupSettingsAnswer, E
     let (cluster, _) = call.cluster().await?;
     let key = cluster.backup.recovery_key;
     Ok(BackupSettingsAnswer {
+        status: (*cluster.backup_status).clone(),
         recovery_key: key.map(|key| key.public_key.to_string()),
         recovery_key_ms: key.map(|key| key.created_ms),
         restored_from: cluster.backup.restored.map(|from| RestoredFromInfo {

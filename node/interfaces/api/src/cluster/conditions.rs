@@ -324,6 +324,10 @@ fn of_all_but_task_counts(
 ) -> Vec<HealthCondition> {
     let mut found = of_topics(api);
     found.extend(of_archive(cluster, api.handle.log_time_ms()));
+    found.extend(crate::backups::schedule::conditions(
+        cluster,
+        api.clock.wall_ms(),
+    ));
     if crash_loops::are_reported(api) {
         found.extend(crash_loops::of_services(cluster, api.handle.log_time_ms()));
     }

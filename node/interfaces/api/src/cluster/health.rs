@@ -114,6 +114,14 @@ pub(crate) async fn openapi(call: ApiRequest) -> Result<Response, Error> {
 fn metrics_text(api: &Api) -> String {
     api.metrics.observe_connections(&api.port);
     conditions::report(api);
+    let backup_age_ms = api
+        .handle
+        .cluster()
+        .backup_status
+        .age_ms(api.clock.wall_ms());
+    api.metrics
+        .backup_age_seconds
+        .set(backup_age_ms.unwrap_or(0) as f64 / 1e3);
     api.metrics.observe_budget(&api.options.budget);
     if let Some(bytes) = api.process.get().and_then(|usage| usage.rss_bytes) {
         api.metrics.resident_bytes.set(bytes as f64);

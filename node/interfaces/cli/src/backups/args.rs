@@ -14,7 +14,16 @@ Examples:
 
 The backup is taken while the cluster works, with all topics, and verified after it was stored. For
 S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other providers,
-AWS_ENDPOINT_URL. For a schedule, run this command from a systemd timer or cron.";
+AWS_ENDPOINT_URL. For regular backups, see `seaworthy backup schedule`.";
+
+const SCHEDULE_HELP: &str = "\
+Examples:
+  seaworthy backup schedule set --storage s3://my-bucket/seaworthy
+  seaworthy backup schedule set --storage /mnt/backups --every 1h --keep 48 --all-volumes
+
+The managers check the storage, and the first backup starts at once. For S3, set the same AWS_
+variables as for `backup create`: the cluster stores them encrypted. A directory must exist, and be
+the same on all managers, such as an NFS mount.";
 
 const RESTORE_HELP: &str = "\
 Example:
@@ -92,6 +101,9 @@ pub enum Backup {
         #[command(flatten)]
         volumes: VolumeFlags,
     },
+    /// Let the cluster create backups regularly
+    #[command(subcommand)]
+    Schedule(Schedule),
     /// Store the log and the topics next to the backups, so that a restore loses only seconds
     #[command(after_help = ARCHIVE_HELP)]
     Archive {
@@ -217,6 +229,37 @@ pub enum Backup {
         #[arg(long)]
         yes: bool,
     },
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Schedule {
+    /// Set or replace the schedule
+    #[command(after_help = SCHEDULE_HELP)]
+    Set {
+        /// s3://BUCKET/PREFIX, or a shared directory [env: SEAWORTHY_BACKUP_STORAGE]
+        #[arg(long, value_name = "DIR|URL")]
+        storage: Option<String>,
+        /// Interval between backups
+        #[arg(long, value_name = "TIME", default_value = "6h", value_parser = nonzero_duration)]
+        every: Duration,
+        /// Number of backups to keep, including manual ones in the same storage
+        #[arg(long, value_name = "COUNT", default_value_t = 28)]
+        keep: u32,
+        /// Create backups although they cannot contain the values of secrets
+        #[arg(long)]
+        without_secrets: bool,
+        #[command(flatten)]
+        topics: TopicFlags,
+        #[command(flatten)]
+        volumes: VolumeFlags,
+    },
+    /// Show the schedule, and the results of the last backups
+    Show,
+    /// Run the scheduled backup now, and wait for it; exit code 7 if it fails
+    Run,
+    /// Remove the schedule and the warnings about failed backups; stored backups stay
+    #[command(visible_alias = "remove")]
+    Rm,
 }
 
 /// Where backups are.

@@ -5,6 +5,7 @@ pub mod args;
 pub mod loss;
 mod output;
 pub mod restore;
+mod schedule;
 
 #[cfg(test)]
 mod archive_tests;
@@ -72,9 +73,15 @@ pub async fn run(
                 },
             };
             let remote = remote()?;
-            let created = backups::create(&remote, &open(&place, true, context)?, &options).await?;
-            output::created(&created)
+            let created = match open(&place, true, context) {
+                Ok(repository) => Box::pin(backups::create(&remote, &repository, &options)).await,
+                Err(error @ Error::Usage { .. }) => return Err(error),
+                Err(error) => Err(error),
+            };
+            schedule::report(remote, &backups::report(&created)).await;
+            output::created(&created?)
         }
+        Backup::Schedule(verb) => Box::pin(schedule::run(verb, remote()?, context)).await?,
         Backup::RestoreVolumes {
             name,
             place,
@@ -273,17 +280,22 @@ pub(crate) fn open(
     writes: bool,
     context: &Context,
 ) -> Result<Repository, Error> {
-    let variable = context.variables.get(STORAGE_VARIABLE);
-    let Some(location) = place.storage.as_ref().or(variable) else {
-        let hint =
-            format!("use --storage DIR or --storage s3://BUCKET/PREFIX, or set {STORAGE_VARIABLE}");
-        return Err(Error::usage("missing --storage", hint));
-    };
+    let location = location(place.storage.as_ref(), context)?;
     Ok(Repository {
         storage: context.storage(location, writes)?,
         temp_parent: temp_parent(place, context).to_owned(),
         env: context.env.clone(),
     })
+}
+
+fn location<'a>(flag: Option<&'a String>, context: &'a Context) -> Result<&'a String, Error> {
+    flag.or(context.variables.get(STORAGE_VARIABLE))
+        .ok_or_else(|| {
+            let hint = format!(
+                "use --storage DIR or --storage s3://BUCKET/PREFIX, or set {STORAGE_VARIABLE}"
+            );
+            Error::usage("missing --storage", hint)
+        })
 }
 
 fn temp_parent<'a>(place: &'a StorageArgs, context: &'a Context) -> &'a str {

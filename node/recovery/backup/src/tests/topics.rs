@@ -128,7 +128,9 @@ async fn old_backups_and_leftovers_lose_their_objects_but_a_running_backup_does_
     }
     let found = newest_of_each_cluster(list(&world.storage).await.unwrap());
     assert_eq!(found[0].object.name, newest.object_name());
-    remove_old(&world.storage, ClusterId(7), 1).await.unwrap();
+    remove_old(&world.storage, newest.position(), 1)
+        .await
+        .unwrap();
     let left = world.partition_objects();
     let is_right = left.len() == 2 && left[0].contains("-10.") && left[1].contains("-11.");
     assert!(is_right, "{left:?}");
@@ -169,7 +171,7 @@ async fn the_archive_continues_a_backup_up_to_its_last_complete_cut() {
             .await
             .unwrap();
     }
-    remove_old(&world.storage, manifest.cluster, 1)
+    remove_old(&world.storage, manifest.position(), 1)
         .await
         .unwrap();
     let restore = async |time_ms| {
@@ -231,4 +233,35 @@ async fn stored_backups_of_format_1_still_read() {
         let batches = world.batches(&manifest).await.unwrap();
         assert_eq!(batch::count_records(&batches), records);
     }
+}
+
+#[tokio::test]
+async fn a_backup_notices_what_the_retention_of_another_command_has_removed() {
+    use crate::archive::find_missing;
+    let (world, reads) = (World::new(), [batch::empty(0, 19, 1)]);
+    let base = world.back_up_topic(8, &reads).await;
+    let pruning = world.back_up_topic(9, &reads).await;
+    let later = world.back_up_topic(10, &reads).await;
+    let (storage, name) = (&world.storage, base.object_name());
+    assert_eq!(
+        find_missing(storage, &later, Some(&name)).await.unwrap(),
+        None
+    );
+    let removed = remove_old(storage, pruning.position(), 1).await.unwrap();
+    assert_eq!(removed, [name.as_str()], "the later one does not count");
+    assert!(find_missing(storage, &base, None).await.unwrap().is_some());
+    let missing = find_missing(storage, &later, Some(&name)).await.unwrap();
+    assert_eq!(missing, Some(name));
+}
+
+#[tokio::test]
+async fn a_backup_of_the_same_entry_is_newer_although_its_clock_is_behind() {
+    let world = World::new();
+    let first = world.back_up_topic(9, &[batch::empty(0, 19, 1)]).await;
+    let mut second = first.clone();
+    second.time_ms = 3;
+    crate::archive::order_last(&world.storage, &mut second)
+        .await
+        .unwrap();
+    assert!(second.position() > first.position());
 }

@@ -1,10 +1,11 @@
 //! Creates backups, and fetches them for a restore.
 //!
-//! A manager takes the snapshot and hands it out; the operator's program stores it. So managers
-//! need no access to the storage, and its credentials stay with the operator.
+//! A manager takes the snapshot and hands it out; the caller stores it. That is the CLI, or the
+//! leader for a scheduled backup.
 
 pub mod adopt;
 pub mod archive;
+mod command_lock;
 mod cut;
 pub mod fetch;
 pub mod restore_topic;
@@ -20,12 +21,14 @@ use api_types::operations::{
 };
 use api_types::params::{FROM_OFFSET, SNAPSHOT_INDEX, SNAPSHOT_TERM};
 use backup::Manifest;
-use backup::archive::{remove_old, store};
+use backup::archive::{find_missing, order_last, remove_old, store};
 use backup::private_dir::PrivateDir;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::remote::{Error, Remote, decode, is_of_leader};
+use cluster_types::backup_schedule::BackupReport;
+use rand_core::RngCore;
 use rt::storage::{Object, Storage};
 use rt::{Env, IoThread};
 use secrets::recovery::RecoveryKey;
@@ -111,15 +114,26 @@ pub async fn create(
     let io_thread = repository.io_thread();
     download(remote, &address, &taken, &path, &io_thread).await?;
     let mut manifest = manifest(&taken, wanted.tag.clone())?;
-    topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
+    order_last(storage, &mut manifest).await.map_err(local)?;
+    let base = topics::store(remote, storage, &mut manifest, &taken, wanted).await?;
     let source = remote.starting_with(Some(&address));
-    let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes).await?;
+    let holder = repository.env.rngs.stream("backup").next_u64() ^ manifest.time_ms;
+    let volumes = volumes::store(&source, storage, &mut manifest, &wanted.volumes, holder).await?;
+    let missing = find_missing(storage, &manifest, base.as_deref()).await;
+    if let Some(name) = missing.map_err(local)? {
+        return Err(overtaken(&name));
+    }
     let object = store(storage, &io_thread, path, &manifest).await;
     let object = object.map_err(local)?;
+    let missing = find_missing(storage, &manifest, base.as_deref()).await;
+    if let Some(name) = missing.map_err(local)? {
+        storage.delete(&object.name).await.map_err(local)?;
+        return Err(overtaken(&name));
+    }
     // An older backup may have the last copy of a volume that this one lacks.
     let is_whole = manifest.volumes.iter().all(|volume| volume.error.is_none());
     let removed = match wanted.keep.filter(|_| is_whole) {
-        Some(keep) => remove_old(storage, manifest.cluster, keep as usize).await,
+        Some(keep) => remove_old(storage, manifest.position(), keep as usize).await,
         None => Ok(Vec::new()),
     };
     let removed = removed.map_err(local)?;
@@ -129,6 +143,41 @@ pub async fn create(
         removed,
         volumes,
     })
+}
+
+/// What the cluster records about the result of [`create`].
+pub fn report(result: &Result<Created, Error>) -> BackupReport {
+    let created = match result {
+        Ok(created) => created,
+        Err(error) => return BackupReport::failed(reason(error)),
+    };
+    let (mut volumes, mut errors) = (Vec::new(), Vec::new());
+    for volume in &created.manifest.volumes {
+        match &volume.error {
+            Some(why) => errors.push(format!("volume {}: {why}", volume.name)),
+            None => volumes.push(volume.name.clone()),
+        }
+    }
+    BackupReport {
+        name: created.object.name.clone(),
+        volumes,
+        error: (!errors.is_empty()).then(|| errors.join("; ")),
+    }
+}
+
+fn overtaken(missing: &str) -> Error {
+    let message = format!("no backup was created: it needs {missing}, which was removed meanwhile");
+    Error::local(
+        message,
+        "another backup has applied its --keep: start this one again",
+    )
+}
+
+fn reason(error: &Error) -> String {
+    error.json()["error"]["message"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Addresses of the managers, or only of `node`: followers before the leader, so that the leader is

@@ -70,14 +70,15 @@ impl TopicChoice {
     }
 }
 
-/// Stores the chosen partitions of `taken`, and adds them to the manifest.
+/// Stores the chosen partitions of `taken`, and adds them to the manifest. Returns the name of the
+/// backup on which they build.
 pub(crate) async fn store(
     remote: &Remote,
     storage: &Storage,
     manifest: &mut Manifest,
     taken: &BackupSnapshot,
     wanted: &Options,
-) -> Result<(), Error> {
+) -> Result<Option<String>, Error> {
     let (partitions, choice) = (&taken.partitions, &wanted.topics);
     let names: BTreeSet<&str> = partitions
         .iter()
@@ -85,7 +86,7 @@ pub(crate) async fn store(
         .collect();
     choice.check(&names, "the cluster")?;
     if partitions.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let base = if wanted.is_full {
         None
@@ -119,6 +120,7 @@ pub(crate) async fn store(
     stored.sort_by(|partition, other| {
         (&partition.topic, partition.partition).cmp(&(&other.topic, other.partition))
     });
+    let is_incremental = stored.iter().any(|partition| !partition.earlier.is_empty());
     let is_left_out = |name: &&str| !choice.includes(name);
     let left_out = names.into_iter().filter(is_left_out).map(str::to_owned);
     manifest.topics = Some(Topics {
@@ -126,9 +128,10 @@ pub(crate) async fn store(
         partitions: stored,
         definitions: taken.topics.iter().map(definition).collect(),
     });
-    // Another command with `--keep` takes them for leftovers if its backup is newer.
-    let stored = StoredTopics::list(storage, manifest).await.map_err(local)?;
-    stored.check_complete().map_err(local)
+    Ok(base
+        .as_ref()
+        .filter(|_| is_incremental)
+        .map(|base| base.backup.clone()))
 }
 
 /// The newest backup of the cluster of `new` that has partitions.

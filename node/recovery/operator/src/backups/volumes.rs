@@ -1,6 +1,8 @@
 //! The volumes of a backup: copies them to the storage, verifies them, and brings them back.
 
+use super::command_lock::CommandLock;
 use super::fetch::find;
+use super::reason;
 use crate::volumes::{Export, ExportMethod, Import};
 use crate::{Progress, local};
 use api_types::Call;
@@ -40,12 +42,13 @@ pub struct VolumeChoice {
 }
 
 /// Stores the chosen volumes and adds them to the manifest. One that fails does not cost the rest
-/// of the backup. Returns the names of all volumes of the cluster.
+/// of the backup. Returns the names of all volumes of the cluster. `holder` is a random number.
 pub(super) async fn store(
     remote: &Remote,
     storage: &Storage,
     manifest: &mut Manifest,
     choice: &VolumeChoice,
+    holder: u64,
 ) -> Result<Vec<String>, Error> {
     // A backup needs no leader.
     let call = Call::<ListVolumes>::new().with(&CONSISTENCY, ConsistencyName::Local);
@@ -73,36 +76,55 @@ pub(super) async fn store(
         .collect();
     let (backup, mut results) = (manifest.object_name(), BTreeMap::new());
     for group in groups(&volumes) {
-        // All commands come before the snapshot, because each may write to any of these volumes.
-        let mut prepared = Vec::new();
-        for at in group {
-            let preparing = async {
-                for spec in &specs {
-                    prepare(remote, spec, &volumes[at], &mut results).await?;
+        let has_commands = group.iter().any(|at| {
+            specs
+                .iter()
+                .any(|spec| command_for(spec, &volumes[*at]).is_some())
+        });
+        let copying = Box::pin(async {
+            // All commands come before the snapshot, because each may write to any of these volumes.
+            let mut prepared = Vec::new();
+            for &at in &group {
+                let preparing = async {
+                    for spec in &specs {
+                        prepare(remote, spec, &volumes[at], &mut results).await?;
+                    }
+                    Ok(())
+                };
+                match preparing.await {
+                    Ok(()) => prepared.push(at),
+                    Err(error) => manifest.volumes[at].error = Some(reason(&error)),
                 }
-                Ok(())
-            };
-            match preparing.await {
-                Ok(()) => prepared.push(at),
-                Err(error) => manifest.volumes[at].error = Some(reason(&error)),
             }
-        }
-        let mut copy = async |method| {
-            copy_group(
-                remote,
-                storage,
-                &backup,
-                &mut manifest.volumes,
-                &prepared,
-                method,
-            )
-            .await
+            let mut copy = async |method| {
+                copy_group(
+                    remote,
+                    storage,
+                    &backup,
+                    &mut manifest.volumes,
+                    &prepared,
+                    method,
+                )
+                .await
+            };
+            // What looks like a dump may be live data, which then gets a snapshot after all.
+            let are_dumps = prepared.iter().all(|at| is_dump(&volumes[*at], &specs));
+            if !(are_dumps && copy(ExportMethod::Dump).await) {
+                let pause_max = choice.pause_max;
+                copy(ExportMethod::Snapshot { pause_max }).await;
+            }
+        });
+        let lock = CommandLock { remote, holder };
+        let copied = if has_commands {
+            lock.hold_during(copying).await
+        } else {
+            copying.await;
+            Ok(())
         };
-        // What looks like a dump may be live data, which then gets a snapshot after all.
-        let are_dumps = prepared.iter().all(|at| is_dump(&volumes[*at], &specs));
-        if !(are_dumps && copy(ExportMethod::Dump).await) {
-            let pause_max = choice.pause_max;
-            copy(ExportMethod::Snapshot { pause_max }).await;
+        if let Err(error) = copied {
+            for &at in &group {
+                manifest.volumes[at].error = Some(reason(&error));
+            }
         }
     }
     Ok(names)
@@ -348,13 +370,6 @@ fn check_known(wanted: &[String], known: &[String], owner: &str) -> Result<(), E
     }
 }
 
-fn reason(error: &Error) -> String {
-    error.json()["error"]["message"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned()
-}
-
 /// Stores an archive completely, or not at all.
 async fn upload(
     mut export: Export,
@@ -378,6 +393,11 @@ async fn upload(
     }
 }
 
+fn command_for<'s>(spec: &'s Spec, volume: &VolumeInfo) -> Option<&'s [String]> {
+    let command = spec.backup.as_ref()?.command.as_slice();
+    (!command.is_empty() && spec.replicas > 0 && spec.backs_up(&volume.name)).then_some(command)
+}
+
 /// Runs the command of `spec` in a task that has `volume`, unless `results` has that task.
 async fn prepare(
     remote: &Remote,
@@ -385,13 +405,9 @@ async fn prepare(
     volume: &VolumeInfo,
     results: &mut BTreeMap<TaskId, Result<(), String>>,
 ) -> Result<(), Error> {
-    let command = spec
-        .backup
-        .as_ref()
-        .map_or(&[][..], |backup| &backup.command);
-    if command.is_empty() || spec.replicas == 0 || !spec.backs_up(&volume.name) {
+    let Some(command) = command_for(spec, volume) else {
         return Ok(());
-    }
+    };
     let failed = |why: &str| local(format!("the backup command of {}: {why}", spec.name));
     let call = Call::<ListServiceTasks>::new().with(&SERVICE, spec.name.as_str());
     let mut tasks = remote.list(call).await?.0.tasks.into_iter();

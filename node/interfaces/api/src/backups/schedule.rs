@@ -1,0 +1,167 @@
+//! Routes and health conditions of the backup schedule, which the crate `backup-schedule` runs.
+
+use crate::cluster::conditions::rough;
+use crate::server::request::{ApiRequest, invalid};
+use crate::services::secrets::body;
+use api_types::backup::{
+    BackupLockAnswer, BackupLockRequest, BackupReport, BackupScheduleRequest, StorageCheckRequest,
+    StorageChecked,
+};
+use api_types::conditions::{ConditionKind, HealthCondition};
+use api_types::header::WriteHeader;
+use base::error::{Code, Error};
+use base::feature_level;
+use cluster_types::backup_schedule::CREDENTIALS_SECRET;
+use handle::backup::StorageCheck;
+use secrets::Plaintext;
+use state::cluster::BackupChange;
+use state::{ClusterState, ControlCommand};
+
+const VARIABLES_BYTES_MAX: usize = 16 << 10;
+/// Total length of the texts in a report.
+const REPORT_BYTES_MAX: usize = 128 << 10;
+
+pub(crate) async fn set(call: ApiRequest) -> Result<WriteHeader, Error> {
+    let BackupScheduleRequest {
+        schedule,
+        variables,
+    } = body(&call)?;
+    schedule.check().map_err(invalid)?;
+    if variables.contains_key("AWS_SESSION_TOKEN") {
+        let error =
+            invalid("credentials with AWS_SESSION_TOKEN expire, and backups would then fail");
+        return Err(
+            error.hint("use an access key, or unset the variables to use the machines' role")
+        );
+    }
+    let clear = Plaintext::new(serde_json::to_vec(&variables).expect("a map of strings is JSON"));
+    if clear.len() > VARIABLES_BYTES_MAX {
+        return Err(invalid("the variables of the storage exceed 16 KiB"));
+    }
+    let (cluster, handle) = (call.newest_cluster().await?, &call.api.handle);
+    check_level(&call)?;
+    // Also without secrets: the first one would make all later backups fail.
+    if cluster.backup.recovery_key.is_none() && !schedule.without_secrets {
+        let message = "there is no recovery key, so backups would lack the values of secrets";
+        let hint = "run `seaworthy backup key` and keep its output outside the cluster, or use --without-secrets";
+        return Err(Error::new(Code::Conflict, message).hint(hint));
+    }
+    let has_credentials = !variables.is_empty();
+    let check = StorageCheck {
+        location: schedule.storage.clone(),
+        variables,
+        object: None,
+    };
+    handle.check_storage(check).await?;
+    let credentials = if has_credentials {
+        Some(handle.seal_secret(CREDENTIALS_SECRET, 1, &clear).await?)
+    } else {
+        None
+    };
+    let now_ms = call.api.clock.wall_ms();
+    commit(
+        &call,
+        BackupChange::Set {
+            schedule,
+            credentials,
+            now_ms,
+        },
+    )
+    .await
+}
+
+pub(crate) async fn run(call: ApiRequest) -> Result<WriteHeader, Error> {
+    commit(&call, BackupChange::Request).await
+}
+
+pub(crate) async fn remove(call: ApiRequest) -> Result<WriteHeader, Error> {
+    commit(&call, BackupChange::Remove).await
+}
+
+pub(crate) async fn check_storage(call: ApiRequest) -> Result<StorageChecked, Error> {
+    let request: StorageCheckRequest = body(&call)?;
+    let check = StorageCheck {
+        location: request.storage,
+        variables: request.variables,
+        object: Some(request.object),
+    };
+    call.api.handle.check_storage(check).await?;
+    Ok(StorageChecked {
+        node: call.api.options.name.clone(),
+    })
+}
+
+pub(crate) async fn report(call: ApiRequest, report: BackupReport) -> Result<WriteHeader, Error> {
+    let bytes: usize = report
+        .volumes
+        .iter()
+        .chain(&report.error)
+        .map(|text| text.len() + 8)
+        .sum();
+    if bytes + report.name.len() > REPORT_BYTES_MAX {
+        return Err(invalid("the report exceeds 128 KiB"));
+    }
+    let now_ms = call.api.clock.wall_ms();
+    commit(
+        &call,
+        BackupChange::End {
+            run: None,
+            report,
+            now_ms,
+        },
+    )
+    .await
+}
+
+pub(crate) async fn lock(
+    call: ApiRequest,
+    request: BackupLockRequest,
+) -> Result<BackupLockAnswer, Error> {
+    // Before an upgrade and with a full disk, no scheduled backup starts, and manual ones must work.
+    if check_level(&call).is_err() {
+        return Ok(BackupLockAnswer { accepted: true });
+    }
+    let change = BackupChange::Lock {
+        holder: request.holder,
+        step: request.step,
+        now_ms: call.api.clock.wall_ms(),
+    };
+    let accepted = match commit(&call, change).await {
+        Ok(_) => true,
+        Err(error) if error.code == Code::ReadOnly => true,
+        Err(error) if error.code == Code::Conflict => false,
+        Err(error) => return Err(error),
+    };
+    Ok(BackupLockAnswer { accepted })
+}
+
+pub(crate) fn conditions(cluster: &ClusterState, now_ms: u64) -> Vec<HealthCondition> {
+    let (status, mut found) = (&cluster.backup_status, Vec::new());
+    if let Some(age_ms) = status.age_ms(now_ms).filter(|_| status.is_overdue(now_ms)) {
+        let message = format!(
+            "no scheduled backup has succeeded for {}",
+            rough(age_ms / 1_000)
+        );
+        found.push(ConditionKind::BackupOverdue.of("", message));
+    }
+    for (kind, results) in [("scheduled", &status.scheduled), ("manual", &status.manual)] {
+        if let Some(failure) = &results.failure {
+            let message = format!("{kind} backup failed: {}", failure.error);
+            found.push(ConditionKind::BackupFailed.of(kind, message));
+        }
+    }
+    found
+}
+
+async fn commit(call: &ApiRequest, change: BackupChange) -> Result<WriteHeader, Error> {
+    check_level(call)?;
+    call.commit(ControlCommand::from(change)).await
+}
+
+fn check_level(call: &ApiRequest) -> Result<(), Error> {
+    if call.api.handle.status().feature_level >= feature_level::V0_2 {
+        return Ok(());
+    }
+    let error = Error::new(Code::Conflict, "scheduled backups need feature level 2");
+    Err(error.hint("install the new version on all nodes, then run `seaworthy cluster upgrade`"))
+}

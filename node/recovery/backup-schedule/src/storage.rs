@@ -1,0 +1,165 @@
+//! Checks that every manager can use the storage, and that it is the same for all.
+//!
+//! A path, or an endpoint on loopback, can name a different place on each machine. Backups would
+//! then be scattered over the leaders, and die with them. So one manager stores a probe, and the
+//! others must read it. A directory also gets a marker, without which no backup is written to it:
+//! an empty mount point looks like the storage.
+
+use crate::job::{Job, Jobs, redact};
+use api_types::Call;
+use api_types::backup::StorageCheckRequest;
+use api_types::operations::CheckBackupStorage;
+use backup::manifest::parse_name;
+use base::error::Code;
+use bytes::Bytes;
+use cluster_types::backup_schedule::is_directory;
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use handle::Handle;
+use handle::backup::StorageCheck;
+use rand_core::RngCore;
+use rt::storage::Storage;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// For a whole check, for a request to another manager, and for that manager's part.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const PEER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Of probes and markers.
+const CONTENT: &[u8] = b"Seaworthy stores scheduled backups here.\n";
+const ADVICE: &str = "use S3, or a directory that all managers mount and may write to";
+
+pub(crate) async fn check(jobs: Jobs, handle: Handle, check: StorageCheck) -> Result<(), String> {
+    let variables = check.variables.clone();
+    let (timeout, context) = match check.object {
+        Some(_) => (PEER_TIMEOUT, String::new()),
+        None => (CHECK_TIMEOUT, format!("cannot use {}: ", check.location)),
+    };
+    let checked = jobs.run(&handle, timeout, |job| probe(job, check)).await;
+    checked.map_err(|why| context + &redact(why, &variables))
+}
+
+/// Opens the storage of the schedule for a run.
+pub(crate) async fn open_checked(
+    job: &Job,
+    location: &str,
+    variables: &BTreeMap<String, String>,
+) -> Result<Storage, String> {
+    let node = job.handle.status().name;
+    let storage =
+        (job.open)(location, variables).map_err(|why| format!("manager {node}: {why}"))?;
+    if is_directory(location)
+        && let Err(error) = storage.read(&marker(job), 0..1).await
+    {
+        return Err(format!(
+            "{location} on {node} is not the directory of the schedule ({error}): mount it, or set the schedule again"
+        ));
+    }
+    Ok(storage)
+}
+
+/// Fails if a manager that responds cannot read the new `backup` in a directory.
+pub(crate) async fn check_shared(job: &Job, location: &str, backup: &str) -> Result<(), String> {
+    let request = StorageCheckRequest {
+        storage: location.to_owned(),
+        variables: BTreeMap::new(),
+        object: backup.to_owned(),
+    };
+    let asked = ask_others(job, &request, false).await;
+    asked.map_err(|why| format!("it was stored, but {location} is not shared: {why}"))
+}
+
+/// Writes, reads, lists and deletes, as a backup does.
+async fn probe(job: Job, check: StorageCheck) -> Result<(), String> {
+    let storage = (job.open)(&check.location, &check.variables)?;
+    let env = &job.setup.env;
+    let random = env.rngs.stream("storage probe").next_u64();
+    let name = format!("{random:016x}-{}.probe", env.clock.wall_ms());
+    put(&storage, &name).await?;
+    let examined = examine(&job, &storage, &check, &name).await;
+    let deleted = storage.delete(&name).await;
+    examined?;
+    deleted.map_err(|error| error.to_string())?;
+    if check.object.is_none() && is_directory(&check.location) {
+        put(&storage, &marker(&job)).await?;
+    }
+    Ok(())
+}
+
+async fn examine(
+    job: &Job,
+    storage: &Storage,
+    check: &StorageCheck,
+    probe: &str,
+) -> Result<(), String> {
+    let read = storage.read(probe, 0..CONTENT.len() as u64).await;
+    if read.map_err(|error| error.to_string())? != CONTENT {
+        return Err("it returns other bytes than it was given".to_owned());
+    }
+    if let Some(object) = &check.object {
+        let read = storage.read(object, 0..1).await;
+        return read
+            .map(drop)
+            .map_err(|error| format!("cannot read what another manager has stored ({error})"));
+    }
+    let own = job.handle.status().cluster_id;
+    for object in storage.list().await.map_err(|error| error.to_string())? {
+        if let Some(other) = parse_name(&object.name).filter(|other| other.cluster != own) {
+            return Err(format!(
+                "it has backups of cluster {}: give each cluster its own directory or prefix",
+                other.cluster
+            ));
+        }
+    }
+    let request = StorageCheckRequest {
+        storage: check.location.clone(),
+        variables: check.variables.clone(),
+        object: probe.to_owned(),
+    };
+    ask_others(job, &request, is_directory(&check.location)).await
+}
+
+/// Unless it `needs_all`, managers that do not respond are skipped.
+async fn ask_others(
+    job: &Job,
+    request: &StorageCheckRequest,
+    needs_all: bool,
+) -> Result<(), String> {
+    let (status, mut remote) = (job.handle.status(), job.connect().await?);
+    remote.timeout = REQUEST_TIMEOUT;
+    let (mut names, mut asking) = (Vec::new(), Vec::new());
+    for other in &status.members {
+        if other.member.id != status.id.0 {
+            let call = Call::<CheckBackupStorage>::new().body(request);
+            names.push(&other.member.name);
+            asking.push(remote.send_at(&other.member.http, call));
+        }
+    }
+    let answers = join_all(asking).await;
+    for (name, answer) in names.into_iter().zip(answers) {
+        let Err(error) = answer else { continue };
+        let why = &error.message;
+        if error.code == Code::Conflict {
+            return Err(format!("manager {name}: {why}; {ADVICE}"));
+        }
+        if needs_all {
+            return Err(format!(
+                "manager {name} must confirm that it has the same directory: {why}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn put(storage: &Storage, name: &str) -> Result<(), String> {
+    let content = stream::iter([Ok(Bytes::from_static(CONTENT))]).boxed();
+    storage
+        .put(name, content)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+fn marker(job: &Job) -> String {
+    format!("{}.schedule", job.handle.status().cluster_id)
+}
