@@ -21,7 +21,7 @@ impl Machine {
         let (mut machine, tasks) = (Machine { home, child }, test_ports::task_ports());
         machine.start(&format!(
             "{command} --data-dir data --name {name} --port-base {port_base} \
-             -- --container-network host --task-ports {tasks}"
+             --skip-container-checks -- --container-network host --task-ports {tasks}"
         ));
         machine
     }

@@ -88,6 +88,8 @@ async fn set_up(
     let options = Machine {
         systemd: false,
         address: None,
+        moved: Vec::new(),
+        skip_container_checks: false,
         name: None,
         data_dir: Path::new("/simdisk").join(name),
         port_base: None,

@@ -6,6 +6,7 @@
 //!
 //! Reading order: this file, the steps; [`record`], what the machine remembers; [`network`], its
 //! address; [`membership`], who becomes a manager and a voter; [`credentials`].
+//! [`preflight`] checks prerequisites; [`relocation`] and [`rejoin`] handle a new address or disk.
 //!
 //! Processes, routes and the terminal belong to the [`Host`]: the binary, or the simulator.
 #![expect(
@@ -16,7 +17,10 @@
 mod credentials;
 mod membership;
 mod network;
+mod preflight;
 mod record;
+mod rejoin;
+mod relocation;
 
 pub use record::{Record, etcd_port, file_error, kafka_port, save_private, write};
 
@@ -26,6 +30,7 @@ use api_types::operations::{ShowAuth, ShowNode};
 use api_types::params::NODE;
 use cli::Error;
 use cli::daemons::machine::{Join, Machine, invite, parse_worker_flags};
+use cli::daemons::worker::WorkerOptions;
 use client::remote::Remote;
 use credentials::{Login, check_same_cluster};
 use identity::credentials_file;
@@ -53,6 +58,15 @@ pub trait Host: Send + Sync {
     fn own_address(&self) -> Option<IpAddr>;
     /// The source address of its connections to `manager` (`HOST:PORT`).
     fn address_towards(&self, manager: &str) -> Option<IpAddr>;
+    /// What this machine lacks to run containers, each with its remedy. Changes nothing.
+    fn missing_prerequisites<'a>(&'a self, _: &'a WorkerOptions) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
+    /// Stops nodes that have started by themselves after the loss of the data directory `_dir`, and
+    /// moves their files aside.
+    fn clear_leftovers(&mut self, _dir: &std::path::Path) -> Result<(), Error> {
+        Ok(())
+    }
     /// Starts a node with [`Record::manager_config`] or [`Record::worker_arguments`].
     fn start(&mut self, role: TokenRole, record: &Record) -> Result<(), Error>;
     /// Fails if a node that was started has exited.
@@ -80,7 +94,16 @@ impl<'a> Setup<'a> {
         join: Option<&'a Join>,
     ) -> BoxFuture<'a, Result<Record, Error>> {
         Box::pin(async move {
-            match (Record::load(options, join.is_none())?, join) {
+            let mut earlier = Record::load(options, join.is_none())?;
+            if let Some(record) = &mut earlier {
+                parse_worker_flags(&record.worker_arguments())?;
+                self.relocate(record, options.address, &options.moved)
+                    .await?;
+            } else if !options.moved.is_empty() {
+                let message = "--moved is for a machine that already belongs to a cluster";
+                return Err(Error::usage(message, "check --data-dir"));
+            }
+            match (earlier, join) {
                 (Some(record), _) if record.is_complete => self.resume(record, join).await,
                 (earlier, None) => self.init(earlier, options).await,
                 (earlier, Some(join)) => self.join(earlier, join).await,
@@ -117,7 +140,7 @@ impl<'a> Setup<'a> {
                 let address = options.address.or_else(|| self.host.own_address());
                 let address = address.ok_or_else(network::unknown_address)?;
                 let record = Record::new(options, &self.host.name(), address, Vec::new())?;
-                network::check_free(&self.env, &record).await?;
+                self.check_prerequisites(&record, options, None).await?;
                 record
             }
         };
@@ -165,21 +188,18 @@ impl<'a> Setup<'a> {
         let mut record = match earlier {
             Some(record) => record.with_managers(members.clone()),
             None => {
+                self.host.clear_leftovers(&join.machine.data_dir)?;
                 let routed = self.host.address_towards(manager);
                 let address = network::choose_address(join.machine.address, routed)?;
                 let mut record =
                     Record::new(&join.machine, &self.host.name(), address, members.clone())?;
-                membership::choose_name(
-                    self.host,
-                    &mut record,
-                    join.machine.name.is_some(),
-                    &members,
-                    &remote,
-                )
-                .await?;
-                record.is_manager =
-                    manager_token.is_some() && membership::has_room(&record, &members);
-                network::check_free(&self.env, &record).await?;
+                record.is_manager = manager_token.is_some();
+                let is_given = join.machine.name.is_some();
+                self.choose_name(&mut record, is_given, &members, &remote)
+                    .await?;
+                record.is_manager &= membership::has_room(&record, &members);
+                self.check_prerequisites(&record, &join.machine, Some(&remote))
+                    .await?;
                 record
             }
         };

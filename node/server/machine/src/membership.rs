@@ -4,12 +4,11 @@
 //! which leaves it a learner, and the third machine promotes both learners.
 
 use super::record::Record;
+use super::rejoin::name_taken;
 use api_types::Call;
 use api_types::cluster::{MemberInfo, MemberRequest};
 use api_types::nodes::LabelsRequest;
-use api_types::operations::{
-    AddMember, LabelNode, PromoteMember, RemoveMember, ShowCluster, ShowNode,
-};
+use api_types::operations::{AddMember, LabelNode, PromoteMember, RemoveMember, ShowCluster};
 use api_types::params::{LINEARIZABLE, MEMBER, NODE};
 use api_types::tokens::JOIN_MANAGERS_MAX as MANAGERS;
 use base::error::Code;
@@ -25,47 +24,10 @@ pub(super) async fn members(remote: &Remote) -> Result<Vec<MemberInfo>, Error> {
     Ok(members)
 }
 
-/// Makes a host name unique: copies of one image have the same. A node with this name and address
-/// is this machine before the loss of its disk.
-pub(super) async fn choose_name(
-    host: &dyn super::Host,
-    record: &mut Record,
-    is_given: bool,
-    members: &[MemberInfo],
-    remote: &Remote,
-) -> Result<(), Error> {
-    let node = match remote
-        .call(Call::<ShowNode>::new().with(&NODE, record.name.as_str()))
-        .await
-    {
-        Err(Error::Remote(error)) if error.code == Code::NotFound => None,
-        found => Some(found?.0.node.address),
-    };
-    let (name, own) = (record.name.clone(), [record.http(), record.worker()]);
-    let managers = members.iter().filter(|member| member.name == name);
-    let mut addresses = managers.map(|member| &member.http).chain(&node);
-    match addresses.find(|address| !own.contains(address)) {
-        Some(address) if is_given => return Err(name_taken(&name, address)),
-        Some(address) => {
-            record.name += &format!("-{}", record.address).replace(['.', ':'], "-");
-            host.say(&format!(
-                "This machine is called {}: the cluster has a node {name} at {address}.",
-                record.name
-            ));
-        }
-        None => {}
-    }
-    Ok(())
-}
-
-fn name_taken(name: &str, address: &str) -> Error {
-    let message = format!("the cluster has a node named {name} at {address}");
-    Error::usage(message, "set --name, or remove that node if it is gone")
-}
-
 /// Whether the machine is a manager already, or the cluster needs one.
 pub(super) fn has_room(record: &Record, members: &[MemberInfo]) -> bool {
-    members.len() < MANAGERS || members.iter().any(|member| member.peer == record.peer())
+    let is_own = |member: &MemberInfo| member.name == record.name || member.peer == record.peer();
+    members.len() < MANAGERS || members.iter().any(is_own)
 }
 
 /// Returns false if machines that join at the same time have taken all places.
@@ -89,7 +51,7 @@ pub(super) async fn add_learner(record: &Record, remote: &Remote) -> Result<bool
         return Ok(false);
     };
     let own = &all[rank];
-    if own.name != name || own.peer != peer {
+    if own.name != name || (own.peer != peer && !record.owns_name) {
         return Err(name_taken(&own.name, &own.peer));
     }
     let is_surplus = rank >= MANAGERS && own.incarnation.0 == 0;

@@ -3,7 +3,11 @@
 use super::record::Record;
 use cli::Error;
 use rt::Env;
+use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::time::Duration;
+
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `given` address, or else the one from which this machine reaches a manager.
 pub(super) fn choose_address(
@@ -27,18 +31,40 @@ pub(super) fn unknown_address() -> Error {
     Error::usage(message, "choose one of `ip address` with --address")
 }
 
-/// Checks the ports before the machine or the cluster records them.
-pub(super) async fn check_free(env: &Env, record: &Record) -> Result<(), Error> {
-    let of_manager = [record.http(), record.peer(), record.kafka(), record.etcd()];
-    let of_manager = of_manager.into_iter().filter(|_| record.is_manager);
-    for address in of_manager.chain([record.worker()]) {
-        if let Err(error) = env.net.listen(&address).await {
-            let hint = match error.kind() {
-                std::io::ErrorKind::AddrNotAvailable => "choose one of `ip address` with --address",
-                _ => "stop the program that has the port, or use others, such as --port-base 18000",
-            };
-            return Err(Error::local(error.to_string(), hint));
+/// Why the nodes cannot listen on their ports, each with the remedy.
+pub(super) async fn unusable_ports(env: &Env, record: &Record) -> Vec<String> {
+    let mut addresses = vec![record.worker()];
+    if record.is_manager {
+        addresses.extend([record.http(), record.peer(), record.kafka(), record.etcd()]);
+    }
+    let mut findings = Vec::new();
+    for address in addresses {
+        match env.net.listen(&address).await {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
+                return vec![format!(
+                    "{error}: choose one of `ip address` with --address"
+                )];
+            }
+            Err(error) => findings.push(format!(
+                "{error}: stop the program that has the port, or use others, such as \
+                 --port-base 18000"
+            )),
         }
     }
-    Ok(())
+    findings
+}
+
+/// Whether the recorded address is no longer one of this machine.
+pub(super) async fn has_lost_address(env: &Env, record: &Record) -> bool {
+    let listener = env.net.listen(&record.at(0)).await;
+    listener.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+}
+
+pub(super) async fn is_reachable(env: &Env, address: &str) -> bool {
+    let connecting = env.net.connect(address);
+    matches!(
+        env.clock.timeout(CONNECT_TIMEOUT, connecting).await,
+        Ok(Ok(_))
+    )
 }

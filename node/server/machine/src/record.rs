@@ -25,15 +25,24 @@ pub struct Record {
     pub dir: PathBuf,
     pub name: String,
     pub(super) address: IpAddr,
+    /// Whether the address was taken from the routes, and so may change with them.
+    #[serde(default)]
+    pub(super) follows_routes: bool,
+    /// Whether this command has changed addresses in the settings of the nodes.
+    #[serde(skip)]
+    pub has_moved: bool,
+    /// Whether a member with this name at another address is this machine, or its predecessor.
+    #[serde(default)]
+    pub(super) owns_name: bool,
     port_base: u16,
     /// The managers before this machine joined; none if it has created the cluster.
-    managers: Vec<MemberConfig>,
+    pub(super) managers: Vec<MemberConfig>,
     /// The cluster's certificate authority at that time.
     pub authority: String,
     /// Hash of the last join token that the worker was given.
     #[serde(default)]
     pub(super) token_hash: String,
-    worker_flags: Vec<String>,
+    pub(super) worker_flags: Vec<String>,
     /// Whether this command has brought `worker_flags`.
     #[serde(skip)]
     pub has_new_flags: bool,
@@ -62,6 +71,9 @@ impl Record {
                     .unwrap_or_else(|| short_name(host_name)),
             )?,
             address,
+            follows_routes: options.address.is_none(),
+            has_moved: false,
+            owns_name: false,
             port_base: options.port_base.unwrap_or(DEV_PORT_BASE),
             managers: Vec::new(),
             authority: String::new(),
@@ -116,10 +128,9 @@ impl Record {
     }
 
     fn check_unchanged(&self, options: &Machine, is_init: bool) -> Result<(), Error> {
-        let (name, address, base) = (&self.name, self.address, self.port_base);
+        let (name, base) = (&self.name, self.port_base);
         if is_init == self.managers.is_empty()
             && options.name.as_ref().is_none_or(|given| given == name)
-            && options.address.is_none_or(|given| given == address)
             && options.port_base.is_none_or(|given| given == base)
         {
             return Ok(());
@@ -129,7 +140,7 @@ impl Record {
         } else {
             "join"
         };
-        let flags = format!("--name {name} --address {address} --port-base {base}");
+        let flags = format!("--name {name} --port-base {base}");
         Err(Error::usage(
             format!("this machine was set up with `{verb} {flags}`"),
             format!(
@@ -175,11 +186,11 @@ impl Record {
         self.at(etcd_port(self.port_base))
     }
 
-    fn at(&self, port: u16) -> String {
+    pub(super) fn at(&self, port: u16) -> String {
         SocketAddr::new(self.address, port).to_string()
     }
 
-    fn other_managers(&self) -> impl Iterator<Item = &MemberConfig> {
+    pub(super) fn other_managers(&self) -> impl Iterator<Item = &MemberConfig> {
         self.managers.iter().filter(|other| other.name != self.name)
     }
 

@@ -109,6 +109,15 @@ pub async fn check_network(
     probed.and(host.remove_bridge(subnet).await)
 }
 
+/// Checks that the containers of a new worker could have their own networks. Changes nothing. The
+/// error says what to do.
+pub async fn check_prerequisites(env: &Env, worker: &WorkerConfig) -> Result<(), String> {
+    if advertised_host(worker).starts_with('[') {
+        return Err("use an IPv4 address".to_owned());
+    }
+    host::Host::new(env, &worker.data_dir).probe().await
+}
+
 /// A container in the network of the machine can use a manager on loopback to run commands as the
 /// worker's user. If that is root, the operator must ask for it.
 fn without_bridge(mode: NetworkMode, is_root: bool, remedy: &str) -> Result<Networking, String> {

@@ -194,7 +194,7 @@ pub(crate) async fn start(
     clippy::disallowed_methods,
     reason = "PATH is a setting of the operating system"
 )]
-fn container_runtime(named: Option<&Path>) -> std::io::Result<Option<ContainerRuntime>> {
+pub(crate) fn container_runtime(named: Option<&Path>) -> std::io::Result<Option<ContainerRuntime>> {
     let path = std::env::var("PATH").unwrap_or_default();
     real::container_runtime(named, &path)
 }

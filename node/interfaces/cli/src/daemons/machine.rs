@@ -20,9 +20,16 @@ pub struct Machine {
     /// Run in the background, also after a reboot: install and start units for systemd
     #[arg(long, conflicts_with_all = ["data_dir", "log"])]
     pub systemd: bool,
-    /// Address at which the other machines reach this one [default: taken from its routes]
+    /// Address at which the other machines reach this one; a new one moves the machine [default:
+    /// taken from its routes]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
+    /// New addresses of machines, if this one no longer reaches any manager
+    #[arg(long, value_name = "NAME=IP,...", value_delimiter = ',', value_parser = moved_machine)]
+    pub moved: Vec<(String, IpAddr)>,
+    /// Do not require root, a container runtime, nftables and cgroups; processes need none of them
+    #[arg(long)]
+    pub skip_container_checks: bool,
     /// Name of this machine, unique in the cluster [default: its host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
@@ -127,6 +134,12 @@ pub fn parse_worker_flags(flags: &[String]) -> Result<WorkerOptions, Error> {
         Error::usage(format!("invalid flags for the worker: {reason}"), hint)
     })?;
     worker_options(start, None)
+}
+
+fn moved_machine(text: &str) -> Result<(String, IpAddr), String> {
+    let parts = text.split_once('=');
+    let parsed = parts.and_then(|(name, address)| Some((name.to_owned(), address.parse().ok()?)));
+    parsed.ok_or_else(|| "use NAME=IP, such as m1=10.0.0.1".to_owned())
 }
 
 fn manager_address(text: &str) -> Result<String, String> {

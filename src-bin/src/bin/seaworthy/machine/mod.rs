@@ -2,6 +2,7 @@
 //! finds this machine's address; [`processes`] and [`systemd`] are the two ways to run its nodes.
 
 mod network;
+mod prerequisites;
 pub(crate) mod processes;
 mod systemd;
 
@@ -9,6 +10,7 @@ use crate::os::{self, StopSignals};
 use access::TokenRole;
 use cli::access::discovery::follow_context;
 use cli::daemons::machine::{Join, Machine};
+use cli::daemons::worker::WorkerOptions;
 use cli::{Context, Error, Exit, HostCommand};
 use identity::token::Invitation;
 use machine::{Host, Record, Setup, file_error};
@@ -68,6 +70,7 @@ impl LocalHost {
             systemd::check()?;
         }
         crate::data_mount::verify_machine(&options.data_dir)?;
+        let is_new = !options.data_dir.exists();
         let _lock = lock(&options.data_dir)?;
         let setup = Setup {
             env: self.env.clone(),
@@ -75,7 +78,8 @@ impl LocalHost {
             invitation: self.invitation.take(),
             host: self,
         };
-        let record = setup.run(options, join).await?;
+        let result = setup.run(options, join).await;
+        let record = result.inspect_err(|_| remove_unused_lock(&options.data_dir, is_new))?;
         if record.uses_systemd {
             self.say("\nIt runs in the background. Its log: journalctl -u 'seaworthy-*'");
             return Ok(());
@@ -122,6 +126,17 @@ impl Host for LocalHost {
         network::address_towards(manager)
     }
 
+    fn missing_prerequisites<'a>(
+        &'a self,
+        options: &'a WorkerOptions,
+    ) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(prerequisites::missing(&self.env, options))
+    }
+
+    fn clear_leftovers(&mut self, dir: &Path) -> Result<(), Error> {
+        systemd::clear_leftovers(dir, self.env.clock.wall_ms())
+    }
+
     fn start(&mut self, role: TokenRole, record: &Record) -> Result<(), Error> {
         if record.uses_systemd {
             systemd::start(role, record)
@@ -163,6 +178,16 @@ fn lock(dir: &Path) -> Result<OwnedFd, Error> {
         Error::local(message, "to add a machine, run: seaworthy cluster invite")
     })?;
     Ok(file)
+}
+
+/// A refused first run leaves nothing behind. `is_new`: it has created the directory.
+fn remove_unused_lock(dir: &Path, is_new: bool) {
+    if fs::read_dir(dir).is_ok_and(|entries| entries.count() == 1) {
+        fs::remove_file(dir.join("machine.lock")).ok();
+    }
+    if is_new {
+        fs::remove_dir(dir).ok(); // It stays unless it is empty.
+    }
 }
 
 /// Reads the invitation from standard input. One in the arguments is moved there first, by

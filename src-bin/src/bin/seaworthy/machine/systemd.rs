@@ -44,11 +44,38 @@ pub(super) fn start(role: TokenRole, record: &Record) -> Result<(), Error> {
     run("systemctl", &["daemon-reload"])?;
     run("systemctl", &["enable", &unit])?;
     // A node of an interrupted attempt has an old token.
-    let restarts = is_changed || !record.is_complete;
+    let restarts = is_changed || record.has_moved || !record.is_complete;
     run(
         "systemctl",
         &[if restarts { "restart" } else { "start" }, &unit],
     )
+}
+
+/// The units outlive a lost data directory, and fill the new one with files of no cluster, or of an
+/// empty one. Units that were set up by hand, and a worker that has joined, are left alone.
+pub(super) fn clear_leftovers(dir: &Path, now_ms: u64) -> Result<(), Error> {
+    let flags = fs::read_to_string(Path::new(SETTINGS).join("worker.env")).unwrap_or_default();
+    let is_generated = flags.contains(&format!("'--token-file={}/worker-token'", dir.display()));
+    if !is_generated
+        || dir
+            .join("worker")
+            .join(identity::credentials_file::NAME)
+            .exists()
+    {
+        return Ok(());
+    }
+    for role in [TokenRole::Worker, TokenRole::Manager] {
+        let unit = format!("seaworthy-{role}.service");
+        if Path::new(UNITS).join(&unit).exists() {
+            run("systemctl", &["disable", "--now", &unit])?;
+        }
+        let path = dir.join(role.to_string());
+        if fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_some()) {
+            let aside = dir.join(format!("{role}.before-{now_ms}"));
+            fs::rename(&path, aside).map_err(|error| file_error(&path, error))?;
+        }
+    }
+    Ok(())
 }
 
 fn install_program() -> Result<(), Error> {
