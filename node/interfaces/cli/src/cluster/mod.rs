@@ -59,7 +59,14 @@ pub async fn run(
         Cluster::Upgrade(command) => restart::upgrade(command, remote, context).await?,
         Cluster::Restart(command) => restart::restart(command, remote, context).await?,
         Cluster::Snapshot => snapshot(remote).await?,
-        Cluster::Invite { role, ttl } => daemons::machine::invite(role, ttl, "", remote).await?,
+        Cluster::Invite { role, ttl } => {
+            // Without the flag, a pasted command would not survive the next reboot.
+            let has_systemd = context
+                .read("/proc/1/comm")
+                .is_ok_and(|name| name == b"systemd\n");
+            let flags = if has_systemd { " --systemd" } else { "" };
+            daemons::machine::invite(role, ttl, flags, remote).await?
+        }
         Cluster::Token { verb } => {
             return crate::access::token::run(verb, remote, output, context).await;
         }

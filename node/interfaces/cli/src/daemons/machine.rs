@@ -103,10 +103,15 @@ pub async fn invite(
         TokenRole::Worker => "workers",
     };
     let (invitation, expires_ms) = (invitation.as_str(), for_worker.expires_ms);
+    let advice = if flags.is_empty() {
+        "Add --systemd to keep it running after a reboot.\n"
+    } else {
+        ""
+    };
     let text = format!(
         "To add a machine, run this on it as root:\n\n  \
          seaworthy join {manager} {invitation}{flags}\n\n\
-         Keep the command secret: it adds {roles}.\n\
+         {advice}Keep the command secret: it adds {roles}.\n\
          It expires {}. To revoke it: seaworthy cluster token rm {}\n",
         table::time(expires_ms),
         Vec::from_iter(ids.iter().map(u64::to_string)).join(" ")
