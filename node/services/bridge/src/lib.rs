@@ -115,7 +115,7 @@ pub async fn check_prerequisites(env: &Env, worker: &WorkerConfig) -> Result<(),
     if advertised_host(worker).starts_with('[') {
         return Err("use an IPv4 address".to_owned());
     }
-    host::Host::new(env, &worker.data_dir).probe().await
+    host::Host::new(env, &worker.data_dir).check_tools().await
 }
 
 /// A container in the network of the machine can use a manager on loopback to run commands as the
