@@ -173,6 +173,7 @@ impl Values {
             "value" if collection == "secrets" => {
                 json!(SECRET[1].to_owned() + self.pick(&["", "AAAA", "AAAA", "/w==", "", "!"]))
             }
+            "url" if collection == "webhooks" => json!(format!("https://api.test/{}", SECRET[0])),
             // A long body is reserved from the memory budget.
             "value" => {
                 json!(format!("{}.", self.serial).repeat(if self.chance(0.03) { 5_000 } else { 1 }))

@@ -11,6 +11,7 @@ pub mod backup_schedule;
 pub mod repair;
 pub mod site;
 pub mod site_topics;
+pub mod webhooks;
 
 /// Whether a secret holds credentials of the cluster itself. It is encrypted and rotated like any
 /// other, but users cannot see, mount or remove it, and a standby does not copy it.

@@ -219,6 +219,10 @@ kinds! {
     /// Clients of the manager wait for memory again and again.
     MemoryShort "memory_short": Warning Api "MemoryShort", MANAGER,
         "find clients that do not read their answers, or raise `limits.memory_bytes`";
+    /// The manager has repeatedly failed to deliver a notification or a heartbeat.
+    WebhookFails "webhook_fails": Warning Api "WebhookFails",
+        ["manager cannot notify a webhook", "managers cannot notify a webhook"],
+        "check the receiver, then: seaworthy webhook test WEBHOOK";
     /// A snapshot could not be written or copied in the last half minute.
     NoSnapshot "no_snapshot": Warning Storage "LogTooLong", MANAGER, FREE_SPACE;
     /// The manager's disk is nearly full.

@@ -52,6 +52,7 @@ pub mod txn;
 pub mod upgrade;
 pub mod usage;
 pub mod volumes;
+pub mod webhooks;
 pub mod what_if;
 
 pub use call::{Call, CallParts};

@@ -52,6 +52,7 @@ use crate::txn::{TxnAnswer, TxnRequest};
 use crate::upgrade::{RestartAnswer, UpgradeAnswer, UpgradeRequest};
 use crate::usage::UsageAnswer;
 use crate::volumes::*;
+use crate::webhooks::{WebhookRequest, WebhookTested, WebhooksAnswer};
 use crate::what_if::{RisksAnswer, WhatIfAnswer, WhatIfRequest};
 use base::error::Code;
 use http::Method;
@@ -463,6 +464,17 @@ operations! {
     /// at most for three seconds.
     ShowManagersHealth: GET "/v1/cluster/health" -> Json<ManagersHealthAnswer>,
         Node, Read, [], [];
+    /// Creates or replaces a webhook, which is notified when a health condition begins or ends.
+    SetWebhook: PUT "/v1/webhooks/{name}" (Json<WebhookRequest>) -> Json<WriteHeader>,
+        Write, Admin, [WEBHOOK], [Conflict];
+    /// Lists all webhooks, without their URLs.
+    ListWebhooks: GET "/v1/webhooks" -> Json<WebhooksAnswer>, Read, Admin, [], [];
+    /// Sends a test notification from this manager. Takes up to four seconds.
+    TestWebhook: POST "/v1/webhooks/{name}/test" -> Json<WebhookTested>,
+        Write, Admin, [WEBHOOK], [NotFound];
+    /// Removes a webhook. Its firing alerts are not resolved.
+    RemoveWebhook: DELETE "/v1/webhooks/{name}" -> Json<WriteHeader>,
+        Write, Admin, [WEBHOOK], [NotFound, Conflict];
     /// Dry run: shows what the loss or the drain of machines would do.
     PredictFaults: POST "/v1/cluster/what-if" (Json<WhatIfRequest>) -> Json<WhatIfAnswer>,
         Read, Read, [], [TooLarge, NotFound];

@@ -339,6 +339,8 @@ params! {
     DUMP: bool = Query "dump";
     /// Whether the archive ends with this part.
     LAST_PART: bool = Query "last";
+    /// Name of the webhook.
+    WEBHOOK: String = Path "name", example("new");
     /// Name of the secret.
     SECRET: String = Path "name", example("key");
     /// Id of the task.

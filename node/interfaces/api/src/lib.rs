@@ -30,6 +30,7 @@ mod sites;
 mod topics;
 mod traffic;
 mod volumes;
+pub mod webhooks;
 mod workers;
 
 #[cfg(any(test, feature = "testing"))]
@@ -119,6 +120,7 @@ struct Api {
     openapi: Mutex<Option<bytes::Bytes>>,
     /// Healthy tasks behind published ports, for the long polls of workers.
     endpoints: Mutex<Endpoints>,
+    webhooks: Mutex<webhooks::Shared>,
 }
 
 impl Api {
@@ -151,7 +153,7 @@ pub fn serve(
     streams: Option<Arc<dyn kafka::Broker>>,
     metrics: Metrics,
     options: Options,
-) {
+) -> webhooks::Notifications {
     let signature = HeaderValue::from_str(&options.name).ok();
     // The time is part of the name, so that a node restarted with the same seed draws other tokens.
     let rng = env.rngs.stream(&format!("tokens {}", env.clock.wall_ms()));
@@ -182,6 +184,7 @@ pub fn serve(
         observed: Mutex::default(),
         openapi: Mutex::default(),
         endpoints: Mutex::default(),
+        webhooks: Mutex::default(),
     });
     tasks.spawn(server::upkeep_metrics(Arc::clone(&api)));
     if !api.options.addresses_that_need_auth.is_empty() {
@@ -196,5 +199,7 @@ pub fn serve(
     if let Some(broker) = api.streams.clone() {
         tasks.spawn(topics::metrics::run(Arc::clone(&api), broker));
     }
-    tasks.spawn(server::accept(api, tasks.clone(), listener));
+    tasks.spawn(server::accept(Arc::clone(&api), tasks.clone(), listener));
+    let io_threads = env.io_threads.clone();
+    webhooks::Notifications { api, io_threads }
 }

@@ -142,6 +142,9 @@ Signals:
     /// Manage secrets
     #[command(subcommand)]
     Secret(secret::args::Secret),
+    /// Get notified when the cluster needs attention
+    #[command(subcommand)]
+    Webhook(cluster::webhook::Webhook),
     /// Manage topics; write and read their records
     #[command(subcommand)]
     Topic(topics::args::Topic),

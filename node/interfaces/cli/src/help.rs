@@ -10,7 +10,10 @@ const GROUPS: [(&str, &str); 4] = [
         "apply stack service top events volume secret",
     ),
     ("Set up machines", "init join dev"),
-    ("Operate the cluster", "node cluster backup key context"),
+    (
+        "Operate the cluster",
+        "node cluster backup webhook key context",
+    ),
     ("Keys and streams", "kv topic group"),
 ];
 const ADVANCED: &str =

@@ -134,6 +134,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Feature(verb) => traffic::switches::feature(verb, &remote()?).await?,
         Command::Node(verb) => workers::run(verb, &remote()?, context).await?,
         Command::Secret(verb) => secret::run(verb, &remote()?, context).await?,
+        Command::Webhook(verb) => cluster::webhook::run(verb, &remote()?, context).await?,
         Command::Group(verb) => topics::group::run(verb, &remote()?, context).await?,
         Command::Broker(verb) => topics::broker::run(verb, &remote()?, context).await?,
         Command::Quota(verb) => topics::quota::run(verb, &remote()?).await?,

@@ -10,6 +10,7 @@ mod kafka_accounts;
 #[cfg(test)]
 mod tests;
 
+pub use api::webhooks;
 use base::config::{Config, Level};
 use base::knobs::Knobs;
 use base::types::Consistency;
@@ -65,6 +66,8 @@ pub struct Running {
     /// Local address of the listener for clients of etcd, if there is one.
     pub etcd_address: Option<String>,
     ended: oneshot::Receiver<Ended>,
+    notifications: webhooks::Notifications,
+    alerts_file: std::path::PathBuf,
     tasks: TaskGroup,
     rngs: rt::Rngs,
     backups: backup_schedule::Setup,
@@ -81,6 +84,12 @@ impl Running {
     /// From now on, the node runs the backup schedule while it leads. Call it at most once.
     pub fn run_backups(&self, open: backup_schedule::StorageOpener) {
         backup_schedule::start(self.backups.clone(), open, self.handle.clone(), &self.tasks);
+    }
+
+    /// From now on, the node notifies webhooks. Call it at most once, and not for a copy of a
+    /// cluster in a drill.
+    pub fn notify_webhooks(&self, sender: Arc<dyn webhooks::Sender>) {
+        self.notifications.start(sender, self.alerts_file.clone());
     }
 
     /// Waits until the node has ended.
@@ -207,6 +216,7 @@ pub async fn start_with_remote(
         free_bytes_min: knobs.disk_low_bytes,
         metrics: metrics.clone(),
     };
+    let alerts_file = config.data_dir.join(host::datadir::ALERTS_FILE);
     let snapshots = SnapshotReader::new(&env, &tasks, &config.data_dir);
     let Prepared {
         replica,
@@ -269,7 +279,7 @@ pub async fn start_with_remote(
     let streams = broker
         .clone()
         .map(|broker| broker as Arc<dyn kafka::Broker>);
-    api::serve(
+    let notifications = api::serve(
         &env,
         &tasks,
         http_listener,
@@ -321,6 +331,8 @@ pub async fn start_with_remote(
         kafka_address,
         etcd_address,
         ended,
+        notifications,
+        alerts_file,
         tasks,
         rngs,
     })

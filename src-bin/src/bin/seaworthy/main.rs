@@ -32,6 +32,7 @@ mod site_drill;
 mod start;
 mod terminal;
 mod wal;
+mod webhooks;
 mod witness;
 mod worker;
 

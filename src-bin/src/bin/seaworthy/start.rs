@@ -11,6 +11,7 @@ use server::StartError;
 pub(crate) async fn start(env: Env, config: Config) -> Result<Running, StartError> {
     let authority = acme::open(&config.acme).map_err(StartError::Config)?;
     let running = start_copy(env, config).await?;
+    running.notify_webhooks(std::sync::Arc::new(crate::webhooks::HttpSender::default()));
     running.order_certificates(authority);
     running.run_backups(std::sync::Arc::new(|location, variables| {
         object_storage::open(location, variables, object_storage::Access::Read)

@@ -59,6 +59,15 @@ impl ClusterState {
                 Some(_) => Ok(CommandResult::Nothing),
                 None => Ok(self.access.drop_previous_key(*id, at)),
             },
+            ControlCommand::WebhookSet {
+                name,
+                settings,
+                url,
+            } => self.set_webhook(name, settings, url, at),
+            ControlCommand::WebhookRemove { name } => self.remove_webhook(name, at),
+            ControlCommand::AlertsRecord { webhook, alerts } => {
+                Ok(self.record_alerts(webhook, alerts))
+            }
             ControlCommand::AuditRecord { entries } => Ok(self.record_audit(entries, at)),
             ControlCommand::RecoveryKeySet { public_key } => {
                 Ok(self.set_recovery_key(*public_key, at))

@@ -8,6 +8,7 @@ use base::tolerant::UnknownFields;
 use base::types::{ClusterId, Term};
 use bytes::Bytes;
 use cluster_types::repair::{RepairChange, RepairSettings};
+use cluster_types::webhooks::{Alert, WebhookSettings};
 use secrets::seal::PublicKey;
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,16 @@ pub enum ControlCommand {
     PreviousKeyDrop { id: u64 },
     /// Adds entries to the audit log.
     AuditRecord { entries: Vec<AuditEntry> },
+    /// Creates or replaces a webhook. `url` is version 1 of its internal secret.
+    WebhookSet {
+        name: String,
+        settings: WebhookSettings,
+        url: fleet::secret::Version,
+    },
+    /// Removes a webhook with its URL and its alerts.
+    WebhookRemove { name: String },
+    /// Records the new state of a webhook's alerts. Ignored if the webhook is gone.
+    AlertsRecord { webhook: String, alerts: Vec<Alert> },
     /// Sets the key for which backups seal the data key.
     RecoveryKeySet { public_key: PublicKey },
     /// Changes the backup schedule, or records the progress of a backup.

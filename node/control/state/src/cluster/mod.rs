@@ -19,6 +19,7 @@ mod repair;
 mod site;
 mod site_change;
 mod site_topics;
+mod webhooks;
 
 pub use backup_schedule::BackupChange;
 pub use command::{ClusterCommand, ControlCommand};
@@ -31,6 +32,7 @@ use cluster_types::backup::{BackupSettings, RestoredFrom};
 use cluster_types::backup_schedule::BackupStatus;
 use cluster_types::repair::RepairState;
 use cluster_types::site::Site;
+use cluster_types::webhooks::Webhook;
 use fleet::Fleet;
 use std::sync::Arc;
 use topics::{Streams, StreamsView, Topic};
@@ -49,6 +51,8 @@ pub struct ClusterState {
     pub site: Option<Arc<Site>>,
     /// Whether an operator has ended the pair and left this cluster as the one that serves.
     pub is_sole_site: bool,
+    /// By name.
+    pub webhooks: base::map::PersistentMap<String, Webhook>,
     /// Recent events.
     pub events: audit::Events,
     pub audit: audit::AuditLog,

@@ -14,6 +14,7 @@ const META: u8 = 0x60;
 const EVENT: u8 = 0x67;
 const BACKUP: u8 = 0x6f;
 const AUDIT: u8 = 0x78;
+const WEBHOOK: u8 = 0x79;
 const SITE: u8 = 0x7a;
 const REPAIR: u8 = 0x7e;
 /// The end of these families (exclusive).
@@ -25,6 +26,7 @@ pub(super) enum Key {
     Meta,
     Event(u64, u32),
     Audit(u64, u32),
+    Webhook(String),
     Backup,
     BackupStatus,
     Repair,
@@ -72,6 +74,10 @@ impl ClusterState {
                     key(EVENT, &[index], &number.to_be_bytes()),
                     self.events.get(&(index, number)).map(write),
                 ),
+                Key::Webhook(ref name) => (
+                    key(WEBHOOK, &[], name.as_bytes()),
+                    self.webhooks.get(name).map(write),
+                ),
                 Key::Audit(index, number) => (
                     key(AUDIT, &[index], &number.to_be_bytes()),
                     self.audit.get((index, number)).map(write),
@@ -109,6 +115,7 @@ impl ClusterState {
                 self.fleet.view.next_task = meta.next_task;
             }
             (EVENT, 12) => _ = self.events.insert(position(), record.read()?),
+            (WEBHOOK, _) => _ = self.webhooks.insert(record.name()?, record.read()?),
             (AUDIT, 12) => {
                 let event: Event = record.read()?;
                 let (part, _) = self.audit.part_mut(&event.kind);

@@ -174,6 +174,7 @@ pub(crate) fn kind_of(route: &Route) -> Option<&'static str> {
         Id::StartKeyImport => "import.started",
         Id::CancelKeyImport => "import.cancelled",
         Id::StartExec => "exec.started",
+        Id::TestWebhook => "webhook.tested",
         Id::ResetGroup => "group.reset",
         Id::DeleteGroup => "group.removed",
         _ if route.method == Method::GET => return None,

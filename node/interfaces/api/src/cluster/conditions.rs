@@ -189,6 +189,9 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     if let Some(message) = crate::access::exposure::problem(api) {
         add(Kind::Exposed, message);
     }
+    if let Some(message) = lock(&api.webhooks).problem.clone() {
+        add(Kind::WebhookFails, message);
+    }
     if let Some(disk) = disk(api) {
         let (used, free_mib) = (disk.used_percent(), disk.free_bytes >> 20);
         if used > USED_PERCENT_MAX && disk.free_bytes < FREE_BYTES_MIN {

@@ -26,7 +26,12 @@ const CONDITIONS_MAX: usize = 100;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) async fn health(call: ApiRequest) -> Result<ManagersHealthAnswer, Error> {
-    let (api, status) = (&call.api, call.api.handle.status());
+    Ok(of_cluster(&call.api).await)
+}
+
+/// The health of each member.
+pub(crate) async fn ask_all(api: &Api) -> Vec<ManagerHealth> {
+    let status = api.handle.status();
     let asked = status.members.iter().map(async |member| {
         let id = NodeId(member.member.id);
         let health = if id == status.id {
@@ -46,10 +51,15 @@ pub(crate) async fn health(call: ApiRequest) -> Result<ManagersHealthAnswer, Err
             unreachable,
         }
     });
-    let cluster = api.handle.cluster();
+    futures::future::join_all(asked).await
+}
+
+/// What `cluster health` shows, and webhooks are notified of.
+pub(crate) async fn of_cluster(api: &Api) -> ManagersHealthAnswer {
+    let (status, cluster) = (api.handle.status(), api.handle.cluster());
     let (managers, contacts, failing, of_workers) = futures::join!(
-        futures::future::join_all(asked),
-        LastContacts::ask(&call),
+        ask_all(api),
+        LastContacts::ask_through(&api.handle),
         traffic::failing_services(api, &cluster),
         traffic::worker_conditions(api, &cluster),
     );
@@ -65,7 +75,7 @@ pub(crate) async fn health(call: ApiRequest) -> Result<ManagersHealthAnswer, Err
         headline(&found, status.leader.0 != 0),
         found.chunk_by(|a, b| a.kind == b.kind),
     );
-    Ok(ManagersHealthAnswer {
+    ManagersHealthAnswer {
         status: status_of(&found).min(HealthStatus::Degraded),
         headline,
         conditions: kinds
@@ -73,7 +83,7 @@ pub(crate) async fn health(call: ApiRequest) -> Result<ManagersHealthAnswer, Err
             .cloned()
             .collect(),
         managers,
-    })
+    }
 }
 
 /// The health of another manager. Needs no right there, so no key is passed on.

@@ -93,7 +93,10 @@ pub(crate) async fn read_with_last_contacts(
 impl LastContacts {
     /// Requests the current values from the leader.
     pub(crate) async fn ask(call: &ApiRequest) -> Self {
-        let handle = &call.api.handle;
+        Self::ask_through(&call.api.handle).await
+    }
+
+    pub(crate) async fn ask_through(handle: &handle::Handle) -> Self {
         if handle.status().leader_info().is_none() {
             return LastContacts::default();
         }

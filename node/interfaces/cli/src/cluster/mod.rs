@@ -8,6 +8,7 @@ mod partitions;
 mod repair;
 mod restart;
 mod verify;
+pub mod webhook;
 mod what_if;
 
 use crate::cluster::args::{Cluster, Members};

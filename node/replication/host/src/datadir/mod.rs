@@ -179,6 +179,8 @@ pub(crate) fn remove_group_files(dirs: &Dirs, group: GroupId) -> Result<(), Stri
 
 /// The file in the data directory that says what a forced recovery may have lost.
 pub const RECOVERY_FILE: &str = "recovery.json";
+/// The file with the alerts that a manager has sent while it could not write to the log.
+pub const ALERTS_FILE: &str = "alerts.json";
 
 /// Prefix of the directories that hold damaged data.
 const QUARANTINE_PREFIX: &str = "damaged-";
@@ -196,6 +198,8 @@ fn is_own_file(name: &str) -> bool {
         "lock",
         RECOVERY_FILE,
         "recovery.new",
+        ALERTS_FILE,
+        "alerts.new",
     ];
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
     parts.contains(&name)
