@@ -9,7 +9,8 @@ crate::page::table! {
     HTTP_REQUESTS: Counter "seaworthy_http_requests_total";
     /// HTTP requests that were refused because of the limits for requests, by class.
     HTTP_REQUESTS_SHED: Counter "seaworthy_http_requests_shed_total";
-    /// Time from receiving a request's headers to sending the response headers, by route.
+    /// Time from receiving a request's headers to sending the response headers, by method and
+    /// route.
     HTTP_REQUEST_DURATION_SECONDS: Histogram(&SLOW_SECONDS) "seaworthy_http_request_duration_seconds";
     /// Answered Kafka requests, by request and by the first error code of the answer; 0 for none.
     KAFKA_REQUESTS: Counter "seaworthy_kafka_requests_total";

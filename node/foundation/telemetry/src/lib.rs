@@ -17,6 +17,7 @@
 mod clients;
 pub mod labelled;
 mod page;
+pub mod slow;
 mod streams;
 mod table;
 pub mod witness;
@@ -62,6 +63,9 @@ struct Inner {
     reported_peers: Mutex<BTreeSet<String>>,
     streams: streams::StreamSeries,
     requests: clients::RequestSeries,
+    slow: Mutex<slow::SlowLog>,
+    /// What was last found corrupt, until health takes it.
+    corruption: Mutex<Option<&'static str>>,
     /// Free space and size of the disk, bytes. A gauge cannot be read back.
     disk: [AtomicU64; 2],
 }
@@ -109,6 +113,8 @@ impl Metrics {
             reported_peers: Mutex::default(),
             streams: streams::StreamSeries::default(),
             requests: clients::RequestSeries::default(),
+            slow: Mutex::default(),
+            corruption: Mutex::default(),
             disk: Default::default(),
         }))
     }
@@ -169,12 +175,13 @@ impl Metrics {
         let (count, seconds) = series.or_insert_with(|| {
             let (method, route) = (Label::new("method", method), Label::new("route", route));
             let labels = vec![
-                method,
+                method.clone(),
                 route.clone(),
                 Label::new("status", status.to_string()),
             ];
             let count = self.counter(labelled::HTTP_REQUESTS, labels);
-            let seconds = self.histogram(labelled::HTTP_REQUEST_DURATION_SECONDS, vec![route]);
+            let seconds =
+                self.histogram(labelled::HTTP_REQUEST_DURATION_SECONDS, vec![method, route]);
             (count, seconds)
         });
         count.increment(1);
@@ -197,6 +204,15 @@ impl Metrics {
             .increment(1);
         self.histogram(labelled::STORAGE_OPERATION_DURATION_SECONDS, &[labels[0]])
             .record(took.as_secs_f64());
+    }
+
+    /// Raises the health condition `corruption`. Anybody may read `place`.
+    pub fn report_corruption(&self, place: &'static str) {
+        *lock(&self.0.corruption) = Some(place);
+    }
+
+    pub fn take_corruption(&self) -> Option<&'static str> {
+        lock(&self.0.corruption).take()
     }
 
     pub fn set_wal(&self, bytes: u64, segments: u64) {

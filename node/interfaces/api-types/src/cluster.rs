@@ -235,12 +235,19 @@ pub struct SlowRequest {
     /// When it arrived, milliseconds since the Unix epoch.
     pub time_ms: u64,
     pub took_ms: u64,
-    /// Name of the operation in this document.
+    /// `http`, `etcd` or `kafka`.
+    #[serde(default)]
+    pub protocol: String,
+    /// The client's address.
+    #[serde(default)]
+    pub client: String,
+    /// Name of the operation in this document, or in its protocol.
     pub operation: String,
+    /// Empty for etcd and Kafka, as is `path`.
     pub method: String,
     /// Without the query, and cut off after 200 characters.
     pub path: String,
-    /// Status of the response.
+    /// The HTTP status, gRPC status code or Kafka error code (65535 for -1).
     pub status: u16,
 }
 

@@ -182,6 +182,10 @@ kinds! {
     WorkerCrashLoop "worker_crash_loop": Failure Workers "WorkerDegraded",
         ["worker keeps crashing", "workers keep crashing"],
         "on its machine: journalctl -u seaworthy-worker";
+    /// The manager has found corrupt or missing data within the last hour.
+    Corruption "corruption": Warning Storage "Corruption",
+        ["manager found corrupt data", "managers found corrupt data"],
+        "its log names the file; check that disk, then: seaworthy cluster verify";
     /// The worker was marked down.
     WorkerDown "worker_down": Warning Workers "WorkerDown",
         ["worker is down", "workers are down"], INSPECT_NODE;

@@ -105,7 +105,6 @@ struct Api {
     /// None: requests have no limits.
     admission: Option<Arc<proxy::admission::Admission>>,
     audit: access::audit::Recorder,
-    slow_requests: cluster::slow_requests::SlowRequests,
     diagnostics: cluster::diagnostics::Diagnostics,
     disk_forecast: Mutex<cluster::disk_forecast::DiskForecast>,
     /// Cancelled when the node is stopping.
@@ -171,7 +170,6 @@ pub fn serve(
         token_rng: Mutex::new(rng),
         unauthorized_at: Mutex::new(None),
         audit: access::audit::Recorder::default(),
-        slow_requests: cluster::slow_requests::SlowRequests::default(),
         diagnostics: cluster::diagnostics::Diagnostics::new(env),
         disk_forecast: Mutex::default(),
         closing: CancellationToken::new(),

@@ -123,6 +123,16 @@ pub(crate) fn start(
         let code = result.as_ref().err().map_or(0, |status| status.code as i16);
         let took = (!WAITING.contains(&name)).then(|| node.clock.now().since(began));
         node.metrics.observe_etcd(name, code, took);
+        node.metrics
+            .record_if_slow(&node.clock, took.unwrap_or_default(), || {
+                Some(telemetry::slow::Request {
+                    protocol: "etcd",
+                    operation: name,
+                    client: client.address().to_owned(),
+                    code: code.into(),
+                    ..Default::default()
+                })
+            });
         answer.finish(result).await;
     });
 }

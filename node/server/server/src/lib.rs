@@ -262,10 +262,8 @@ pub async fn start_with_remote(
             connections_max,
             ..Limits::default()
         };
-        let observer = metrics.clone();
-        let observe = move |name, code, took| observer.observe_kafka(name, code, took);
         let context = Context::new(Arc::clone(&broker), accounts, &env, limits);
-        let context = context.with_observer(Box::new(observe));
+        let context = context.with_observer(kafka_observer(metrics.clone(), env.clock.clone()));
         let server = kafka::Server::new(context, &budget, tasks.clone());
         serve_kafka(&tasks, server, listener, named_listeners, handle.clone());
         broker
@@ -349,6 +347,24 @@ async fn listen_on(
     // If nobody waits any more, the listener is closed again.
     tasks.spawn(async move { drop(opened.send(net.listen(&address).await)) });
     listener.await.map_err(std::io::Error::other)?
+}
+
+fn kafka_observer(metrics: Metrics, clock: rt::Clock) -> kafka::server::Observer {
+    Box::new(
+        move |operation: &'static str, code: i16, took: Duration, client: &str| {
+            metrics.observe_kafka(operation, code, took);
+            metrics.record_if_slow(&clock, took, || {
+                let waits = matches!(operation, "Fetch" | "JoinGroup" | "SyncGroup");
+                (!waits).then(|| telemetry::slow::Request {
+                    protocol: "kafka",
+                    operation,
+                    client: client.to_owned(),
+                    code: code.into(),
+                    ..Default::default()
+                })
+            });
+        },
+    )
 }
 
 /// Answers Kafka clients.

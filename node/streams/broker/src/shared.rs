@@ -174,6 +174,7 @@ impl Shared {
         let (topic, number) = (&partition.topic, partition.number);
         tracing::error!("reading partition {number} of topic {topic}: {error}");
         self.metrics.stream_damage.increment(1);
+        self.metrics.report_corruption("a segment of a topic");
         drop(self.groups.report_damage(group, error.to_string()).await); // The node is stopping.
     }
 

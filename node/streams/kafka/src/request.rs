@@ -141,7 +141,7 @@ impl Header {
     /// Records the end of this request in the metrics.
     pub(crate) fn observe(&self, error_code: i16) {
         let took = self.context.clock.now().since(self.began);
-        (self.context.observe)(self.envelope.api.name, error_code, took);
+        (self.context.observe)(self.envelope.api.name, error_code, took, &self.session.peer);
     }
 }
 

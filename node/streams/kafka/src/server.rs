@@ -81,8 +81,9 @@ impl Default for Limits {
     }
 }
 
-/// Learns the name of each answered request, its first error code or 0, and its duration.
-pub type Observer = Box<dyn Fn(&'static str, i16, Duration) + Send + Sync>;
+/// Learns the name of each answered request, its first error code or 0, its duration, and the
+/// client's address.
+pub type Observer = Box<dyn Fn(&'static str, i16, Duration, &str) + Send + Sync>;
 
 /// What requests are answered with.
 pub struct Context {
@@ -123,7 +124,7 @@ impl Context {
             refusals: Arc::new(RefusalLog::new(&env.clock)),
             failed_logins: RefusalLog::new(&env.clock),
             pipelined: Arc::new(Semaphore::new(limits.pipelined_bytes_max / UNIT_BYTES)),
-            observe: Box::new(|_, _, _| {}),
+            observe: Box::new(|_, _, _, _| {}),
         }
     }
 

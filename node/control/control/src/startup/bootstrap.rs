@@ -56,6 +56,7 @@ pub(crate) async fn find_cluster(
 ) -> Result<ClusterIdentity, StartupAborted> {
     if let Some(reason) = &lost {
         shared.host.metrics.data_lost.set(1.0);
+        shared.host.metrics.report_corruption("its Raft log");
         shared.host.env.journal.record(Event::Recovered {
             detail: reason.clone(),
         });

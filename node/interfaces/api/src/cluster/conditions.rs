@@ -46,6 +46,8 @@ const YIELD_TASKS: u64 = 500;
 const USED_PERCENT_MAX: u64 = 85;
 const FREE_BYTES_MIN: u64 = 16 << 30;
 const FULL_SOON: Duration = Duration::from_secs(4 * 86_400);
+/// A manager usually repairs corruption within seconds, but its disk still needs a look.
+const CORRUPTION_SHOWN: Duration = Duration::from_secs(3_600);
 
 /// What the task has seen.
 #[derive(Default)]
@@ -58,6 +60,8 @@ pub(crate) struct Observed {
     counts: BTreeMap<Kind, usize>,
     /// Counters at the last looks, oldest first.
     samples: VecDeque<Sample>,
+    /// Where and when corruption was last found.
+    corruption: Option<(&'static str, Instant)>,
 }
 
 /// By the name of the topic, and the number of the partition.
@@ -100,6 +104,9 @@ pub(crate) async fn observe(api: Arc<Api>) {
         }
         let mut observed = observed(&api);
         observed.without_tasks = without_tasks;
+        if let Some(place) = api.metrics.take_corruption() {
+            observed.corruption = Some((place, now));
+        }
         observed.samples.push_back(sample);
         if observed.samples.len() > SAMPLES {
             observed.samples.pop_front();
@@ -191,6 +198,16 @@ pub(crate) fn of_manager(api: &Api) -> Vec<HealthCondition> {
     }
     if let Some(message) = lock(&api.webhooks).problem.clone() {
         add(Kind::WebhookFails, message);
+    }
+    // A manager of 0.1 cannot parse a response with this kind.
+    if status.feature_level >= base::feature_level::V0_2
+        && let Some((place, found_at)) = observed(api).corruption
+        && api.clock.now().since(found_at) < CORRUPTION_SHOWN
+    {
+        add(
+            Kind::Corruption,
+            format!("it has found corrupt or missing data in {place}"),
+        );
     }
     if let Some(disk) = disk(api) {
         let (used, free_mib) = (disk.used_percent(), disk.free_bytes >> 20);

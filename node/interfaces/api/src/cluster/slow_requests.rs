@@ -1,6 +1,5 @@
-//! The latest requests that took long, for the question why a client was slow.
-//!
-//! They are kept in memory only. Requests that wait on purpose, such as watches, are not recorded.
+//! The latest requests that took long ([`telemetry::slow`]), for the question why a client was
+//! slow.
 
 use crate::server::request::ApiRequest;
 use api_types::Route;
@@ -9,78 +8,64 @@ use api_types::operation::Class;
 use api_types::operations::Id;
 use api_types::params::WAIT_MS;
 use base::error::Error;
-use base::sync::lock;
-use std::collections::VecDeque;
-use std::sync::Mutex;
-use std::time::Duration;
+use telemetry::slow::{Entry, Request};
 
-/// Requests that take at least this long are recorded.
-const SLOW: Duration = Duration::from_millis(500);
-/// Number of requests that are kept.
-const KEPT_MAX: usize = 200;
 /// Longest part of a path that is kept: keys may be long, characters.
 const PATH_CHARS_MAX: usize = 200;
 
-#[derive(Default)]
-pub(crate) struct SlowRequests(Mutex<VecDeque<SlowRequest>>);
-
-impl SlowRequests {
-    /// Records a request to `path` that ended at `now_ms`, if it was slow.
-    pub(crate) fn record(
-        &self,
-        route: &Route,
-        path: &str,
-        status: u16,
-        took: Duration,
-        now_ms: u64,
-    ) {
-        let waits = || {
-            route.has(&WAIT_MS.info)
-                || [Id::ReadSiteKeys, Id::ShowProfile, Id::ShowCpuProfile].contains(&route.id)
-        };
-        if took < SLOW || route.class == Class::Stream || waits() {
-            return;
-        }
-        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        let request = SlowRequest {
-            time_ms: now_ms.saturating_sub(took_ms),
-            took_ms,
-            operation: route.name.to_owned(),
-            method: route.method.to_string(),
-            path: path.chars().take(PATH_CHARS_MAX).collect(),
-            status,
-        };
-        let mut kept = lock(&self.0);
-        if kept.len() == KEPT_MAX {
-            kept.pop_front();
-        }
-        kept.push_back(request);
-    }
+/// None if the operation waits on purpose.
+pub(crate) fn describe(
+    route: &'static Route,
+    path: &str,
+    client: &str,
+    status: u16,
+) -> Option<Request> {
+    let waits = route.class == Class::Stream
+        || route.has(&WAIT_MS.info)
+        || [Id::ReadSiteKeys, Id::ShowProfile, Id::ShowCpuProfile].contains(&route.id);
+    (!waits).then(|| Request {
+        protocol: "http",
+        operation: route.name,
+        method: route.method.as_str(),
+        path: path.chars().take(PATH_CHARS_MAX).collect(),
+        client: client.to_owned(),
+        code: status.into(),
+    })
 }
 
 pub(crate) async fn list(call: ApiRequest) -> Result<SlowRequestsAnswer, Error> {
-    let kept = lock(&call.api.slow_requests.0);
-    let requests = kept.iter().rev().cloned().collect();
-    drop(kept);
+    let requests = call
+        .api
+        .metrics
+        .slow_requests()
+        .into_iter()
+        .map(info)
+        .collect();
     Ok(SlowRequestsAnswer { requests })
+}
+
+fn info(entry: Entry) -> SlowRequest {
+    let request = entry.request;
+    SlowRequest {
+        time_ms: entry.ended_ms.saturating_sub(entry.took_ms),
+        took_ms: entry.took_ms,
+        protocol: request.protocol.to_owned(),
+        client: request.client,
+        operation: request.operation.to_owned(),
+        method: request.method.to_owned(),
+        path: request.path,
+        status: u16::try_from(request.code).unwrap_or(u16::MAX),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api_types::operations::Id;
 
     #[test]
-    fn only_the_latest_slow_requests_are_kept() {
-        let (slow, get) = (SlowRequests::default(), Id::GetKey.route());
-        slow.record(get, "/v1/kv/fast", 200, SLOW / 2, 1_000);
-        slow.record(Id::WatchKeys.route(), "/v1/watch", 200, SLOW * 2, 1_000);
-        for number in 0..=KEPT_MAX {
-            slow.record(get, &format!("/v1/kv/{number}"), 200, SLOW, 1_000);
-        }
-        let kept = slow.0.lock().unwrap();
-        assert_eq!(kept.len(), KEPT_MAX);
-        assert_eq!(kept.back().unwrap().path, format!("/v1/kv/{KEPT_MAX}"));
-        assert_eq!((kept[0].path.as_str(), kept[0].time_ms), ("/v1/kv/1", 500));
+    fn watches_are_never_slow_and_paths_are_bounded() {
+        assert_eq!(describe(Id::WatchKeys.route(), "/v1/watch", "", 200), None);
+        let get = describe(Id::GetKey.route(), &"a".repeat(999), "", 200);
+        assert_eq!(get.unwrap().path.len(), PATH_CHARS_MAX);
     }
 }

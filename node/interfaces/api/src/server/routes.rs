@@ -145,9 +145,10 @@ async fn handle_request(
     let status = response.status().as_u16();
     api.metrics
         .observe_http(route.method.as_str(), route.path, status, took);
-    let now_ms = api.clock.wall_ms();
-    api.slow_requests
-        .record(route, uri.path(), status, took, now_ms);
+    api.metrics.record_if_slow(&api.clock, took, || {
+        let client = connected.connection.address();
+        crate::cluster::slow_requests::describe(route, uri.path(), client, status)
+    });
     response
 }
 

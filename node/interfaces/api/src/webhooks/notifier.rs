@@ -318,7 +318,8 @@ fn alert_of(condition: &HealthCondition) -> Alert {
         kind: condition.kind.info().name.to_owned(),
         object: condition.object.clone(),
         name: condition.alert.clone(),
-        is_failure: condition.severity == Severity::Failure,
+        // Requests still work, but a disk that corrupts data cannot wait until the morning.
+        is_failure: condition.severity == Severity::Failure || condition.kind == Kind::Corruption,
         message: condition.message.chars().take(MESSAGE_CHARS_MAX).collect(),
         advice: condition.next.clone(),
         ..Alert::default()

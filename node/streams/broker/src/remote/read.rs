@@ -258,7 +258,10 @@ impl Reader {
         if id.next <= lock(&local.state).partition.start {
             return;
         }
-        metrics.stream_remote_damage.increment(u64::from(is_damage));
+        if is_damage {
+            metrics.stream_remote_damage.increment(1);
+            metrics.report_corruption("remote storage");
+        }
         let failed = &mut lock(&local.problems).read;
         if failed.as_ref().is_none_or(|before| before.id != id) {
             tracing::error!("remote storage: {text}");

@@ -252,6 +252,10 @@ impl Uploader {
             position = range.end;
             if self.store.read(name, range).await? != piece {
                 self.store.shared.metrics.stream_remote_damage.increment(1);
+                self.store
+                    .shared
+                    .metrics
+                    .report_corruption("remote storage");
                 return Err(Error::Failed("the storage returns other bytes".to_owned()));
             }
         }
