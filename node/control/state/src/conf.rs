@@ -165,6 +165,7 @@ impl Batch<'_> {
             };
             if !is_replaced {
                 cluster.fleet.manager_removed(&gone.name, at);
+                cluster.note_manager_left(&gone.name, at);
             }
             cluster.change_access(at.index, |access| {
                 access.revoke_machine_keys(NodeId(gone.id), at)

@@ -2,12 +2,13 @@
 //!
 //! Reading order: [`site`], the role of a cluster in a pair; [`site_topics`], the topics that both
 //! share; [`repair`], the automatic replacement of managers; [`backup`], the recovery key and the
-//! origin of a restored cluster; [`backup_schedule`], when backups run and how they ended.
+//! origin of a restored cluster; [`machine`], changes of roles; [`backup_schedule`], when backups run and how they ended.
 //!
 //! Not here: the commands that change them (`state::cluster`).
 
 pub mod backup;
 pub mod backup_schedule;
+pub mod machine;
 pub mod repair;
 pub mod site;
 pub mod site_topics;

@@ -32,6 +32,7 @@ pub mod explain;
 pub mod header;
 pub mod kv;
 pub mod logs;
+pub mod machines;
 pub mod nodes;
 pub mod operation;
 pub mod operations;

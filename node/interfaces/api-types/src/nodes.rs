@@ -1,6 +1,7 @@
 //! Nodes: managers and workers.
 
 use crate::header::ReadHeader;
+use crate::machines::MachineStatus;
 use crate::services::TaskInfo;
 use base::feature_level::Release;
 use base::types::{Epoch, TaskId};
@@ -20,15 +21,15 @@ pub enum NodeRole {
     Worker,
 }
 
-/// A node: a worker or a manager. A process that is both is listed twice.
+/// A node: a worker or a manager. A machine that is both is listed twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeInfo {
     pub name: String,
     pub role: NodeRole,
     /// Id, unique among nodes of the same role.
     pub id: u64,
-    /// For a worker `ready`, `joining` or `down`; for a manager `leader`, `follower`, `candidate`
-    /// or `learner`.
+    /// For a worker `ready`, `joining` or `down`; for a manager `leader`, `follower`, `candidate`,
+    /// `learner`, `unreachable` or `unreachable_learner`.
     pub status: String,
     /// HTTP address, `host:port`.
     pub address: String,
@@ -38,6 +39,9 @@ pub struct NodeInfo {
     /// Only present for workers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<WorkerInfo>,
+    /// Present for machines from `init` and `join`, and during a removal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<MachineStatus>,
 }
 
 /// Details of a worker.

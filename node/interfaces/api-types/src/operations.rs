@@ -30,6 +30,7 @@ use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::header::{ReadHeader, WriteHeader};
 use crate::kv::*;
 use crate::logs::LogsAnswer;
+use crate::machines::{SyncAnswer, SyncRequest};
 use crate::nodes::{LabelsRequest, NodeAnswer, NodesAnswer, WorkerTasksAnswer};
 use crate::operation::{
     Class, Created, Events, ExtraRight, Json, JsonOrBytes, Metrics, Operation, Optional, Pprof,
@@ -274,6 +275,15 @@ operations! {
     /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.
     LabelNode: PUT "/v1/nodes/{name}/labels" (Json<LabelsRequest>) -> Json<WriteHeader>,
         Write, Admin, [NODE], [NotFound, Conflict];
+    /// Starts to make a machine a manager. Its nodes show the progress.
+    PromoteMachine: POST "/v1/machines/{name}/promote" -> Json<WriteHeader>,
+        Write, Admin + AllRights, [NODE], [NotFound, Conflict];
+    /// Starts to remove the manager of a machine. Its worker stays.
+    DemoteMachine: POST "/v1/machines/{name}/demote" -> Json<WriteHeader>,
+        Write, Admin + Tokens, [NODE, LOSE_RECORDS], [NotFound, Conflict];
+    /// Starts to remove a machine: its worker, and its manager, which needs the right `tokens`.
+    RemoveMachine: DELETE "/v1/machines/{name}" -> Json<WriteHeader>,
+        Write, Admin + ForcedRemoval, [NODE, FORCE, LOSE_RECORDS], [NotFound, Conflict];
     /// Creates a volume on a given node, or on the node of its first task.
     CreateVolume: POST "/v1/volumes" (Json<VolumeRequest>) -> Created<WriteHeader>,
         Write, Operate(Volume), [], [NotFound, Conflict];
@@ -764,6 +774,9 @@ operations! {
     /// Reports task states of a worker to the leader.
     SendReports: POST "/v1/workers/report" (Json<WorkerReports>) -> Json<Reply>,
         Write, Worker, [CLUSTER], [NotFound, Conflict];
+    /// Registers the machine of a worker, and returns the roles that it should have.
+    SyncMachine: POST "/v1/workers/machine" (Json<SyncRequest>) -> Json<SyncAnswer>,
+        Write, Worker, [], [Forbidden, Conflict];
     /// Waits for newer assignments of a worker. A `conflict` error means that the worker must
     /// register again.
     PollAssignments: GET "/v1/workers/{id}/assignments" -> Json<AssignmentsAnswer>,

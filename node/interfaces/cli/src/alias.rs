@@ -21,8 +21,6 @@ pub const ALIASES: &[(&[&str], &[&str])] = &[
     (&["cluster", "health-score"], &["cluster", "health"]),
     (&["cluster", "check-partition"], &["cluster", "partitions"]),
     (&["site", "set-readonly"], &["cluster", "read-only", "on"]),
-    (&["node", "demote"], &["cluster", "members", "demote"]),
-    (&["node", "promote"], &["cluster", "members", "promote"]),
     (&["service", "dependency-map"], &["service", "traffic"]),
     (&["service", "find-root-failure"], &["service", "traffic"]),
     (&["error-budget", "status"], &["service", "traffic"]),

@@ -122,6 +122,18 @@ pub struct Opened {
     pub damage: Option<String>,
 }
 
+/// The identity and the list of managers in `dir`, whose worker may be running. Blocks.
+pub fn read_membership(dir: &Path) -> Option<(worker_protocol::report::Identity, Vec<String>)> {
+    let Decoded::Good(saved) = decode(&fs::read(dir.join(NAME)).ok()?) else {
+        return None;
+    };
+    let managers = fs::read(dir.join(MANAGERS)).unwrap_or_default();
+    Some((
+        saved.identity,
+        serde_json::from_slice(&managers).unwrap_or_default(),
+    ))
+}
+
 /// Encodes a state.
 pub fn encode(saved: &PersistentState) -> Vec<u8> {
     let payload = serde_json::to_vec(saved).expect("the state is plain data with text keys");

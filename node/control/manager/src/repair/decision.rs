@@ -44,6 +44,7 @@ pub(super) enum Replicas {
 pub(super) struct Member {
     pub(super) id: NodeId,
     pub(super) name: String,
+    pub(super) peer: String,
     pub(super) is_voter: bool,
     /// A learner that becomes a voter by itself: it has joined with a token, or replaces a member.
     pub(super) is_joining: bool,
@@ -99,7 +100,7 @@ impl Replicas {
 }
 
 impl Contact {
-    fn responds(self) -> bool {
+    pub(super) fn responds(self) -> bool {
         matches!(self, Contact::CaughtUp | Contact::Behind)
     }
 }
@@ -291,7 +292,7 @@ impl Situation {
 const UNCONFIRMED: &str = "the leader does not reach it, but other managers may";
 
 /// Whether a majority of `voters` can commit now.
-fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {
+pub(super) fn has_majority<'a>(voters: impl Iterator<Item = &'a Member> + Clone) -> bool {
     let all = voters.clone().count();
     let ready = voters.filter(|voter| voter.contact == Contact::CaughtUp);
     ready.count() * 2 > all

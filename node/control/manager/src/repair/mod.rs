@@ -1,10 +1,12 @@
 //! Automatic repair: the leader replaces a voter that is down by a spare
-//! (`docs/operate/repair.md`).
+//! (`docs/operate/repair.md`). The same task changes the roles of machines, so that the leader
+//! makes one membership change at a time.
 //!
-//! Here it observes the members and carries out steps; `decision` chooses them. Silence is counted
-//! anew in each term, and only while this task runs.
+//! Here it observes the members and carries out steps; `decision` and `machines` choose them.
+//! Silence is counted anew in each term, and only while this task runs.
 
 mod decision;
+mod machines;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +18,7 @@ use decision::{Contact, Member, Replicas, Situation, Step};
 use futures::future::join_all;
 use handle::{Handle, MemberStatus, Status};
 use kv::command::Get;
+use machines::{Action, Roles};
 use rt::Instant;
 use state::{ClusterCommand, ClusterState, ControlCommand};
 use std::collections::BTreeMap;
@@ -37,11 +40,7 @@ const LAG_MAX: u64 = 100;
 /// Runs until the node stops.
 pub async fn run(handle: Handle) {
     let (mut states, mut status) = (handle.subscribe_cluster(), handle.subscribe_status());
-    while states
-        .wait_for(|cluster| is_on(&cluster.repair))
-        .await
-        .is_ok()
-    {
+    while states.wait_for(|cluster| has_work(cluster)).await.is_ok() {
         let term = leading_term(&status.borrow_and_update());
         let Some(term) = term else {
             handle.clock().sleep(INTERVAL).await;
@@ -64,6 +63,10 @@ pub async fn run(handle: Handle) {
             () = repairer.run() => {}
         }
     }
+}
+
+fn has_work(cluster: &ClusterState) -> bool {
+    is_on(&cluster.repair) || machines::has_work(cluster)
 }
 
 fn is_on(state: &RepairState) -> bool {
@@ -105,15 +108,40 @@ fn is_long(silence: Duration, state: &RepairState) -> bool {
 }
 
 impl Repairer<'_> {
-    /// Returns when repair is off.
+    /// Returns when repair is off, and no machine changes.
     async fn run(mut self) {
         self.handle.clock().sleep(SETTLE).await;
         self.observed_at = self.handle.clock().now();
-        while is_on(&self.handle.cluster().repair) {
-            if let Err(error) = self.step().await {
+        while has_work(&self.handle.cluster()) {
+            if machines::has_work(&self.handle.cluster())
+                && let Err(error) = self.change_machines().await
+            {
+                tracing::debug!(%error, "a step in the change of a machine failed; retrying");
+            }
+            if is_on(&self.handle.cluster().repair)
+                && let Err(error) = self.step().await
+            {
                 tracing::debug!(%error, "a step of automatic repair failed; retrying");
             }
             self.handle.clock().sleep(INTERVAL).await;
+        }
+    }
+
+    async fn change_machines(&mut self) -> Result<(), Error> {
+        let Some((cluster, situation)) = self.read_situation().await? else {
+            return Ok(());
+        };
+        let roles = Roles {
+            cluster: &cluster,
+            members: &situation.members,
+            hold: situation.hold,
+            term: self.term,
+            now_ms: situation.now_ms,
+        };
+        match roles.decide() {
+            Some(Action::Propose(command)) => self.handle.command(&*command, None).await.map(drop),
+            Some(Action::Change(change)) => self.handle.change_members_in(self.term, change).await,
+            None => Ok(()),
         }
     }
 
@@ -126,7 +154,7 @@ impl Repairer<'_> {
         if !silent.iter().any(is_overdue) && state.current.is_none() && state.blocked.is_none() {
             return Ok(());
         }
-        let Some(situation) = self.read_situation().await? else {
+        let Some((_, situation)) = self.read_situation().await? else {
             return Ok(());
         };
         let step = situation.decide();
@@ -244,7 +272,7 @@ impl Repairer<'_> {
 
     /// None while an entry that this leader has proposed before is not applied: it may be the last
     /// step, whose outcome was unknown.
-    async fn read_situation(&mut self) -> Result<Option<Situation>, Error> {
+    async fn read_situation(&mut self) -> Result<Option<(Arc<ClusterState>, Situation)>, Error> {
         let (handle, last) = (self.handle, self.handle.status().last_index);
         let mut status = handle.subscribe_status();
         let applied = async {
@@ -281,13 +309,14 @@ impl Repairer<'_> {
             .members
             .iter()
             .map(|member| self.member(member, &cluster.repair));
-        Ok(Some(Situation {
+        let situation = Situation {
             state: (*cluster.repair).clone(),
             members: members.collect(),
             replicas,
             hold,
             now_ms,
-        }))
+        };
+        Ok(Some((cluster, situation)))
     }
 
     fn member(&self, status: &MemberStatus, state: &RepairState) -> Member {
@@ -302,6 +331,7 @@ impl Repairer<'_> {
         Member {
             id,
             name: status.member.name.clone(),
+            peer: status.member.peer.clone(),
             is_voter,
             is_joining: !is_voter && (status.member.token != 0 || status.member.replaces != 0),
             replaces: (status.member.replaces != 0).then_some(NodeId(status.member.replaces)),

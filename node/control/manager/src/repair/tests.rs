@@ -22,6 +22,7 @@ fn cluster(voters: u64) -> Situation {
     let member = |id| Member {
         id: NodeId(id),
         name: format!("n{id}"),
+        peer: String::new(),
         is_voter: id <= voters,
         is_joining: false,
         replaces: None,

@@ -75,6 +75,8 @@ impl ClusterState {
             ControlCommand::Backup { change } => self.change_backups(change, at),
             ControlCommand::RepairSet { settings } => self.set_repair(settings.as_ref(), at),
             ControlCommand::RepairRecord { term, change } => self.record_repair(*term, change, at),
+            ControlCommand::MachineUpdate { name, update } => self.update_machine(name, update, at),
+            ControlCommand::ManagersRestored => Ok(self.note_managers_restored()),
             ControlCommand::WorkersAdopt { from } => self.adopt_workers(*from, at),
         }
     }

@@ -7,6 +7,7 @@ use base::records::{JsonCommand, write};
 use base::tolerant::UnknownFields;
 use base::types::{ClusterId, Term};
 use bytes::Bytes;
+use cluster_types::machine::MachineUpdate;
 use cluster_types::repair::{RepairChange, RepairSettings};
 use cluster_types::webhooks::{Alert, WebhookSettings};
 use secrets::seal::PublicKey;
@@ -57,6 +58,10 @@ pub enum ControlCommand {
     RepairSet { settings: Option<RepairSettings> },
     /// Records a step of a repair. Refused from the leader of another term.
     RepairRecord { term: Term, change: RepairChange },
+    /// Changes the machine `name`.
+    MachineUpdate { name: String, update: MachineUpdate },
+    /// Ends the promotion of candidates. Ignored while a machine changes.
+    ManagersRestored,
     /// Accepts the workers of the clusters from which this one was restored, directly or not.
     /// Refused if it was not restored.
     WorkersAdopt {

@@ -5,7 +5,7 @@
 //! numbered, and the changes that span subjects are composed: those of a site, and a restore.
 //!
 //! Reading order: [`ClusterState`], here; `command`; `apply`; `events` with [`audit`]; `records`;
-//! `backup`, `backup_schedule`; `repair`; `site`, with `site_change`, `site_topics` and `follower`.
+//! `backup`, `backup_schedule`; `repair`; `machines`; `site`, with `site_change`, `site_topics` and `follower`.
 
 mod apply;
 pub mod audit;
@@ -14,6 +14,7 @@ mod backup_schedule;
 mod command;
 mod events;
 mod follower;
+mod machines;
 mod records;
 mod repair;
 mod site;
@@ -30,6 +31,7 @@ use access::{Access, AccessSettings};
 use base::records::Changes;
 use cluster_types::backup::{BackupSettings, RestoredFrom};
 use cluster_types::backup_schedule::BackupStatus;
+use cluster_types::machine::Machines;
 use cluster_types::repair::RepairState;
 use cluster_types::site::Site;
 use cluster_types::webhooks::Webhook;
@@ -47,6 +49,7 @@ pub struct ClusterState {
     pub backup: BackupSettings,
     pub backup_status: Arc<BackupStatus>,
     pub repair: Arc<RepairState>,
+    pub machines: Arc<Machines>,
     /// None if the cluster is not paired with another one.
     pub site: Option<Arc<Site>>,
     /// Whether an operator has ended the pair and left this cluster as the one that serves.

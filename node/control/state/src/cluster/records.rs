@@ -13,6 +13,7 @@ use std::sync::Arc;
 const META: u8 = 0x60;
 const EVENT: u8 = 0x67;
 const BACKUP: u8 = 0x6f;
+const MACHINES: u8 = 0x75;
 const AUDIT: u8 = 0x78;
 const WEBHOOK: u8 = 0x79;
 const SITE: u8 = 0x7a;
@@ -30,6 +31,7 @@ pub(super) enum Key {
     Backup,
     BackupStatus,
     Repair,
+    Machines,
     Site,
 }
 
@@ -85,6 +87,7 @@ impl ClusterState {
                 Key::Backup => (key(BACKUP, &[], &[]), Some(write(&self.backup))),
                 Key::BackupStatus => (key(BACKUP, &[], b"s"), Some(write(&*self.backup_status))),
                 Key::Repair => (key(REPAIR, &[], &[]), Some(write(&*self.repair))),
+                Key::Machines => (key(MACHINES, &[], &[]), Some(write(&*self.machines))),
                 Key::Site => (key(SITE, &[], &[]), self.site.as_deref().map(write)),
             };
             let is_new =
@@ -124,6 +127,7 @@ impl ClusterState {
             (BACKUP, 0) => self.backup = record.read()?,
             (BACKUP, 1) => self.backup_status = Arc::new(record.read()?),
             (REPAIR, 0) => self.repair = Arc::new(record.read()?),
+            (MACHINES, 0) => self.machines = Arc::new(record.read()?),
             (SITE, 0) => self.site = Some(Arc::new(record.read()?)),
             _ => return Err(record.unknown_key()),
         }

@@ -128,6 +128,7 @@ pub(crate) fn sample(id: Id) -> (String, String) {
         let value = match (param.name, id) {
             // A worker that is down.
             ("name", Id::RemoveNode) => "w2",
+            ("name", Id::RemoveMachine) => "n2",
             // What the operations that create something have created.
             ("name", _) if removes => "new",
             _ => param.example,
@@ -175,6 +176,20 @@ pub(crate) fn prepare_sample(world: &TestServer, id: Id) {
                 is_import: true,
                 ..Default::default()
             });
+        });
+    }
+    if matches!(id, Id::PromoteMachine | Id::DemoteMachine | Id::SyncMachine) {
+        world.cluster(|cluster| {
+            let (worker, incarnation) = (base::types::WorkerId(1), base::types::Incarnation(7));
+            cluster
+                .fleet
+                .worker_details
+                .get_mut(&worker)
+                .unwrap()
+                .incarnation = incarnation;
+            let machines = std::sync::Arc::make_mut(&mut cluster.machines);
+            let machine = machines.all.entry("w1".to_owned()).or_default();
+            (machine.worker, machine.incarnation) = (worker, incarnation);
         });
     }
     if id == Id::AdmitCalls {

@@ -155,6 +155,9 @@ handlers! {
     ActivateNode => nodes::activate,
     RestartWorker => upgrade::restart_worker,
     LabelNode => nodes::label,
+    PromoteMachine => workers::machines::promote,
+    DemoteMachine => workers::machines::demote,
+    RemoveMachine => workers::machines::remove,
     CreateVolume => volumes::create,
     ListVolumes => volumes::list,
     ShowVolume => volumes::show,
@@ -310,6 +313,7 @@ handlers! {
     RegisterWorker => workers::register,
     SendHeartbeat => workers::heartbeat,
     SendReports => workers::report,
+    SyncMachine => workers::machines::sync,
     PollAssignments => workers::assignments,
     PollEndpoints => workers::endpoints,
 }

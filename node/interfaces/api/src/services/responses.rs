@@ -163,6 +163,7 @@ pub(crate) fn worker_info(fleet: &Fleet, worker: &Worker) -> NodeInfo {
         address: note.address,
         release: Some(note.release),
         worker: Some(info),
+        machine: None,
     }
 }
 
@@ -175,6 +176,7 @@ pub(crate) fn manager_info(status: &MemberStatus) -> NodeInfo {
         address: status.member.http.clone(),
         release: status.release.clone(),
         worker: None,
+        machine: None,
     }
 }
 

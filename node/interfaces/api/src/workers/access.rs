@@ -131,6 +131,13 @@ fn authorize(state: &ClusterState, call: &ApiRequest) -> Result<(), Error> {
     };
     let refuse = |message: String| Err(not_registered(message));
     if state.fleet.view.removed.contains_key(&worker) {
+        // A machine learns of its removal in this way, however long it was off.
+        let peer = call.connected.peer.as_ref();
+        if call.route.id == Id::SyncMachine
+            && peer.is_some_and(|peer| holds(peer, own_cluster(call), worker))
+        {
+            return Ok(());
+        }
         return refuse(format!("worker {worker} was removed from this cluster"));
     }
     match &call.connected.peer {

@@ -137,7 +137,7 @@ fn ip(address: &str) -> Option<IpAddr> {
 }
 
 /// The host of `host:port`, without brackets and zone.
-fn host(address: &str) -> &str {
+pub(super) fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.split_once('%').map_or(host, |(host, _)| host)

@@ -4,15 +4,16 @@ use crate::access::joining::has_join_token;
 use crate::server::lists::{has_label, page};
 use crate::server::request::{ApiRequest, not_found};
 use crate::services::responses::{manager_info, task_info, worker_info};
+use crate::workers::machines::{is_reachable, machine_status};
 use api_types::header::{ReadHeader, WriteHeader};
 use api_types::nodes::{LabelsRequest, NodeAnswer, NodeInfo, NodeRole, NodesAnswer};
 use api_types::params::{FORCE, NAME_PREFIX, NODE, OF_ROLE, WITH_LABEL};
 use api_types::services::TaskInfo;
 use base::error::{Code, Error};
-use base::types::{Consistency, WorkerId};
+use base::types::{Consistency, Role, WorkerId};
 use fleet::{Command, Fleet};
 
-use handle::Status;
+use handle::{MemberStatus, Status};
 use scheduler::model::Worker;
 use service::status::Availability;
 use state::ClusterState;
@@ -24,7 +25,10 @@ use worker_protocol::LastContact;
 pub(crate) async fn list(call: ApiRequest) -> Result<NodesAnswer, Error> {
     let (cluster, fresh, silences) = read_with_last_contacts(&call).await?;
     let status = call.api.handle.status();
-    let managers = status.members.iter().map(manager_info);
+    let managers = status
+        .members
+        .iter()
+        .map(|member| manager_node(&status, member));
     let workers = cluster.fleet.view.workers.values();
     let workers = workers.map(|worker| silences.of_node(worker_info(&cluster.fleet, worker)));
     let (role, label) = (call.get(&OF_ROLE), call.get(&WITH_LABEL));
@@ -39,6 +43,7 @@ pub(crate) async fn list(call: ApiRequest) -> Result<NodesAnswer, Error> {
             && label.as_ref().is_none_or(|label| has(node, label))
     };
     let nodes = managers.chain(workers).filter(matches);
+    let nodes = nodes.map(|node| with_machine(&cluster, node));
     let key = |node: &NodeInfo| [u64::from(node.role == NodeRole::Worker), node.id];
     let (nodes, next_page) = page(&call, nodes.map(|node| (key(&node), node)))?;
     Ok(NodesAnswer {
@@ -64,7 +69,24 @@ pub(crate) async fn show(call: ApiRequest) -> Result<NodeAnswer, Error> {
         }
         None => (manager(&cluster.fleet, &status, &name)?, Vec::new()),
     };
+    let node = with_machine(&cluster, node);
     Ok(NodeAnswer { node, tasks, fresh })
+}
+
+fn with_machine(cluster: &ClusterState, node: NodeInfo) -> NodeInfo {
+    let machine = machine_status(cluster, &node.name);
+    NodeInfo { machine, ..node }
+}
+
+fn manager_node(status: &Status, member: &MemberStatus) -> NodeInfo {
+    let mut node = manager_info(member);
+    if !is_reachable(status, member) {
+        node.status = match member.role {
+            Role::Learner => "unreachable_learner".to_owned(),
+            _ => "unreachable".to_owned(),
+        };
+    }
+    node
 }
 
 /// Timeout for the leader's last contact times. The response is sent without them if they do not
@@ -146,18 +168,20 @@ impl LastContacts {
 fn manager(fleet: &Fleet, status: &Status, name: &str) -> Result<NodeInfo, Error> {
     let mut members = status.members.iter();
     let found = members.find(|member| member.member.name == name);
-    found.map(manager_info).ok_or_else(|| {
-        let members = status
-            .members
-            .iter()
-            .map(|member| member.member.name.as_str());
-        let workers = fleet.view.workers.values();
-        not_found(
-            "node",
-            name,
-            members.chain(workers.map(|worker| &*worker.name)),
-        )
-    })
+    found
+        .map(|member| manager_node(status, member))
+        .ok_or_else(|| {
+            let members = status
+                .members
+                .iter()
+                .map(|member| member.member.name.as_str());
+            let workers = fleet.view.workers.values();
+            not_found(
+                "node",
+                name,
+                members.chain(workers.map(|worker| &*worker.name)),
+            )
+        })
 }
 
 /// The worker with this name. If a manager has the name, the error says so.

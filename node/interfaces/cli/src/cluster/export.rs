@@ -74,7 +74,7 @@ fn add_machines(
     let mut names = MachineNames::new();
     for node in nodes
         .iter()
-        .filter(|node| node.worker.is_none() && node.status != "learner")
+        .filter(|node| node.worker.is_none() && !node.status.ends_with("learner"))
     {
         let by_name = machines
             .iter()
@@ -116,7 +116,7 @@ fn add_machines(
             "These workers were down, but are rehearsed as running",
         ),
     ] {
-        let found = nodes.iter().filter(|node| node.status == status);
+        let found = nodes.iter().filter(|node| node.status.ends_with(status));
         blueprint.note_names(what, &Vec::from_iter(found.map(|node| node.name.clone())));
     }
     let shared = machines.iter().filter(|(_, host)| {

@@ -164,7 +164,7 @@ fn listing(members: &[Value]) -> String {
     )
 }
 
-async fn members(
+pub(crate) async fn members(
     verb: Members,
     remote: &Remote,
     context: &Context,

@@ -341,16 +341,16 @@ async fn nodes_are_listed_drained_labelled_and_removed() {
     let listed = fake.run("node ls").await;
     let lines: Vec<&str> = listed.out.lines().collect();
     assert!(
-        lines[0].starts_with("NAME  ROLE     STATUS  LAST SEEN          AVAILABILITY  TASKS"),
+        lines[0].starts_with("NAME  ROLE     STATUS  MANAGER  LAST SEEN          AVAILABILITY"),
         "{}",
         listed.out
     );
     assert!(
-        lines[1].starts_with("n1    manager  leader  -                  -             -"),
+        lines[1].starts_with("n1    manager  ready   leader   -                  -             -"),
         "{}",
         listed.out
     );
-    let silent = "w1    worker   ready   4.2s ago, suspect  active        1      0.5 of 4";
+    let silent = "w1    worker   ready   -        4.2s ago, suspect  active        1      0.5 of 4";
     assert!(lines[2].starts_with(silent), "{}", listed.out);
     let shown = fake.run("node inspect w1").await;
     assert!(shown.out.contains("zone=north"), "{}", shown.out);

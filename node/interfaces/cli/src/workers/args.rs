@@ -2,17 +2,17 @@
 
 use crate::args::nonzero_duration;
 use crate::services::args::Wait;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use std::time::Duration;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Node {
-    /// List managers and workers
+    /// List machines with their roles
     #[command(visible_alias = "list")]
     #[command(after_help = "\
 LAST SEEN is the time since the last heartbeat of a worker; - if no leader responded. A worker is
 suspect when it misses more than two heartbeats, or is silent for unusually long. After 30 s
-without a heartbeat it is marked down.")]
+without a heartbeat it is marked down. An eligible machine is promoted when a manager is removed.")]
     Ls,
     /// Show a node and its tasks
     Inspect {
@@ -39,19 +39,44 @@ without a heartbeat it is marked down.")]
         #[arg(long, value_name = "AVAILABILITY", value_parser = ["active", "drain"])]
         availability: String,
     },
-    /// Remove a worker that is down or has no tasks; it cannot rejoin without a new token
+    /// Make a machine a manager
+    Promote {
+        /// The machine
+        name: String,
+        #[command(flatten)]
+        progress: Progress,
+    },
+    /// Remove the manager of a machine; its tasks and volumes stay
     #[command(after_help = "\
-A worker that is removed while it runs stops its tasks and cannot rejoin with an old token. To use
-the machine again, create a new token (seaworthy cluster token) and start the worker with it, or
-start it with an empty data directory.")]
+If fewer than three managers would remain, an eligible machine is promoted first. The demoted one is
+no longer eligible. A manager that was set up by hand only becomes a learner.")]
+    Demote {
+        /// The machine
+        name: String,
+        /// If its manager is down, give up the partitions that have no quorum without it
+        #[arg(long)]
+        lose_records: bool,
+        #[command(flatten)]
+        progress: Progress,
+    },
+    /// Remove a machine: its worker, its manager and their credentials
+    #[command(after_help = "\
+Tasks and partition replicas move away first, and an eligible machine replaces its manager. The
+files of volumes stay on its disk. To join again, it needs a new invitation. A worker that was set
+up by hand must be down or drained.")]
     #[command(visible_aliases = ["remove", "delete"])]
     Rm {
-        /// The worker
+        /// The machine
         name: String,
         /// Replace its tasks immediately. Use it only if the machine is dead: otherwise tasks run
         /// twice, also those with volumes
         #[arg(long)]
         force: bool,
+        /// If its manager is down, give up the partitions that have no quorum without it
+        #[arg(long)]
+        lose_records: bool,
+        #[command(flatten)]
+        progress: Progress,
     },
     /// Set labels (KEY=VALUE) or remove them (KEY-)
     #[command(after_help = "Example:\n  seaworthy node label w1 zone=north ssd=yes old-")]
@@ -62,6 +87,16 @@ start it with an empty data directory.")]
         #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
         labels: Vec<String>,
     },
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Progress {
+    /// Do not wait until the change is complete
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Longest time to wait; the change continues afterwards
+    #[arg(long, value_name = "TIME", value_parser = nonzero_duration, default_value = "10m")]
+    pub wait_timeout: Duration,
 }
 
 #[derive(Clone, Debug, Subcommand)]

@@ -1,7 +1,7 @@
-//! `node`: lists managers and workers; drains, labels and removes workers.
+//! `node`: lists, drains and labels machines. `machines` changes their roles.
 
 pub mod args;
-
+mod machines;
 pub mod volume;
 
 use crate::services::args::Wait;
@@ -10,19 +10,24 @@ use crate::table::or_dash;
 use crate::workers::args::Node;
 use crate::{CommandOutput, Context, Error, table};
 use api_types::Call;
-use api_types::nodes::{LabelsRequest, NodeInfo, WorkerInfo};
-use api_types::operations::{
-    ActivateNode, DrainNode, LabelNode, ListNodes, ListVolumes, RemoveNode, ShowNode,
-};
-use api_types::params::{FORCE, NODE};
+use api_types::nodes::{LabelsRequest, WorkerInfo};
+use api_types::operations::{ActivateNode, DrainNode, LabelNode, ListNodes, ListVolumes, ShowNode};
+use api_types::params::NODE;
 use api_types::volumes::VolumeInfo;
 use client::remote::Remote;
+use machines::{Request, Roles};
 use operator::restart::wait_until_empty;
 use service::spec::Amounts;
 use service::status::Availability;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<CommandOutput, Error> {
+    let request = |name, progress| Request {
+        name,
+        progress,
+        remote,
+        context,
+    };
     let answer = match verb {
         Node::Ls => list(remote).await?,
         Node::Inspect { name } => inspect(&name, remote, context).await?,
@@ -32,17 +37,18 @@ pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<Comma
             drain(&name, Wait::default(), remote, context).await?
         }
         Node::Update { name, .. } => activate(&name, remote).await?,
-        Node::Rm { name, force } => {
-            let call = Call::<RemoveNode>::new().with(&NODE, name.clone());
-            let json = remote.send(call.with(&FORCE, force)).await?;
-            let mut text = format!(
-                "node {name} removed; to let the machine rejoin, create a new token: seaworthy cluster token\n"
-            );
-            if force {
-                text += "warning: its tasks may still run until it reaches a manager\n";
-            }
-            CommandOutput::new(json, text)
-        }
+        Node::Promote { name, progress } => Box::pin(request(name, progress).promote()).await?,
+        Node::Demote {
+            name,
+            lose_records,
+            progress,
+        } => Box::pin(request(name, progress).demote(lose_records)).await?,
+        Node::Rm {
+            name,
+            force,
+            lose_records,
+            progress,
+        } => Box::pin(request(name, progress).remove(force, lose_records)).await?,
         Node::Label { name, labels } => {
             let labels = label_changes(&labels)?;
             let call = Call::<LabelNode>::new().with(&NODE, name.clone());
@@ -56,18 +62,29 @@ pub async fn run(verb: Node, remote: &Remote, context: &Context) -> Result<Comma
 
 async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
     let (answer, json) = remote.list(Call::<ListNodes>::new()).await?;
-    let rows = answer.nodes.iter().map(|node| {
-        let worker = node.worker.as_ref();
+    let mut seen = BTreeSet::new();
+    let machines = answer
+        .nodes
+        .iter()
+        .filter(|node| seen.insert(node.name.clone()));
+    let rows = machines.map(|node| {
+        let roles = Roles::of(&answer.nodes, &node.name);
+        let worker = roles.worker.and_then(|node| node.worker.as_ref());
+        let release = node
+            .release
+            .as_ref()
+            .or_else(|| roles.worker?.release.as_ref());
         vec![
             node.name.clone(),
-            role(node).to_owned(),
-            node.status.clone(),
+            roles.names().to_owned(),
+            roles.status().to_owned(),
+            roles.manager_status().to_owned(),
             or_dash(worker.and_then(last_seen)),
             or_dash(worker.map(|worker| availability(worker.availability))),
             or_dash(worker.map(|worker| worker.tasks)),
             or_dash(worker.map(|worker| cpus(worker.reserved, worker.capacity))),
             or_dash(worker.map(|worker| memory(worker.reserved, worker.capacity))),
-            table::release(node.release.as_ref()),
+            table::release(release),
             node.address.clone(),
         ]
     });
@@ -75,6 +92,7 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         "name",
         "role",
         "status",
+        "manager",
         "last seen",
         "availability",
         "tasks",
@@ -83,7 +101,10 @@ async fn list(remote: &Remote) -> Result<CommandOutput, Error> {
         "version",
         "address",
     ];
-    let text = table::table(&heading, rows);
+    let mut text = table::table(&heading, rows);
+    for line in machines::changes(&answer.nodes) {
+        text += &format!("{line}\n");
+    }
     Ok(CommandOutput::new(json, text))
 }
 
@@ -92,13 +113,6 @@ fn last_seen(worker: &WorkerInfo) -> Option<String> {
     let ms = worker.last_seen_ms_ago?;
     let mark = if worker.suspected { ", suspect" } else { "" };
     Some(format!("{}.{}s ago{mark}", ms / 1_000, ms % 1_000 / 100))
-}
-
-fn role(node: &NodeInfo) -> &'static str {
-    match node.worker {
-        Some(_) => "worker",
-        None => "manager",
-    }
 }
 
 fn availability(availability: Availability) -> &'static str {
@@ -126,12 +140,14 @@ async fn inspect(name: &str, remote: &Remote, context: &Context) -> Result<Comma
     let (answer, json) = remote
         .call(Call::<ShowNode>::new().with(&NODE, name))
         .await?;
-    let node = &answer.node;
+    let (all, _) = remote.list(Call::<ListNodes>::new()).await?;
+    let (node, roles) = (&answer.node, Roles::of(&all.nodes, name));
     let mut rows = vec![
         ("name", node.name.clone()),
-        ("role", role(node).to_owned()),
+        ("role", roles.names().to_owned()),
         ("id", node.id.to_string()),
-        ("status", node.status.clone()),
+        ("status", roles.status().to_owned()),
+        ("manager", roles.manager_status().to_owned()),
         ("version", table::release(node.release.as_ref())),
         ("address", node.address.clone()),
     ];
