@@ -32,8 +32,9 @@ const TASK: TaskId = TaskId(u64::MAX);
 const INTERVAL: Duration = Duration::from_secs(600);
 const INTERVAL_WHILE_BLOCKED: Duration = Duration::from_secs(30);
 
-/// Runs in the namespace. Returns what is blocked and the remedy, or an empty string.
-pub fn run_probe(gateway: Ipv4Addr) -> String {
+/// Runs in the namespace. Returns what is blocked and the remedy, or an empty string. Without a
+/// default route, forwarding cannot be tested.
+pub fn run_probe(gateway: Ipv4Addr, has_route: bool) -> String {
     let connect = |address: Ipv4Addr, port: u16| {
         TcpStream::connect_timeout(&SocketAddr::from((address, port)), CONNECT_TIMEOUT)
     };
@@ -44,9 +45,11 @@ pub fn run_probe(gateway: Ipv4Addr) -> String {
              blocks traffic between this machine and the interface {bridge}"
         );
     }
-    // A machine without a default route reports an unreachable network, and blocks nothing.
+    if !has_route {
+        return String::new();
+    }
     match connect(OUTSIDE, 443).map_err(|error| Errno::from_io_error(&error)) {
-        Ok(_) | Err(Some(Errno::NOPROTOOPT | Errno::NETUNREACH)) => String::new(),
+        Ok(_) | Err(Some(Errno::NOPROTOOPT)) => String::new(),
         Err(_) => format!(
             "containers cannot reach other machines: remove the firewall rule that blocks \
              forwarding from the interface {bridge}, or, if it is intended, exempt {OUTSIDE}"
@@ -61,9 +64,11 @@ pub(crate) async fn run(
     mtu: u32,
     firewalls: &Firewalls,
 ) -> Result<Option<String>, String> {
+    let route = host.run(&format!("ip route get {OUTSIDE}"), "").await;
+    let has_route = route.is_ok();
     // This path stays valid when an upgrade replaces the file.
     let command = format!(
-        "ip netns exec {} /proc/{}/exe {RUN_PROBE} {}",
+        "ip netns exec {} /proc/{}/exe {RUN_PROBE} {} {has_route}",
         host.namespace(TASK),
         std::process::id(),
         subnet.gateway()

@@ -102,8 +102,9 @@ fn run(args: Vec<String>) -> io::Result<u8> {
         [_, word, dir] if word == data_mount::CHECK_MOUNT => {
             return data_mount::check_for_unit(Path::new(dir)).map(|()| 0);
         }
-        [_, word, gateway] if word == bridge::RUN_PROBE => {
-            let blocked = bridge::run_probe(gateway.parse().map_err(io::Error::other)?);
+        [_, word, gateway, has_route] if word == bridge::RUN_PROBE => {
+            let gateway = gateway.parse().map_err(io::Error::other)?;
+            let blocked = bridge::run_probe(gateway, has_route == "true");
             return io::Write::write_all(&mut io::stdout(), blocked.as_bytes()).map(|()| 0);
         }
         _ => {}
