@@ -12,7 +12,10 @@ use std::sync::Arc;
 /// An error of a registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The image does not exist or access is denied: a retry does not help.
+    /// The registry has responded that the image does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// Access is denied, or the request is invalid: a retry does not help.
     #[error("{0}")]
     Refused(String),
     /// The registry did not respond, or responded with an error: a retry may help.

@@ -215,7 +215,7 @@ fn refusal(what: &str, error: &OciDistributionError) -> Error {
                 "the image {what} does not exist, or needs credentials{private}"
             ))
         }
-        _ if is_missing(error) => Error::Refused(format!(
+        _ if is_missing(error) => Error::NotFound(format!(
             "the image {what} does not exist: check its name and tag"
         )),
         Oci::UrlParseError(_) => Error::Refused(why),

@@ -14,6 +14,32 @@ pub enum Availability {
     Drain,
 }
 
+/// Begins the message of a task that keeps running because its replacement is not ready.
+pub const REPLACEMENT_MESSAGE: &str = "its replacement ";
+
+/// Whether a worker could start a version of a service without delay.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Readiness {
+    /// The worker has not reported a result yet.
+    #[default]
+    Pending,
+    Ready,
+    /// The worker retries.
+    Failed(String),
+    /// A retry on this worker is unlikely to help.
+    Rejected(String),
+}
+
+impl Readiness {
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            Readiness::Failed(error) | Readiness::Rejected(error) => Some(error),
+            Readiness::Pending | Readiness::Ready => None,
+        }
+    }
+}
+
 /// Phase of a rollout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -49,8 +49,17 @@ pub trait Executor: Send + Sync {
         &self,
         _image: String,
         _credentials: Option<(String, Plaintext)>,
-    ) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async { Err("this worker has no container runtime".to_owned()) })
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        Box::pin(async { Err(permanent_error("this worker has no container runtime")) })
+    }
+
+    /// Checks the volumes and paths that a future task will mount. Another task may still be
+    /// using them, so this must not write to their files.
+    fn check_mounts(
+        &self,
+        _assignment: Arc<Assignment>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Replaces the set of images to keep. No image is collected before the first call.

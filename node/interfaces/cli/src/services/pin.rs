@@ -10,12 +10,12 @@ use clap::{Args, ValueEnum};
 use client::remote::Remote;
 use compose::project::Upload;
 use futures::{StreamExt, stream};
-use rt::Images;
+use rt::{Images, images};
 use serde_json::{Value, json};
 use service::Spec;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use worker::container::{is_tag, pin};
+use worker::container::{is_in_registry, is_tag, pin};
 
 pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests to registries at the same time.
@@ -45,6 +45,22 @@ pub enum Resolve {
 
 /// A tag, and the credentials that a Compose file has for it.
 type Question<'a> = (String, Option<&'a [u8]>);
+
+/// Why a registry has not returned a digest.
+enum Unresolved {
+    NotFound,
+    /// The image may exist all the same.
+    Other(String),
+}
+
+impl std::fmt::Display for Unresolved {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Unresolved::NotFound => "the image does not exist",
+            Unresolved::Other(why) => why.as_str(),
+        })
+    }
+}
 
 impl PinFlags {
     /// Adds digests to the tags of `specs`, and in stacks the volumes of the images.
@@ -76,10 +92,11 @@ impl PinFlags {
         // Services with the same tag get the same digest, also if the tag moves just now.
         let mut open: BTreeMap<Question, Vec<&mut Spec>> = BTreeMap::new();
         for spec in specs.iter_mut() {
-            let Some(tag) = spec.image.clone().filter(|image| is_tag(image)) else {
+            let Some(tag) = spec.image.clone().filter(|image| is_in_registry(image)) else {
                 continue;
             };
-            if when != Resolve::Changed || !keep_digest(spec, &tag, remote).await? {
+            let may_skip = when == Resolve::Changed || !is_tag(&tag);
+            if !may_skip || !keep_digest(spec, &tag, remote).await? {
                 let secret = spec.container.registry_secret.as_ref();
                 let upload = secret.and_then(|name| uploads.get(name));
                 let question = (tag, upload.map(|upload| &*upload.value));
@@ -91,9 +108,22 @@ impl PinFlags {
             asks.push(ask(tag, *credentials, registries, context));
         }
         let answers: Vec<_> = stream::iter(asks).buffered(REQUESTS_MAX).collect().await;
-        for (((tag, _), specs), answer) in open.into_iter().zip(answers) {
+        for (((tag, credentials), specs), answer) in open.into_iter().zip(answers) {
             for spec in specs {
+                // Some registries hide private images from a caller without credentials.
+                let may_be_hidden =
+                    spec.container.registry_secret.is_some() && credentials.is_none();
+                if matches!(answer, Err(Unresolved::NotFound))
+                    && !may_be_hidden
+                    && !keep_digest(spec, &tag, remote).await?
+                {
+                    let message = format!("{}: the image {tag} does not exist", spec.name);
+                    let hint = "nothing was changed; check its name and tag, or use \
+                                `--resolve-image never` if only the workers can see it";
+                    return Err(Error::local(message, hint));
+                }
                 match &answer {
+                    _ if !is_tag(&tag) => {}
                     Ok(pinned) => spec.image = Some(pinned.clone()),
                     Err(why) if when == Resolve::Required => {
                         let message = format!("cannot resolve {tag} to a digest: {why}");
@@ -133,7 +163,11 @@ async fn keep_digest(spec: &mut Spec, tag: &str, remote: &Remote) -> Result<bool
         Err(error) if Exit::of(&error) == Exit::NotFound => return Ok(false),
         service => service?.spec.image,
     };
-    let is_pinned = |image: &String| image.split_once('@').is_some_and(|(own, _)| own == tag);
+    let is_pinned = |image: &String| {
+        image
+            .split_once('@')
+            .is_some_and(|(own, _)| own == tag || image == tag)
+    };
     let Some(pinned) = current.filter(is_pinned) else {
         return Ok(false);
     };
@@ -147,23 +181,25 @@ async fn ask(
     credentials: Option<&[u8]>,
     registries: &Images,
     context: &Context,
-) -> Result<String, String> {
-    let registries = logged_in(registries, credentials, context)?;
+) -> Result<String, Unresolved> {
+    let registries = logged_in(registries, credentials, context).map_err(Unresolved::Other)?;
     let clock = &context.env.clock;
-    match clock
+    let resolved = match clock
         .timeout(REGISTRY_TIMEOUT, registries.manifest(tag))
         .await
     {
         Ok(Ok(document)) => {
             pin(tag, &document).ok_or_else(|| "the registry's response is no manifest".to_owned())
         }
+        Ok(Err(images::Error::NotFound(_))) => return Err(Unresolved::NotFound),
         // What follows the semicolon is advice for workers.
         Ok(Err(error)) => Err(error.to_string().split("; ").take(1).collect()),
         Err(_) => Err(format!(
             "the registry did not respond for {} s",
             REGISTRY_TIMEOUT.as_secs()
         )),
-    }
+    };
+    resolved.map_err(Unresolved::Other)
 }
 
 /// `registries` with the credentials of a Compose file, or else with those of the user.

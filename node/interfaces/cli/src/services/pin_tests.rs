@@ -25,9 +25,12 @@ struct Registry {
 }
 
 impl ImagesDriver for Registry {
-    fn manifest(&self, _: &str) -> BoxFuture<'static, Result<Bytes, images::Error>> {
+    fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, images::Error>> {
         self.asked.lock().unwrap().push(self.credentials.clone());
         let document = self.document.lock().unwrap().map(Bytes::from);
+        if document.is_some() && image.contains("typo") {
+            return Box::pin(async { Err(images::Error::NotFound(String::new())) });
+        }
         Box::pin(async { document.ok_or(images::Error::Unreachable("it is down".to_owned())) })
     }
 
@@ -149,6 +152,23 @@ async fn a_registry_without_an_answer_starts_no_rollout() {
 }
 
 #[tokio::test]
+async fn a_missing_image_is_refused_but_an_unreachable_registry_is_not() {
+    let world = World::new().await;
+    let (_, pinned) = world.run(Some(INDEX), "create web.toml").await;
+    for missing in ["web:typo", &format!("typo@sha256:{}", "0".repeat(64))] {
+        let line = format!("update web --image {missing}");
+        let (run, image) = world.run(Some(INDEX), &line).await;
+        assert!(
+            run.code == 1 && run.err.contains("does not exist"),
+            "{run:?}"
+        );
+        assert_eq!(image, pinned);
+    }
+    let (_, image) = world.run(None, "update web --image web:typo").await;
+    assert_eq!(image, "web:typo");
+}
+
+#[tokio::test]
 async fn only_tags_of_registries_are_resolved() {
     let world = World::new().await;
     let digest = format!("web@sha256:{}", "0".repeat(64));
@@ -163,7 +183,7 @@ async fn only_tags_of_registries_are_resolved() {
             .await;
         assert_eq!(Some(&*image), flags.split(' ').next());
     }
-    assert!(world.take_requests().is_empty());
+    assert_eq!(world.take_requests().len(), 1, "whether the digest exists");
     assert_eq!(crate::services::pin::short(&digest), "web@000000000000");
 }
 

@@ -529,9 +529,21 @@ impl Executor for ContainerExecutor {
         &self,
         image: String,
         credentials: Option<(String, secrets::Plaintext)>,
-    ) -> BoxFuture<'static, Result<(), String>> {
-        let pulled = pull::pull(self.store.clone(), image, credentials);
-        Box::pin(async move { pulled.await.map_err(|error| error.message) })
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        Box::pin(pull::pull(self.store.clone(), image, credentials))
+    }
+
+    fn check_mounts(
+        &self,
+        assignment: Arc<Assignment>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        let this = self.clone();
+        Box::pin(async move {
+            this.process.make_volumes(&assignment).await?;
+            let dir = this.dir.clone();
+            let check = move || mounts::prepare_binds(&dir, &assignment);
+            on_io_thread(&this.io_thread, check).await
+        })
     }
 
     fn lease(&self, until: Instant) {

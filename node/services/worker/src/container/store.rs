@@ -377,7 +377,9 @@ impl Store {
     ) -> Result<T, ExecutorError> {
         match self.clock.timeout(SILENCE, asked).await {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(images::Error::Refused(why))) => Err(permanent_error(why)),
+            Ok(Err(images::Error::Refused(why) | images::Error::NotFound(why))) => {
+                Err(permanent_error(why))
+            }
             Ok(Err(images::Error::Unreachable(why))) => Err(temporary_error(why)),
             Err(_) => Err(silent(reference, SILENCE)),
         }

@@ -105,8 +105,9 @@ pub(crate) async fn run(
         });
         let result = match opened.transpose() {
             Ok(credentials) => executor.pull(image.clone(), credentials).await,
-            Err(error) => Err(error.message),
+            Err(error) => Err(error),
         };
+        let result = result.map_err(|error| error.message);
         if let Err(why) = &result {
             tracing::warn!(image, why, "cannot pull the image of a prepared service");
         }

@@ -421,6 +421,14 @@ pub(crate) fn remove_dir(dir: &Path) {
 }
 
 impl Executor for ProcessExecutor {
+    fn check_mounts(
+        &self,
+        assignment: Arc<Assignment>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        let this = self.clone();
+        Box::pin(async move { this.make_volumes(&assignment).await })
+    }
+
     fn prepare(
         &self,
         assignment: Arc<Assignment>,
