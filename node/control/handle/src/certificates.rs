@@ -127,18 +127,25 @@ impl Issuer {
     /// only managers of their own cluster, and a restored cluster must ask them for their tasks
     /// before it adopts them. The certificate stays in memory.
     pub async fn tls_for_cluster(&self, cluster: ClusterId) -> Result<Tls, Error> {
+        let credentials = self.own_credentials(cluster).await?;
+        let state = self.cluster();
+        let is_revoked = move |peer: &Peer| state.access.is_revoked(peer);
+        let tls = Tls::new(self.clock.clone(), Arc::new(is_revoked));
+        tls.install(&credentials)
+            .map_err(|error| Error::new(Code::Internal, error.to_string()))?;
+        Ok(tls)
+    }
+
+    /// A new certificate for this manager as a member of `cluster`, with a whole lifetime.
+    pub async fn own_credentials(&self, cluster: ClusterId) -> Result<Credentials, Error> {
         let (authority, record) = self.open_authority().await?;
         let subject = Subject::Manager(self.status.borrow().id);
         let identity = Identity { cluster, subject };
         let (trust, now_ms) = (record.trust(cluster), self.clock.wall_ms());
-        let state = self.cluster();
-        let is_revoked = move |peer: &Peer| state.access.is_revoked(peer);
-        let tls = Tls::new(self.clock.clone(), Arc::new(is_revoked));
         self.vault
             .issue_certificate(&authority, trust, &identity, &[], now_ms)
-            .and_then(|issued| tls.install(&issued.credentials))
-            .map_err(|error| Error::new(Code::Internal, error.to_string()))?;
-        Ok(tls)
+            .map(|issued| issued.credentials)
+            .map_err(|error| Error::new(Code::Internal, error.to_string()))
     }
 
     async fn open_authority(&self) -> Result<(Authority, AuthorityRecord), Error> {

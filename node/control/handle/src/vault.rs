@@ -82,7 +82,7 @@ impl Vault {
 
     /// This manager's credentials of an earlier run; none if there are none, or if the file is
     /// unusable: then it gets others.
-    pub async fn load_credentials(&self) -> Option<Credentials> {
+    pub(crate) async fn load_credentials(&self) -> Option<Credentials> {
         let dir = self.0.dir.clone();
         let loading = self.0.io_thread.run(move || credentials_file::load(&dir));
         match loading.await.ok()? {

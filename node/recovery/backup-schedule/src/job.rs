@@ -5,6 +5,7 @@ use crate::{Setup, StorageOpener};
 use access::AuthMode;
 use base::config::TokenText;
 use client::remote::Remote;
+use handle::certificates::Issuer;
 use handle::{Handle, manager_addresses};
 use identity::admin_key;
 use rt::TaskGroup;
@@ -86,8 +87,11 @@ impl Job {
         let mut options = client::Options::default();
         if self.handle.auth_mode() != AuthMode::Off {
             let vault = self.handle.vault().map_err(|error| error.message)?;
-            let own = vault.load_credentials().await;
-            let own = own.ok_or("this manager has no certificate yet")?;
+            let issuer = Issuer::new(&self.handle, vault.clone());
+            let own = issuer
+                .own_credentials(self.handle.status().cluster_id)
+                .await;
+            let own = own.map_err(|error| error.message)?;
             let key = admin_key::create(&own, self.handle.clock().wall_ms() + KEY_LIFETIME_MS);
             options.api_key = Some(TokenText(key.to_string()));
             options.authority = Some(own.trust().root.fingerprint());
