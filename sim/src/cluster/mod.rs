@@ -81,6 +81,7 @@ pub struct Cluster {
     /// Its standby, and the cluster that was restored from its backups.
     pub(crate) copies: Arc<Mutex<Vec<Cluster>>>,
     pub(crate) resources: Resources,
+    pub(crate) bucket: crate::recovery::schedule::Bucket,
 }
 
 impl Cluster {
@@ -113,6 +114,7 @@ impl Cluster {
             access: Access::default(),
             copies: Arc::default(),
             resources: Resources::default(),
+            bucket: Default::default(),
         };
         cluster.recorder.follow_services(&cluster);
         if plan.machines {
@@ -170,12 +172,14 @@ impl Cluster {
         let (to_handle, to_exited) = (Arc::clone(&handle), Arc::clone(&exited));
         let newest = Arc::new(Mutex::new(Some(config.clone())));
         let (to_config, acme) = (Arc::clone(&newest), crate::traffic::authority::of(self));
+        let bucket = self.bucket.clone();
         let resources = self.resources.clone();
         let init = move || {
             let resources = resources.clone();
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());
             let (injector, observer) = (injector.clone(), observer.clone());
             let acme = acme.clone();
+            let bucket = bucket.clone();
             let (config, mut knobs, plan) = (
                 get_shared(&to_config).unwrap_or_else(|| config.clone()),
                 knobs.clone(),
@@ -201,6 +205,7 @@ impl Cluster {
                 let tell = |running: &server::Running| {
                     resources.set_budget(&place, &running.budget);
                     acme.inspect(|acme| running.order_certificates(Arc::clone(acme)));
+                    bucket.attach(running);
                     if let Some(observer) = observer {
                         let states = running.handle.subscribe_cluster();
                         drop(madsim::task::spawn(observer.follow(place.clone(), states)));

@@ -3,6 +3,7 @@
 
 use super::claims::current_state;
 use super::restore::Restore;
+use super::schedule::Schedule;
 use super::storage::{MemoryStorage, entries};
 use super::{Copy, run, run_until};
 use crate::cluster::Cluster;
@@ -48,6 +49,9 @@ const OPTIONAL: [(Step, u32); 2] = [(Step::Create, 2), (Step::ArchiveOnce, 5)];
 pub(crate) struct Backups {
     operator: Rc<Operator>,
     working: JoinHandle<()>,
+    schedule: Option<Schedule>,
+    /// Waits for scheduled backups after the faults, while the other workloads settle.
+    finishing: Option<JoinHandle<Result<(), Failure>>>,
 }
 
 pub(super) struct Operator {
@@ -60,7 +64,7 @@ pub(super) struct Operator {
     pub(super) complete_until: Cell<Option<Duration>>,
     /// Whether the archiver has warned of a backup without topics.
     pub(super) may_lack_topics: Cell<bool>,
-    /// Whether it has stopped at a backup that is hard to restore.
+    /// Whether the newest backup is the one to restore: a hard one, or a scheduled one.
     pub(super) is_cut_short: Cell<bool>,
 }
 
@@ -78,14 +82,29 @@ impl Backups {
             may_lack_topics: Cell::default(),
             is_cut_short: Cell::default(),
         });
-        let working = spawn_local(Rc::clone(&operator).work(Arc::clone(done)));
-        Ok(Backups { operator, working })
+        let schedule = Schedule::draw(&operator).await?;
+        let working = match schedule.clone() {
+            Some(schedule) => spawn_local(schedule.disturb(Arc::clone(done))),
+            None => spawn_local(Rc::clone(&operator).work(Arc::clone(done))),
+        };
+        Ok(Backups {
+            operator,
+            working,
+            schedule,
+            finishing: None,
+        })
     }
 }
 
 impl Workload for Backups {
     fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async { drop((&mut self.working).await) })
+        Box::pin(async {
+            drop((&mut self.working).await);
+            self.finishing = self
+                .schedule
+                .take()
+                .map(|schedule| spawn_local(schedule.finish()));
+        })
     }
 
     fn settle(&mut self) -> Attempt<'_> {
@@ -93,11 +112,17 @@ impl Workload for Backups {
     }
 
     fn copy(&mut self) -> Option<LocalBoxFuture<'_, Result<Copy, Failure>>> {
-        Some(Box::pin(Restore::new(&self.operator).run()))
+        Some(Box::pin(async {
+            if let Some(finishing) = self.finishing.take() {
+                finishing.await.expect("nothing aborts it")?;
+            }
+            Restore::new(&self.operator).run().await
+        }))
     }
 
     fn judge(self: Box<Self>, ending: &Ending<'_>, _: &mut Report) {
-        if let Err(failure) = self.operator.storage.check_log() {
+        let storage = &self.operator.storage;
+        if let Err(failure) = storage.check_log().and(storage.check_one_cluster()) {
             ending.cluster.recorder.fail(failure);
         }
     }
@@ -229,7 +254,7 @@ impl Operator {
     }
 
     /// Returns the name of the new backup.
-    async fn create(&self, flags: &str, rng: &mut ChaCha8Rng) -> Option<String> {
+    pub(super) async fn create(&self, flags: &str, rng: &mut ChaCha8Rng) -> Option<String> {
         let variant = match rng.random_range(0..8) {
             0 => " --full".to_owned(),
             1 => format!(" --node {}", self.source.manager_names().choose(rng)?),

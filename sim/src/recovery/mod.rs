@@ -7,6 +7,7 @@
 mod backups;
 mod claims;
 mod restore;
+pub(crate) mod schedule;
 mod standby;
 pub(crate) mod storage;
 
@@ -69,6 +70,7 @@ async fn start_cluster(source: &Cluster, name: &str) -> Result<Cluster, Failure>
     };
     let recorder = source.recorder.for_other_cluster();
     let cluster = Cluster::start(&plan, name, source.world.clone(), recorder);
+    cluster.bucket.set(source.bucket.get());
     locked(&source.copies).push(cluster.clone());
     setup::form(&cluster).await?;
     Ok(cluster)

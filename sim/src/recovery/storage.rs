@@ -120,6 +120,19 @@ impl MemoryStorage {
         Ok(())
     }
 
+    /// A restored cluster or a standby must not continue the schedule of its source.
+    pub(super) fn check_one_cluster(&self) -> Result<(), Failure> {
+        let backups = self.backups();
+        let clusters = BTreeSet::from_iter(backups.iter().map(|name| name.split('-').next()));
+        if clusters.len() > 1 {
+            return Err(failure!(
+                UnsafeSteps,
+                "a copy uses its source's storage: {backups:?}"
+            ));
+        }
+        Ok(())
+    }
+
     /// Neither the newest `keep` backups nor the archive after them may have been deleted.
     pub(super) fn check_kept(&self, keep: usize) -> Result<(), Failure> {
         let (backups, objects) = (self.backups(), self.objects());

@@ -1,0 +1,138 @@
+//! Backups that the cluster creates by itself, beside manual ones and a failing storage. After the
+//! faults, the storage must get new backups without any command, and lose the old ones.
+
+use super::backups::Operator;
+use super::storage::{MemoryStorage, entries};
+use super::{run, run_until};
+use crate::cluster::locked;
+use crate::cluster::shell::STORAGE;
+use crate::run::ending::eventually;
+use madsim::time::sleep;
+use rand::Rng;
+use scenarios::{Failure, failure};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const KEY_VARIABLE: &str = "AWS_SECRET_ACCESS_KEY";
+const KEY: &str = "key-of-the-bucket";
+
+/// The storage as managers reach it: only with its credentials. A clone is the same.
+#[derive(Clone, Default)]
+pub(crate) struct Bucket(Arc<Mutex<Option<MemoryStorage>>>);
+
+impl Bucket {
+    pub(crate) fn attach(&self, manager: &server::Running) {
+        let bucket = self.clone();
+        manager.run_backups(Arc::new(move |_, variables| {
+            let has_key = variables.get(KEY_VARIABLE).is_some_and(|key| key == KEY);
+            match bucket.get() {
+                Some(storage) if has_key => Ok(storage.open()),
+                _ => Err("403 Forbidden".to_owned()),
+            }
+        }));
+    }
+
+    pub(super) fn get(&self) -> Option<MemoryStorage> {
+        locked(&self.0).clone()
+    }
+
+    pub(super) fn set(&self, storage: Option<MemoryStorage>) {
+        *locked(&self.0) = storage;
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Schedule {
+    operator: Rc<Operator>,
+    keep: usize,
+    interval_ms: u64,
+}
+
+impl Schedule {
+    /// Sets a schedule in some runs.
+    pub(super) async fn draw(operator: &Rc<Operator>) -> Result<Option<Self>, Failure> {
+        let source = &operator.source;
+        let mut rng = source.world.stream("backups.schedule");
+        // Backups are expensive on whole machines, whose runs are also longer.
+        let (share, interval_ms) = if source.plan.machines {
+            (0.4, 3_000)
+        } else {
+            (0.2, 1_000)
+        };
+        if !rng.random_bool(share) {
+            return Ok(None);
+        }
+        let keep: usize = rng.random_range(1..=3);
+        source.bucket.set(Some(operator.storage.clone()));
+        let shell = operator.shell().with_variable(KEY_VARIABLE, KEY);
+        let line = format!("backup schedule set {STORAGE} --every {interval_ms}ms --keep {keep}");
+        eventually(async || run(source, &shell, &line).await).await?;
+        Ok(Some(Schedule {
+            operator: Rc::clone(operator),
+            keep,
+            interval_ms,
+        }))
+    }
+
+    pub(super) async fn disturb(self, done: Arc<AtomicBool>) {
+        let (operator, storage) = (&self.operator, &self.operator.storage);
+        let mut rng = operator.source.world.stream("backups");
+        while !done.load(Ordering::Relaxed) {
+            let pause = sleep(Duration::from_millis(rng.random_range(0..self.interval_ms)));
+            match rng.random_range(0..4) {
+                0 => {
+                    operator
+                        .create(&format!(" --keep {}", self.keep), &mut rng)
+                        .await;
+                    pause.await;
+                }
+                1 => {
+                    let line = "backup schedule run";
+                    run_until(&operator.source, &operator.shell(), line, pause)
+                        .await
+                        .ok();
+                }
+                2 => {
+                    storage.fail(rng.random_range(0.0..0.15));
+                    pause.await;
+                    storage.fail(0.0);
+                }
+                _ => pause.await,
+            }
+        }
+        storage.set_latency(3);
+    }
+
+    /// Waits until all kept backups are newer than the faults. The ending restores the last one.
+    pub(super) async fn finish(self) -> Result<(), Failure> {
+        let (operator, keep) = (&self.operator, self.keep);
+        let (source, storage) = (&operator.source, &operator.storage);
+        let state = eventually(async || super::claims::current_state(source).await).await?;
+        let statuses = source.statuses().into_iter();
+        let applied = statuses
+            .map(|(_, status)| status.applied_index.0)
+            .fold(state.index, u64::max);
+        operator.complete_until.set(Some(source.recorder.now()));
+        operator.is_cut_short.set(true);
+        eventually(async || {
+            let backups = storage.backups();
+            if backups.len() == keep && entries(&backups[0]).0 > applied {
+                return Ok(());
+            }
+            Err(failure!(
+                RestoreComplete,
+                "the schedule keeps {backups:?}, not {keep} backups after entry {applied}"
+            ))
+        })
+        .await?;
+        source
+            .recorder
+            .sometimes("scheduled backups continued after the faults");
+        eventually(async || run(source, &operator.shell(), "backup schedule rm").await).await?;
+        // The leader cancels its run within a second.
+        sleep(Duration::from_millis(1_500)).await;
+        storage.check_kept(keep)
+    }
+}
