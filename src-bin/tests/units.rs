@@ -52,8 +52,6 @@ fn systemd_accepts_the_units() {
         "seaworthy-manager.service",
         "seaworthy-archive.service",
         "seaworthy-witness.service",
-        "seaworthy-backup.service",
-        "seaworthy-backup.timer",
         "seaworthy-drill.service",
         "seaworthy-drill.timer",
     ] {
