@@ -88,6 +88,24 @@ groups:
           summary: "{{ $value }} partitions of topics lack a replica"
           description: "Records are safe, but another failure can make them unavailable."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthytopicunderreplicated
+      - alert: SeaworthyBackupFailed
+        expr: >-
+          min by (cluster) (seaworthy_health_conditions{kind="backup_failed"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup has failed"
+          description: "`seaworthy backup schedule show` has the error and the last good backup."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybackupfailed
+      - alert: SeaworthyBackupOverdue
+        expr: >-
+          min by (cluster) (seaworthy_health_conditions{kind="backup_overdue"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "No scheduled backup has succeeded for two intervals"
+          description: "`seaworthy backup schedule show` has the error and the last good backup."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthybackupoverdue
       - alert: SeaworthyArchiveLags
         expr: >-
           min by (cluster) (seaworthy_health_conditions{kind="archive_lags"}) > 0

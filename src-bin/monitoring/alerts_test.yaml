@@ -581,6 +581,26 @@ tests:
           - { labels: '{cluster="over"}', value: 1 }
   - interval: 1m
     input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="backup_failed",severity="warning"}', values: '0+0x5 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="at",kind="backup_failed",severity="warning"}', values: '0+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="backup_failed",severity="warning"}', values: '0+0x6 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyBackupFailed",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="backup_overdue",severity="warning"}', values: '0+0x5 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="at",kind="backup_overdue",severity="warning"}', values: '0+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="backup_overdue",severity="warning"}', values: '0+0x6 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyBackupOverdue",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
       - { series: 'seaworthy_health_conditions{cluster="over",kind="memory_short",severity="warning"}', values: '0+0x2 1+0x9' }
       - { series: 'seaworthy_health_conditions{cluster="at",kind="memory_short",severity="warning"}', values: '0+0x9' }
       - { series: 'seaworthy_health_conditions{cluster="new",kind="memory_short",severity="warning"}', values: '0+0x3 1+0x9' }

@@ -107,7 +107,7 @@ fn describe(
             ..Advice::new(
                 format!("Back up the volumes of {who}"),
                 "A volume is not replicated: it is lost with its disk. Add this key, and run \
-                 `seaworthy backup create --storage URL` from a timer.",
+                 `seaworthy backup schedule set --storage URL`.",
             )
         },
         Remedy::BackupPath => Advice::new(
