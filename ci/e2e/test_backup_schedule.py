@@ -1,0 +1,77 @@
+"""Scheduled backups on real machines, and what health says about failed ones."""
+
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from harness import registry, until
+
+
+def deploy(cluster, command):
+    registry.push("library/box:latest", registry.Layer(), StopSignal="SIGKILL")
+    service = {"image": "box", "command": ["sleep", "9999"], "volumes": ["dump:/dump"],
+               "x-backup": {"command": command, "paths": ["/dump"]}}
+    cluster.apply(json.dumps({"name": "s", "services": {"db": service}, "volumes": {"dump": {}}}))
+
+
+def fails(machine, arguments, message):
+    code, output = machine.try_cli(arguments)
+    assert code != 0 and message in output, output
+
+
+def new_storage():
+    storage = Path("backups").resolve()
+    storage.mkdir()
+    return storage
+
+
+def test_backups_need_a_shared_directory_and_outlive_the_leader(new_cluster):
+    cluster, storage = new_cluster(), new_storage()
+    schedule = "backup schedule set --every 2s --keep 2 --storage"
+    fails(cluster["m1"], f"{schedule} {storage}", "no recovery key")
+    cluster.cli("backup key > key.txt")
+    # Each machine has its own.
+    fails(cluster["m1"], f"{schedule} /dev/shm", "all managers mount")
+    cluster.cli(f"{schedule} {storage}")
+    cluster.cli("backup schedule run", "last good")
+
+    cluster.leader().power_off()
+    before = set(storage.glob("*.backup"))
+
+    def are_replaced():
+        now = set(storage.glob("*.backup"))
+        return len(now) == 2 and not now & before
+
+    until("two new backups replace the old ones", are_replaced, 90)
+    cluster.cli("backup schedule rm")
+    cluster.cli(f"backup drill --storage {storage} --recovery-key-file key.txt")
+
+
+def test_health_reports_failed_backups_until_one_succeeds(new_cluster):
+    cluster, storage = new_cluster(size=1), new_storage()
+    machine = cluster["m1"]
+    deploy(cluster, "test -e /dump/ready")
+    fails(machine, f"backup create --storage {storage}", "exit code 1")
+    machine.cli("cluster health", "manual backup failed")
+
+    machine.cli("service exec s-db -- touch /dump/ready")
+    machine.cli(f"backup schedule set --storage {storage} --without-secrets")
+    assert re.search(r"s-dump +\d+s ago", machine.cli("backup schedule run"))
+    assert "backup failed" not in machine.cli("cluster health")
+
+    # As a mount point without its file system.
+    storage.rename("unmounted")
+    storage.mkdir()
+    fails(machine, "backup schedule run", "mount it")
+    machine.cli("cluster health", "scheduled backup failed")
+    assert not list(storage.iterdir())
+
+
+def test_two_backups_take_turns_with_the_dump_command(new_cluster):
+    cluster, storage = new_cluster(size=1), new_storage()
+    deploy(cluster, "mkdir /dump/busy && sleep 3 && rmdir /dump/busy")
+    cluster.cli(f"backup schedule set --storage {storage} --without-secrets")
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(cluster.cli, ["backup schedule run", f"backup create --storage {storage}"]))
+    assert "backup failed" not in cluster.cli("events")
