@@ -11,7 +11,7 @@ from harness.machines import Machine
 
 
 def invitation(machine, flags=""):
-    return re.search(r"seaworthy (join .*)", machine.cli(f"cluster invite {flags}"))[1]
+    return re.search(r"seaworthy (join \S+ \S+)", machine.cli(f"cluster invite {flags}"))[1]
 
 
 def add_machine(cluster, join):
@@ -44,7 +44,7 @@ def test_an_invitation_only_joins_in_its_role(new_cluster):
 
     printed = m1.cli("cluster invite")
     m1.cli(re.search(r"seaworthy (cluster token rm .*)", printed)[1])
-    revoked = re.search(r"seaworthy (join .*)", printed)[1]
+    revoked = re.search(r"seaworthy (join \S+ \S+)", printed)[1]
     for flags in "", "--worker-only":
         expect("the invitation is refused", f"! {binary()} {revoked} {flags} --data-dir other")
 

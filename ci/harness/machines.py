@@ -35,7 +35,7 @@ class Machine:
 
     def boot(self, arguments=None):
         """Runs `seaworthy ARGUMENTS`, by default as after a reboot. Returns its output when it is ready."""
-        arguments = arguments or self.subcommand
+        arguments = (arguments or self.subcommand).replace(" --systemd", "")
         self.subcommand = arguments.split()[0]
         self.host = Host(self.name, self.number)
         script = f"mount -t tmpfs none /run; mount -t tmpfs none /dev/shm; hostname {self.name};"
