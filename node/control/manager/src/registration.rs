@@ -102,6 +102,7 @@ pub(super) fn check_registration(
         }
     }
     Ok(Decision::Propose(Box::new(WorkerRegistration {
+        needs_new_id: false,
         token_hash,
         machine: call.machine,
         worker_state: call.worker_state,

@@ -189,6 +189,7 @@ fn command(state: &mut Memory, commands: &[ClusterCommand]) -> ClusterState {
 /// A worker that joins with the token whose hash is 64 zeros.
 fn joining(number: u64) -> fleet::Command {
     fleet::Command::WorkerRegister(Box::new(WorkerRegistration {
+        needs_new_id: false,
         token_hash: Some("0".repeat(64)),
         machine: MachineInfo {
             name: format!("w{number}"),

@@ -239,15 +239,18 @@ enum OnlyServiceCreate {
 
 /// Only what decides the feature level of a command, so that large ones are not built twice.
 #[derive(Deserialize)]
-struct WithOwner {
+struct NewFields {
     #[serde(rename = "type")]
-    _type: CreatesOwned,
+    _type: HasNewFields,
     stack: Option<String>,
+    #[serde(default)]
+    needs_new_id: bool,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum CreatesOwned {
+enum HasNewFields {
+    WorkerRegister,
     VolumeCreate,
     SecretPut,
 }
@@ -256,7 +259,12 @@ impl Command {
     /// The lowest feature level that allows the command with this JSON.
     pub fn feature_level(json: &[u8]) -> u32 {
         match serde_json::from_slice(json) {
-            Ok(WithOwner { stack: Some(_), .. }) => base::feature_level::V0_2,
+            Ok(
+                NewFields { stack: Some(_), .. }
+                | NewFields {
+                    needs_new_id: true, ..
+                },
+            ) => base::feature_level::V0_2,
             _ => 1,
         }
     }
@@ -311,4 +319,8 @@ pub struct WorkerRegistration {
     pub machine: MachineInfo,
     /// Identity, tasks and reports of the worker.
     pub worker_state: Registration,
+    /// If it replaces a worker, that one is removed, and this one gets a new id. Certificates name
+    /// the id, so those on the lost disk end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_new_id: bool,
 }

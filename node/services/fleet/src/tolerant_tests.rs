@@ -67,6 +67,7 @@ fn unknown_fields_in_stored_and_sent_types_are_ignored() {
     };
     check(machine.clone());
     check(Command::WorkerRegister(Box::new(WorkerRegistration {
+        needs_new_id: false,
         token_hash: None,
         machine,
         worker_state: Registration {

@@ -38,6 +38,7 @@ fn register(level_max: u32) -> Op {
     let release = Release::own(level_max);
     fleet_op(&fleet::Command::WorkerRegister(Box::new(
         WorkerRegistration {
+            needs_new_id: false,
             token_hash: Some("a".repeat(64)),
             machine: MachineInfo {
                 name: "w1".to_owned(),

@@ -37,6 +37,11 @@ impl Fleet {
         let worker_state = &registration.worker_state;
         let (id, is_replacement) = match who {
             Registrant::Known(id) => (id, false),
+            Registrant::Replacement(old, token) if registration.needs_new_id => {
+                let id = self.replace_worker(old, &registration.machine, at)?;
+                access.count_token_use(token);
+                (id, false)
+            }
             Registrant::Replacement(id, token) => {
                 access.count_token_use(token);
                 (id, true)
@@ -92,7 +97,7 @@ impl Fleet {
         Ok(CommandResult::WorkerRegistered { worker: id, epoch })
     }
 
-    /// Identifies the worker. All refusals of a registration are here.
+    /// Identifies the worker, or refuses it.
     fn identify(
         &self,
         registration: &WorkerRegistration,
@@ -201,6 +206,31 @@ impl Fleet {
         };
         self.worker_details.insert(id, details);
         id
+    }
+
+    /// Removes the worker `old`, whose disk is lost, and adds its successor. Labels attract tasks
+    /// and their secrets, so a token alone does not inherit them: the address must be the same.
+    fn replace_worker(
+        &mut self,
+        old: WorkerId,
+        machine: &MachineInfo,
+        at: EntryContext,
+    ) -> Result<WorkerId, Refused> {
+        let previous = self.known_worker(&machine.name)?.clone();
+        if previous.id != old {
+            let message = format!("the name {} belongs to another worker", machine.name);
+            return refuse(Refusal::Conflict, message);
+        }
+        let details = self.worker_details.get(&old);
+        let is_same_address = details.is_some_and(|details| details.address == machine.address);
+        self.mark_volumes_lost(old);
+        self.remove_worker(&previous.name, true, at)?;
+        let id = self.join(machine, at);
+        if is_same_address && let Some(worker) = self.view.workers.get_mut(&id) {
+            worker.labels = previous.labels;
+            worker.availability = previous.availability;
+        }
+        Ok(id)
     }
 
     fn emit_registration(

@@ -191,6 +191,7 @@ impl TestFleet {
             worker_state.tasks = on_disk.map(|task| (task.id, seen(task.state))).collect();
         }
         WorkerRegistration {
+            needs_new_id: false,
             token_hash: Some(hash('a')),
             machine: MachineInfo {
                 name: name.to_owned(),

@@ -206,6 +206,31 @@ fn worker_with_a_new_disk_loses_the_volumes_in_use() {
 }
 
 #[test]
+fn machine_with_a_new_disk_gets_a_new_id_only_when_it_is_down() {
+    for (address, keeps_labels) in [("w1:8201", true), ("elsewhere:8201", false)] {
+        let mut test = TestFleet::with_workers(&["w1"]);
+        test.create(with_volume(spec("db", 1), "rows"));
+        test.converge();
+        test.report(1, State::Running);
+        let (old, original) = (test.worker("w1").id, test.registration_of("w1"));
+        let mut successor = test.registration_of("new");
+        successor.machine.name = "w1".to_owned();
+        successor.machine.address = address.to_owned();
+        successor.machine.labels.clear();
+        successor.needs_new_id = true;
+        test.register_refused(successor.clone(), "already running");
+        test.down("w1");
+        let (new, _) = test.register_with(successor.clone()).unwrap();
+        assert_ne!(new, old);
+        assert_eq!(test.register_with(successor).unwrap().0, new);
+        assert_eq!(test.worker("w1").labels.contains_key("zone"), keeps_labels);
+        let volume = test.cluster.fleet.view.volumes.get("rows").unwrap();
+        assert!(volume.is_lost && volume.worker == Some(old));
+        test.register_refused(original, "was removed");
+    }
+}
+
+#[test]
 fn original_of_an_older_version_stays_until_the_rollout_replaces_it() {
     let mut test = one_running();
     test.down("w1");
