@@ -82,11 +82,13 @@ pub(super) fn check_registration(
     let found = workers.get(&identity.worker);
     let found = found.or_else(|| state.fleet.worker(&call.machine.name));
     let details = found.and_then(|worker| state.fleet.worker_details.get(&worker.id));
+    let mut needs_new_id = false;
     if let (Some(worker), Some(details)) = (found, details) {
         if details.incarnation != identity.incarnation {
             // Without a token the log rejects the registration anyway, so waiting is pointless.
             if call.token.is_some() {
                 check_replacement(worker, state, leases, now)?;
+                needs_new_id = state.machine(&worker.name).is_some();
             }
         } else if worker.id == identity.worker
             && worker.status == Status::Ready
@@ -102,7 +104,7 @@ pub(super) fn check_registration(
         }
     }
     Ok(Decision::Propose(Box::new(WorkerRegistration {
-        needs_new_id: false,
+        needs_new_id,
         token_hash,
         machine: call.machine,
         worker_state: call.worker_state,

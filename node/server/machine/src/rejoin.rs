@@ -53,8 +53,11 @@ impl Setup<'_> {
                 ));
                 return Ok(());
             }
-            // The replacement of a learner would get a vote, which its cluster may not want.
-            if manager.is_some_and(|member| member.role == Role::Learner) {
+            // The replacement of a learner would get a vote, which its cluster may not want. A
+            // worker that is no machine would pass on its tasks and secrets.
+            if worker.as_ref().is_some_and(|node| node.machine.is_none())
+                || manager.is_some_and(|member| member.role == Role::Learner)
+            {
                 return Err(name_taken(&name, address));
             }
             if !is_given {

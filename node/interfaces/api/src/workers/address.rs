@@ -5,15 +5,18 @@
 use crate::Api;
 use crate::server::request::invalid;
 use crate::services::logs::exchange;
-use base::error::Error;
+use base::error::{Code, Error};
+use base::types::NodeId;
 use bytes::Bytes;
 use fleet::Fleet;
+use handle::Status;
 use http::Request;
 use http::header::HOST;
 use proxy::allowed_ips;
 use rt::connection::{Connection, Outgoing};
 use serde_json::Value;
 use service::constraint::ROLE_LABEL;
+use state::ClusterState;
 use std::net::IpAddr;
 use std::time::Duration;
 use worker_protocol::RegisterCall;
@@ -54,6 +57,42 @@ pub(crate) fn check_address(
     ))
 }
 
+/// Keeps the holder of a worker token from evicting the worker of a manager that is down.
+pub(crate) fn check_replacement(
+    call: &RegisterCall,
+    caller: &str,
+    status: &Status,
+    cluster: &ClusterState,
+) -> Result<(), Error> {
+    let (fleet, machine, identity) = (&cluster.fleet, &call.machine, call.worker_state.identity);
+    let known = fleet.view.workers.get(&identity.worker);
+    let Some(known) = known.or_else(|| fleet.worker(&machine.name)) else {
+        return Ok(());
+    };
+    let replaced = cluster.machine(&known.name);
+    if replaced.is_none_or(|replaced| replaced.incarnation == identity.incarnation) {
+        return Ok(());
+    }
+    // Only an invitation for managers can have started a manager of that name on the new disk.
+    let mut members = status.members.iter().map(|known| &known.member);
+    let is_allowed = members
+        .rfind(|member| member.name == known.name)
+        .is_none_or(|member| {
+            let is_here = [caller, machine.address.as_str()]
+                .map(host)
+                .contains(&host(&member.http));
+            is_here && status.is_connected(NodeId(member.id))
+        });
+    if is_allowed {
+        return Ok(());
+    }
+    let message = format!("{} is a manager, so a worker cannot replace it", known.name);
+    let hint = "join with an invitation for managers, or first run `seaworthy node rm`";
+    let mut error = Error::new(Code::Conflict, message).hint(hint);
+    error.retryable = true; // Its manager may be about to connect.
+    Err(error)
+}
+
 /// Keeps a worker on another machine from passing for a known one, or for one beside a manager,
 /// which would attract the tasks and secrets of services with `node.role == manager`. Operators
 /// can still set that label.
@@ -61,8 +100,9 @@ pub(crate) fn check_role_label(
     call: &mut RegisterCall,
     caller: &str,
     managers: &[String],
-    fleet: &Fleet,
+    cluster: &ClusterState,
 ) -> Result<(), Error> {
+    let fleet = &cluster.fleet;
     let (machine, identity) = (&mut call.machine, call.worker_state.identity);
     // If that is not the caller's host, `confirm_address` checks that the worker responds there.
     let shares_host = |manager: &String| host(manager) == host(&machine.address);
@@ -73,12 +113,12 @@ pub(crate) fn check_role_label(
     let is_manager = |role: &String| role == "manager";
     let known = fleet.view.workers.get(&identity.worker);
     if let Some(known) = known.or_else(|| fleet.worker(&machine.name)) {
-        // A replacement inherits labels, tasks and secrets.
+        // A replacement inherits labels, tasks and secrets, except that of a whole machine.
         let details = fleet.worker_details.get(&known.id);
         let is_other_machine = details.is_some_and(|details| {
             details.incarnation != identity.incarnation && details.address != machine.address
         });
-        if is_other_machine {
+        if is_other_machine && cluster.machine(&known.name).is_none() {
             let message = format!("the cluster has a worker {name} at another address");
             return Err(invalid(message).hint("use another name, or first run `seaworthy node rm`"));
         }
@@ -147,7 +187,6 @@ pub(super) fn host(address: &str) -> &str {
 mod tests {
     use super::*;
     use api_types::operations::Id;
-    use state::ClusterState;
 
     #[test]
     fn only_a_worker_beside_a_manager_gets_the_role_label() {
@@ -156,15 +195,15 @@ mod tests {
         call.machine
             .labels
             .insert(ROLE_LABEL.to_owned(), "manager".to_owned());
-        let keeps_label = |address: &str, fleet: &Fleet| {
+        let keeps_label = |address: &str, cluster: &ClusterState| {
             let mut call = call.clone();
             call.machine.address = address.to_owned();
-            check_role_label(&mut call, address, &["10.0.0.1:8001".to_owned()], fleet).ok()?;
+            check_role_label(&mut call, address, &["10.0.0.1:8001".to_owned()], cluster).ok()?;
             Some(call.machine.labels.contains_key(ROLE_LABEL))
         };
-        let mut fleet = ClusterState::default().fleet;
-        assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
-        assert_eq!(keeps_label("10.0.0.9:8201", &fleet), Some(false));
+        let mut cluster = ClusterState::default();
+        assert_eq!(keeps_label("10.0.0.1:8201", &cluster), Some(true));
+        assert_eq!(keeps_label("10.0.0.9:8201", &cluster), Some(false));
 
         // Nor can a machine take the place of a known worker, whatever its labels.
         let id = call.worker_state.identity.worker;
@@ -172,12 +211,13 @@ mod tests {
             id,
             ..Default::default()
         };
-        fleet.view.workers.insert(id, replaced);
-        fleet
+        cluster.fleet.view.workers.insert(id, replaced);
+        cluster
+            .fleet
             .worker_details
             .insert(id, fleet::WorkerDetails::default());
-        assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
-        assert_eq!(keeps_label("10.0.0.9:8201", &fleet), None);
+        assert_eq!(keeps_label("10.0.0.1:8201", &cluster), Some(true));
+        assert_eq!(keeps_label("10.0.0.9:8201", &cluster), None);
     }
 
     #[test]

@@ -8,7 +8,9 @@ pub(crate) mod nodes;
 
 use crate::server::request::{ApiRequest, invalid};
 use crate::workers::access::{check_incarnation, proven_authority};
-use crate::workers::address::{check_address, check_role_label, confirm_address};
+use crate::workers::address::{
+    check_address, check_replacement, check_role_label, confirm_address,
+};
 use ::access::AuthMode;
 use api_types::params::{ASSIGNMENTS_VERSION, CLUSTER, ENDPOINTS_INDEX, EPOCH, WAIT_MS, WORKER};
 use base::error::{Code, Error};
@@ -43,7 +45,8 @@ pub(crate) async fn register(
     let managers = manager_addresses(&handle.status());
     let (caller, cluster) = (call.connected.connection.address(), handle.cluster());
     let is_unproven = check_address(&body, caller, &managers, &cluster.fleet)?;
-    check_role_label(&mut body, caller, &managers, &cluster.fleet)?;
+    check_replacement(&body, caller, &handle.status(), &cluster)?;
+    check_role_label(&mut body, caller, &managers, &cluster)?;
     // Otherwise anybody can run anything on the workers.
     if is_unproven && handle.auth_mode() == AuthMode::Required {
         confirm_address(&call.api, &body.machine).await?;
