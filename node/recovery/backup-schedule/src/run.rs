@@ -70,7 +70,8 @@ async fn create(
         env: job.setup.env.clone(),
     };
     create_temp_dir(&job).await?;
-    let (remote, options) = (job.connect().await?, options(schedule));
+    let remote = job.connect().await?;
+    let options = options(schedule, job.handle.status().name);
     let created = Box::pin(backups::create(&remote, &repository, &options)).await;
     let mut report = backups::report(&created);
     // A machine that has joined since would otherwise fail only when this one is lost.
@@ -86,7 +87,7 @@ async fn create(
 async fn create_temp_dir(job: &Job) -> Result<(), String> {
     let (setup, status) = (&job.setup, job.handle.status());
     let [free_bytes, size_bytes] = setup.metrics.disk();
-    // This manager may have to take the snapshot, too.
+    // For the snapshot and its copy.
     let needed_bytes = 2 * status.store_bytes + setup.free_bytes_min;
     if size_bytes > 0 && free_bytes < needed_bytes {
         return Err(format!(
@@ -102,8 +103,10 @@ async fn create_temp_dir(job: &Job) -> Result<(), String> {
     created.map_err(|error| format!("cannot create {}: {error}", setup.temp_dir.display()))
 }
 
-fn options(schedule: BackupSchedule) -> Options {
+fn options(schedule: BackupSchedule, leader: String) -> Options {
     Options {
+        // A follower that lost power during its snapshot would hold the run up for ten minutes.
+        node: Some(leader),
         tag: Some("scheduled".to_owned()),
         keep: Some(schedule.keep),
         without_secrets: schedule.without_secrets,
