@@ -5,11 +5,13 @@
 //! loopback addresses are accessed without TLS, as container engines do. The node verifies the
 //! responses, not this crate.
 //!
-//! Reading order: this file, the clients; [`credentials`], their credentials.
+//! Reading order: this file, the clients; [`credentials`], their credentials; `hosts`, mirrors.
 
 mod credentials;
+mod hosts;
 
 use crate::credentials::Credentials;
+use crate::hosts::{Hosts, SYSTEM_FILE};
 use bytes::Bytes;
 use futures::StreamExt;
 use oci_client::client::{Client, ClientConfig, ClientProtocol};
@@ -26,8 +28,6 @@ use std::time::Duration;
 const CONNECT: Duration = Duration::from_secs(20);
 /// Maximum pause between two reads.
 const SILENCE: Duration = Duration::from_secs(45);
-/// Hosts that are accessed without TLS.
-const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 /// Supported types of manifests and indexes.
 const MANIFESTS: [&str; 4] = [
     "application/vnd.oci.image.index.v1+json",
@@ -140,8 +140,34 @@ impl Registries {
         Ok(clients)
     }
 
+    /// Sends `request` to the mirrors of `image` in turn, and then to its registry. Each host gets
+    /// only its own credentials, and only the registry can say that an image does not exist.
+    fn ask<T, F>(
+        &self,
+        image: &str,
+        request: impl Fn(ImageClient, String) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<'static, Result<T, Error>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let (this, image) = (self.clone(), image.to_owned());
+        Box::pin(async move {
+            let hosts = Hosts::read().map_err(Error::Unreachable)?;
+            for mirrored in hosts.mirrored(&image) {
+                let found = this.find(&mirrored, &hosts)?;
+                match request(found, mirrored).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => tracing::warn!(%error, "skipping a registry mirror"),
+                }
+            }
+            let found = this.find(&image, &hosts)?;
+            request(found, image).await
+        })
+    }
+
     /// Selects client and credentials for `image`.
-    fn find(&self, image: &str) -> Result<ImageClient, Error> {
+    fn find(&self, image: &str, hosts: &Hosts) -> Result<ImageClient, Error> {
         let parsed = image.parse::<Reference>();
         let reference = parsed.map_err(|error| {
             let hint = "use host/name:tag or host/name@sha256:...";
@@ -151,9 +177,7 @@ impl Registries {
         })?;
         let clients = self.clients()?;
         let registry = reference.resolve_registry();
-        let is_port = |rest: &str| rest.is_empty() || rest.starts_with(':');
-        let is_near = |host: &str| registry.strip_prefix(host).is_some_and(is_port);
-        let client = if LOOPBACK.into_iter().any(is_near) {
+        let client = if hosts.is_plain(registry) {
             clients.plain.clone()
         } else {
             clients.secure.clone()
@@ -177,9 +201,7 @@ impl ImagesDriver for Registries {
     }
 
     fn manifest(&self, image: &str) -> BoxFuture<'static, Result<Bytes, Error>> {
-        let (found, image) = (self.find(image), image.to_owned());
-        Box::pin(async move {
-            let found = found?;
+        self.ask(image, |found, image| async move {
             let client = found.client;
             let asked = client.pull_manifest_raw(&found.reference, &found.auth, &MANIFESTS);
             let (bytes, _) = asked.await.map_err(|error| refusal(&image, &error))?;
@@ -188,17 +210,19 @@ impl ImagesDriver for Registries {
     }
 
     fn blob(&self, image: &str, digest: &str) -> BoxFuture<'static, Result<Blob, Error>> {
-        let (found, image, digest) = (self.find(image), image.to_owned(), digest.to_owned());
-        Box::pin(async move {
-            let found = found?;
-            let (client, reference) = (found.client, found.reference);
-            let what = format!("{image} (its part {digest})");
-            let pull = RegistryOperation::Pull;
-            let allowed = client.auth(&reference, &found.auth, pull);
-            allowed.await.map_err(|error| refusal(&what, &error))?;
-            let asked = client.pull_blob_stream(&reference, digest.as_str());
-            let sized = asked.await.map_err(|error| refusal(&what, &error))?;
-            Ok(sized.stream.boxed())
+        let digest = digest.to_owned();
+        self.ask(image, move |found, image| {
+            let digest = digest.clone();
+            async move {
+                let (client, reference) = (found.client, found.reference);
+                let what = format!("{image} (its part {digest})");
+                let pull = RegistryOperation::Pull;
+                let allowed = client.auth(&reference, &found.auth, pull);
+                allowed.await.map_err(|error| refusal(&what, &error))?;
+                let asked = client.pull_blob_stream(&reference, digest.as_str());
+                let sized = asked.await.map_err(|error| refusal(&what, &error))?;
+                Ok(sized.stream.boxed())
+            }
         })
     }
 }
@@ -256,6 +280,10 @@ fn with_causes(mut text: String, error: &dyn std::error::Error) -> String {
     while let Some(inner) = cause {
         text += &format!(": {inner}");
         cause = inner.source();
+    }
+    // What rustls makes of an HTTP response.
+    if text.contains("InvalidContentType") {
+        text += &format!("; if the registry has no TLS, list it under plain_http in {SYSTEM_FILE}");
     }
     text
 }
