@@ -30,6 +30,7 @@ pub mod events;
 pub mod exec;
 pub mod explain;
 pub mod header;
+pub mod images;
 pub mod kv;
 pub mod logs;
 pub mod machines;

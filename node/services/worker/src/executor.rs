@@ -13,6 +13,7 @@ use crate::network::Networking;
 use crate::process::permanent_error;
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest};
+use api_types::images::{NodeImages, Pruned};
 use base::error::{Code, Error};
 use base::types::TaskId;
 use rt::Instant;
@@ -64,6 +65,16 @@ pub trait Executor: Send + Sync {
 
     /// Replaces the set of images to keep. No image is collected before the first call.
     fn retain_images(&self, _images: Vec<ImageUse>) {}
+
+    /// The stored images. The caller adds the name of the node.
+    fn images(&self) -> BoxFuture<'static, Result<NodeImages, Error>> {
+        Box::pin(async { Ok(NodeImages::default()) })
+    }
+
+    /// Deletes the images that are neither retained nor in use.
+    fn prune_images(&self) -> BoxFuture<'static, Result<Pruned, Error>> {
+        Box::pin(async { Ok(Pruned::default()) })
+    }
 
     /// Whether a program of the machine has this UDP port. Simulated machines have no UDP.
     fn is_udp_port_taken(&self, _port: u16) -> bool {

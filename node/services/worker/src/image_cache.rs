@@ -1,4 +1,23 @@
 //! Decides which images a worker keeps. Pure.
+//!
+//! As a disk fills, unused images are collected first ([`DiskSpace::pressure`]). Later, pulls fail
+//! ([`DiskSpace::reserve`]). Only below that does a manager on the same disk refuse writes.
+
+use crate::tree::Usage;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Bounds of the default reserve. A manager accepts writes again at the lower one.
+const RESERVE_BYTES_MIN: u64 = 320 << 20;
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+const RESERVE_INODES_MAX: u64 = 1 << 16;
+/// A smaller disk cannot have both a manager with default settings and images.
+const SMALL_DISK_BYTES: u64 = 384 << 20;
+/// Disk pressure spares what was used this recently, such as the layers of an interrupted pull.
+const IDLE_MIN: Duration = Duration::from_secs(60);
+/// How long an unused image stays on a disk with enough space.
+const IDLE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Why managers want a worker to keep an image. A greater need displaces a smaller one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,4 +37,258 @@ pub struct ImageUse {
     /// The name of the service's registry secret.
     pub secret: Option<String>,
     pub need: Need,
+}
+
+/// The space of a file system. One without a limit for inodes has a total of zero.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub total: Usage,
+    pub free: Usage,
+    /// Replaces the default of [`DiskSpace::reserve`].
+    pub reserve_bytes: Option<u64>,
+}
+
+impl DiskSpace {
+    /// The free space that pulls leave to the machine's manager, volumes and logs.
+    pub fn reserve(&self) -> Usage {
+        let default = if self.total.bytes < SMALL_DISK_BYTES {
+            self.total.bytes / 20
+        } else {
+            (self.total.bytes / 10).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+        };
+        Usage {
+            bytes: self.reserve_bytes.unwrap_or(default),
+            inodes: (self.total.inodes / 20).min(RESERVE_INODES_MAX),
+        }
+    }
+
+    /// What must be freed before a pull may write `bytes`. A standby image leaves more, so that it
+    /// does not return as soon as it was displaced.
+    pub fn shortfall(&self, need: Need, bytes: u64) -> Usage {
+        let mut wanted = self.reserve();
+        let margin = match need {
+            Need::Standby => wanted.bytes / 4,
+            Need::Rollback | Need::Current => 0,
+        };
+        wanted.bytes = wanted.bytes.saturating_add(margin).saturating_add(bytes);
+        wanted.saturating_sub(self.free)
+    }
+
+    /// What must be freed until a fifth of the disk is free, and at least twice the reserve.
+    pub fn pressure(&self) -> Usage {
+        let wanted = Usage {
+            bytes: (self.total.bytes / 5).max(self.reserve().bytes.saturating_mul(2)),
+            inodes: self.total.inodes / 5,
+        };
+        wanted.saturating_sub(self.free)
+    }
+}
+
+/// The contents of a store. `K` names an entry: a layer, or the record of an image.
+#[derive(Clone, Debug)]
+pub struct Cache<K> {
+    pub sizes: BTreeMap<K, Usage>,
+    pub images: Vec<Image<K>>,
+    /// Entries that a container has mounted, or that a pull builds on.
+    pub pinned: BTreeSet<K>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Image<K> {
+    /// Its record, then its layers.
+    pub entries: Vec<K>,
+    pub need: Option<Need>,
+    /// Time since it was last pulled or given to a task.
+    pub idle: Duration,
+}
+
+/// The occasion of a collection.
+#[derive(Clone, Copy, Debug)]
+pub enum Trigger {
+    Periodic,
+    /// A pull is about to write `bytes`.
+    Pull {
+        need: Need,
+        bytes: u64,
+    },
+    /// An operator wants all unused images deleted.
+    Prune,
+}
+
+impl<K: Ord + Clone> Cache<K> {
+    /// The entries to delete: least recently used images first, and each record before its layers.
+    pub fn collect(&self, disk: &DiskSpace, trigger: Trigger) -> Vec<K> {
+        let mut sweep = Sweep::new(self);
+        let (goal, idle_min, idle_max) = match trigger {
+            Trigger::Periodic => (disk.pressure(), IDLE_MIN, IDLE_MAX),
+            Trigger::Pull { need, bytes } => {
+                (disk.shortfall(need, bytes), Duration::ZERO, Duration::MAX)
+            }
+            Trigger::Prune => (Usage::default(), Duration::ZERO, Duration::ZERO),
+        };
+        for image in self.oldest_first(None) {
+            if image.idle >= idle_max || image.idle >= idle_min && !sweep.has_freed(goal) {
+                sweep.delete(image);
+            }
+        }
+        // On a full disk, standby images are the only way to fail over. So they yield only to an
+        // image that is needed more, and only if that makes enough room.
+        if matches!(trigger, Trigger::Pull { need, .. } if need > Need::Standby) {
+            let unused = sweep.deleted.len();
+            for image in self.oldest_first(Some(Need::Standby)) {
+                if !sweep.has_freed(goal) {
+                    sweep.delete(image);
+                }
+            }
+            if !sweep.has_freed(goal) {
+                sweep.deleted.truncate(unused);
+            }
+        }
+        sweep.deleted
+    }
+
+    pub fn size_of(&self, entries: &[K]) -> Usage {
+        let sizes = entries.iter().filter_map(|entry| self.sizes.get(entry));
+        sizes.fold(Usage::default(), |sum, size| sum + *size)
+    }
+
+    /// How many images have each entry.
+    pub fn reference_counts(&self) -> BTreeMap<&K, usize> {
+        let mut counts = BTreeMap::new();
+        for entry in self.images.iter().flat_map(|image| &image.entries) {
+            *counts.entry(entry).or_default() += 1;
+        }
+        counts
+    }
+
+    fn oldest_first(&self, need: Option<Need>) -> Vec<&Image<K>> {
+        let mut images = Vec::from_iter(self.images.iter().filter(|image| image.need == need));
+        images.sort_by_key(|image| Reverse(image.idle));
+        images
+    }
+}
+
+struct Sweep<'a, K> {
+    cache: &'a Cache<K>,
+    counts: BTreeMap<&'a K, usize>,
+    deleted: Vec<K>,
+    freed: Usage,
+}
+
+impl<'a, K: Ord + Clone> Sweep<'a, K> {
+    fn new(cache: &'a Cache<K>) -> Self {
+        Sweep {
+            cache,
+            counts: cache.reference_counts(),
+            deleted: Vec::new(),
+            freed: Usage::default(),
+        }
+    }
+
+    fn has_freed(&self, goal: Usage) -> bool {
+        goal.saturating_sub(self.freed) == Usage::default()
+    }
+
+    fn delete(&mut self, image: &'a Image<K>) {
+        for entry in &image.entries {
+            let count = self.counts.entry(entry).or_default();
+            *count -= 1;
+            if *count == 0 && !self.cache.pinned.contains(entry) {
+                self.freed = self.freed + self.cache.sizes.get(entry).copied().unwrap_or_default();
+                self.deleted.push(entry.clone());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    fn bytes(bytes: u64) -> Usage {
+        Usage { bytes, inodes: 0 }
+    }
+
+    fn disk(free: u64) -> DiskSpace {
+        DiskSpace {
+            total: bytes(1_000),
+            free: bytes(free),
+            reserve_bytes: Some(100),
+        }
+    }
+
+    fn any_need() -> impl Strategy<Value = Need> {
+        prop::sample::select(vec![Need::Standby, Need::Rollback, Need::Current])
+    }
+
+    /// Entries below 12 are layers, and the others records.
+    fn any_cache() -> impl Strategy<Value = Cache<usize>> {
+        let layers = || btree_set(0..12_usize, 0..4);
+        let image = (layers(), prop::option::of(any_need()), 0..200_u64);
+        (vec(image, 0..8), vec(1..60_u64, 20), layers()).prop_map(|(images, sizes, pinned)| {
+            let images = images.into_iter().zip(12_usize..);
+            let images = images.map(|((layers, need, hours), record)| Image {
+                entries: std::iter::once(record).chain(layers).collect(),
+                need,
+                idle: Duration::from_secs(hours * 3_600) + IDLE_MIN,
+            });
+            Cache {
+                sizes: sizes.into_iter().map(bytes).enumerate().collect(),
+                images: images.collect(),
+                pinned,
+            }
+        })
+    }
+
+    fn any_trigger() -> impl Strategy<Value = Trigger> {
+        let pull = (any_need(), 0..100_u64).prop_map(|(need, bytes)| Trigger::Pull { need, bytes });
+        prop_oneof![Just(Trigger::Periodic), Just(Trigger::Prune), pull]
+    }
+
+    proptest! {
+        #[test]
+        fn needed_images_stay_and_whatever_stays_is_whole(
+            cache in any_cache(), free in 0..300_u64, trigger in any_trigger(),
+        ) {
+            let deleted = cache.collect(&disk(free), trigger);
+            prop_assert!(deleted.iter().all(|entry| !cache.pinned.contains(entry)));
+            let after = disk(free + cache.size_of(&deleted).bytes);
+            let makes_room = matches!(trigger, Trigger::Pull { need, bytes }
+                if need > Need::Standby && after.shortfall(need, bytes).bytes == 0);
+            for image in &cache.images {
+                // Also after a crash between two deletions.
+                if let Some(first) = deleted.iter().find(|entry| image.entries.contains(entry)) {
+                    prop_assert_eq!(*first, image.entries[0]);
+                    let is_displaced = image.need == Some(Need::Standby) && makes_room;
+                    prop_assert!(image.need.is_none() || is_displaced);
+                }
+            }
+        }
+
+        #[test]
+        fn unused_images_go_oldest_first_until_the_pressure_ends(
+            cache in any_cache(), free in 0..300_u64,
+        ) {
+            let deleted = cache.collect(&disk(free), Trigger::Periodic);
+            let unused = cache.images.iter().filter(|image| image.need.is_none());
+            let (gone, kept): (Vec<_>, Vec<_>) =
+                unused.partition(|image| deleted.contains(&image.entries[0]));
+            prop_assert!(kept.is_empty() || free + cache.size_of(&deleted).bytes >= 200);
+            prop_assert!(kept.iter().all(|image| image.idle < IDLE_MAX));
+            for image in gone {
+                prop_assert!(free < 200 || image.idle >= IDLE_MAX);
+                prop_assert!(kept.iter().all(|other| other.idle <= image.idle));
+            }
+        }
+
+        #[test]
+        fn pulls_stop_before_a_manager_refuses_writes(total in SMALL_DISK_BYTES..(1_u64 << 35)) {
+            let low = base::knobs::Knobs::default().disk_low_bytes;
+            let disk = |free| DiskSpace { total: bytes(total), free, reserve_bytes: None };
+            prop_assert!(disk(bytes(low + low / 4)).shortfall(Need::Current, 1).bytes > 0);
+            prop_assert!(disk(bytes(2 * low)).pressure().bytes > 0);
+        }
+    }
 }

@@ -34,6 +34,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     let means = ExecutorOptions {
         network: run.network,
         runtime: run.runtime,
+        disk_reserve_bytes: run.disk_reserve_bytes,
         registry_credentials: run.registry_credentials,
         image_bytes_max: run.image_bytes_max,
         secrets_dir: run.secrets_dir,
@@ -109,6 +110,7 @@ pub(crate) struct ExecutorOptions {
     pub(crate) registry_credentials: Option<PathBuf>,
     /// Maximum size of an unpacked image, bytes.
     pub(crate) image_bytes_max: u64,
+    pub(crate) disk_reserve_bytes: Option<u64>,
     /// Directory for the secrets of tasks.
     pub(crate) secrets_dir: PathBuf,
     /// Whether tasks and proxy end with this process, however it ends.
@@ -123,6 +125,7 @@ impl Default for ExecutorOptions {
             network: NetworkConfig::default(),
             runtime: None,
             registry_credentials: None,
+            disk_reserve_bytes: None,
             image_bytes_max: worker::container::IMAGE_BYTES_MAX,
             secrets_dir: worker::files::secret_files::BASE.into(),
             ends_with_program: false,
@@ -179,7 +182,8 @@ pub(crate) async fn start(
             };
             // This path stays valid when an upgrade replaces the file.
             let shim = format!("/proc/{}/exe", std::process::id());
-            Arc::new(ContainerExecutor::new(&env, process, containers).with_shim(shim))
+            let executor = ContainerExecutor::new(&env, process, containers).with_shim(shim);
+            Arc::new(executor.with_disk_reserve(means.disk_reserve_bytes))
         }
     };
     let proxy: Arc<dyn ProxyHandle> = Arc::new(proxy);

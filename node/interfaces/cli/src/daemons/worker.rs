@@ -97,6 +97,9 @@ pub struct Start {
     /// Maximum size of an unpacked image, such as 40GiB [default: 16GiB]
     #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
     pub image_size_max: Option<u64>,
+    /// Disk space that image pulls leave free [default: 10% of the disk, from 320MiB to 2GiB]
+    #[arg(long, value_name = "BYTES", value_parser = memory_bytes)]
+    pub disk_reserve: Option<u64>,
     /// Directory for the secrets of tasks; must be in memory (tmpfs), never on a disk
     #[arg(long, value_name = "DIR", default_value = worker::files::secret_files::BASE)]
     pub secrets_dir: PathBuf,
@@ -123,6 +126,7 @@ pub struct WorkerOptions {
     pub registry_credentials: Option<PathBuf>,
     /// Maximum size of an unpacked image, bytes.
     pub image_bytes_max: u64,
+    pub disk_reserve_bytes: Option<u64>,
     /// Directory for the secrets of tasks.
     pub secrets_dir: PathBuf,
     pub log: String,
@@ -216,6 +220,7 @@ pub(super) fn worker_options(start: Start, token: Option<String>) -> Result<Work
         image_bytes_max: start
             .image_size_max
             .unwrap_or(worker::container::IMAGE_BYTES_MAX),
+        disk_reserve_bytes: start.disk_reserve,
         secrets_dir: start.secrets_dir,
         log: start.log,
     })

@@ -8,14 +8,26 @@ use rustix::fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Uid};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::fd::AsFd;
 use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 
 /// `to` must not exist. Owners are kept only if `is_root`. Uses reflinks where the file system
 /// supports them.
 pub(super) fn copy(from: &Path, to: &Path, is_root: bool, budget: &mut Budget) -> io::Result<()> {
-    let mut walker = Walker::open(from)?;
     fs::mkdir(to, Mode::RWXU)?;
+    copy_over(from, to, is_root, budget)
+}
+
+/// Copies a layer onto the copy of those below it. Directories merge, and other entries replace
+/// what has their name. Special files are not copied, so a whiteout only removes.
+pub(super) fn copy_over(
+    from: &Path,
+    to: &Path,
+    is_root: bool,
+    budget: &mut Budget,
+) -> io::Result<()> {
+    let mut walker = Walker::open(from)?;
     let mut copier = Copier {
         top: to,
         cursor: Cursor::open(to)?,
@@ -44,6 +56,9 @@ struct Copier<'a> {
 impl Copier<'_> {
     fn add(&mut self, entry: &Entry<'_>) -> io::Result<()> {
         let (dir, name, stat) = (self.cursor.dir(), entry.name, &entry.stat);
+        if entry.event == Event::Leaf {
+            tree::remove_at(dir.as_fd(), Path::new(name))?;
+        }
         match (entry.event, entry.kind()) {
             (Event::Mount, _) => {
                 return Err(invalid(
@@ -52,7 +67,14 @@ impl Copier<'_> {
             }
             (Event::Enter, _) if entry.depth > 0 => {
                 self.budget.spend(0)?;
-                fs::mkdirat(dir, name, Mode::RWXU)?;
+                let is_dir = match fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
+                    Err(rustix::io::Errno::NOENT) => false,
+                    there => FileType::from_raw_mode(there?.st_mode).is_dir(),
+                };
+                if !is_dir {
+                    tree::remove_at(dir.as_fd(), Path::new(name))?;
+                    fs::mkdirat(dir, name, Mode::RWXU)?;
+                }
                 self.cursor.enter(name)?;
             }
             (Event::Leave, _) => {

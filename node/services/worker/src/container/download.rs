@@ -75,10 +75,8 @@ impl Download {
         }
         let hasher = std::mem::take(&mut self.hasher);
         promised.expect(&Digest::from_hasher(hasher), &self.what)?;
-        self.writer
-            .sync_all()
-            .and_then(|()| fs::rename(&self.tmp, &self.file))
-            .map_err(|error| disk_error("rename", &self.file, &error))
+        // No sync: a blob is deleted when it is unpacked, or else after a crash.
+        fs::rename(&self.tmp, &self.file).map_err(|error| disk_error("rename", &self.file, &error))
     }
 }
 

@@ -107,7 +107,7 @@ pub(super) fn absent(what: &str, path: &Path, error: &io::Error) -> ExecutorErro
 pub(super) fn disk_error(verb: &str, path: &Path, error: &io::Error) -> ExecutorError {
     let hint = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            ": free disk space on this worker; images/blobs in its data directory can be deleted while no image is being pulled"
+            ": free disk space on this worker; `seaworthy image ls` shows the images that it keeps"
         }
         _ => "",
     };

@@ -294,6 +294,13 @@ pub(super) struct Config {
     /// Default settings for its containers.
     #[serde(default)]
     pub(super) config: Option<ImageConfig>,
+    pub(super) rootfs: Option<RootFs>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct RootFs {
+    /// The digests of the uncompressed layers, lowest first.
+    pub(super) diff_ids: Option<Vec<String>>,
 }
 
 /// An image's default settings for its containers.

@@ -1,7 +1,7 @@
 //! Root file systems on disk: unpacking layers on top of each other.
 //!
 //! A layer is an archive with the files that it adds, and whiteouts for the files that it removes.
-//! Nothing in an archive can refer to a file outside of the root ([`super::tree`]): the modes and
+//! Nothing in an archive can refer to a file outside of the root ([`super::stack`]): the modes and
 //! times of directories are set last, after looking the directories up again. Paths with `..` are
 //! refused. Device files are skipped, because the runtime creates the allowed ones. There are
 //! limits for bytes, entries and names, and for the headers before each entry, because the archive
@@ -13,9 +13,11 @@
     reason = "files below the worker's directory; runs on an I/O thread"
 )]
 
-use super::tree::{Dir, Missing, Tree, invalid};
+use super::stack::{Found, Merged, Stack};
+use super::tar_split::Recorder;
+use super::tree::{Missing, invalid};
 use super::zstd::Zstd;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Permissions};
@@ -96,21 +98,44 @@ pub(super) fn unpack(
     is_root: bool,
     budget: &mut Budget,
 ) -> io::Result<()> {
+    unpack_into(file, &Stack::open(root, &[])?, is_root, budget, None)
+}
+
+/// Follows the uncompressed archive of a layer that goes into the store.
+pub(super) struct Tap<'a> {
+    pub(super) recorder: RefCell<Recorder>,
+    /// Called before each piece is unpacked, with its size. An error ends the unpacking.
+    pub(super) make_room: &'a dyn Fn(u64) -> io::Result<()>,
+}
+
+/// Like [`unpack`], into the top layer of `stack`.
+pub(super) fn unpack_into(
+    file: &Path,
+    stack: &Stack,
+    is_root: bool,
+    budget: &mut Budget,
+    tap: Option<&Tap<'_>>,
+) -> io::Result<()> {
     let mut reader = BufReader::new(File::open(file)?);
     let left = budget.bytes.saturating_add(budget.entries * HEADER_BYTES);
     let begin = reader.fill_buf()?;
-    let layer = |budget| Layer::new(root, is_root, budget);
+    let layer = Layer {
+        stack,
+        tap,
+        is_root,
+        budget,
+        added: BTreeSet::new(),
+        dirs: Vec::new(),
+    };
     match begin {
-        [0x1f, 0x8b, ..] => {
-            layer(budget)?.unpack(flate2::bufread::MultiGzDecoder::new(reader), left)
-        }
+        [0x1f, 0x8b, ..] => layer.unpack(flate2::bufread::MultiGzDecoder::new(reader), left),
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            layer(budget)?.unpack(Zstd::new(reader), left)
+            layer.unpack(Zstd::new(reader), left)
         }
         [b'B', b'Z', b'h', ..] | [0xfd, b'7', b'z', ..] => Err(invalid(
             "it is compressed with bzip2 or xz: only gzip and zstd are supported",
         )),
-        _ => layer(budget)?.unpack(reader, left),
+        _ => layer.unpack(reader, left),
     }
 }
 
@@ -121,6 +146,7 @@ struct Bounded<'a, R> {
     left: u64,
     /// Bytes that may still follow before the next entry.
     headers: &'a Cell<u64>,
+    tap: Option<&'a Tap<'a>>,
 }
 
 impl<R: Read> Read for Bounded<'_, R> {
@@ -131,6 +157,13 @@ impl<R: Read> Read for Bounded<'_, R> {
         let (left, headers) = left
             .zip(headers)
             .ok_or_else(|| invalid("its headers are too long"))?;
+        if let Some(tap) = self.tap {
+            let piece = PIECE_BYTES as u64;
+            if left / piece != self.left / piece {
+                (tap.make_room)(piece)?;
+            }
+            tap.recorder.borrow_mut().add(&buffer[..count])?;
+        }
         self.left = left;
         self.headers.set(headers);
         Ok(count)
@@ -149,7 +182,8 @@ struct DirAttributes {
 /// A layer that is being unpacked.
 struct Layer<'a> {
     /// The root file system.
-    tree: Tree,
+    stack: &'a Stack,
+    tap: Option<&'a Tap<'a>>,
     /// Whether owners can be set.
     is_root: bool,
     budget: &'a mut Budget,
@@ -158,17 +192,7 @@ struct Layer<'a> {
     dirs: Vec<DirAttributes>,
 }
 
-impl<'a> Layer<'a> {
-    fn new(root: &Path, is_root: bool, budget: &'a mut Budget) -> io::Result<Self> {
-        Ok(Layer {
-            tree: Tree::open(root)?,
-            is_root,
-            budget,
-            added: BTreeSet::new(),
-            dirs: Vec::new(),
-        })
-    }
-
+impl Layer<'_> {
     /// Unpacks an archive of at most `left` bytes.
     fn unpack(mut self, inner: impl Read, left: u64) -> io::Result<()> {
         let headers = &Cell::new(ENTRY_HEADERS_MAX);
@@ -176,6 +200,7 @@ impl<'a> Layer<'a> {
             inner,
             left,
             headers,
+            tap: self.tap,
         });
         for entry in archive.entries()? {
             let mut entry = entry?;
@@ -190,9 +215,14 @@ impl<'a> Layer<'a> {
             io::copy(&mut entry, &mut io::sink())?;
             headers.set(ENTRY_HEADERS_MAX);
         }
+        if self.tap.is_some() {
+            // The diff id also covers the padding after the last entry.
+            headers.set(u64::MAX);
+            io::copy(&mut archive.into_inner(), &mut io::sink())?;
+        }
         for late in self.dirs.iter().rev() {
             // A later entry may have replaced the directory or one of its parents.
-            let Ok(parent) = self.tree.dir_without_links(&late.parent) else {
+            let Ok(parent) = self.stack.top.dir_without_links(&late.parent) else {
                 continue;
             };
             if let Some(dir) = parent.open_dir(&late.name)? {
@@ -214,7 +244,7 @@ impl<'a> Layer<'a> {
             if name != OPAQUE && ["", ".", ".."].contains(&hidden) {
                 return Err(invalid("invalid whiteout file"));
             }
-            let Some(parent) = self.tree.dir(parent, Missing::Skip)? else {
+            let Some(parent) = self.stack.dir(parent, Missing::Skip)? else {
                 return Ok(());
             };
             return if name == OPAQUE {
@@ -223,7 +253,7 @@ impl<'a> Layer<'a> {
                 self.hide(&parent, OsStr::new(hidden))
             };
         }
-        let parent = self.tree.dir(parent, Missing::Create)?;
+        let parent = self.stack.dir(parent, Missing::Create)?;
         let parent = parent.ok_or_else(|| invalid("its directory cannot be created"))?;
         let path = parent.path.join(&name);
         self.budget.spend_name(&path)?;
@@ -237,16 +267,17 @@ impl<'a> Layer<'a> {
     fn put(
         &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
-        parent: &Dir,
+        merged: &Merged,
         name: &OsStr,
     ) -> io::Result<bool> {
         let (kind, header) = (entry.header().entry_type(), entry.header());
         let (mode, mtime) = (header.mode()?, header.mtime()?);
         let owner = (id(header.uid()?)?, id(header.gid()?)?);
         let owner = Some(owner).filter(|_| self.is_root);
+        let parent = self.stack.copy_up(merged)?;
         match kind {
             EntryType::Directory => {
-                parent.make_dir(name)?;
+                self.stack.make_dir(merged, name)?;
                 if let (Some((uid, gid)), Some(dir)) = (owner, parent.open_dir(name)?) {
                     fchown(&dir, Some(uid), Some(gid))?;
                 }
@@ -270,10 +301,16 @@ impl<'a> Layer<'a> {
                     .ok_or_else(|| invalid("the link has no target"))?;
                 let to = relative(&to)?.ok_or_else(|| invalid("the link points to the root"))?;
                 let dir = to.parent().unwrap_or(Path::new(""));
-                let dir = self.tree.dir(dir, Missing::Skip)?;
+                let dir = self.stack.dir(dir, Missing::Skip)?;
                 let dir = dir.ok_or_else(|| invalid("the link target does not exist"))?;
                 let from = to.file_name().unwrap_or_default();
                 if (&dir.path, from) != (&parent.path, name) {
+                    let Some(Found::File(layer) | Found::Link(layer)) =
+                        self.stack.find(&dir, from)?
+                    else {
+                        return Err(invalid("the link target does not exist, or is a directory"));
+                    };
+                    let dir = self.stack.in_layer(layer, &dir)?;
                     parent.remove(name)?;
                     parent.make_hard_link(name, &dir, from)?;
                 }
@@ -282,7 +319,17 @@ impl<'a> Layer<'a> {
                 refuse_pax_sparse(entry)?;
                 parent.remove(name)?;
                 let mut file = parent.make_file(name)?;
+                // The archive has a sparse file without its holes, so that is recorded as it is.
+                let tap = self.tap.filter(|_| !kind.is_gnu_sparse());
+                if let Some(tap) = tap {
+                    tap.recorder
+                        .borrow_mut()
+                        .begin_file(&parent.path.join(name))?;
+                }
                 pour(entry, &mut file)?;
+                if let Some(tap) = tap {
+                    tap.recorder.borrow_mut().end_file();
+                }
                 // Set the owner first: changing it clears the setuid bits.
                 if let Some((uid, gid)) = owner {
                     fchown(&file, Some(uid), Some(gid))?;
@@ -299,21 +346,21 @@ impl<'a> Layer<'a> {
     }
 
     /// Removes the file of lower layers at `name`.
-    fn hide(&self, dir: &Dir, name: &OsStr) -> io::Result<()> {
+    fn hide(&self, dir: &Merged, name: &OsStr) -> io::Result<()> {
         let path = dir.path.join(name);
         let here = |added: &PathBuf| added.starts_with(&path);
         if !self.added.range(path.clone()..).next().is_some_and(here) {
-            dir.remove(name)
-        } else if dir.is_dir(name)? {
-            self.hide_all(&self.tree.dir_without_links(&path)?)
+            self.stack.remove(dir, name)
+        } else if let Some(Found::Dir(below)) = self.stack.find(dir, name)? {
+            self.hide_all(&below)
         } else {
             Ok(())
         }
     }
 
     /// Removes the files of lower layers in `dir`.
-    fn hide_all(&self, dir: &Dir) -> io::Result<()> {
-        for child in dir.list(OsStr::new("."))? {
+    fn hide_all(&self, dir: &Merged) -> io::Result<()> {
+        for child in self.stack.names(dir)? {
             self.hide(dir, &child)?;
         }
         Ok(())
@@ -630,7 +677,65 @@ mod tests {
         (path, prop::sample::select(kinds.to_vec()), to)
     }
 
+    /// Mode, and contents or link target, of everything below `root`.
+    fn contents(root: &Path) -> Vec<(PathBuf, u32, Vec<u8>)> {
+        let all = state_of(root).into_iter().map(|(path, (mode, ..))| {
+            let bytes = match fs::read_link(&path) {
+                Ok(to) => to.into_os_string().into_encoded_bytes(),
+                Err(_) => fs::read(&path).unwrap_or_default(),
+            };
+            (path.strip_prefix(root).unwrap().to_owned(), mode, bytes)
+        });
+        all.collect()
+    }
+
+    /// Like [`any_entry`], but mostly valid.
+    fn plausible_entry() -> impl Strategy<Value = (String, EntryType, String)> {
+        use prop::sample::select;
+        let parent = select(vec!["", "", "a/", "a/", "b/", "a/a/", "a/b/"]);
+        let name = select(vec!["a", "b", "c", "c", ".wh.a", ".wh.c", OPAQUE]);
+        let kind = select(vec![
+            FILE,
+            FILE,
+            DIR,
+            DIR,
+            EntryType::Symlink,
+            EntryType::Link,
+        ]);
+        let to = select(vec!["c", "a/c", "/a", "../b", "../../0", "/"]);
+        (parent, name, kind, to)
+            .prop_map(|(parent, name, kind, to)| (format!("{parent}{name}"), kind, to.to_owned()))
+    }
+
     proptest! {
+        #[test]
+        fn a_stack_equals_its_layers_unpacked_in_one_place_and_lower_ones_never_change(
+            layers in prop::collection::vec(prop::collection::vec(plausible_entry(), 1..5), 2..7),
+        ) {
+            let around = tempfile::tempdir().unwrap();
+            let (flat, mut lowers) = (around.path().join("flat"), Vec::<PathBuf>::new());
+            fs::create_dir(&flat).unwrap();
+            let budget = &mut Budget::new(1 << 30);
+            for (index, layer) in layers.iter().enumerate() {
+                let named = layer.iter().map(|(path, kind, to)| (&**path, *kind, &**to));
+                let file = archive(&Vec::from_iter(named));
+                let top = around.path().join(index.to_string());
+                fs::create_dir(&top).unwrap();
+                let below = || Vec::from_iter(lowers.iter().map(|root| state_of(root)));
+                let (before, stack) = (below(), Stack::open(&top, &lowers).unwrap());
+                let stacked = unpack_into(file.path(), &stack, false, budget, None);
+                prop_assert_eq!(below(), before);
+                if unpack(file.path(), &flat, false, budget).is_err() {
+                    break;
+                }
+                stacked.unwrap();
+                let merged = top.with_extension("merged");
+                stack.copy(&stack.root(), &merged, false, budget).unwrap();
+                prop_assert_eq!(contents(&merged), contents(&flat));
+                lowers.insert(0, top);
+            }
+        }
+
         #[test]
         fn no_archive_changes_anything_around_its_root(
             layers in prop::collection::vec(prop::collection::vec(any_entry(), 1..12), 1..4),

@@ -1,10 +1,9 @@
-//! Limits and locks for pulling, unpacking, copying and deleting images.
+//! Limits and locks for pulling, unpacking and copying images.
 
 use base::sync::lock;
 use base::types::TaskId;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -21,11 +20,6 @@ pub(super) struct ImageLocks {
     pub(super) copies: Arc<Semaphore>,
     /// Locks by path: two tasks that need the same file must not create it twice.
     path_locks: Arc<Mutex<BTreeMap<PathBuf, Weak<Semaphore>>>>,
-    /// Held briefly while a cached file is marked as used, or moved away to be deleted.
-    pub(super) usage_lock: Arc<Mutex<()>>,
-    /// Counter for temporary names. Dropping a future does not stop its work, so a retry needs
-    /// another name.
-    begun: Arc<AtomicU64>,
 }
 
 impl Default for ImageLocks {
@@ -34,8 +28,6 @@ impl Default for ImageLocks {
             pulls: Arc::new(Semaphore::new(AT_ONCE)),
             copies: Arc::new(Semaphore::new(AT_ONCE)),
             path_locks: Arc::default(),
-            usage_lock: Arc::default(),
-            begun: Arc::default(),
         }
     }
 }
@@ -67,11 +59,6 @@ impl Preparing {
 }
 
 impl ImageLocks {
-    /// A number that is unique within this process.
-    pub(super) fn next_number(&self) -> u64 {
-        self.begun.fetch_add(1, Ordering::Relaxed)
-    }
-
     /// Waits until no other caller creates `path`.
     pub(super) async fn lock_path(&self, path: &Path) -> OwnedSemaphorePermit {
         let turn = {

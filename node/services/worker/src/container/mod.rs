@@ -17,7 +17,8 @@
 //! container before it kills the runtime.
 //!
 //! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a
-//! directory; `layers`, archives to directories; `store`, the cache, with `download`, `usage` and
+//! directory; `layers`, archives to directories; `stack`, their merged view; `store`, the cache,
+//! with `pull`, `download`, `tar_split`, `collector`, `disk_pressure` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
@@ -42,7 +43,9 @@
 #[cfg(test)]
 mod archive_tests;
 mod bundle;
+mod collector;
 mod copy;
+mod disk_pressure;
 mod download;
 mod eviction;
 mod exec;
@@ -62,13 +65,14 @@ mod overlay;
 mod pull;
 mod seccomp;
 pub mod shim;
+mod stack;
 mod start;
 mod store;
 mod subpaths;
+mod tar_split;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;
-mod usage;
 mod zstd;
 
 pub use image::{is_in_registry, is_tag, pin};
@@ -78,10 +82,12 @@ use crate::executor::{CheckFuture, Executor, InputFuture};
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
 use crate::files::volumes;
+use crate::image_cache::{ImageUse, Need};
 use crate::network::{Attachment, Networking};
 use crate::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
 use api_types::exec::{ExecInput, ExecOutput, ExecRequest};
+use api_types::images::{NodeImages, Pruned};
 use base::error::Error;
 use base::sync::lock;
 use base::types::TaskId;
@@ -136,6 +142,7 @@ pub struct ContainerExecutor {
     runtime: ContainerRuntime,
     /// The image cache.
     store: Store,
+    disk_watch: Arc<Mutex<disk_pressure::DiskWatch>>,
     /// Whether overlay mounts work here. Tried with the first container.
     has_overlays: Arc<tokio::sync::OnceCell<bool>>,
     /// Tasks whose images are being prepared.
@@ -170,6 +177,9 @@ impl ContainerExecutor {
             bytes_max: config.image_bytes_max,
             locks: ImageLocks::default(),
             secret: None,
+            collector: collector::Collector::new(process.dir.clone(), env.clock.clone()),
+            pins: Default::default(),
+            need: Need::Current,
         };
         ContainerExecutor {
             dir: process.dir.clone(),
@@ -179,6 +189,7 @@ impl ContainerExecutor {
             io_thread: env.io_threads.open("containers"),
             runtime: config.runtime,
             store,
+            disk_watch: Arc::default(),
             has_overlays: Arc::default(),
             preparing: Preparing::default(),
             tasks: env.tasks(),
@@ -293,12 +304,16 @@ impl ContainerExecutor {
         self.process.make_volumes(assignment).await?;
         let (task_dir, state_dir) = (self.process.task_dir(assignment.task), self.state_dir());
         let bundle = self.bundle(assignment.task);
-        let there = bundle.clone();
+        let (there, collector) = (bundle.clone(), self.store.collector.clone());
         let is_there = on_io_thread(&self.io_thread, move || {
             crate::process::make_dirs(&[task_dir.clone(), state_dir])?;
             // Other users of the machine must not reach the setuid programs of a container.
             files::make_private(&task_dir)?;
-            overlay::remove_if_orphaned(&there);
+            let claimed = collector.paused(|| overlay::claim_layers(&there));
+            if !claimed.map_err(|error| disk_error("update", &there, &error))? {
+                tracing::warn!(bundle = ?there, "the image of a task was deleted: pulling it again");
+                crate::process::remove_dir(&there);
+            }
             Ok(there.exists())
         });
         if is_there.await? {
@@ -307,10 +322,8 @@ impl ContainerExecutor {
             let mut options = store::BundleOptions::of(&self.dir, assignment)?;
             let gone = self.preparing.begin(assignment.task);
             options.is_overlay = self.has_overlays().await;
-            let provided = self
-                .store
-                .create_bundle(image, bundle, options, &gone)
-                .await;
+            let store = self.store.for_pull(Need::Current);
+            let provided = store.create_bundle(image, bundle, options, &gone).await;
             self.preparing.end(assignment.task);
             if gone.is_cancelled() {
                 // The copy may have finished after the task's other data was removed.
@@ -546,6 +559,18 @@ impl Executor for ContainerExecutor {
         })
     }
 
+    fn retain_images(&self, images: Vec<ImageUse>) {
+        self.store.collector.retain(images);
+    }
+
+    fn images(&self) -> BoxFuture<'static, Result<NodeImages, Error>> {
+        Box::pin(self.clone().list_images())
+    }
+
+    fn prune_images(&self) -> BoxFuture<'static, Result<Pruned, Error>> {
+        Box::pin(self.clone().prune())
+    }
+
     fn lease(&self, until: Instant) {
         self.process.lease(until);
     }
@@ -572,6 +597,9 @@ impl Executor for ContainerExecutor {
                     .await
                     == Ok(true);
             this.clear(key).await;
+            let bundle = this.bundle(task);
+            let release = move || overlay::release_layers(&bundle);
+            this.io_thread.run(release).await.unwrap_or(());
             let exit = this.process.exit(task, this.mark(key), ended).await;
             let evicted = this.end_eviction(key).await && !exit.is_success();
             let oom = exit.oom || oom && exit.code == Some(KILLED);
@@ -657,7 +685,7 @@ impl Executor for ContainerExecutor {
     }
 
     fn full_disk(&self) -> BoxFuture<'static, Option<String>> {
-        self.process.full_disk()
+        Box::pin(self.clone().disk_problem())
     }
 
     fn free_space(&self) -> BoxFuture<'static, bool> {
@@ -668,7 +696,7 @@ impl Executor for ContainerExecutor {
         let this = self.clone();
         Box::pin(async move {
             this.process.tidy().await;
-            this.store.tidy(this.dir.join("tasks")).await;
+            this.collect_images().await;
             this.evict().await;
         })
     }

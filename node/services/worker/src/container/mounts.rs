@@ -2,7 +2,8 @@
 
 use super::files::disk_error;
 use super::layers::Budget;
-use super::tree::{Missing, Tree};
+use super::stack::Stack;
+use super::tree::Missing;
 use super::{permanent_error, temporary_error};
 use crate::files::secret_files::path_of;
 use crate::files::{mount_guard, volumes};
@@ -173,14 +174,14 @@ pub(super) fn check_no_link(action: &str, path: &Path) -> Result<(), ExecutorErr
 /// Gives an empty volume the files, the owner and the mode that the image has at `target`, as
 /// Docker does. No container has run in `root` yet.
 pub(super) fn fill_volume(
-    root: &Path,
+    image: &Stack,
     mount: &Mount,
     volume: &Path,
     is_root: bool,
     budget: &mut Budget,
 ) -> io::Result<()> {
     // The runtime reports a target that is not a directory.
-    let Ok(Some(dir)) = Tree::open(root)?.dir(Path::new(&mount.target), Missing::Skip) else {
+    let Ok(Some(dir)) = image.dir(Path::new(&mount.target), Missing::Skip) else {
         return Ok(());
     };
     // The copy is made outside of the volume, where no other task can replace its paths by links.
@@ -201,10 +202,15 @@ pub(super) fn fill_volume(
             return Ok(());
         }
         if mount.no_copy {
-            return copy_access(&root.join(&dir.path), volume, is_root);
+            let sources = image.sources(&dir);
+            return copy_access(
+                sources.first().ok_or(io::ErrorKind::NotFound)?,
+                volume,
+                is_root,
+            );
         }
         remove_dir(&part);
-        super::copy::copy(&root.join(&dir.path), &part, is_root, budget)?;
+        image.copy(&dir, &part, is_root, budget)?;
         rustix::fs::syncfs(&lock)?;
         fs::rename(&part, &copy)?;
     }

@@ -1,7 +1,9 @@
-//! Root file systems as overlay mounts: tasks share the unpacked image, and store only changes.
+//! Root file systems as overlay mounts: tasks share the layers of images, and store only changes.
 //!
 //! ```text
-//! bundle/lower    a symbolic link to the image in the cache, which keeps it there
+//! bundle/lower    a symbolic link to the image's top layer in the cache, which keeps it there
+//! bundle/l1, ...  the same for the layers below; short, because mount options are limited
+//! bundle/exited   exists while no container runs: the links then keep nothing
 //! bundle/upper    what the task's containers have changed
 //! bundle/work     for the kernel
 //! bundle/limited  with a size limit: the file system that has `upper` and `work` instead
@@ -26,21 +28,22 @@ use crate::process::{on_io_thread, permanent_error, remove_dir};
 use crate::task::types::ExecutorError;
 use base::types::TaskId;
 use rustix::fs::{Mode, OFlags};
-use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// As a slave, the namespace does not keep file systems that the machine unmounts.
 pub(super) const UNSHARE: [&str; 4] = ["unshare", "--mount", "--propagation", "slave"];
 const LOWER: &str = "lower";
+const EXITED: &str = "exited";
+/// The kernel's limit.
+pub(super) const LOWERS_MAX: usize = 500;
 const LIMITED: &str = "limited";
 const UPPER: &str = "upper";
 /// Mounts the overlay of the bundle `$0`, and becomes the program in its arguments. Relative paths
 /// need no escaping in the options. Without an index, the mount of the previous attempt may still
-/// be ending.
+/// be ending. The newer mount API of the kernel would limit the list of layers to 255 bytes.
 ///
 /// With a size limit, the writable files in `/etc` must not be on the worker's disk either. They
 /// get a small tmpfs, because the limited file system may be full when they are written.
@@ -51,8 +54,9 @@ const MOUNT: &str = r#"(cd "$0" && top=. && if [ -e limited.img ]; then
     for file in hosts hostname resolv.conf; do
         [ ! -e $file ] || { cp -p $file etc && mount -n --bind etc/$file $file; } || exit
     done
-fi && exec mount -n -t overlay overlay \
-    -o lowerdir=lower,upperdir=$top/upper,workdir=$top/work,index=off rootfs
+fi && lowers=lower && n=1 && while [ -L l$n ]; do lowers=$lowers:l$n; n=$((n + 1)); done &&
+export LIBMOUNT_FORCE_MOUNT2=always && exec mount -n -t overlay overlay \
+    -o lowerdir=$lowers,upperdir=$top/upper,workdir=$top/work,index=off rootfs
 ) 2>"$0/runtime.log" && exec "$@""#;
 
 impl ContainerExecutor {
@@ -119,7 +123,7 @@ impl ContainerExecutor {
         let created = self.io_thread.run(move || {
             remove_dir(&dir);
             fs::create_dir_all(dir.join("image"))?;
-            create(&dir, &dir.join("image"))
+            create(&dir, &[dir.join("image")])
         });
         let created = created.await.map_err(|closed| closed.to_string())?;
         // The kernel mounts read-only if it cannot use the work directory.
@@ -151,16 +155,25 @@ fn open_root(bundle: &Path) -> Option<OwnedFd> {
     rustix::fs::open(format!("/proc/{pid}/root"), flags, Mode::empty()).ok()
 }
 
-/// Creates the directories of an overlay on the root file system `image`.
-pub(super) fn create(bundle: &Path, image: &Path) -> io::Result<()> {
+/// Creates the directories of an overlay on `layers`, the top one first.
+pub(super) fn create(bundle: &Path, layers: &[PathBuf]) -> io::Result<()> {
     for name in [UPPER, "work", ROOTFS] {
         fs::create_dir(bundle.join(name))?;
     }
     // The container's `/` has the owner and the mode of the upper layer.
-    let (upper, root) = (bundle.join(UPPER), fs::metadata(image)?);
+    let (upper, root) = (bundle.join(UPPER), fs::metadata(&layers[0])?);
     chown(&upper, Some(root.uid()), Some(root.gid()))?;
     fs::set_permissions(&upper, root.permissions())?;
-    symlink(image, bundle.join(LOWER))
+    for (layer, link) in layers.iter().zip(links(bundle)) {
+        symlink(layer, link)?;
+    }
+    Ok(())
+}
+
+/// All names that the links to a bundle's layers can have.
+fn links(bundle: &Path) -> impl Iterator<Item = PathBuf> {
+    let below = (1..LOWERS_MAX).map(move |number| bundle.join(format!("l{number}")));
+    std::iter::once(bundle.join(LOWER)).chain(below)
 }
 
 pub(super) fn is_overlay(bundle: &Path) -> bool {
@@ -174,33 +187,53 @@ pub(super) fn mounted(bundle: &Path, argv: Vec<String>) -> Vec<String> {
     front.map(str::to_owned).chain(argv).collect()
 }
 
-/// Removes a bundle whose image somebody has deleted, so that it is created again.
-pub(super) fn remove_if_orphaned(bundle: &Path) {
-    if is_overlay(bundle) && matches!(bundle.join(LOWER).try_exists(), Ok(false)) {
-        tracing::warn!(bundle = %bundle.display(), "the image of a task was deleted: unpacking it again");
-        remove_dir(bundle);
-    }
+/// Notes that the bundle's container has ended. A finished task stays for its logs, and must not
+/// keep an old image on the disk.
+pub(super) fn release_layers(bundle: &Path) {
+    // If this fails, the layers stay as long as the task.
+    drop(fs::write(bundle.join(EXITED), ""));
 }
 
-/// The names of the unpacked images that the bundles below `tasks` need.
-pub(super) fn images_in_use(tasks: &Path) -> io::Result<BTreeSet<OsString>> {
-    let is_missing = |error: &io::Error| {
-        matches!(
-            error.kind(),
-            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-        )
-    };
-    let mut names = BTreeSet::new();
+/// Undoes [`release_layers`]. Returns false if a layer was deleted meanwhile.
+pub(super) fn claim_layers(bundle: &Path) -> io::Result<bool> {
+    match fs::remove_file(bundle.join(EXITED)) {
+        Err(error) if is_missing(&error) => {}
+        removed => removed?,
+    }
+    let mut own = links(bundle).take_while(|link| link.is_symlink());
+    Ok(!own.any(|link| matches!(link.try_exists(), Ok(false))))
+}
+
+/// The layers of each bundle below `tasks`, the top one first, relative to the cache.
+pub(super) fn layers_in_use(tasks: &Path) -> io::Result<Vec<Vec<PathBuf>>> {
+    let mut all = Vec::new();
     let listed = match fs::read_dir(tasks) {
-        Err(error) if is_missing(&error) => return Ok(names),
+        Err(error) if is_missing(&error) => return Ok(all),
         listed => listed?,
     };
     for task in listed {
-        match fs::read_link(task?.path().join("bundle").join(LOWER)) {
-            Ok(root) => names.extend(root.parent().and_then(Path::file_name).map(OsString::from)),
-            Err(error) if is_missing(&error) => {}
-            Err(error) => return Err(error),
+        let (bundle, mut layers) = (task?.path().join("bundle"), Vec::new());
+        if bundle.join(EXITED).exists() {
+            continue;
         }
+        for link in links(&bundle) {
+            let root = match fs::read_link(link) {
+                Err(error) if is_missing(&error) => break,
+                root => root?,
+            };
+            // An earlier worker may have had another path to the same directory.
+            if let [.., part, name, _] = Vec::from_iter(root.iter())[..] {
+                layers.push(Path::new(part).join(name));
+            }
+        }
+        all.push(layers);
     }
-    Ok(names)
+    Ok(all)
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
 }

@@ -3,44 +3,43 @@
 //!
 //! ```text
 //! images/refs/HEX       the last known manifest of a reference, HEX of the reference
-//! images/blobs/HEX      configurations and layers from registries
-//! images/unpacked/HEX   rootfs and image.json of the manifest HEX
+//! images/manifests/HEX  image.json, manifest.json and config.json of the manifest HEX
+//! images/layers/HEX     rootfs, layer.json and tar-split.gz; HEX of the layer and its parents
+//! images/blobs          downloads, until they are unpacked
+//! images/unpacked/HEX   rootfs and image.json of an image that version 0.1 has unpacked whole
 //! ```
 //!
 //! Everything is created under a name that begins with `tmp-`, and renamed when it is complete,
 //! verified and synced. So anything with a final name is valid, even after a power loss. Entries
-//! with detectable damage are created again. Entries that were not used for a week are deleted,
-//! except for the images that tasks have as overlays. A tag without a digest is resolved at its
-//! registry each time; if the registry does not respond soon, the last known manifest is used.
+//! with detectable corruption are created again. [`super::collector`] deletes unused ones. A tag
+//! without a digest is resolved at its registry each time; if the registry does not respond soon,
+//! the last known manifest is used.
 //!
 //! A task waits only for the pull of its own image: several pulls run in parallel, each on its own
-//! I/O thread, and unpacked images are copied meanwhile. Two tasks that need the same image or blob
+//! I/O thread, and unpacked images are copied meanwhile. Two tasks that need the same layer
 //! share one pull.
 //!
 //! Only the worker's user can access these directories, because images contain setuid programs.
-//!
-//! Not supported: images that share unpacked layers.
 #![expect(
     clippy::disallowed_methods,
     reason = "files below the worker's directory; runs on an I/O thread"
 )]
 
 use super::bundle::User;
+use super::collector::{Collector, Pins};
 use super::download::Download;
-use super::files::{
-    absent, check, disk_error, make_dir, make_private, read, sync_tree, write_atomic,
-};
-use super::image::{self, Config, Descriptor, Digest, Document, ImageConfig, Source};
+use super::files::{absent, check, disk_error, make_private, read, sync_tree, write_atomic};
+use super::image::{self, Descriptor, Digest, Document, ImageConfig, Source};
 use super::layers::{self, Budget};
 use super::locks::{ImageLocks, wait_for_turn};
 use super::mounts::check_no_link;
 use super::overlay;
-use super::tree::Tree;
-use super::usage::{read_cached, read_manifest, tidy, touch};
+use super::stack::Stack;
 use super::{on_io_thread, permanent_error, temporary_error};
+use crate::image_cache::Need;
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
-use base::sync::lock;
+use crate::tree::Usage;
 use bytes::Bytes;
 use futures::StreamExt;
 use rt::images::Images;
@@ -50,7 +49,6 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -64,6 +62,14 @@ pub(super) const TMP: &str = "tmp-";
 const USERS_BYTES_MAX: u64 = 1 << 20;
 /// File with an image's settings.
 pub(super) const RECORD_FILE: &str = "image.json";
+pub(super) const LAYER_FILE: &str = "layer.json";
+/// Its modification time is that of the image's last use.
+pub(super) const USED_FILE: &str = "used";
+pub(super) const REFS: &str = "refs";
+pub(super) const MANIFESTS: &str = "manifests";
+pub(super) const LAYERS: &str = "layers";
+pub(super) const BLOBS: &str = "blobs";
+pub(super) const UNPACKED: &str = "unpacked";
 /// Name of the directory with a root file system.
 pub(super) const ROOTFS: &str = "rootfs";
 
@@ -90,6 +96,10 @@ pub(super) struct Store {
     pub(super) locks: ImageLocks,
     /// The secret whose credentials `images` has, if not those of the worker.
     pub(super) secret: Option<String>,
+    pub(super) collector: Collector,
+    /// The entries and the urgency of one pull; see [`Store::for_pull`].
+    pub(super) pins: Pins,
+    pub(super) need: Need,
 }
 
 /// What a task needs from the files of its image, before its first container can change them.
@@ -143,6 +153,49 @@ pub(super) struct CachedImage {
     /// Digest of the manifest; `None` for a root file system without one.
     pub(super) digest: Option<Digest>,
     pub(super) config: ImageConfig,
+    /// The reference by which it was first pulled.
+    #[serde(default)]
+    pub(super) name: String,
+    /// The names of its layers, the top one first. Without any, its `rootfs` is beside the record.
+    #[serde(default)]
+    pub(super) layers: Vec<String>,
+    /// Whether overlayfs cannot mount its layers.
+    #[serde(default)]
+    pub(super) needs_copy: bool,
+}
+
+impl CachedImage {
+    pub(super) fn layer_dirs(&self, cache: &Path) -> Vec<PathBuf> {
+        let dir = cache.join(LAYERS);
+        self.layers.iter().map(|name| dir.join(name)).collect()
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct LayerRecord {
+    pub(super) usage: Usage,
+    /// What it counts towards the maximum size of an image.
+    pub(super) file_bytes: u64,
+    /// See [`Stack::needs_copy`].
+    pub(super) needs_copy: bool,
+}
+
+impl LayerRecord {
+    /// Reads the record in `dir`, or else measures the directory.
+    pub(super) fn of(dir: &Path) -> Self {
+        let file = dir.join(LAYER_FILE);
+        read_record(&file).unwrap_or_else(|_| {
+            let measured = LayerRecord {
+                usage: crate::tree::usage(dir),
+                ..LayerRecord::default()
+            };
+            if !fs::metadata(&file).is_ok_and(|there| there.len() > 0) {
+                // On a full disk, it is measured again next time.
+                drop(write_record(&file, &measured));
+            }
+            measured
+        })
+    }
 }
 
 /// The record of a task's own copy of an image, written before its first container starts.
@@ -157,6 +210,15 @@ pub(super) struct TaskImage {
 }
 
 impl Store {
+    /// The store for one pull. What that uses is not collected until all clones are dropped.
+    pub(super) fn for_pull(&self, need: Need) -> Store {
+        Store {
+            pins: self.collector.pins(),
+            need,
+            ..self.clone()
+        }
+    }
+
     /// Pulls with `credentials`, the value of the secret `name`, instead of those of the worker.
     pub(super) fn use_credentials(
         &mut self,
@@ -189,7 +251,7 @@ impl Store {
         let images = self.dir.clone();
         on_io_thread(&self.io_thread, move || make_private(&images)).await?;
         let (from, kept) = match &source {
-            Source::RootFs(path) => (path.clone(), CachedImage::default()),
+            Source::RootFs(path) => (vec![path.clone()], CachedImage::default()),
             Source::Layout(..) | Source::Registry(_) => tokio::select! {
                 biased; // If the task is removed, a finished pull is of no use either.
                 () = gone.cancelled() => return Err(temporary_error("the task was removed")),
@@ -197,12 +259,13 @@ impl Store {
             },
         };
         // The files of an operator may change, which a lower layer must not.
-        options.is_overlay &= !matches!(source, Source::RootFs(_));
-        let (is_root, image) = (self.is_root, image.to_owned());
+        options.is_overlay &= !matches!(source, Source::RootFs(_)) && !kept.needs_copy;
+        let (is_root, image, pins) = (self.is_root, image.to_owned(), self.pins.clone());
         let budget = Budget::new(self.bytes_max);
         let _turn = wait_for_turn(&self.locks.copies).await;
         let io_thread = self.io_threads.open("image-copy");
         on_io_thread(&io_thread, move || {
+            let _pins = pins;
             let tmp = bundle.with_extension("tmp");
             build_in(&tmp, || {
                 fill_bundle(&image, &from, &kept, &options, &tmp, is_root, budget)?;
@@ -212,68 +275,44 @@ impl Store {
         .await
     }
 
-    /// Deletes entries that were not used for a long time, and that no bundle below `tasks` needs.
-    pub(super) async fn tidy(&self, tasks: PathBuf) {
-        let (dir, now) = (self.dir.clone(), self.clock.wall_ms());
-        let keeping = Arc::clone(&self.locks.usage_lock);
-        let io_thread = self.io_threads.open("image-tidy");
-        let tidied = io_thread
-            .run(move || tidy(&dir, &tasks, now, &keeping))
-            .await;
-        if let Ok(Err(error)) = tidied {
-            tracing::warn!(dir = %self.dir.display(), %error, "cannot delete unused images");
-        }
-    }
-
-    /// Returns the root file system and the record of an image; pulls and unpacks it if necessary.
+    /// Returns the layers of an image, the top one first, and its record. Pulls it if necessary.
     pub(super) async fn unpacked(
         &self,
         image: &str,
         source: &Source,
-    ) -> Result<(PathBuf, CachedImage), ExecutorError> {
+    ) -> Result<(Vec<PathBuf>, CachedImage), ExecutorError> {
+        let file = self.entry(REFS, &Digest::of(image.as_bytes()));
         let bytes = self.manifest(image, source).await?;
         let digest = Digest::of(&bytes);
-        let dir = self.entry("unpacked", &digest);
-        if let Some(kept) = self.cached(&dir).await? {
-            return Ok((dir.join(ROOTFS), kept));
+        let _own = self.locks.lock_path(&self.entry(MANIFESTS, &digest)).await;
+        let mut found = self.cached(&digest).await?;
+        if found.is_none() {
+            super::pull::store_image(self, image, source, bytes.clone()).await?;
+            found = self.cached(&digest).await?;
         }
-        let _own = self.locks.lock_path(&dir).await;
-        if let Some(kept) = self.cached(&dir).await? {
-            return Ok((dir.join(ROOTFS), kept));
-        }
-        let _turn = wait_for_turn(&self.locks.pulls).await;
-        let io_thread = self.io_threads.open("image-pull");
-        let Document::Manifest(manifest) = Document::parse(&bytes, image, &self.platform, None)?
-        else {
-            let why = format!("{image} is a nested index, which is not supported");
-            return Err(permanent_error(why));
+        let found =
+            found.ok_or_else(|| temporary_error(format!("cannot read the stored {image}")))?;
+        // Only now: until the new image of a tag is complete, the old one is the fallback.
+        let tmp = self.tmp(&file);
+        let remember = move || {
+            if fs::read(&file).is_ok_and(|known| known[..] == bytes[..]) {
+                return Ok(());
+            }
+            write_atomic(&bytes, &tmp, &file)
         };
-        let kept = CachedImage {
-            digest: Some(digest),
-            config: self.image_config(image, source, &manifest.config).await?,
-        };
-        let mut layers = Vec::new();
-        for layer in &manifest.layers {
-            layers.push(self.blob(image, source, layer, &io_thread).await?);
-        }
-        let (made, record, tmp) = (dir.clone(), kept.clone(), self.tmp(&dir));
-        let (is_root, image) = (self.is_root, image.to_owned());
-        let budget = Budget::new(self.bytes_max);
-        on_io_thread(&io_thread, move || {
-            build_in(&tmp, || {
-                assemble(&image, &layers, &record, &tmp, &made, is_root, budget)
-            })
-        })
-        .await?;
-        Ok((dir.join(ROOTFS), kept))
+        on_io_thread(&self.io_thread, remember).await?;
+        Ok(found)
     }
 
-    /// The record of the unpacked image in `dir`, if it exists; marks it as used.
-    async fn cached(&self, dir: &Path) -> Result<Option<CachedImage>, ExecutorError> {
-        let (dir, keeping) = (dir.to_owned(), Arc::clone(&self.locks.usage_lock));
+    /// The image with this manifest, if it is complete; marks it as used.
+    async fn cached(
+        &self,
+        digest: &Digest,
+    ) -> Result<Option<(Vec<PathBuf>, CachedImage)>, ExecutorError> {
+        let dirs = [MANIFESTS, UNPACKED].map(|part| self.entry(part, digest));
+        let (cache, collector) = (self.dir.clone(), self.collector.clone());
         on_io_thread(&self.io_thread, move || {
-            let _keeps = lock(&keeping);
-            Ok(read_cached(&dir))
+            Ok(collector.paused(|| dirs.iter().find_map(|dir| read_cached(&cache, dir))))
         })
         .await
     }
@@ -308,9 +347,12 @@ impl Store {
     /// The manifest for this platform from a registry, or the last known one if the registry does
     /// not respond.
     async fn pulled(&self, reference: &str) -> Result<Bytes, ExecutorError> {
-        let file = self.entry("refs", &Digest::of(reference.as_bytes()));
-        let (look, pinned) = (file.clone(), image::pinned(reference).transpose()?);
-        let last = on_io_thread(&self.io_thread, move || Ok(read_manifest(&look))).await?;
+        let file = self.entry(REFS, &Digest::of(reference.as_bytes()));
+        let pinned = image::pinned(reference).transpose()?;
+        let last = on_io_thread(&self.io_thread, move || {
+            Ok(fs::read(file).ok().map(Bytes::from))
+        })
+        .await?;
         let last = last.filter(|last| {
             let parsed = Document::parse(last, reference, &self.platform, None);
             matches!(parsed, Ok(Document::Manifest(_)))
@@ -338,8 +380,6 @@ impl Store {
                 None => return Err(refusal),
             },
         };
-        let (kept, tmp) = (bytes.clone(), self.tmp(&file));
-        on_io_thread(&self.io_thread, move || write_atomic(&kept, &tmp, &file)).await?;
         Ok(bytes)
     }
 
@@ -385,44 +425,29 @@ impl Store {
         }
     }
 
-    /// An image's default settings for its containers.
-    async fn image_config(
-        &self,
-        image: &str,
-        source: &Source,
-        config: &Descriptor,
-    ) -> Result<ImageConfig, ExecutorError> {
-        let bytes = self.document(image, source, config).await?;
-        let config: Config = serde_json::from_slice(&bytes).map_err(|error| {
-            permanent_error(format!("the configuration of {image} is invalid: {error}"))
-        })?;
-        Ok(config.config.unwrap_or_default())
-    }
-
     /// The contents of a small blob.
-    async fn document(
+    pub(super) async fn document(
         &self,
         image: &str,
         source: &Source,
         descriptor: &Descriptor,
     ) -> Result<Bytes, ExecutorError> {
-        let file = self
-            .blob(image, source, descriptor, &self.io_thread)
-            .await?;
+        // Not the shared thread: making room can take long.
+        let io_thread = self.io_threads.open("image-pull");
+        let blob = self.blob(image, source, descriptor, &io_thread).await?;
         let what = format!("a document of {image}");
-        Ok(Bytes::from(
-            on_io_thread(&self.io_thread, move || read(&file, &what)).await?,
-        ))
+        let bytes = on_io_thread(&io_thread, move || blob.consume(|file| read(file, &what)));
+        Ok(Bytes::from(bytes.await?))
     }
 
     /// The file of a blob, complete and verified; downloads it if necessary.
-    async fn blob(
+    pub(super) async fn blob(
         &self,
         image: &str,
         source: &Source,
         descriptor: &Descriptor,
         io_thread: &IoThread,
-    ) -> Result<PathBuf, ExecutorError> {
+    ) -> Result<BlobFile, ExecutorError> {
         let (digest, size) = (descriptor.digest()?, descriptor.size);
         let what = format!("blob {digest} of {image}");
         match source {
@@ -430,21 +455,13 @@ impl Store {
                 let file = dir.join("blobs/sha256").join(digest.hex());
                 let checked = file.clone();
                 on_io_thread(io_thread, move || check(&checked, size, &digest, &what)).await?;
-                Ok(file)
+                Ok(BlobFile::InLayout(file))
             }
             Source::Registry(reference) => {
-                let file = self.entry("blobs", &digest);
-                let _own = self.locks.lock_path(&file).await;
-                let (look, keeping) = (file.clone(), Arc::clone(&self.locks.usage_lock));
-                let is_there = move || {
-                    let _keeps = lock(&keeping);
-                    Ok(touch(&look))
-                };
-                if !on_io_thread(io_thread, is_there).await? {
-                    self.download(reference, &digest, size, file.clone(), what, io_thread)
-                        .await?;
-                }
-                Ok(file)
+                let file = self.tmp(&self.entry(BLOBS, &digest));
+                self.download(reference, &digest, size, file.clone(), what, io_thread)
+                    .await?;
+                Ok(BlobFile::Downloaded(file))
             }
             Source::RootFs(_) => Err(permanent_error(format!("{image} has no blobs"))),
         }
@@ -461,6 +478,14 @@ impl Store {
         io_thread: &IoThread,
     ) -> Result<(), ExecutorError> {
         let tmp = self.tmp(&file);
+        let room = |bytes: u64| {
+            let (store, verb) = (self.clone(), format!("pull {reference} into"));
+            move || {
+                let made = store.collector.make_room(store.need, bytes);
+                made.map_err(|error| disk_error(&verb, &store.dir, &error))
+            }
+        };
+        on_io_thread(io_thread, room(size)).await?;
         let name = digest.to_string();
         let asked = self.images.blob(reference, &name);
         let mut blob = self.in_time(asked, reference).await?;
@@ -477,33 +502,69 @@ impl Store {
                     download.what
                 ))
             })?;
-            download = on_io_thread(io_thread, move || download.take(&piece)).await?;
+            // Others write to the disk meanwhile.
+            let make_room = room(piece.len() as u64);
+            let write = move || make_room().and_then(|()| download.take(&piece));
+            download = on_io_thread(io_thread, write).await?;
         }
         let digest = digest.clone();
         on_io_thread(io_thread, move || download.end(&digest)).await
     }
 
-    /// The path of an entry in `part` of the cache. Each secret has its own entries: a service
-    /// without it must not get a private image, even if it knows the digests.
-    fn entry(&self, part: &str, digest: &Digest) -> PathBuf {
-        let of_secret = |secret| Digest::of(format!("{digest} {secret}").as_bytes());
-        let own = self.secret.as_ref().map(of_secret);
-        self.dir
-            .join(part)
-            .join(own.as_ref().unwrap_or(digest).hex())
+    /// The path of an entry in `part` of the cache, which is pinned from now on.
+    pub(super) fn entry(&self, part: &str, digest: &Digest) -> PathBuf {
+        let name = entry_name(digest, self.secret.as_deref());
+        self.pins.add(self.dir.join(part).join(name))
     }
 
-    /// A unique temporary name for `file`.
-    fn tmp(&self, file: &Path) -> PathBuf {
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let number = self.locks.next_number();
-        file.with_file_name(format!("{TMP}{number}-{name}"))
+    /// A unique temporary name for `file`, likewise pinned.
+    pub(super) fn tmp(&self, file: &Path) -> PathBuf {
+        self.pins.add(self.collector.temporary(file))
     }
+}
+
+pub(super) enum BlobFile {
+    InLayout(PathBuf),
+    Downloaded(PathBuf),
+}
+
+impl BlobFile {
+    /// Deletes a download after `read`.
+    pub(super) fn consume<T>(self, read: impl FnOnce(&Path) -> T) -> T {
+        match self {
+            BlobFile::InLayout(file) => read(&file),
+            BlobFile::Downloaded(file) => {
+                let result = read(&file);
+                drop(fs::remove_file(file)); // Otherwise the next collection does it.
+                result
+            }
+        }
+    }
+}
+
+/// Each registry secret has its own entries: a service without it must not get a private image,
+/// even if it knows the digests.
+pub(super) fn entry_name(digest: &Digest, secret: Option<&str>) -> String {
+    let own = secret.map(|secret| Digest::of(format!("{digest} {secret}").as_bytes()));
+    own.as_ref().unwrap_or(digest).hex().to_owned()
+}
+
+fn read_cached(cache: &Path, dir: &Path) -> Option<(Vec<PathBuf>, CachedImage)> {
+    let record: CachedImage = read_record(&dir.join(RECORD_FILE)).ok()?;
+    let mut layers = record.layer_dirs(cache);
+    if layers.is_empty() {
+        layers.push(dir.to_owned());
+    }
+    let roots = Vec::from_iter(layers.iter().map(|layer| layer.join(ROOTFS)));
+    // If this fails, the image is only collected earlier.
+    drop(fs::write(dir.join(USED_FILE), ""));
+    let is_complete = roots.iter().all(|root| root.is_dir());
+    is_complete.then_some((roots, record))
 }
 
 /// Runs `build`, which creates the directory `tmp` and renames it. After an error nothing is left
 /// behind.
-fn build_in(
+pub(super) fn build_in(
     tmp: &Path,
     build: impl FnOnce() -> Result<(), ExecutorError>,
 ) -> Result<(), ExecutorError> {
@@ -514,7 +575,7 @@ fn build_in(
 /// Writes a task's bundle to `tmp` and syncs it: its root file system, and the image's settings.
 fn fill_bundle(
     image: &str,
-    from: &Path,
+    roots: &[PathBuf],
     kept: &CachedImage,
     options: &BundleOptions,
     tmp: &Path,
@@ -522,7 +583,7 @@ fn fill_bundle(
     mut budget: Budget,
 ) -> Result<(), ExecutorError> {
     make_private(tmp)?;
-    let mut root = tmp.join(ROOTFS);
+    let (root, from, lowers) = (tmp.join(ROOTFS), &roots[0], &roots[1..]);
     let metadata = fs::metadata(from);
     let is_dir = metadata
         .map_err(|error| absent(image, from, &error))?
@@ -530,14 +591,23 @@ fn fill_bundle(
     let laid = if !is_dir {
         fs::create_dir(&root).and_then(|()| layers::unpack(from, &root, is_root, &mut budget))
     } else if options.is_overlay {
-        root = from.to_owned();
-        overlay::create(tmp, from)
-    } else {
+        overlay::create(tmp, roots)
+    } else if lowers.is_empty() {
         super::copy::copy(from, &root, is_root, &mut budget)
+    } else {
+        Stack::open(from, lowers)
+            .and_then(|stack| stack.copy(&stack.root(), &root, is_root, &mut budget))
     };
-    laid.map_err(|error| unpacking(image, tmp, &error))?;
+    let files = laid.and_then(|()| {
+        if options.is_overlay {
+            Stack::open(from, lowers)
+        } else {
+            Stack::open(&root, &[])
+        }
+    });
+    let files = files.map_err(|error| unpacking(image, tmp, &error))?;
     for (mount, volume) in &options.volumes {
-        super::mounts::fill_volume(&root, mount, volume, is_root, &mut budget)
+        super::mounts::fill_volume(&files, mount, volume, is_root, &mut budget)
             .map_err(|error| disk_error("copy the image's files to", volume, &error))?;
     }
     let user_name = options.user.as_deref().or(kept.config.user.as_deref());
@@ -546,67 +616,25 @@ fn fill_bundle(
         config: kept.config.clone(),
         user: user(
             image,
-            &root,
+            &files,
             user_name.unwrap_or_default(),
             &options.group_add,
         )?,
     };
-    write_record(tmp, &own)?;
+    write_record(&tmp.join(RECORD_FILE), &own)?;
     sync_tree(tmp)
-}
-
-/// Unpacks layers on top of each other into `made`.
-fn assemble(
-    image: &str,
-    files: &[PathBuf],
-    kept: &CachedImage,
-    tmp: &Path,
-    made: &Path,
-    is_root: bool,
-    mut budget: Budget,
-) -> Result<(), ExecutorError> {
-    let root = tmp.join(ROOTFS);
-    make_dir(&root)?;
-    for file in files {
-        layers::unpack(file, &root, is_root, &mut budget)
-            .map_err(|error| unpacking(image, tmp, &error))?;
-    }
-    write_record(tmp, kept)?;
-    sync_tree(tmp)?;
-    if made.exists() && is_damaged(&made.join(RECORD_FILE)) {
-        tracing::warn!(image, dir = %made.display(), "an unpacked image is damaged: unpacking it again");
-        remove_dir(made);
-    }
-    match fs::rename(tmp, made) {
-        // A cancelled earlier attempt has finished meanwhile.
-        Err(_) if made.exists() => {
-            remove_dir(tmp);
-            Ok(())
-        }
-        renamed => renamed.map_err(|error| disk_error("create", made, &error)),
-    }
-}
-
-/// Whether the record of an unpacked image is missing or invalid. Other errors, such as too many
-/// open files, must not remove an image that containers have mounted.
-fn is_damaged(record: &Path) -> bool {
-    match fs::read(record) {
-        Ok(bytes) => serde_json::from_slice::<CachedImage>(&bytes).is_err(),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    }
 }
 
 /// The user of the image's first process, looked up in the image's files before any container can
 /// change them.
 fn user(
     image: &str,
-    root: &Path,
+    files: &Stack,
     user_name: &str,
     groups: &[String],
 ) -> Result<User, ExecutorError> {
     let read = |name: &str| -> Result<String, ExecutorError> {
-        let tree = Tree::open(root).map_err(|error| disk_error("open", root, &error))?;
-        let bytes = tree.read(Path::new(name), USERS_BYTES_MAX);
+        let bytes = files.read(Path::new(name), USERS_BYTES_MAX);
         let bytes =
             bytes.map_err(|error| permanent_error(format!("/{name} of {image}: {error}")))?;
         // Without a readable file, users must be given as numbers.
@@ -615,10 +643,9 @@ fn user(
     User::find(user_name, groups, &read("etc/passwd")?, &read("etc/group")?)
 }
 
-fn write_record(dir: &Path, kept: &impl Serialize) -> Result<(), ExecutorError> {
-    let file = dir.join(RECORD_FILE);
+pub(super) fn write_record(file: &Path, kept: &impl Serialize) -> Result<(), ExecutorError> {
     let text = serde_json::to_vec(kept).map_err(|error| permanent_error(error.to_string()))?;
-    fs::write(&file, text).map_err(|error| disk_error("write", &file, &error))
+    fs::write(file, text).map_err(|error| disk_error("write", file, &error))
 }
 
 /// Reads a record from `file`.
@@ -641,7 +668,7 @@ fn silent(reference: &str, span: Duration) -> ExecutorError {
 }
 
 /// An image cannot be unpacked.
-fn unpacking(image: &str, dir: &Path, error: &io::Error) -> ExecutorError {
+pub(super) fn unpacking(image: &str, dir: &Path, error: &io::Error) -> ExecutorError {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
         PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull => {

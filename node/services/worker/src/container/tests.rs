@@ -5,6 +5,7 @@
     reason = "tests run on a runtime of their own, against real files and processes"
 )]
 
+mod collection;
 mod disk;
 mod overlays;
 mod real_runtime;
@@ -21,7 +22,6 @@ use serde_json::json;
 use service::Spec;
 use service::spec::{Health, Mount};
 use std::os::unix::fs::PermissionsExt;
-use std::sync::Mutex;
 use tokio::time::timeout;
 
 /// Timeout of every operation.
@@ -648,41 +648,6 @@ async fn layouts_and_archives_are_read_from_the_local_disk() {
     fs::write(&file, "nonsense that is no archive").unwrap();
     let refusal = worker.prepare(&image).await.unwrap_err();
     assert!(refusal.message.contains("unpacked"), "{refusal:?}");
-}
-
-#[tokio::test]
-async fn unused_images_are_deleted() {
-    let worker = TestWorker::new();
-    worker.registry.put("h/web:1", &json!({}), ("a", "1"));
-    worker.prepare("h/web:1").await.unwrap();
-    let images = worker.path("images");
-    let count = |part: &str| fs::read_dir(images.join(part)).unwrap().count();
-    let counts = || (count("refs"), count("blobs"), count("unpacked"));
-    fs::write(images.join("blobs/tmp-x"), "half").unwrap();
-    worker.executor.tidy().await;
-    assert_eq!(counts(), (1, 3, 1));
-    let (now, day_ms) = (worker.executor.clock.wall_ms(), 24 * 3_600 * 1_000);
-    usage::tidy(
-        &images,
-        &worker.path("tasks"),
-        now + day_ms + 1_000,
-        &Mutex::default(),
-    )
-    .unwrap();
-    assert_eq!(counts(), (1, 2, 1), "incomplete entries are deleted first");
-    usage::tidy(
-        &images,
-        &worker.path("tasks"),
-        now + 8 * day_ms,
-        &Mutex::default(),
-    )
-    .unwrap();
-    assert_eq!(counts(), (0, 0, 0));
-    assert_eq!(
-        worker.read("9/bundle/rootfs/a"),
-        "1",
-        "the task has its own copy"
-    );
 }
 
 #[test]

@@ -22,9 +22,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Maximum number of symbolic links that are followed for one path.
-const LINKS_MAX: usize = 40;
+pub(super) const LINKS_MAX: usize = 40;
 /// Maximum depth of a directory in an image. Each entry is resolved from the root.
-const DEPTH_MAX: usize = 128;
+pub(super) const DEPTH_MAX: usize = 128;
 
 /// Flags to open a directory for lookups.
 const LOOK: OFlags = OFlags::PATH
@@ -260,22 +260,6 @@ impl Dir {
         Ok(())
     }
 
-    /// The entries of the directory `name`; empty if it is not a directory.
-    pub(crate) fn list(&self, name: &OsStr) -> io::Result<Vec<OsString>> {
-        let Some(dir) = self.open_dir(name)? else {
-            return Ok(Vec::new());
-        };
-        let mut names = Vec::new();
-        for entry in fs::Dir::new(dir)? {
-            let entry = entry?;
-            let name = OsStr::from_bytes(entry.file_name().to_bytes());
-            if name != "." && name != ".." {
-                names.push(name.to_owned());
-            }
-        }
-        Ok(names)
-    }
-
     /// Removes `name` recursively; a missing one is no error.
     pub(crate) fn remove(&self, name: &OsStr) -> io::Result<()> {
         crate::tree::remove_at(self.fd.as_fd(), name.as_ref()).map(drop)
@@ -300,7 +284,7 @@ fn kind(there: &Stat) -> FileType {
 }
 
 /// The components of a path, including `..`.
-fn parts(path: &Path) -> Vec<OsString> {
+pub(super) fn parts(path: &Path) -> Vec<OsString> {
     let kept = path.components().filter_map(|part| match part {
         Component::Normal(_) | Component::ParentDir => Some(part.as_os_str().to_owned()),
         _ => None,

@@ -23,6 +23,7 @@ use crate::traffic::budgets::Budgets;
 use crate::traffic::peers::{Responder, SERVING_PATH};
 use api_types::crash_loop::CrashLoop;
 use api_types::exec::INCARNATION_HEADER;
+use api_types::images::WORKER_IMAGES_PATH;
 use api_types::upgrade::{RestartAnswer, WORKER_RESTART_PATH};
 use base::browsers::CrossSiteGuard;
 use base::error::{Code, Error};
@@ -178,6 +179,10 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
             Err(error) => refused(&error),
         };
     }
+    if request.method() == Method::POST && path == WORKER_IMAGES_PATH {
+        let served = prune_images(server, peer, request.headers()).await;
+        return served.unwrap_or_else(|error| refused(&error));
+    }
     if request.method() != Method::GET {
         let error = Error::new(
             Code::InvalidArgument,
@@ -208,6 +213,10 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         ["metrics"] => metrics(server).await,
         ["v1", "tasks"] => tasks(server).await,
         ["v1", "images"] => Ok(json_answer(&json!(*server.pulled.borrow()))),
+        _ if path == WORKER_IMAGES_PATH => {
+            let listed = server.executor.images().await;
+            listed.map(|images| json_answer(&json!(images)))
+        }
         ["v1", "usage"] => usage::measure(server)
             .await
             .map(|usage| json_answer(&json!(usage))),
@@ -248,6 +257,16 @@ async fn restart(
     check_manager(server, peer, headers, "seaworthy cluster restart NAME").await?;
     server.restart.request()?;
     Ok(json_answer(&json!(RestartAnswer { restarting: true })))
+}
+
+async fn prune_images(
+    server: &Server,
+    peer: Option<&Peer>,
+    headers: &HeaderMap,
+) -> Result<HttpResponse, Error> {
+    check_manager(server, peer, headers, "seaworthy image prune").await?;
+    let pruned = server.executor.prune_images().await?;
+    Ok(json_answer(&json!(pruned)))
 }
 
 /// `GET /health`: 200 while the worker manages its tasks; the body lists problems.

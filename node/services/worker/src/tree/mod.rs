@@ -119,10 +119,10 @@ fn make_writable(parent: BorrowedFd<'_>, name: &Path, stat: &Stat) {
 
 /// What files take from a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Usage {
+pub struct Usage {
     /// Allocated bytes: holes do not count.
-    pub(crate) bytes: u64,
-    pub(crate) inodes: u64,
+    pub bytes: u64,
+    pub inodes: u64,
 }
 
 impl Usage {

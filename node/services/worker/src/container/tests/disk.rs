@@ -20,7 +20,7 @@ async fn an_image_damaged_by_a_power_loss_is_created_again() {
         .manifests
         .extend([manifest]);
     worker.prepare(&pinned).await.unwrap();
-    for entry in fs::read_dir(worker.path("images/unpacked")).unwrap() {
+    for entry in fs::read_dir(worker.path("images/manifests")).unwrap() {
         fs::write(entry.unwrap().path().join("image.json"), "").unwrap();
     }
     worker.prepare(&pinned).await.unwrap();

@@ -12,11 +12,6 @@ impl TestWorker {
         worker.registry.put("h/web:1", &config, ("script", script));
         worker
     }
-
-    fn unpacked_images(&self) -> Vec<PathBuf> {
-        let listed = fs::read_dir(self.path("images/unpacked")).unwrap();
-        listed.map(|entry| entry.unwrap().path()).collect()
-    }
 }
 
 /// With an overlay where the machine allows one, otherwise with a copy.
@@ -32,7 +27,7 @@ async fn changes_outlive_an_attempt_and_reach_neither_the_image_nor_another_task
         assert_eq!(exit.await.code, Some(7));
         assert_eq!(worker.read(&format!("{id}/stdout.log")), output);
     }
-    assert!(!worker.unpacked_images()[0].join("rootfs/mine").exists());
+    assert!(!worker.entries("layers")[0].join("rootfs/mine").exists());
     let has_overlays = worker.executor.has_overlays().await;
     assert_eq!(
         worker.path("tasks/1/bundle/upper/mine").exists(),
@@ -49,14 +44,11 @@ async fn changes_outlive_an_attempt_and_reach_neither_the_image_nor_another_task
 async fn the_cache_keeps_an_image_while_a_task_has_an_overlay_on_it() {
     let worker = TestWorker::with_overlays(Some(true));
     worker.prepare("h/web:1").await.unwrap();
-    let in_a_year = worker.executor.clock.wall_ms() + 365 * 24 * 3_600_000;
-    let (images, tasks) = (worker.path("images"), worker.path("tasks"));
-    usage::tidy(&images, &tasks, in_a_year, &Mutex::default()).unwrap();
+    worker.prune(&[]);
     assert!(worker.path("tasks/9/bundle/lower/script").exists());
-    worker.executor.remove_data(TaskId(9)).await;
-    assert!(worker.unpacked_images()[0].join("rootfs/script").exists());
-    usage::tidy(&images, &tasks, in_a_year, &Mutex::default()).unwrap();
-    assert!(worker.unpacked_images().is_empty());
+    overlay::release_layers(&worker.path("tasks/9/bundle"));
+    worker.prune(&[]);
+    assert!(worker.entries("layers").is_empty());
 }
 
 #[tokio::test]
@@ -64,13 +56,15 @@ async fn the_executor_deletes_an_old_image_when_no_task_has_it() {
     let worker = TestWorker::with_overlays(Some(true));
     worker.prepare("h/web:1").await.unwrap();
     let used = tempfile::NamedTempFile::new_in(worker.path("images")).unwrap();
-    let used = used.persist(worker.unpacked_images()[0].join("used"));
+    let used = used.persist(worker.entries("manifests")[0].join("used"));
     used.unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    worker.executor.retain_images(Vec::new());
     worker.executor.tidy().await;
-    assert_eq!(worker.unpacked_images().len(), 1);
+    assert_eq!(worker.entries("layers").len(), 1);
     worker.executor.remove_data(TaskId(9)).await;
+    *lock(&worker.executor.disk_watch) = Default::default();
     worker.executor.tidy().await;
-    assert!(worker.unpacked_images().is_empty());
+    assert!(worker.entries("layers").is_empty());
 }
 
 #[tokio::test]

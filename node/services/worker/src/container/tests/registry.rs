@@ -59,6 +59,18 @@ impl TestRegistry {
         manifest.into_bytes()
     }
 
+    pub(super) fn put_layers(&self, reference: &str, layers: &[Vec<u8>], diff_ids: &[Digest]) {
+        let layers = Vec::from_iter(layers.iter().map(|layer| self.blob_of("layer.tar", layer)));
+        let diff_ids = Vec::from_iter(diff_ids.iter().map(Digest::to_string));
+        let config = json!({ "rootfs": { "diff_ids": diff_ids } }).to_string();
+        let config = self.blob_of("config", config.as_bytes());
+        let manifest = json!({ "config": config, "layers": layers }).to_string();
+        let mut shelved = self.0.lock().unwrap();
+        shelved
+            .manifests
+            .insert(reference.to_owned(), manifest.into());
+    }
+
     /// Adds an image whose layer is not delivered.
     pub(super) fn put_slow(&self, reference: &str) {
         self.put(reference, &json!({}), ("a", "slow"));

@@ -1,0 +1,135 @@
+//! Shared layers, and their collection.
+
+use super::*;
+use api_types::images::ImageStatus;
+
+impl TestWorker {
+    pub(super) fn entries(&self, part: &str) -> Vec<PathBuf> {
+        let listed = fs::read_dir(self.path("images").join(part)).unwrap();
+        listed.map(|entry| entry.unwrap().path()).collect()
+    }
+
+    /// Returns when the files are deleted.
+    pub(super) fn prune(&self, needs: &[(&str, Need)]) {
+        let uses = needs.iter().map(|(image, need)| ImageUse {
+            image: (*image).to_owned(),
+            secret: None,
+            need: *need,
+        });
+        self.executor.retain_images(uses.collect());
+        let collector = &self.executor.store.collector;
+        collector
+            .collect(crate::image_cache::Trigger::Prune, drop)
+            .unwrap();
+    }
+
+    /// Pulls `h/app:VERSION`, whose lower layer all versions share.
+    async fn pull_version(&self, version: &str) -> Result<(), String> {
+        let base = archive(&[("lib/a", "shared"), ("lib/old", "1")]);
+        let own = archive(&[("version", version), ("lib/.wh.old", "")]);
+        let image = format!("h/app:{version}");
+        let ids = [Digest::of(&base), Digest::of(&own)];
+        self.registry.put_layers(&image, &[base, own], &ids);
+        self.executor.pull(image, None).await
+    }
+}
+
+#[tokio::test]
+async fn versions_share_layers_and_a_prune_keeps_the_needed_ones_whole() {
+    use ImageStatus::{InUse, Rollback, Standby};
+    let worker = TestWorker::new();
+    for version in ["1", "2", "3", "4"] {
+        worker.pull_version(version).await.unwrap();
+    }
+    assert_eq!(worker.registry.0.lock().unwrap().asked, 1 + 4 * 2);
+    let counts = || ["layers", "manifests", "blobs"].map(|part| worker.entries(part).len());
+    assert_eq!(counts(), [5, 4, 0]);
+    let pruned = worker.executor.prune_images().await.unwrap();
+    assert_eq!(
+        pruned.images, 0,
+        "the worker does not know yet what it needs"
+    );
+    fs::create_dir_all(worker.path("images/layers/tmp-crashed/rootfs")).unwrap();
+    worker.prune(&[
+        ("h/app:2", Need::Standby),
+        ("h/app:3", Need::Rollback),
+        ("h/app:4", Need::Current),
+    ]);
+    assert_eq!(counts(), [4, 3, 0]);
+    let mut images = worker.executor.images().await.unwrap().images;
+    images.sort_by_key(|image| image.name.clone());
+    let statuses = Vec::from_iter(images.iter().map(|image| image.status));
+    assert_eq!(statuses, [Standby, Rollback, InUse]);
+    worker.registry.0.lock().unwrap().is_away = true;
+    worker.prepare("h/app:3").await.unwrap();
+    let files = ["version", "lib/a"].map(|name| worker.read(&format!("9/bundle/rootfs/{name}")));
+    assert_eq!(files, ["3", "shared"]);
+    assert!(!worker.path("tasks/9/bundle/rootfs/lib/old").exists());
+    worker.prune(&[]);
+    assert_eq!(counts(), [0, 0, 0]);
+}
+
+#[tokio::test]
+async fn without_room_a_pull_fails_and_a_stored_image_still_starts() {
+    let mut worker = TestWorker::new();
+    worker.pull_version("1").await.unwrap();
+    worker.prune(&[("h/app:1", Need::Standby)]);
+    worker.executor.store.collector.reserve_bytes = Some(1 << 60);
+    let why = worker.pull_version("2").await.unwrap_err();
+    assert!(why.contains("must stay free"), "{why}");
+    worker.prepare("h/app:1").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_layer_cannot_take_the_diff_id_of_another() {
+    let worker = TestWorker::new();
+    let ids = [Digest::of(&archive(&[("a", "good")]))];
+    worker
+        .registry
+        .put_layers("h/evil:1", &[archive(&[("a", "evil")])], &ids);
+    let refusal = worker.prepare("h/evil:1").await.unwrap_err();
+    assert!(refusal.message.contains("forged"), "{refusal:?}");
+    assert!(worker.entries("layers").is_empty());
+}
+
+#[tokio::test]
+async fn a_stored_layer_reproduces_its_archive() {
+    let worker = TestWorker::new();
+    let (name, text) = ("long/".repeat(30) + "file", "text".repeat(50_000));
+    let layers = [archive(&[(&*name, &*text), ("empty", ""), (".wh.a", "")])];
+    worker.registry.put_layers("h/app:1", &layers, &[]);
+    worker.prepare("h/app:1").await.unwrap();
+    let dir = worker.entries("layers").remove(0);
+    let record = dir.join("tar-split.gz");
+    assert_eq!(
+        tar_split::reassemble(&record, &dir.join("rootfs")),
+        layers[0]
+    );
+    assert!(fs::metadata(record).unwrap().len() < 1_000);
+}
+
+#[tokio::test]
+async fn an_image_of_version_0_1_stays_usable_until_it_is_collected() {
+    let worker = TestWorker::new();
+    let manifest = worker.registry.put("h/old:1", &json!({}), ("a", "1"));
+    worker.registry.0.lock().unwrap().is_away = true;
+    let (digest, reference) = (Digest::of(&manifest), Digest::of(b"h/old:1"));
+    let record = json!({ "digest": digest, "config": {} }).to_string();
+    for (name, bytes) in [
+        (format!("refs/{}", reference.hex()), &manifest[..]),
+        (
+            format!("unpacked/{}/image.json", digest.hex()),
+            record.as_bytes(),
+        ),
+        (format!("unpacked/{}/rootfs/a", digest.hex()), &b"1"[..]),
+    ] {
+        let file = worker.path("images").join(name);
+        files::make_parent(&file).unwrap();
+        fs::write(file, bytes).unwrap();
+    }
+    worker.prune(&[("h/old:1", Need::Rollback)]);
+    worker.prepare("h/old:1").await.unwrap();
+    assert_eq!(worker.read("9/bundle/rootfs/a"), "1");
+    worker.prune(&[]);
+    assert!(worker.entries("unpacked").is_empty());
+}
