@@ -28,6 +28,7 @@ use crate::events::EventsAnswer;
 use crate::exec::{ExecInput, ExecInputWritten, ExecOutput, ExecRequest, ExecStarted};
 use crate::explain::{ExplainAnswer, PlanAnswer};
 use crate::header::{ReadHeader, WriteHeader};
+use crate::images::{ImagesAnswer, PruneAnswer};
 use crate::kv::*;
 use crate::logs::LogsAnswer;
 use crate::machines::{SyncAnswer, SyncRequest};
@@ -284,6 +285,12 @@ operations! {
     /// Starts to remove a machine: its worker, and its manager, which needs the right `tokens`.
     RemoveMachine: DELETE "/v1/machines/{name}" -> Json<WriteHeader>,
         Write, Admin + ForcedRemoval, [NODE, FORCE, LOSE_RECORDS], [NotFound, Conflict];
+    /// Returns the images that workers have stored, read from the workers.
+    ShowImages: GET "/v1/images" -> Json<ImagesAnswer>,
+        Read, Read, [ON_NODE], [NotFound, Conflict];
+    /// Deletes the images that no task, rollback or failover needs. Repeating it is harmless.
+    PruneImages: POST "/v1/images/prune" -> Json<PruneAnswer>,
+        Read, Admin, [ON_NODE], [NotFound, Conflict];
     /// Creates a volume on a given node, or on the node of its first task.
     CreateVolume: POST "/v1/volumes" (Json<VolumeRequest>) -> Created<WriteHeader>,
         Write, Operate(Volume), [], [NotFound, Conflict];

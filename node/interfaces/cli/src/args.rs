@@ -139,6 +139,9 @@ Signals:
     /// Manage volumes
     #[command(subcommand)]
     Volume(workers::args::Volume),
+    /// List and prune the images on workers
+    #[command(subcommand)]
+    Image(workers::image::Image),
     /// Manage secrets
     #[command(subcommand)]
     Secret(secret::args::Secret),

@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory};
 const GROUPS: [(&str, &str); 4] = [
     (
         "Run applications",
-        "apply stack service top events volume secret",
+        "apply stack service top events volume image secret",
     ),
     ("Set up machines", "init join dev"),
     (

@@ -169,6 +169,7 @@ pub(crate) fn kind_of(route: &Route) -> Option<&'static str> {
         }
         Id::TakeBackupSnapshot => "backup.started",
         Id::PromoteSite | Id::RejoinSite | Id::PairSite => "site.requested",
+        Id::PruneImages => "images.pruned",
         Id::Compact => "history.compacted",
         Id::StartExport => "volume.exported",
         Id::StartKeyImport => "import.started",

@@ -145,6 +145,8 @@ handlers! {
     StartExec => crate::services::exec::start,
     WriteExecInput => crate::services::exec::input,
     ShowExec => crate::services::exec::output,
+    ShowImages => crate::workers::images::list,
+    PruneImages => crate::workers::images::prune,
     ShowUsage => crate::services::usage::usage,
 
     ListNodes => nodes::list,

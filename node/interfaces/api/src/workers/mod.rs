@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 mod address;
+pub(crate) mod images;
 pub(crate) mod machines;
 pub(crate) mod nodes;
 

@@ -1,7 +1,9 @@
 //! `node`: lists, drains and labels machines. `machines` changes their roles.
 
 pub mod args;
+pub mod image;
 mod machines;
+
 pub mod volume;
 
 use crate::services::args::Wait;
