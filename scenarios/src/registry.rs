@@ -141,6 +141,7 @@ const FILES: &[(&str, &str)] = files![
     "streams-long-stall",
     "remedy-calls",
     "remedy-services",
+    "low-disk-failover",
     "remedy-full-keys",
     "remedy-full-topics",
     "store-stall",

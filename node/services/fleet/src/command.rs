@@ -256,6 +256,31 @@ enum HasNewFields {
 }
 
 impl Command {
+    /// Whether a leader accepts it below its low-water mark. Failovers, rollbacks and deletions
+    /// must go on, and add little: the history of tasks and versions is bounded.
+    pub fn is_allowed_on_full_disk(&self) -> bool {
+        matches!(
+            self,
+            Command::Plan { .. }
+                | Command::WorkerRegister(_)
+                | Command::WorkerReports { .. }
+                | Command::WorkerStatus { .. }
+                | Command::WorkerDisk { .. }
+                | Command::WorkerSet { .. }
+                | Command::WorkerRemove { .. }
+                | Command::RampVerdict { .. }
+                | Command::ServiceRollBack { .. }
+                | Command::ServicePause { .. }
+                | Command::ServiceScale { replicas: 0, .. }
+                | Command::ServiceRemove { .. }
+                | Command::VolumeCopied { .. }
+                | Command::VolumeCancel { .. }
+                | Command::VolumeRemove { .. }
+                | Command::VolumeDeleted { .. }
+                | Command::SecretRemove { .. }
+        )
+    }
+
     /// The lowest feature level that allows the command with this JSON.
     pub fn feature_level(json: &[u8]) -> u32 {
         match serde_json::from_slice(json) {

@@ -599,8 +599,12 @@ fn is_allowed_when_full(command: &Command) -> bool {
     use topics::Command::{BrokerRegister, PartitionsBehind, PartitionsLead, ReplicasRemoved};
     use topics::Command::{BrokerUpdate, ReplicasDeleted, ShareHold, TopicRemove, TopicSet};
     if let Some(Op::Cluster(command)) = &command.op {
+        let command = state::ClusterCommand::from_json(&command.json);
+        if let Ok(state::ClusterCommand::Fleet(command)) = &command {
+            return command.is_allowed_on_full_disk();
+        }
         return matches!(
-            state::ClusterCommand::from_json(&command.json),
+            command,
             Ok(state::ClusterCommand::Topics(
                 TopicRemove { .. }
                     | TopicSet { .. }
