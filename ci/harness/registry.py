@@ -85,8 +85,8 @@ def blob(kind, data):
     return {"mediaType": f"{OCI}.{kind}", "digest": digest, "size": len(data)}
 
 
-def push(names, layer, **config):
-    """Stores an image of busybox and `layer` under each of `names`, with an index of platforms."""
+def push(names, *own, **config):
+    """Stores an image of busybox and the layers `own` under each of `names`, with an index."""
     base = Layer().add("bin/busybox", Path(shutil.which("busybox")).read_bytes())
     for name in subprocess.check_output(["busybox", "--list"], text=True).split():
         if name != "busybox":
@@ -95,7 +95,7 @@ def push(names, layer, **config):
     base.add("etc/group", "".join(f"{name}:x:{n}:\n" for name, n in USERS.items()))
     base.dirs("run").dirs("tmp", mode=0o1777)
     layers = []
-    for one in base, layer:
+    for one in (base, *own):
         one.tar.close()
         layers.append(blob("layer.v1.tar", one.bytes.getvalue()))
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]

@@ -1,0 +1,93 @@
+"""Images share their layers, and never fill the disk of a machine."""
+import os
+import shlex
+import tarfile
+
+import pytest
+
+from harness import registry, run, until
+from harness.registry import Layer
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def cluster(new_cluster):
+    return new_cluster(size=1, disk_bytes=600 * MIB)
+
+
+def push(*layers):
+    registry.push("library/app:1", *layers, Cmd=["sleep", "9999"], StopSignal="SIGKILL")
+
+
+def deploy(cluster, image="app:1"):
+    update = "{update_config: {monitor: 100ms}}"
+    cluster.apply(f"name: t\nservices:\n  app: {{image: '{image}', deploy: {update}}}\n")
+
+
+def inside(cluster, script):
+    return cluster.cli(f"service exec t-app -- sh -c {shlex.quote(script)}")
+
+
+def free_bytes(machine):
+    disk = os.statvfs(machine.data)
+    return disk.f_bavail * disk.f_frsize
+
+
+def data(name, mib, byte=1):
+    return Layer().add(name, bytes([byte]) * (mib * MIB))
+
+
+def test_the_kernel_merges_many_layers_as_the_archives_say(cluster):
+    first = Layer().add("d/gone").add("d/kept", "kept").add("opaque/old").add("again/sub/old")
+    first.add("link", type=tarfile.SYMTYPE, linkname="/d")
+    second = Layer().add("d/.wh.gone").add("opaque/new").add("opaque/.wh..wh..opq")
+    second.add(".wh.again").add("again/sub/new").add("link/added").add("tmp/file")
+    second.add("hard", type=tarfile.LNKTYPE, linkname="d/kept")
+    push(first, second, *(Layer().add(f"many/{n}") for n in range(130)))
+    deploy(cluster)
+    assert "overlay" in inside(cluster, "grep ' / ' /proc/mounts")
+    files = inside(cluster, "find again d opaque ! -type d | sort").split()
+    assert files == ["again/sub/new", "d/added", "d/kept", "opaque/new"]
+    output = inside(cluster, "stat -c %a tmp; ls many | wc -l; cat hard")
+    assert output.split() == ["1777", "130", "kept"]
+
+
+def test_versions_share_layers_and_a_prune_spares_the_rollback(cluster, monkeypatch):
+    for version in range(5):
+        push(data("lib", 38), Layer().add("version", str(version)))
+        deploy(cluster)
+    assert int(run("du", "-sm", str(cluster["m1"].data / "worker/images")).split()[0]) < 44
+    cluster.cli("image prune")
+    (node,) = cluster.json("image ls")["nodes"]
+    assert sorted(image["status"] for image in node["images"]) == ["in_use", "rollback"]
+    monkeypatch.setattr(registry, "blobs", {})
+    cluster.cli("service rollback t-app --wait")
+    assert inside(cluster, "cat version") == "3"
+
+
+def test_pulls_make_room_and_a_full_disk_still_rolls_back_and_deletes(cluster):
+    machine = cluster["m1"]
+    for version in range(1, 11):
+        push(data("lib", 30, version), Layer().add("version", str(version)))
+        deploy(cluster)
+        cluster.cli("kv put a b")
+        assert free_bytes(machine) > 300 * MIB
+    cluster.cli("image prune")
+    until("the files are deleted", lambda: not list(machine.data.glob("worker/images/*/tmp-*")))
+    machine.inside(f"fallocate -l {free_bytes(machine) - 150 * MIB} {machine.data}/ballast")
+    until("writes are refused", lambda: machine.try_cli("kv put a b")[0] != 0)
+    cause = "used by files outside the worker"
+    until("health names the cause", lambda: cause in machine.try_cli("cluster health")[1])
+    cluster.cli("service rollback t-app --wait")
+    assert inside(cluster, "cat version") == "9"
+    cluster.cli("stack rm t")
+
+
+def test_a_mirror_stands_in_for_its_registry(cluster):
+    file = cluster["m1"].home / ".config/seaworthy/registries.toml"
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text("mirrors.'registry.invalid' = ['localhost:1', 'docker.io/library']\n")
+    push(Layer().add("version", "mirrored"))
+    deploy(cluster, "registry.invalid/app:1")
+    assert inside(cluster, "cat version") == "mirrored"
