@@ -24,7 +24,7 @@ impl TestWorker {
     }
 
     /// Pulls `h/app:VERSION`, whose lower layer all versions share.
-    async fn pull_version(&self, version: &str) -> Result<(), String> {
+    async fn pull_version(&self, version: &str) -> Result<(), ExecutorError> {
         let base = archive(&[("lib/a", "shared"), ("lib/old", "1")]);
         let own = archive(&[("version", version), ("lib/.wh.old", "")]);
         let image = format!("h/app:{version}");
@@ -75,7 +75,7 @@ async fn without_room_a_pull_fails_and_a_stored_image_still_starts() {
     worker.pull_version("1").await.unwrap();
     worker.prune(&[("h/app:1", Need::Standby)]);
     worker.executor.store.collector.reserve_bytes = Some(1 << 60);
-    let why = worker.pull_version("2").await.unwrap_err();
+    let why = worker.pull_version("2").await.unwrap_err().message;
     assert!(why.contains("must stay free"), "{why}");
     worker.prepare("h/app:1").await.unwrap();
 }
