@@ -375,6 +375,7 @@ impl KnownWorker {
             epoch: self.epoch,
             incarnation: self.identity.incarnation,
             reports: Vec::new(),
+            ..WorkerReports::default()
         });
         call.into_parts()
     }

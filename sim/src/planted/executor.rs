@@ -152,6 +152,14 @@ fn copies(secrets: &[SecretFile]) -> Vec<SecretFile> {
 }
 
 impl Executor for FaultyExecutor {
+    fn pull(
+        &self,
+        image: String,
+        credentials: Option<(String, secrets::Plaintext)>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        self.inner.pull(image, credentials)
+    }
+
     fn prepare(
         &self,
         assignment: Arc<Assignment>,

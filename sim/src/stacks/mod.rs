@@ -8,7 +8,9 @@
 //! Reading order: `operator`, with `transfers` for volumes; `repair`, what it does after the
 //! faults; `users`. The model is [`workloads::stacks`], and tasks are in [`crate::traffic`].
 //! `kills` interrupts busy workers, and `reports` checks what the managers record about tasks.
+//! `images` checks what is pulled before a task stops, and what is kept for a failover.
 
+mod images;
 mod kills;
 mod operator;
 mod repair;
@@ -104,10 +106,12 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
     let mut steps = cluster.plan.steps.iter();
     let executor_fails =
         steps.any(|planned| matches!(planned.step.action, Action::ExecutorFails { .. }));
+    let stops = Mutex::new(images::Stops::default());
     let follow = move |old: &ClusterState, new: &ClusterState| {
         log.volumes.follow(old, new);
         reports::check(old, new, &log, executor_fails)
             .and(reports::check_removals(old, new))
+            .and(base::sync::lock(&stops).check(old, new, &log.images))
             .and(reports::check_references(&old.fleet, &new.fleet))
             .and(state_file::check_reports(old, new))
             .and(state_file::check_assignments(old, new))
@@ -121,6 +125,18 @@ fn follow_states(cluster: &Cluster, observed: Arc<Mutex<Observed>>) {
             let before = old.fleet.view.volumes.get(&volume.name);
             let id = before.and_then(|it| Some(it.transfer.filter(|it| !it.is_import)?.copy.0));
             observed.failed_moves.extend(id.zip(volume.failure.clone()));
+        }
+        for worker in view
+            .workers
+            .values()
+            .filter(|worker| worker.shutdown_ms.is_some())
+        {
+            let tasks = view.tasks.of_worker(worker.id);
+            let movable = tasks.filter(|task| task.volumes.is_empty());
+            let services = movable.filter_map(|task| view.services.get(&task.service));
+            observed
+                .handed_over
+                .extend(services.map(|service| service.current.spec.name.clone()));
         }
         let complete = view
             .tasks
@@ -159,6 +175,7 @@ impl Workload for GeneratedStacks {
             self.operator
                 .model()
                 .check_converged(&cluster.process_log.launches(), cluster.recorder.now())?;
+            images::check_standbys(&newest(cluster).fleet.view, &cluster.process_log.images)?;
             self.check_cleaned_up()
         })
     }

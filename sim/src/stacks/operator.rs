@@ -61,6 +61,7 @@ enum Step {
     RestartWorker,
     Crash,
     Hang,
+    RegistryOutage,
     Rotate,
     StaleWrite,
     RemoveVolume,
@@ -86,12 +87,13 @@ const OF_SERVICES: [(Step, u32); 15] = [
     (Step::Canary, 1),
     (Step::Switch, 1),
 ];
-const OF_WORKERS: [(Step, u32); 11] = [
+const OF_WORKERS: [(Step, u32); 12] = [
     (Step::Drain, 1),
     (Step::Label, 1),
     (Step::RestartWorker, 1),
     (Step::Crash, 2),
     (Step::Hang, 1),
+    (Step::RegistryOutage, 2),
     (Step::Rotate, 2),
     (Step::StaleWrite, 1),
     (Step::RemoveVolume, 1),
@@ -271,6 +273,10 @@ impl Operator {
             Step::RestartWorker => drop(self.call(node::<RestartWorker>(worker)).await?),
             Step::Crash => crate::traffic::crash_task(cluster, name, self.rng()),
             Step::Hang => cluster.process_log.hang(name),
+            Step::RegistryOutage => {
+                let span = Duration::from_millis(rng.random_range(200..2_000));
+                cluster.process_log.images.fail_for(span);
+            }
             Step::Rotate => self.set_password().await?,
             Step::StaleWrite => self.write_stale(name, rng).await?,
             Step::RemoveVolume => self.remove_volume(rng).await?,

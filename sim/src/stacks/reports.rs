@@ -152,6 +152,10 @@ fn contradiction(
     let may_fail = spec.restart.condition == RestartCondition::Never
         || (1..details.attempts).contains(&spec.restart.attempts_max);
     let may_be_rejected = executor_fails
+        || spec
+            .image
+            .as_ref()
+            .is_some_and(|image| log.images.may_have_failed(image))
         || task.desired != Desired::Run
         || spec
             .command

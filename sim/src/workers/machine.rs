@@ -10,6 +10,7 @@
 //! Every process is an entry in the [`ProcessLog`]. The command of a task defines what it does
 //! ([`Behaviour`]); the rest is random, from one stream per machine.
 
+use super::freeze::Freeze;
 use super::process_log::ProcessLog;
 use super::state_file;
 use super::volume_data::Location;
@@ -512,13 +513,6 @@ impl SimExecutor {
             is_permanent: true,
             message,
         };
-        if let Some(image) = &assignment.spec.image
-            && image != networks::IMAGE
-        {
-            return Err(never(format!(
-                "simulated workers run commands, not images ({image})"
-            )));
-        }
         let behaviour = Behaviour::parse(&assignment.spec.command).map_err(never)?;
         if behaviour.is_refused_on(&self.machine.0.host) {
             Err(never("program not found".to_owned()))
@@ -548,6 +542,9 @@ impl Executor for SimExecutor {
         let this = self.clone();
         Box::pin(async move {
             let behaviour = this.behaviour(&assignment)?;
+            if let Some(image) = assignment.spec.image.clone() {
+                this.pull(image, None).await?;
+            }
             this.pause(behaviour.prepare).await;
             if this.machine.is_failing() || this.machine.random_bool(behaviour.prepare_fails) {
                 return Err(temporary_error("cannot fetch the task's files now"));
@@ -599,6 +596,20 @@ impl Executor for SimExecutor {
             this.pause(None).await;
             Ok(handle)
         })
+    }
+
+    fn pull(
+        &self,
+        image: String,
+        _: Option<(String, secrets::Plaintext)>,
+    ) -> BoxFuture<'static, Result<(), ExecutorError>> {
+        let machine = Arc::clone(&self.machine.0);
+        Box::pin(async move { machine.process_log.images.pull(&machine.host, image).await })
+    }
+
+    fn retain_images(&self, images: Vec<worker::image_cache::ImageUse>) {
+        let machine = &self.machine.0;
+        machine.process_log.images.retain(&machine.host, &images);
     }
 
     fn lease(&self, until: Instant) {
@@ -724,19 +735,5 @@ impl Executor for SimExecutor {
 
     fn tidy(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})
-    }
-}
-
-/// A freeze with its deadline. It need not suspend anybody: the final pass of a snapshot is one job
-/// of an I/O thread, and no task runs during that.
-struct Freeze(Clock, Instant);
-
-impl Frozen for Freeze {
-    fn time_left(&self) -> Duration {
-        self.1.since(self.0.now())
-    }
-
-    fn thaw(self: Box<Self>) -> std::io::Result<()> {
-        Ok(())
     }
 }

@@ -5,9 +5,12 @@
 //! executor; `lease_tap`, leases that a worker received; `secrets`, checks for secrets; `worker`,
 //! the production worker on its host; `state_file`, checks of its disk.
 //! `known_processes` compares a worker with its machine; `volume_data` checks the files of volumes.
+//! `images` has the registry and the image caches.
 //! This file starts workers and services, and checks them after the faults. The commands of tasks
 //! (`behaviour`) and the measures (`service_measures`) are in `workloads`.
 
+mod freeze;
+pub mod images;
 mod known_processes;
 mod lease_tap;
 pub mod machine;

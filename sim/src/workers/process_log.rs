@@ -1,5 +1,6 @@
 //! The log of all task processes of a run, with the checks that are possible while it is written.
 
+use super::images::Images;
 use super::secrets::SecretChecker;
 use super::volume_data::VolumeData;
 use crate::trace::{Level, Recorder};
@@ -30,6 +31,7 @@ pub struct ProcessLog {
     /// What is known about secrets.
     pub secrets: SecretChecker,
     pub volumes: VolumeData,
+    pub images: Images,
     recorder: Recorder,
 }
 
@@ -43,6 +45,7 @@ impl ProcessLog {
             lease: lease + lease / DRIFT,
             capacities: Arc::default(),
             secrets: SecretChecker::new(recorder.clone()),
+            images: Images::default(),
             volumes: VolumeData::new(recorder.clone()),
             recorder,
         }

@@ -33,6 +33,8 @@ const TOKEN: &str = "sim-token";
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 /// Longest grace period of tasks when their machine shuts down.
 const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(3);
+/// Longest wait for tasks to move before that.
+const HANDOVER_MAX: Duration = Duration::from_secs(3);
 /// Capacity of each worker: four CPUs and 8 GiB.
 pub(crate) const CAPACITY: Amounts = Amounts {
     cpu_milli: 4_000,
@@ -249,6 +251,7 @@ impl WorkerProcess {
         }
         let signalled = self.cluster.recorder.now();
         if self.machine.is_shutting_down() {
+            running.hand_over(HANDOVER_MAX).await;
             running.stop_with_tasks(SHUTDOWN_GRACE_MAX).await;
             let probe = "a worker stopped with its tasks";
             self.cluster.recorder.sometimes(probe);

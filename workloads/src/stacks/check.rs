@@ -18,6 +18,8 @@ pub struct Observed {
     /// Tasks that the managers have recorded as complete.
     pub completed: BTreeSet<TaskId>,
     pub has_lost_workers: bool,
+    /// Services that had a movable task on a machine that shut down.
+    pub handed_over: BTreeSet<String>,
     /// Timers run on while a worker is suspended, so its signals may come late and all at once.
     pub has_pauses: bool,
     /// Why the cluster has given up moves of volumes, by their ids.
@@ -196,6 +198,7 @@ impl Stacks {
     ) -> Result<(), Failure> {
         if service.role != Role::Migrate
             || observed.has_lost_workers
+            || observed.handed_over.contains(&run.service)
             || self.disturbed.contains(&run.service)
         {
             return Ok(());
@@ -243,7 +246,9 @@ impl Stacks {
             NoRestarts,
             "needless_stop: by its worker, at {signalled:?}"
         );
-        let has_reason = observed.has_lost_workers || self.disturbed.contains(&run.service);
+        let has_reason = observed.has_lost_workers
+            || observed.handed_over.contains(&run.service)
+            || self.disturbed.contains(&run.service);
         ensure!(
             has_reason,
             NoRestarts,

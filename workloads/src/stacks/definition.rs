@@ -73,9 +73,10 @@ pub(super) enum Feature {
     FlakyStarts,
     Shards,
     JoinedVolumes,
+    Images,
 }
 
-pub(super) const FEATURES: [Feature; 10] = {
+pub(super) const FEATURES: [Feature; 11] = {
     use Feature::*;
     [
         Health,
@@ -88,6 +89,7 @@ pub(super) const FEATURES: [Feature; 10] = {
         FlakyStarts,
         Shards,
         JoinedVolumes,
+        Images,
     ]
 };
 
@@ -106,6 +108,8 @@ pub struct Definition {
     /// Whether a failed rollout returns to an earlier revision.
     pub rolls_back: bool,
     pub(super) command: Vec<String>,
+    /// A tag begins with the milliseconds that a pull takes.
+    image: String,
     /// As the file calls them.
     pub(super) networks: Vec<&'static str>,
     pub(super) port: Option<u16>,
@@ -178,6 +182,7 @@ impl Definition {
             is_broken: is_broken && !role.is_job(),
             rolls_back: rng.random_bool(0.3),
             command: Vec::new(),
+            image: "sim".to_owned(),
             networks,
             port: (!role.is_job() && rng.random_bool(0.6)).then_some(port),
             volumes,
@@ -193,6 +198,13 @@ impl Definition {
         };
         service.draw_command(&features, rng);
         service.draw_policies(rng);
+        if allows(Feature::Images) {
+            service.image = if service.is_broken && rng.random() {
+                "sim:mistyped".to_owned()
+            } else {
+                format!("sim:{}-{revision}", one_of(&[5, 50, 400], rng))
+            };
+        }
         if has(Feature::Placement) && role.is_public() {
             service.draw_placement(stacks, rng);
         }
@@ -349,7 +361,7 @@ impl Definition {
         if self.role == Role::Tool {
             keys["x-process"] = json!(true);
         } else {
-            keys["image"] = json!("sim");
+            keys["image"] = json!(self.image);
             if self.revision % 2 == 1 {
                 keys["hostname"] = json!("{{.Node.Hostname}}-{{.Task.Slot}}-{{.Task.ID}}");
             }

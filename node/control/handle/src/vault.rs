@@ -330,6 +330,39 @@ impl Vault {
         Ok(())
     }
 
+    /// As [`Vault::add_secrets`], for preparations.
+    pub async fn add_preparation_secrets(
+        &self,
+        cluster: &ClusterState,
+        node: NodeId,
+        worker: WorkerId,
+        preparations: &mut worker_protocol::preparation::Preparations,
+    ) -> Result<(), Error> {
+        let mut wanted: Vec<(&String, &mut SealedSecret)> = Vec::new();
+        for request in &mut preparations.requests {
+            if let Some(task) = &mut request.task {
+                wanted.extend(&mut task.secrets);
+            }
+            if let Some(pull) = &mut request.pull
+                && let Some((name, given)) = &mut pull.credentials
+            {
+                wanted.push((&*name, given));
+            }
+        }
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let pair = self.pair().await?;
+        let key = self.data_key(&pair, cluster, node);
+        if key.is_none() && !cluster.access.keyring.is_empty() {
+            return Err(no_share());
+        }
+        for (name, given) in wanted {
+            self.fill(cluster, key.as_ref(), worker, name, given);
+        }
+        Ok(())
+    }
+
     /// Seals the certificates of routes for a worker. A failure must not delay the endpoints: the
     /// certificate stays without a value, and the worker asks again.
     pub async fn add_certificates(

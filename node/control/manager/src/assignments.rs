@@ -3,12 +3,13 @@
 use base::error::{Code, Error};
 use base::types::{Epoch, Index, WorkerId};
 use fleet::{Fleet, WorkerDetails};
-use scheduler::model::{Status, Task};
+use scheduler::model::{Preparation, Service, Status, Task};
 use service::{Desired, Spec};
 use state::ClusterState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use worker_protocol::assignment::{Assignment, Assignments};
+use worker_protocol::assignment::{Assignment, Assignments, Pull, SealedSecret};
+use worker_protocol::preparation::{PreparationId, PreparationRequest, Preparations};
 
 /// Total size of the specifications that a worker gets for ended tasks, bytes. Further ended tasks
 /// carry only the name of their service. The worker then drops the rest, too.
@@ -84,6 +85,71 @@ pub fn newer_record(
         )));
     }
     Ok(Some(details).filter(|details| details.assignments_version > assignments_version))
+}
+
+/// What `worker` must get ready and keep, without the values of secrets.
+pub fn preparations(fleet: &Fleet, worker: WorkerId) -> Preparations {
+    let (view, mut found) = (&fleet.view, Preparations::default());
+    let hosted = BTreeSet::from_iter(view.tasks.of_worker(worker).map(|task| task.service));
+    for service in hosted.iter().filter_map(|id| view.services.get(id)) {
+        for version in service.versions() {
+            if let Some(image) = &version.spec.image {
+                let secret = version.spec.container.registry_secret.clone();
+                found.retained_images.insert((image.clone(), secret));
+            }
+        }
+    }
+    for service in view.services.values().filter(|service| view.runs(service)) {
+        for known in &service.preparations {
+            if known.key.worker == Some(worker) {
+                found.requests.extend(request(fleet, service, known));
+            }
+        }
+    }
+    found
+}
+
+fn request(fleet: &Fleet, service: &Service, known: &Preparation) -> Option<PreparationRequest> {
+    let (key, spec) = (known.key, service.spec_of(known.key.version)?);
+    let unsealed = |name: &String| {
+        let secret = SealedSecret {
+            version: fleet.view.secrets.get(name).copied().unwrap_or(0),
+            sealed: None,
+            reason: None,
+        };
+        (name.clone(), secret)
+    };
+    let mut task = None;
+    if let Some(slot) = key.slot {
+        let future = Task {
+            service: service.id,
+            slot,
+            version: key.version,
+            worker: key.worker,
+            volumes: spec.volumes_of(slot),
+            ..Task::default()
+        };
+        let mut future = assignment(fleet, &future, false).ok()?;
+        future.secrets = spec.secret_names().map(unsealed).collect();
+        // A new volume gets its directory only with its first task.
+        Arc::make_mut(&mut future.spec).volumes.retain(|mount| {
+            let volume = fleet.view.volumes.get(&mount.volume);
+            volume.is_some_and(|volume| volume.copy.is_some() && volume.worker == key.worker)
+        });
+        task = Some(future);
+    }
+    let credentials = spec.container.registry_secret.as_ref().map(unsealed);
+    Some(PreparationRequest {
+        id: PreparationId {
+            service: service.id,
+            version: key.version,
+            slot: key.slot,
+            requested_ms: known.requested_ms,
+        },
+        readiness: known.readiness.clone(),
+        pull: spec.image.clone().map(|image| Pull { image, credentials }),
+        task,
+    })
 }
 
 /// One task in the form that its worker gets.

@@ -335,10 +335,17 @@ impl LeaderState {
         }
     }
 
-    fn on_report(&mut self, reports: WorkerReports, answer: Answer) {
+    fn on_report(&mut self, mut reports: WorkerReports, answer: Answer) {
         let now = self.now();
+        if !self.has_level_0_2() {
+            (reports.is_shutting_down, reports.preparations) = (false, Vec::new());
+        }
+        let known = self.cluster.fleet.view.workers.get(&reports.worker);
+        let needs_entry = !reports.reports.is_empty()
+            || !reports.preparations.is_empty()
+            || reports.is_shutting_down && known.is_some_and(|known| known.shutdown_ms.is_none());
         match registration::registered_worker(&self.cluster, reports.worker, reports.epoch) {
-            Ok(note) if note.incarnation == reports.incarnation && !reports.reports.is_empty() => {}
+            Ok(note) if note.incarnation == reports.incarnation && needs_entry => {}
             Ok(_) => return answer(Ok(registration::acknowledged(&self.cluster, &reports))),
             Err(over) => return answer(Ok(*over)),
         }
@@ -602,6 +609,10 @@ impl LeaderState {
                 .then_some(self.reconcile_timer.not_before),
         ];
         all.into_iter().flatten().min()
+    }
+
+    fn has_level_0_2(&self) -> bool {
+        self.context.status.borrow().feature_level >= base::feature_level::V0_2
     }
 
     fn now(&self) -> Instant {

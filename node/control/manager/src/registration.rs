@@ -200,6 +200,11 @@ pub(super) fn registered_worker(
 /// The reply to reports that were applied or had no effect.
 pub(super) fn acknowledged(cluster: &ClusterState, reports: &WorkerReports) -> Reply {
     match registered_worker(cluster, reports.worker, reports.epoch) {
+        Ok(details) if details.incarnation == reports.incarnation && reports.is_shutting_down => {
+            Reply::Handover {
+                tasks_left: scheduler::shutdown::tasks_left(&cluster.fleet.view, reports.worker),
+            }
+        }
         Ok(details) if details.incarnation == reports.incarnation => Reply::Acknowledged {
             incarnation: details.incarnation,
             number: details.acknowledged,
@@ -438,6 +443,7 @@ mod tests {
             epoch: Epoch(2),
             incarnation: Incarnation(incarnation),
             reports: Vec::new(),
+            ..WorkerReports::default()
         };
         let taken = Reply::Acknowledged {
             incarnation: Incarnation(9),

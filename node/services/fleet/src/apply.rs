@@ -3,13 +3,14 @@
 //! Map: `services` with `service_size`, `workers` with `register`, `plan`, `volumes`, `secrets`,
 //! `traffic` and `breakers`, each with its commands; `standby`, what a site does to its services;
 //! `acme`; `transfers`, moves and imports of volumes; `stacks`, ownership; `events`; `invariants`,
-//! what no command may do.
+//! what no command may do; `preparations`, what workers get ready in advance.
 
 mod acme;
 mod breakers;
 mod events;
 mod invariants;
 mod plan;
+mod preparations;
 mod register;
 mod secrets;
 mod service_size;

@@ -4,7 +4,7 @@ use crate::Fleet;
 use crate::counts::count_tasks;
 use scheduler::model::{Service, Task};
 use scheduler::{Explainer, Explanation};
-use service::status::Phase;
+use service::status::{Phase, REPLACEMENT_MESSAGE};
 use service::{Desired, State};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -117,6 +117,14 @@ fn describe_task(fleet: &Fleet, service: &Service, task: &Task) -> String {
     if task.desired != Desired::Run && !task.state.is_end() {
         text += "; stop requested";
     }
+    let mut preparations = service.preparations.iter();
+    let awaited = preparations.rfind(|known| known.key.slot == Some(task.slot));
+    let failed = service.preparation_error.clone();
+    let failed = failed.filter(|_| task.version != service.current.template_version);
+    let replacement = awaited.map(|known| known.describe(&fleet.view)).or(failed);
+    if let Some(replacement) = replacement.filter(|_| task.has_run()) {
+        text += &format!("; {REPLACEMENT_MESSAGE}{replacement}");
+    }
     text
 }
 
@@ -144,6 +152,19 @@ pub fn summary(
     match &service.current.spec.schedule {
         Some(schedule) => lines.push(format!("runs on the schedule `{schedule}` (UTC)")),
         None => lines.extend(rollout(service)),
+    }
+    if let Some(error) = &service.preparation_error {
+        lines.push(format!("the rollout has failed: the new version {error}"));
+    }
+    for known in &service.preparations {
+        if let (None, Some(worker), Some(error)) =
+            (known.key.slot, known.key.worker, known.readiness.error())
+        {
+            let (worker, version) = (fleet.view.worker_name(worker), known.key.version);
+            lines.push(format!(
+                "{worker} has no standby image of version {version}: {error}"
+            ));
+        }
     }
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
     for explained in tasks
@@ -190,6 +211,9 @@ fn rollout(service: &Service) -> Option<String> {
         Phase::Running => {
             format!("rolling out version {version}; {failures} of its tasks failed")
         }
+        Phase::Paused if service.preparation_error.is_some() => format!(
+            "rollout of version {version} paused: continue it, roll it back, or update the service"
+        ),
         Phase::Paused => format!(
             "rollout of version {version} paused after {failures} failures: continue it, roll it back, or update the service"
         ),

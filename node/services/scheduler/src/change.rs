@@ -4,7 +4,7 @@
 //! ignored. [`ClusterView::apply`] defines the effects. The replicated state uses it, a pass uses
 //! it to see the effect of one change on the next, and `plan` uses it for a dry run.
 
-use super::model::{ClusterView, Rollout, Service, Task};
+use super::model::{ClusterView, Preparation, PreparationKey, Rollout, Service, Task};
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use service::{Desired, State};
@@ -68,6 +68,23 @@ pub enum Change {
     },
     /// Deletes a service that is being removed and has no tasks left.
     DeleteService { service: ServiceId },
+    /// Asks a worker to get ready for a version. Ignored if it was asked already.
+    Prepare {
+        service: ServiceId,
+        preparation: Preparation,
+    },
+    /// Deletes a preparation that is no longer needed.
+    EndPreparation {
+        service: ServiceId,
+        key: PreparationKey,
+    },
+    /// Records why a rollout is about to be paused or rolled back.
+    FailPreparation {
+        service: ServiceId,
+        /// The version that was current when this was decided. Ignored for any other.
+        version: u64,
+        error: String,
+    },
 }
 
 /// The result of a pass.
@@ -94,6 +111,9 @@ impl Change {
             Change::SetRollout { .. }
             | Change::EndRebalance { .. }
             | Change::RollBack { .. }
+            | Change::Prepare { .. }
+            | Change::EndPreparation { .. }
+            | Change::FailPreparation { .. }
             | Change::DeleteService { .. } => None,
         }
     }
@@ -148,6 +168,28 @@ impl ClusterView {
             Change::DeleteService { service } => {
                 self.services.remove(&service);
             }
+            Change::Prepare {
+                service,
+                ref preparation,
+            } => {
+                if let Some(service) = self.services.get_mut(&service)
+                    && service.preparation(preparation.key).is_none()
+                {
+                    service.preparations.push(preparation.clone());
+                }
+            }
+            Change::EndPreparation { service, key } => {
+                if let Some(service) = self.services.get_mut(&service) {
+                    service.preparations.retain(|known| known.key != key);
+                }
+            }
+            Change::FailPreparation {
+                service,
+                version,
+                ref error,
+            } => self.with_version(service, version, |service| {
+                service.preparation_error = Some(error.clone());
+            }),
         }
     }
 

@@ -34,6 +34,8 @@ pub enum Reason {
     Drained,
     #[error("cannot write to its disk, which may be full")]
     CannotSave,
+    #[error("its machine is shutting down or rebooting")]
+    ShuttingDown,
     /// The task needs a container image, and the worker cannot run any.
     #[error("has no container runtime (crun or runc), or no network for it (see its /health)")]
     NoContainers,
@@ -214,6 +216,7 @@ impl<'a> Requirements<'a> {
             (Status::Down, _) => Err(Reason::Down),
             (Status::Joining, _) => Err(Reason::Joining),
             (Status::Ready, Availability::Drain) => Err(Reason::Drained),
+            (Status::Ready, _) if worker.shutdown_ms.is_some() => Err(Reason::ShuttingDown),
             (Status::Ready, _) if worker.cannot_save => Err(Reason::CannotSave),
             (Status::Ready, Availability::Active) => self.matches_constraints(worker),
         }

@@ -104,7 +104,7 @@ pub(super) fn check_assignment(view: &ClusterView, context: &LeaderContext, chan
     );
     assert_eq!(worker.epoch, *epoch);
     assert!(
-        !worker.cannot_save,
+        !worker.cannot_save && worker.shutdown_ms.is_none(),
         "a worker gets a task that it cannot begin"
     );
     let others = view.tasks.of_worker(worker.id);

@@ -23,6 +23,9 @@
 //! - `slots`: the slots of a service and the state of each
 //! - [`mod@reconcile`]: changes that follow from desired and observed state
 //! - `rollout`: planned replacement of tasks
+//! - `prepare`: no task stops before its replacement is ready to start
+//! - `standby`: spare copies of images
+//! - [`shutdown`]: tasks that leave a machine before it shuts down
 //! - [`reconciler`]: which services a pass checks
 //! - `invariants`: what no plan may do, as debug assertions
 //!
@@ -50,6 +53,7 @@
 //! 6. *fill*: create a task for each empty slot, after its back-off.
 //! 7. *rebalance*: if requested, move one copy for a better spread.
 //! 8. *prune*: delete old ended tasks beyond the limit.
+//! 9. *update preparations*: end those that are no longer needed, and request standby images.
 //!
 //! So each stage sees consistent data, no two stages change the same slot in one round, and a plan
 //! that was fully applied leaves nothing to do at the same moment. The first pass of a leader
@@ -122,12 +126,15 @@ mod invariants;
 pub mod lookup;
 pub mod model;
 pub mod place;
+mod prepare;
 pub mod ramp;
 pub mod reconcile;
 pub mod reconciler;
 mod rollout;
 mod schedule;
+pub mod shutdown;
 mod slots;
+mod standby;
 pub mod usage;
 mod volume_groups;
 
@@ -142,6 +149,8 @@ pub use slots::count_done;
 mod capacity_tests;
 #[cfg(test)]
 mod place_tests;
+#[cfg(test)]
+mod prepare_tests;
 #[cfg(test)]
 mod reconcile_tests;
 #[cfg(test)]

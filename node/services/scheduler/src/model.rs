@@ -9,7 +9,7 @@ use base::map::PersistentMap;
 use base::types::{Epoch, Incarnation, ServiceId, TaskId, WorkerId};
 use serde::{Deserialize, Serialize};
 use service::spec::{Amounts, Mount, Spec, Standby};
-use service::status::{AdmittedShare, Availability, Phase};
+use service::status::{AdmittedShare, Availability, Phase, Readiness};
 use service::{Desired, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,6 +49,10 @@ pub struct Worker {
     /// Whether it cannot write its state, as on a full disk. Then it starts and reports nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cannot_save: bool,
+    /// When it announced that its machine shuts down, milliseconds. It gets no tasks until it
+    /// registers again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown_ms: Option<u64>,
     /// Resources for tasks. Zero: none.
     pub capacity: Amounts,
     /// Set by operators.
@@ -194,6 +198,31 @@ pub struct Service {
     /// Counts the resets of its breakers. Proxies act when it changes.
     #[serde(default)]
     pub breaker_resets: u64,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub preparations: Vec<Preparation>,
+    /// Why the last rollout was paused or rolled back instead of stopping a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparation_error: Option<String>,
+}
+
+/// A request to a worker to get ready for a task that does not exist yet. It reserves nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preparation {
+    pub key: PreparationKey,
+    pub requested_ms: u64,
+    pub readiness: Readiness,
+}
+
+/// Unique within a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PreparationKey {
+    /// A template version.
+    pub version: u64,
+    /// The slot whose task will be replaced. None: a standby copy of the image.
+    pub slot: Option<u64>,
+    /// None: no worker fits the replacement.
+    pub worker: Option<WorkerId>,
 }
 
 /// One version of a service.
@@ -340,6 +369,9 @@ pub struct Limits {
     /// How long a start-first replacement may be pending before the old task is stopped first, if
     /// the service may be unavailable at all, milliseconds.
     pub pending_timeout_ms: u64,
+    /// Whether workers may be asked for a [`Preparation`]. Not below feature level 0.2, and not in
+    /// forecasts, whose workers are always ready.
+    pub allows_preparations: bool,
 }
 
 impl Default for Limits {
@@ -348,6 +380,7 @@ impl Default for Limits {
             history_max: 4,
             recent_failure_ms: 300_000,
             pending_timeout_ms: 1_000,
+            allows_preparations: false,
         }
     }
 }
@@ -472,6 +505,8 @@ impl Service {
             removing: false,
             rebalancing: false,
             breaker_resets: 0,
+            preparations: Vec::new(),
+            preparation_error: None,
         }
     }
 
@@ -493,8 +528,15 @@ impl Service {
         self.previous.as_ref().filter(|version| version.rolled_out)
     }
 
+    pub fn preparation(&self, key: PreparationKey) -> Option<&Preparation> {
+        self.preparations.iter().find(|known| known.key == key)
+    }
+
     /// Sets the progress of the rollout.
     pub fn set_rollout(&mut self, rollout: Rollout) {
+        if self.rollout.phase == Phase::Paused && rollout.phase == Phase::Running {
+            self.preparation_error = None;
+        }
         self.rollout = rollout;
         self.current.rolled_out |= rollout.phase == Phase::Completed;
     }
@@ -535,6 +577,7 @@ impl Service {
             self.previous = Some(before);
         }
         self.rollout = Rollout::started(Phase::Running, now_ms);
+        self.preparation_error = None;
         // `spec_of` finds a version by its template.
         debug_assert!(
             self.previous

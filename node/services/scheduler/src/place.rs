@@ -9,6 +9,7 @@
 use super::change::Change;
 use super::filter::Requirements;
 use super::model::{ClusterView, LeaderContext, Service, Task, Worker};
+use super::prepare::Preferences;
 use super::slots::{Slot, has_placed_volume};
 use super::usage::ClusterUsage;
 use base::types::{ServiceId, WorkerId};
@@ -43,6 +44,7 @@ pub(super) fn place_tasks<'a>(
         let needs = spec.resources.reservations;
         let fits = needs.cpu_milli <= most_free.cpu_milli;
         if fits && needs.memory_bytes <= most_free.memory_bytes {
+            placer.preferences = Preferences::new(view, context, service, version);
             placer.place_group(service, version, spec, &tasks);
         }
     }
@@ -101,6 +103,8 @@ pub(super) fn best_move<'a>(
 struct Placer<'a> {
     view: &'a ClusterView,
     usage: ClusterUsage,
+    /// Of the group that is being placed.
+    preferences: Preferences,
     changes: Vec<Change>,
 }
 
@@ -112,6 +116,7 @@ impl<'a> Placer<'a> {
         Placer {
             view,
             usage: ClusterUsage::for_placement(view, context),
+            preferences: Preferences::default(),
             changes: Vec::new(),
         }
     }
@@ -131,9 +136,11 @@ impl<'a> Placer<'a> {
             return;
         }
         let plain = spec.mode == Mode::Replicated && spec.volumes.is_empty();
-        let (simple, special): (Vec<&Task>, Vec<&Task>) = tasks
-            .iter()
-            .partition(|task| plain && self.usage.slot_workers(service, task.slot).is_empty());
+        let (simple, special): (Vec<&Task>, Vec<&Task>) = tasks.iter().partition(|task| {
+            plain
+                && !self.preferences.applies_to(task.slot)
+                && self.usage.slot_workers(service, task.slot).is_empty()
+        });
         if !simple.is_empty() {
             self.place_batch(service, spec, &need, &suitable, &simple);
         }
@@ -172,7 +179,9 @@ impl<'a> Placer<'a> {
             let mut score = self.score(task.service, worker);
             score.0 = score.0.saturating_sub(going);
             let failed = self.usage.failed_recently(task.service, worker.id);
-            (failed, places.counts(worker.id), score)
+            let progress = self.preferences.progress(task.slot, worker.id);
+            let must_pull = self.preferences.must_pull(task.slot, worker.id);
+            (progress, failed, must_pull, places.counts(worker.id), score)
         })
     }
 

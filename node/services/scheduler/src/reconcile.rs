@@ -12,7 +12,7 @@ use super::slots::{self, ReplacementPolicy, Slot, SlotAvailability};
 use base::types::{ServiceId, TaskId};
 use service::status::Phase;
 use service::{Desired, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The changes for `view` at `context`, and the time of the next pass if nothing else happens.
 /// Checks all services.
@@ -30,6 +30,8 @@ pub(super) struct Round<'a> {
     pub(super) changes: Vec<Change>,
     /// When each service must be checked again. Complete only if there are no changes.
     pub(super) next_checks: Vec<(ServiceId, NextCheck)>,
+    /// The service, slot and version of each replacement that this round has waited for.
+    pub(super) awaited: BTreeSet<(ServiceId, u64, u64)>,
     next_check: NextCheck,
     next_task: TaskId,
 }
@@ -50,6 +52,7 @@ impl<'a> Round<'a> {
             context,
             changes: Vec::new(),
             next_checks: Vec::new(),
+            awaited: BTreeSet::new(),
             next_check: NextCheck::default(),
             next_task: view.next_task,
         }
@@ -181,7 +184,11 @@ impl<'a> Round<'a> {
         }
         let stages: &[fn(&mut Self, &'a Service, &[Slot<'a>])] = match service.current.spec.schedule
         {
-            Some(_) => &[Self::run_on_schedule, Self::prune],
+            Some(_) => &[
+                Self::run_on_schedule,
+                Self::prune,
+                Self::update_preparations,
+            ],
             None => &[
                 Self::check_failures,
                 Self::finish_jobs,
@@ -190,6 +197,7 @@ impl<'a> Round<'a> {
                 Self::fill,
                 Self::rebalance,
                 Self::prune,
+                Self::update_preparations,
             ],
         };
         for stage in stages {
@@ -364,6 +372,17 @@ fn version_for(service: &Service, slot: &Slot<'_>, wanted: &[Slot<'_>]) -> u64 {
         _ => None,
     };
     old.filter(kept).unwrap_or(current)
+}
+
+/// What [`version_for`] will choose once `task` has been stopped on purpose.
+pub(super) fn version_after_stop(service: &Service, task: &Task) -> u64 {
+    let previous = service.rollback_target();
+    let is_previous = previous.is_some_and(|target| target.template_version == task.version);
+    if service.rollout.phase == Phase::Paused && is_previous {
+        task.version
+    } else {
+        service.current.template_version
+    }
 }
 
 /// The new slots that get their tasks before `slot` in this round, and so count towards a canary

@@ -7,7 +7,8 @@ use super::change::Change;
 use super::filter::Requirements;
 use super::model::{Rollout, Service, Task};
 use super::place::best_move;
-use super::reconcile::{Budget, Round, backoff};
+use super::prepare::Replacement;
+use super::reconcile::{Budget, Round, backoff, version_after_stop};
 use super::slots::{ReplacementPolicy, Slot, has_placed_volume, is_drained, preferred_task};
 use super::usage::ClusterUsage;
 use base::types::WorkerId;
@@ -19,7 +20,7 @@ use service::{Desired, State};
 const REPORT_CHECK_MS: u64 = 200;
 /// Pulling an image may take this many times as long as starting: a slow registry is not the fault
 /// of the new version.
-const PULL_TIME_FACTOR: u64 = 10;
+pub(super) const PULL_TIME_FACTOR: u64 = 10;
 
 impl<'a> Round<'a> {
     /// Counts the failures of a rollout, and pauses it or rolls back if there are too many.
@@ -49,7 +50,12 @@ impl<'a> Round<'a> {
         if failed_percent <= u64::from(update.failures_max_percent) * wanted.len() as u64 {
             return;
         }
-        match update.on_failure {
+        self.fail_rollout(service);
+    }
+
+    /// Takes the action that the update policy has for a failed rollout.
+    pub(super) fn fail_rollout(&mut self, service: &Service) {
+        match service.current.spec.update.on_failure {
             OnFailure::Continue => (),
             OnFailure::Rollback if service.rollback_target().is_some() => {
                 self.changes.push(Change::RollBack {
@@ -209,7 +215,11 @@ impl<'a> Round<'a> {
             self.check_every_pass();
         }
         budget.yielding -= i64::from(gives_way);
-        gives_way
+        let replacement = Replacement {
+            old: other,
+            version: preferred.version,
+        };
+        gives_way && self.prepare(service, &[replacement]) == [true]
     }
 
     /// Whether `preferred` would fit on the worker of `other` if `other` had ended.
@@ -235,21 +245,30 @@ impl<'a> Round<'a> {
             budget.surge = budget.surge.max(moves.len() as i64);
         }
         let current = service.current.template_version;
+        let mut stops = Vec::new();
         for slot in &moves {
-            self.replace(service, slot, current, &policy, &mut budget);
+            stops.extend(self.replace(service, slot, current, &policy, &mut budget));
         }
+        // The tasks of a step stop together, as the update policy says.
+        if !self.prepare(service, &stops).contains(&false) {
+            for stop in &stops {
+                self.set_desired(stop.old, Desired::Stop);
+            }
+        }
+        stops.clear();
         for slot in wanted {
             let mut live = slot.live();
             let (Some(task), None) = (live.next(), live.next()) else {
                 continue;
             };
             let chosen = moves.iter().any(|chosen| chosen.number == slot.number);
-            if is_drained(self.view, task) && !chosen {
+            if !chosen && (is_drained(self.view, task) || self.is_handed_over(service, task)) {
                 let kept = service.spec_of(task.version).is_some();
                 let version = if kept { task.version } else { current };
-                self.replace(service, slot, version, &policy, &mut budget);
+                stops.extend(self.replace(service, slot, version, &policy, &mut budget));
             }
         }
+        self.stop_prepared(service, &stops);
         if cfg!(debug_assertions) && self.changes.len() > first {
             self.check_budget(service, wanted, &self.changes[first..]);
         }
@@ -321,7 +340,8 @@ impl<'a> Round<'a> {
         };
         let policy = ReplacementPolicy::new(&service.current.spec);
         let mut budget = Budget::new(service, &policy, wanted);
-        self.replace(service, slot, task.version, &policy, &mut budget);
+        let stop = self.replace(service, slot, task.version, &policy, &mut budget);
+        self.stop_prepared(service, stop.as_slice());
     }
 
     /// The slots that get the current template in this step.
@@ -458,6 +478,7 @@ impl<'a> Round<'a> {
     }
 
     /// Replaces the task of a slot by one of `version`, in the order that the update policy allows.
+    /// A task that must stop first is returned: the caller stops it once its replacement is ready.
     fn replace(
         &mut self,
         service: &'a Service,
@@ -465,14 +486,14 @@ impl<'a> Round<'a> {
         version: u64,
         policy: &ReplacementPolicy,
         budget: &mut Budget,
-    ) {
+    ) -> Option<Replacement<'a>> {
         let Some(serving) = slot.live().find(|task| task.has_run()) else {
             if slot.live().next().is_none() && self.is_open(service, slot) {
                 self.create_task(service, slot, version);
             }
             slot.live()
                 .for_each(|task| self.set_desired(task, Desired::Stop));
-            return;
+            return None;
         };
         // A drain does not move a volume: no replacement could run before this task has ended, so
         // waiting would not help.
@@ -483,13 +504,15 @@ impl<'a> Round<'a> {
                 self.create_task(service, slot, version);
                 budget.surge -= 1;
             }
-        } else if !serving.is_available() {
+        } else if !serving.is_available() || budget.spare > 0 {
             // A task in a crash loop is missing already.
-            self.set_desired(serving, Desired::Stop);
-        } else if budget.spare > 0 {
-            self.set_desired(serving, Desired::Stop);
-            budget.spare -= 1;
+            budget.spare -= i64::from(serving.is_available());
+            return Some(Replacement {
+                old: serving,
+                version: version_after_stop(service, serving),
+            });
         }
+        None
     }
 
     /// Whether a task of a rollout has run for the monitor time since its last start, according to

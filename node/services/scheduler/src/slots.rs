@@ -1,6 +1,7 @@
 //! The slots of a service and their tasks: which slots are wanted, and the state of each.
 
 use super::model::{ClusterView, Leases, Service, Status, Task};
+use super::shutdown::shutdown_ms;
 use base::types::{TaskId, WorkerId};
 use service::spec::{Mode, Order, RestartCondition, Spec};
 use service::status::{Availability, Phase};
@@ -351,7 +352,7 @@ pub(super) fn preferred_task<'a>(
         } else {
             is_current
         };
-        let stays = !is_drained(view, task);
+        let stays = !is_drained(view, task) && shutdown_ms(view, task).is_none();
         let id = task.id.0;
         if service.rebalancing {
             (right, stays, true, id)

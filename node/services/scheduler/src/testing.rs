@@ -13,7 +13,7 @@ use super::reconciler::Reconciler;
 use super::slots::ReplacementPolicy;
 use base::types::{Epoch, ServiceId, TaskId, WorkerId};
 use service::spec::{Amounts, Mode, Mount, Spec};
-use service::status::Availability;
+use service::status::{Availability, Readiness};
 use service::{Desired, State};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +41,8 @@ pub(super) struct SimulatedCluster {
     pub(super) faults: bool,
     /// Extra time for pulling an image, milliseconds.
     pub(super) fetch_ms: u64,
+    /// What connected workers report for unfinished preparations. None: a cluster of version 0.1.
+    pub(super) readiness: Option<Readiness>,
     /// Number of failed tasks.
     pub(super) failed: u32,
     ever_lost: BTreeSet<TaskId>,
@@ -123,6 +125,7 @@ impl SimulatedCluster {
             jobs: BTreeSet::new(),
             faults: false,
             fetch_ms: 0,
+            readiness: None,
             failed: 0,
             ever_lost: BTreeSet::new(),
             reconciler: Reconciler::default(),
@@ -206,9 +209,26 @@ impl SimulatedCluster {
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
             self.machine(id);
         }
+        self.report_preparations();
         self.check_volumes();
         self.check_machines();
         self.decide();
+    }
+
+    fn report_preparations(&mut self) {
+        let Some(readiness) = &self.readiness else {
+            return;
+        };
+        for id in Vec::from_iter(self.view.services.keys().copied()) {
+            for known in &mut self.view.services.get_mut(&id).unwrap().preparations {
+                let machine = known.key.worker.and_then(|id| self.machines.get(&id));
+                if known.readiness != Readiness::Ready
+                    && machine.is_some_and(|machine| machine.connected)
+                {
+                    known.readiness = readiness.clone();
+                }
+            }
+        }
     }
 
     fn machine(&mut self, id: WorkerId) {
@@ -373,7 +393,10 @@ impl SimulatedCluster {
             now_ms: self.now_ms,
             clock_stable_since_ms: self.clock_stable_since_ms,
             leases,
-            limits: Limits::default(),
+            limits: Limits {
+                allows_preparations: self.readiness.is_some(),
+                ..Limits::default()
+            },
             reported_ms: self.faults.then(|| {
                 let machines = self.machines.iter();
                 machines

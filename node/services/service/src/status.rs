@@ -14,7 +14,10 @@ pub enum Availability {
     Drain,
 }
 
-/// Begins the message of a task that keeps running because its replacement is not ready.
+/// Longest time for which a worker delays its machine's shutdown while its tasks move.
+pub const HANDOVER_MS_MAX: u64 = 60_000;
+
+/// Part of the explanation of a task that keeps running until its replacement is ready.
 pub const REPLACEMENT_MESSAGE: &str = "its replacement ";
 
 /// Whether a worker could start a version of a service without delay.

@@ -6,9 +6,11 @@
 //!
 //! Reading order: [`Call`] and [`Reply`], here; [`assignment`], what a worker must run; [`report`],
 //! what it tells managers; [`volume`], how managers reach the files of volumes.
+//! [`preparation`] is what a worker gets ready in advance.
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
+pub mod preparation;
 pub mod report;
 pub mod volume;
 
@@ -186,6 +188,11 @@ pub enum Reply {
         /// Number of the newest applied report.
         number: u64,
     },
+    /// The worker's shutdown is recorded.
+    Handover {
+        /// Tasks that are still moving to other workers.
+        tasks_left: usize,
+    },
     /// When this manager last heard from workers.
     LastSeen {
         /// Worker and time since its last call, milliseconds. Workers without a call are missing.
@@ -302,6 +309,9 @@ pub struct AssignmentsAnswer {
     /// All assignments, if they are newer than those of the worker. None if the wait timed out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignments: Option<Assignments>,
+    /// Valid only with `assignments`.
+    #[serde(default, skip_serializing_if = "service::is_default")]
+    pub preparations: preparation::Preparations,
     /// The images that a worker of a standby site must have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pulls: Vec<assignment::Pull>,

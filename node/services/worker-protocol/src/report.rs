@@ -1,6 +1,7 @@
 //! What a worker tells managers: who it is, its machine, and the status of its tasks.
 
 use crate::assignment::ContainerAddress;
+use crate::preparation::PreparationReport;
 use base::feature_level::Release;
 use base::types::{ClusterId, Epoch, Incarnation, TaskId, WorkerId};
 use schemars::JsonSchema;
@@ -179,7 +180,7 @@ pub struct MachineInfo {
     pub labels: BTreeMap<String, String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(example = WorkerReports::example())]
 pub struct WorkerReports {
     pub worker: WorkerId,
@@ -189,6 +190,11 @@ pub struct WorkerReports {
     pub incarnation: Incarnation,
     /// Oldest first.
     pub reports: Vec<Report>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub preparations: Vec<PreparationReport>,
+    /// Announces that its machine shuts down. Sent alone, and repeated until no task is left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shutting_down: bool,
 }
 
 impl WorkerReports {
@@ -211,6 +217,7 @@ impl WorkerReports {
                 task: TaskId(6),
                 observation,
             }],
+            ..WorkerReports::default()
         }
     }
 }

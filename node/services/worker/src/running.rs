@@ -15,6 +15,7 @@ use crate::http_server::status::Status;
 use crate::manager_client::ManagerClient;
 use crate::manager_client::managers::Managers;
 use crate::manager_client::outbox::Outbox;
+use crate::manager_client::preparations::Preparer;
 use crate::manager_client::security::Security;
 use crate::network::Networking;
 use crate::snapshot::Snapshots;
@@ -50,6 +51,10 @@ use zeroize::Zeroizing;
 const ASKS_LEN_MAX: usize = 64;
 /// Pause between two checks whether stopped tasks have ended.
 const END_LOOK: Duration = Duration::from_millis(50);
+/// Pause between two requests whether the tasks have moved.
+const HANDOVER_POLL: Duration = Duration::from_millis(200);
+/// Time for managers to acknowledge that the tasks have stopped.
+const LAST_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for the response to a request to restart, before the HTTP server stops.
 const RESPONSE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -78,6 +83,7 @@ pub struct RunningWorker {
     pub shares_network: bool,
     /// For requests to the main loop.
     handle: WorkerHandle,
+    outbox: Arc<Outbox>,
     executor: Arc<dyn Executor>,
     proxy: Arc<dyn ProxyHandle>,
     budgets: Arc<Budgets>,
@@ -278,6 +284,14 @@ fn begin(
         wanted,
         results_of_pulls,
     ));
+    let (preparations, requested) = watch::channel(Default::default());
+    let preparer = Preparer {
+        clock: env.clock.clone(),
+        executor: Arc::clone(&executor),
+        pair: Arc::clone(&opening.pair),
+        outbox: Arc::clone(&outbox),
+    };
+    tasks.spawn(preparer.run(requested));
     let ports = TaskPorts::new(
         env.net.clone(),
         Arc::clone(&executor),
@@ -322,12 +336,13 @@ fn begin(
         rng: Mutex::new(env.rngs.stream("worker.managers")),
         heartbeat_interval: Mutex::default(),
         disk: opening.disk,
-        outbox,
+        outbox: Arc::clone(&outbox),
         events,
         machine,
         token: config.token,
         managers: Mutex::new(opening.managers),
         pulls,
+        preparations,
         security: opening.security.clone(),
         catalog,
         last_heartbeat,
@@ -371,6 +386,7 @@ fn begin(
         http_address,
         shares_network,
         handle: view,
+        outbox,
         executor,
         proxy,
         budgets,
@@ -424,11 +440,37 @@ impl RunningWorker {
         self.proxy.detach().await;
     }
 
+    /// Announces that the machine shuts down, and waits until the tasks that can move have been
+    /// replaced. Gives up after `limit`, and sooner if no leader responds. The worker gets no more
+    /// tasks, so [`RunningWorker::stop_with_tasks`] must follow.
+    pub async fn hand_over(&self, limit: Duration) {
+        let status = self.status().await;
+        if !status.is_some_and(|status| status.connection.registered) {
+            return;
+        }
+        let mut responses = self.outbox.tasks_left.subscribe();
+        let mut last_response = self.clock.now();
+        let deadline = last_response.plus(limit);
+        while self.clock.now() < deadline.min(last_response.plus(self.stop_timeout)) {
+            self.outbox.announce_shutdown();
+            let response = self.clock.timeout(HANDOVER_POLL, responses.changed()).await;
+            if response.is_ok() {
+                if *responses.borrow_and_update() == 0 {
+                    return;
+                }
+                last_response = self.clock.now();
+                self.clock.sleep(HANDOVER_POLL).await;
+            }
+        }
+        tracing::warn!("stopping the tasks that have not moved to other workers in time");
+    }
+
     /// Stops all tasks, each with its grace period but at most `grace_max`, and then the worker and
     /// its proxy.
     pub async fn stop_with_tasks(self, grace_max: Duration) {
         self.wait_for_adoption().await;
         self.stop_tasks(true, grace_max).await;
+        self.wait_for_reports().await;
         self.stop_loop().await;
         // Processes that the worker did not know or could not end.
         for found in self.executor.list_running().await.unwrap_or_default() {
@@ -440,6 +482,16 @@ impl RunningWorker {
             tracing::warn!(%error, "cannot unmount a volume");
         }
         self.executor.networking().close().await;
+    }
+
+    /// Otherwise managers would list the stopped tasks as running until the worker is marked down.
+    async fn wait_for_reports(&self) {
+        let is_sending =
+            |status: Status| status.connection.registered && status.reports_waiting > 0;
+        let deadline = self.clock.now().plus(LAST_REPORTS_TIMEOUT);
+        while self.clock.now() < deadline && self.status().await.is_some_and(is_sending) {
+            self.clock.sleep(END_LOOK).await;
+        }
     }
 
     /// A worker that has just started does not know its processes yet. They would be killed as

@@ -1,7 +1,8 @@
 //! `worker start`: runs a worker and handles its signals.
 //!
-//! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT stops
-//! the tasks, too. A second TERM or INT ends the process immediately. The tasks survive that, too:
+//! TERM and INT stop it gracefully; its tasks keep running unless `--stop-tasks` is set. QUIT is
+//! for a shutdown of the machine: tasks move to other workers if they can, and the others stop.
+//! A second TERM or INT ends the process immediately. The tasks survive that, too:
 //! the worker takes them over at the next start. The same holds for its proxy. A manager can
 //! request a restart: the worker stops gracefully without its tasks, and then runs the installed
 //! program. A signal cancels a restart that still waits for tasks with a lease.
@@ -17,6 +18,7 @@ use rt::process::ContainerRuntime;
 use rt::real;
 use rustix::process::{Resource, WaitOptions, getrlimit, setrlimit, wait};
 use service::spec::Amounts;
+use service::status::HANDOVER_MS_MAX;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,16 +58,25 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
         tracing::info!("restart requested");
         worker.stop_leased_tasks().await;
     };
+    let mut is_shutdown = false;
     let (stop_tasks, restarts) = tokio::select! {
         biased; // A worker that has ended needs no signal.
         () = worker.ended() => return Err(Error::local("the worker has stopped", "see its log")),
         _ = stop.next() => (run.stop_tasks, false),
-        _ = quit.recv() => (true, false),
+        _ = quit.recv() => {
+            is_shutdown = true;
+            (true, false)
+        }
         () = ready_to_restart => (false, true),
     };
     tracing::info!(stop_tasks, restarts, "stopping");
     crashes.clear();
     let stopping = async {
+        if is_shutdown {
+            worker
+                .hand_over(Duration::from_millis(HANDOVER_MS_MAX))
+                .await;
+        }
         if stop_tasks {
             worker.stop_with_tasks(Duration::MAX).await
         } else {

@@ -34,7 +34,10 @@ impl LeaderState {
             now_ms: self.time_ms(now),
             clock_stable_since_ms: self.clock_stable_since_ms,
             leases: self.leases.at(now),
-            limits: Limits::default(),
+            limits: Limits {
+                allows_preparations: self.has_level_0_2(),
+                ..Limits::default()
+            },
             reported_ms: Some(self.liveness.reported_ms()),
         };
         // The scheduler never takes a lease for expired before this leader does.

@@ -410,6 +410,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
                     task: task.id,
                     observation,
                 }],
+                ..WorkerReports::default()
             }
         };
         answers.push(world.send(Call::Report(reports)).await);
@@ -428,6 +429,7 @@ async fn reports_share_entries_and_are_acknowledged_when_applied() {
         epoch: Epoch(99),
         incarnation: base::types::Incarnation(1),
         reports: Vec::new(),
+        ..WorkerReports::default()
     };
     let over = world.ask(Call::Report(stale)).await.unwrap();
     assert!(matches!(over, Reply::RegistrationEnded { .. }), "{over:?}");

@@ -16,11 +16,12 @@ pub const ACCESS_MAX: usize = 1_000;
 const ACCESS_PREFIX: &str = "access.";
 
 /// Events that report what the cluster does by itself: whole kinds, or their beginnings.
-const NOT_AUDITED: [&str; 13] = [
+const NOT_AUDITED: [&str; 14] = [
     "task.",
     "node.down",
     "node.ready",
     "node.restarted",
+    "node.shutdown",
     "service.rollout.",
     "service.ramp.",
     "service.rebalanced",

@@ -23,6 +23,7 @@ use identity::Subject;
 use manager::assignments;
 use state::ClusterState;
 use std::time::Duration;
+use worker_protocol::preparation::Preparations;
 use worker_protocol::report::{Observation, WorkerReports};
 use worker_protocol::{AssignmentsAnswer, EndpointsAnswer, HeartbeatCall, RegisterCall};
 
@@ -169,6 +170,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
             () = &mut waited => break None,
         }
     };
+    let mut preparations = Preparations::default();
     let found = match found {
         None => None,
         Some((cluster, mut given)) => {
@@ -184,6 +186,13 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
                     .add_secrets(&cluster, node, worker, &mut given)
                     .await?;
             }
+            preparations = assignments::preparations(&cluster.fleet, worker);
+            if !preparations.requests.is_empty() {
+                let vault = handle.vault()?;
+                vault
+                    .add_preparation_secrets(&cluster, node, worker, &mut preparations)
+                    .await?;
+            }
             Some(given)
         }
     };
@@ -191,6 +200,7 @@ pub(crate) async fn assignments(call: ApiRequest) -> Result<AssignmentsAnswer, E
     let trust = handle.trust();
     Ok(AssignmentsAnswer {
         assignments: found,
+        preparations,
         pulls: pulls(&call, worker).await?,
         managers,
         auth: handle.auth_mode(),

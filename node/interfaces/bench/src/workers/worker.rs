@@ -259,6 +259,7 @@ impl Worker {
             epoch: self.epoch,
             incarnation: self.identity.incarnation,
             reports,
+            ..WorkerReports::default()
         });
         match accepted(calls.call(call, Duration::ZERO).await?)? {
             Reply::Acknowledged { number, .. } => {

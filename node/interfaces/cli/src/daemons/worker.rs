@@ -30,7 +30,7 @@ The token is needed only to join; later the data directory identifies the worker
 
 Signals:
   TERM, INT  stop the worker, exit with code 0
-  QUIT       stop the worker and all its tasks, exit with code 0
+  QUIT       move tasks to other workers, stop the rest, exit with code 0
 
 Tasks keep running while the worker is stopped, and it takes them over at the next start. Only tasks
 with a lease stop with the worker. --stop-tasks stops all tasks.")]

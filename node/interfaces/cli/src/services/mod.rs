@@ -439,7 +439,8 @@ pub(crate) async fn wait_until_converged(
             reasons.poll(name, remote, context).await;
         }
         if now.rollout.phase == Phase::Paused {
-            let message = format!("the rollout of {name} is paused");
+            let reason = reasons::for_error(name, remote).await;
+            let message = format!("the rollout of {name} is paused{reason}");
             let hint = format!("for the reason run: seaworthy service explain {name}");
             return Err(Error::local(message, hint));
         }

@@ -6,6 +6,7 @@ use api_types::explain::RouteCertificate;
 use api_types::operations::{ExplainService, ListServiceTasks};
 use api_types::services::{ServiceInfo, TaskInfo};
 use client::remote::Remote;
+use service::status::REPLACEMENT_MESSAGE;
 use service::{Desired, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -76,12 +77,15 @@ async fn current(name: &str, remote: &Remote) -> Vec<(u64, String)> {
         .iter()
         .filter_map(|task| Some((task.slot, of_task(task)?)));
     let mut found = Vec::from_iter(reasons);
-    // Only the scheduler knows why a task has no node.
-    if tasks.iter().any(|task| task.state == State::Pending)
+    // Only the scheduler knows why a task has no node, or is not replaced yet.
+    let all_run = found.is_empty() && !tasks.is_empty();
+    if (all_run || tasks.iter().any(|task| task.state == State::Pending))
         && let Ok((answer, _)) = remote.call(of::<ExplainService>(name)).await
     {
         let all = answer.tasks.into_iter();
-        let pending = all.filter(|explained| explained.task.state == State::Pending);
+        let pending = all.filter(|explained| {
+            explained.task.state == State::Pending || explained.reason.contains(REPLACEMENT_MESSAGE)
+        });
         found.extend(pending.map(|explained| (explained.task.slot, explained.reason)));
     }
     found

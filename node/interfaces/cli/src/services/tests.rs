@@ -209,7 +209,9 @@ async fn wait_prints_progress_and_fails_if_not_converged() {
         "POST /v1/services/bad/rollback" => written(2),
         "GET /v1/services/bad" => ok(web(2, 1, "paused")),
         "POST /v1/services/slow/scale" => written(2),
-        "GET /v1/services/slow/tasks" => refused(&Error::new(Code::NotFound, "gone")),
+        "GET /v1/services/slow/tasks" | "GET /v1/services/bad/tasks" => {
+            refused(&Error::new(Code::NotFound, "gone"))
+        }
         "GET /v1/services/slow" => ok(web(2, 1, "none")),
         other => panic!("unexpected request {other}"),
     })

@@ -88,11 +88,25 @@ impl Fleet {
                     service.current.version == version && service.rollback_target().is_some()
                 });
                 if fits {
-                    self.roll_back(service, "too many tasks of the new version failed", at);
+                    let why = match entry.and_then(|service| service.preparation_error.as_ref()) {
+                        Some(error) => format!("the new version {error}"),
+                        None => "too many tasks of the new version failed".to_owned(),
+                    };
+                    self.roll_back(service, &why, at);
                 }
             }
             Change::EndRebalance { service } => self.end_rebalance(change, service, at),
             Change::DeleteService { service } => self.delete_service(change, service, at),
+            Change::Prepare {
+                service,
+                ref preparation,
+            } => self.change_preparations(change, service, Some(preparation.key), at),
+            Change::EndPreparation { service, key } => {
+                self.change_preparations(change, service, Some(key), at)
+            }
+            Change::FailPreparation { service, .. } => {
+                self.change_preparations(change, service, None, at)
+            }
         }
     }
 
@@ -345,6 +359,10 @@ impl Fleet {
             return;
         }
         let name = service.current.spec.name.clone();
+        let why = match &service.preparation_error {
+            Some(error) => format!("version {version} {error}"),
+            None => format!("{} tasks of version {version} failed", rollout.failures),
+        };
         self.view.apply(change, at.time_ms);
         self.mark_dirty(Key::Service(id));
         let (kind, message) = match rollout.phase {
@@ -359,9 +377,8 @@ impl Fleet {
             Phase::Paused if before.phase != Phase::Paused => (
                 "service.paused",
                 format!(
-                    "rollout of service {name} paused: {} tasks of version {version} failed; \
-                     use `service continue`, `service update` or `service rollback`",
-                    rollout.failures
+                    "rollout of service {name} paused: {why}; \
+                     use `service continue`, `service update` or `service rollback`"
                 ),
             ),
             _ if rollout.canary > before.canary => (
@@ -398,6 +415,10 @@ impl Fleet {
         }
         let name = service.current.spec.name.clone();
         let message = format!("service {name} deleted: all its tasks have ended");
+        let prepared = service.preparations.iter();
+        for worker in Vec::from_iter(prepared.filter_map(|known| known.key.worker)) {
+            self.assignments_changed(worker, at);
+        }
         // Emitted before the deletion, while the service still has a name.
         self.emit("service.deleted", id, message, at);
         self.view.apply(change, at.time_ms);

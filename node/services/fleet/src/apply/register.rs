@@ -65,6 +65,7 @@ impl Fleet {
             worker.epoch = Epoch(worker.epoch.max(worker_state.epoch).0.saturating_add(1));
         }
         let epoch = worker.epoch;
+        let has_booted = epoch != old_epoch && worker.shutdown_ms.take().is_some();
         take_machine(worker, &registration.machine);
         worker.status = Status::Ready;
         let mut new_key = false;
@@ -91,7 +92,7 @@ impl Fleet {
             self.apply_report(id, task, seen, at);
         }
         self.end_missing(id, registration, at);
-        if !was_ready {
+        if !was_ready || has_booted {
             self.rebalance_on_join(&registration.machine.name, at);
         }
         Ok(CommandResult::WorkerRegistered { worker: id, epoch })

@@ -60,6 +60,7 @@ impl Fleet {
         secret.versions.insert(version, data.clone());
         self.secret_changed(name);
         self.drop_secret_versions();
+        self.resend_preparations(name, at);
         let (kind, message) = match version {
             1 => ("secret.created", format!("secret {name} created")),
             _ => (

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use worker_protocol::report::{Exit, Observation, WorkerReports};
 
 /// Longest message of a worker that is stored, characters.
-const MESSAGE_CHARS_MAX: usize = 1_000;
+pub(super) const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Maximum number of labels per worker.
 const LABELS_MAX: usize = 64;
 /// Longest key or value of a label, bytes.
@@ -82,8 +82,24 @@ impl Fleet {
             if acknowledged != before {
                 self.mark_dirty(Key::Worker(reported.worker));
             }
+            for report in &reported.preparations {
+                self.apply_preparation_report(reported.worker, report, at);
+            }
+            if reported.is_shutting_down && at.feature_level >= base::feature_level::V0_2 {
+                self.begin_shutdown(reported.worker, at);
+            }
         }
         CommandResult::Nothing
+    }
+
+    fn begin_shutdown(&mut self, id: WorkerId, at: EntryContext) {
+        let worker = self.view.workers.get_mut(&id);
+        if let Some(worker) = worker.filter(|worker| worker.shutdown_ms.is_none()) {
+            worker.shutdown_ms = Some(at.time_ms);
+            let message = format!("worker {} is shutting down with its machine", worker.name);
+            self.mark_dirty(Key::Worker(id));
+            self.emit("node.shutdown", id, message, at);
+        }
     }
 
     /// Applies a worker's report about one of its tasks. The caller has checked that it is newer

@@ -22,6 +22,7 @@
 
 pub(crate) mod managers;
 pub(crate) mod outbox;
+pub(crate) mod preparations;
 pub(crate) mod pulls;
 pub(crate) mod security;
 
@@ -54,6 +55,7 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use worker_protocol::preparation::PreparationReport;
 use worker_protocol::report::{MachineInfo, Registration, Report, WorkerReports};
 use worker_protocol::{AssignmentsAnswer, HeartbeatCall, RegisterCall, Reply};
 
@@ -106,6 +108,15 @@ struct Registered {
 }
 
 impl Registered {
+    fn empty_reports(&self) -> WorkerReports {
+        WorkerReports {
+            worker: self.worker,
+            epoch: self.epoch,
+            incarnation: self.incarnation,
+            ..WorkerReports::default()
+        }
+    }
+
     /// A heartbeat response names version `assignments_version` of the assignments.
     fn announce_version(&self, assignments_version: u64) {
         self.announced.send_if_modified(|announced| {
@@ -141,6 +152,7 @@ pub(crate) struct ManagerClient {
     pub(crate) last_heartbeat: watch::Sender<Instant>,
     pub(crate) rng: Mutex<ChaCha8Rng>,
     pub(crate) pulls: watch::Sender<crate::manager_client::pulls::Wanted>,
+    pub(crate) preparations: watch::Sender<preparations::Wanted>,
     pub(crate) knobs: Knobs,
     /// Heartbeat interval that the leader asks for, if it needs a shorter one than usual.
     pub(crate) heartbeat_interval: Mutex<Option<Duration>>,
@@ -317,6 +329,10 @@ impl ManagerClient {
                     self.send_heartbeat(calls, registered, heartbeat).await
                 }
                 Message::Reports(reports) => self.send_reports(calls, registered, reports).await,
+                Message::Preparations(results) => {
+                    self.send_preparations(calls, registered, results).await
+                }
+                Message::Shutdown => self.send_shutdown(calls, registered).await,
             };
             match failure {
                 Ok(()) => {
@@ -390,10 +406,8 @@ impl ManagerClient {
         let oldest = reports.first().map_or(0, |report| report.number);
         let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
         let call = call.body(&WorkerReports {
-            worker: registered.worker,
-            epoch: registered.epoch,
-            incarnation: registered.incarnation,
             reports,
+            ..registered.empty_reports()
         });
         match self.call(calls, call, self.request_timeout()).await? {
             Reply::Acknowledged {
@@ -412,6 +426,41 @@ impl ManagerClient {
             ))),
             other => Err(unexpected(&other)),
         }
+    }
+
+    async fn send_preparations(
+        &self,
+        calls: &mut Channel,
+        registered: &Registered,
+        preparations: Vec<PreparationReport>,
+    ) -> Result<(), Failure> {
+        let body = WorkerReports {
+            preparations,
+            ..registered.empty_reports()
+        };
+        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
+        self.call(calls, call.body(&body), self.request_timeout())
+            .await?;
+        self.outbox.preparations_acknowledged(&body.preparations);
+        Ok(())
+    }
+
+    async fn send_shutdown(
+        &self,
+        calls: &mut Channel,
+        registered: &Registered,
+    ) -> Result<(), Failure> {
+        let call = Call::<SendReports>::new().with(&CLUSTER, registered.cluster);
+        let call = call.body(&WorkerReports {
+            is_shutting_down: true,
+            ..registered.empty_reports()
+        });
+        let tasks_left = match self.call(calls, call, self.request_timeout()).await? {
+            Reply::Handover { tasks_left } => tasks_left,
+            _ => 0, // Below feature level 0.2, no task moves.
+        };
+        self.outbox.tasks_left.send_replace(tasks_left);
+        Ok(())
     }
 
     /// Polls for assignments in a loop. Stores the list of managers from each response.
@@ -447,12 +496,17 @@ impl ManagerClient {
             if let Some(reason) = self.security.renewal_reason() {
                 return Failure::Over(reason.to_owned());
             }
+            self.preparations
+                .send_if_modified(|wanted| wanted.set_site_images(&answer.pulls));
             self.pulls.send_replace((registered.worker, answer.pulls));
             let changed = answer.assignments.filter(|given| {
                 given.epoch == registered.epoch && given.assignments_version > assignments_version
             });
             if let Some(given) = changed {
                 assignments_version = given.assignments_version;
+                self.preparations.send_if_modified(|wanted| {
+                    wanted.assign(registered.worker, &given.tasks, answer.preparations)
+                });
                 if let Err(failure) = self.send_input(Input::Assigned(given)).await {
                     return failure;
                 }

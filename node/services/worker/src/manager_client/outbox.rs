@@ -9,7 +9,8 @@ use base::sync::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+use worker_protocol::preparation::PreparationReport;
 use worker_protocol::report::{Registration, Report};
 
 /// The next message of a registration.
@@ -20,6 +21,10 @@ pub(crate) enum Message {
     Heartbeat(Heartbeat),
     /// Oldest first. They are sent again until they are acknowledged.
     Reports(Vec<Report>),
+    /// Sent again until they are acknowledged.
+    Preparations(Vec<PreparationReport>),
+    /// The machine shuts down.
+    Shutdown,
 }
 
 /// Unsent messages.
@@ -32,6 +37,9 @@ struct Unsent {
     reports: BTreeMap<u64, Report>,
     /// Why the core rejected the newest registration.
     rejected: Option<String>,
+    /// At most one per preparation.
+    preparations: Vec<PreparationReport>,
+    announces_shutdown: bool,
 }
 
 /// The worker's loop writes messages, the manager client takes them.
@@ -43,12 +51,38 @@ pub(crate) struct Outbox {
     changed: Notify,
     /// Sent with each heartbeat: a report would have to be saved first.
     cannot_save: AtomicBool,
+    /// The last response to [`Message::Shutdown`].
+    pub(crate) tasks_left: watch::Sender<usize>,
 }
 
 impl Outbox {
     /// Starts a new registration: drops the messages of the previous one.
     pub(crate) fn begin(&self) {
-        *lock(&self.unsent) = Unsent::default();
+        let mut unsent = lock(&self.unsent);
+        // A registration does not contain these.
+        let preparations = std::mem::take(&mut unsent.preparations);
+        *unsent = Unsent {
+            preparations,
+            ..Unsent::default()
+        };
+    }
+
+    pub(crate) fn report_preparation(&self, report: PreparationReport) {
+        self.put(|waiting| {
+            waiting.preparations.retain(|older| older.id != report.id);
+            waiting.preparations.push(report);
+        });
+    }
+
+    pub(crate) fn preparations_acknowledged(&self, sent: &[PreparationReport]) {
+        lock(&self.unsent)
+            .preparations
+            .retain(|waiting| !sent.contains(waiting));
+    }
+
+    /// Sent once. The caller repeats it.
+    pub(crate) fn announce_shutdown(&self) {
+        self.put(|waiting| waiting.announces_shutdown = true);
     }
 
     /// Also drops reports that have arrived since [`Outbox::begin`], because they had waited for
@@ -108,7 +142,14 @@ impl Outbox {
             }
             let oldest = waiting.reports.values().take(len_max).cloned();
             let reports: Vec<Report> = oldest.collect();
-            (!reports.is_empty()).then_some(Message::Reports(reports))
+            if !reports.is_empty() {
+                return Some(Message::Reports(reports));
+            }
+            if std::mem::take(&mut waiting.announces_shutdown) {
+                return Some(Message::Shutdown);
+            }
+            let results = Vec::from_iter(waiting.preparations.iter().take(len_max).cloned());
+            (!results.is_empty()).then_some(Message::Preparations(results))
         };
         self.next(due).await
     }

@@ -511,6 +511,7 @@ async fn assignments(clock: &Clock, script: &Mutex<Script>, query: &str) -> Resp
         };
         if assignments.is_some() || clock.now() >= end {
             let found = AssignmentsAnswer {
+                preparations: Default::default(),
                 assignments,
                 managers,
                 pulls: Vec::new(),

@@ -258,6 +258,7 @@ impl TestFleet {
             epoch: self.cluster.fleet.view.workers[&worker].epoch,
             incarnation: self.cluster.fleet.worker_details[&worker].incarnation,
             reports,
+            ..WorkerReports::default()
         }];
         self.apply_ok(Command::WorkerReports { batch });
     }

@@ -415,6 +415,7 @@ impl Pair {
                 epoch: worker.epoch,
                 incarnation: details.incarnation,
                 reports: vec![report],
+                ..WorkerReports::default()
             }],
         })
     }

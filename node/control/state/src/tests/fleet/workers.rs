@@ -263,6 +263,7 @@ fn reports_of_other_epochs_incarnations_or_workers_are_ignored() {
                 task: TaskId(1),
                 observation: seen(State::Failed),
             }],
+            ..WorkerReports::default()
         }];
         test.apply_ok(Command::WorkerReports { batch });
     }

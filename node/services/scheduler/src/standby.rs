@@ -1,0 +1,155 @@
+//! Chooses the workers that keep a spare copy of a service's image, so that a failover or a
+//! rollback does not need the registry.
+//!
+//! The current image and that of the rollback target each get [`COPIES`] workers besides those that
+//! run them. A choice is kept for as long as it is valid, so an idle cluster writes nothing.
+
+use super::filter::Requirements;
+use super::model::{ClusterView, LeaderContext, Preparation, PreparationKey, Service, Worker};
+use super::usage::ClusterUsage;
+use base::types::WorkerId;
+use service::spec::Mode;
+use service::status::Readiness;
+use service::{Spec, State};
+use std::collections::BTreeSet;
+
+const COPIES: usize = 2;
+/// Includes workers whose pulls fail, so a registry outage does not involve the whole cluster.
+const ATTEMPTS_MAX: usize = 2 * COPIES;
+
+/// A reference and the name of its registry secret. Workers cache an image per secret.
+type Image<'a> = (&'a str, Option<&'a str>);
+
+/// The image of a template version, if it comes from a registry.
+pub(super) fn image_of(service: &Service, version: u64) -> Option<Image<'_>> {
+    let spec = service.spec_of(version)?;
+    let image = spec.image.as_deref()?;
+    let is_local = image.starts_with("oci:") || image.starts_with("rootfs:");
+    (!is_local).then_some((image, spec.container.registry_secret.as_deref()))
+}
+
+/// The workers that have prepared or run `image`. They keep it while the service can return to it.
+pub(super) fn holders(
+    view: &ClusterView,
+    service: &Service,
+    image: Image<'_>,
+) -> BTreeSet<WorkerId> {
+    let started = view.tasks.of_service(service.id).filter(|task| {
+        task.running_since_ms.is_some() || matches!(task.state, State::Starting | State::Complete)
+    });
+    let prepared = service.preparations.iter();
+    let prepared = prepared.filter(|known| known.readiness == Readiness::Ready);
+    started
+        .map(|task| (task.version, task.worker))
+        .chain(prepared.map(|known| (known.key.version, known.key.worker)))
+        .filter(|(version, _)| image_of(service, *version) == Some(image))
+        .filter_map(|(_, worker)| worker)
+        .collect()
+}
+
+/// All standby copies that `service` should have now.
+pub(super) fn wanted(
+    view: &ClusterView,
+    context: &LeaderContext,
+    service: &Service,
+) -> Vec<PreparationKey> {
+    let (mut keys, mut covered) = (Vec::new(), None);
+    if service.current.spec.mode == Mode::Global {
+        return keys;
+    }
+    for known in std::iter::once(&service.current).chain(service.rollback_target()) {
+        if let Some(image) = image_of(service, known.template_version)
+            && covered.replace(image) != Some(image)
+        {
+            let copies = Copies {
+                view,
+                service,
+                spec: &known.spec,
+                version: known.template_version,
+                image,
+            };
+            keys.extend(copies.choose(context));
+        }
+    }
+    keys
+}
+
+/// The standby copies of one image.
+struct Copies<'a> {
+    view: &'a ClusterView,
+    service: &'a Service,
+    spec: &'a Spec,
+    version: u64,
+    image: Image<'a>,
+}
+
+impl Copies<'_> {
+    fn choose(&self, context: &LeaderContext) -> Vec<PreparationKey> {
+        let (view, service) = (self.view, self.service);
+        let has_image = |version: u64| image_of(service, version) == Some(self.image);
+        let tasks = view.tasks.of_service(service.id);
+        let running = tasks.filter(|task| task.is_live() && has_image(task.version));
+        let mut taken: BTreeSet<WorkerId> = running.filter_map(|task| task.worker).collect();
+        let need = Requirements::new(service.id, self.spec);
+        let mut keys = Vec::new();
+        let mut eligible: Vec<&Preparation> = Vec::new();
+        for known in &service.preparations {
+            if known.key.slot.is_none()
+                && has_image(known.key.version)
+                && let Some(worker) = known.key.worker.and_then(|id| view.workers.get(&id))
+                && need.matches_constraints(worker).is_ok()
+                && taken.insert(worker.id)
+            {
+                // A worker that is down may be back before the registry is.
+                keys.push(known.key);
+                eligible.extend(need.is_eligible(worker).is_ok().then_some(known));
+            }
+        }
+        let ready = eligible
+            .iter()
+            .filter(|known| known.readiness == Readiness::Ready);
+        let ready = Vec::from_iter(ready.map(|known| known.key).take(COPIES));
+        if ready.len() == COPIES {
+            return ready;
+        }
+        let working = eligible
+            .iter()
+            .filter(|known| known.readiness.error().is_none());
+        let missing = COPIES.saturating_sub(working.count());
+        let missing = missing.min(ATTEMPTS_MAX.saturating_sub(eligible.len()));
+        let holders = holders(view, service, self.image);
+        // An image that has never run may not exist.
+        if missing == 0 || holders.is_empty() {
+            return keys;
+        }
+        let others = view
+            .workers
+            .values()
+            .filter(|worker| !taken.contains(&worker.id));
+        let mut others = Vec::from_iter(others.filter(|worker| need.is_eligible(worker).is_ok()));
+        // Each service starts at another worker, which spreads the images over the disks.
+        let first = service.id.0.checked_rem(others.len() as u64).unwrap_or(0);
+        others.rotate_left(first as usize);
+        others.sort_by_cached_key(|worker| {
+            (
+                !self.has_room(context, worker),
+                !holders.contains(&worker.id),
+            )
+        });
+        keys.extend(others.iter().take(missing).map(|worker| PreparationKey {
+            version: self.version,
+            slot: None,
+            worker: Some(worker.id),
+        }));
+        keys
+    }
+
+    fn has_room(&self, context: &LeaderContext, worker: &Worker) -> bool {
+        let needs = self.spec.resources.reservations;
+        if needs.cpu_milli == 0 && needs.memory_bytes == 0 {
+            return true;
+        }
+        let free = ClusterUsage::of_workers(self.view, context, [worker.id]).free(worker);
+        needs.cpu_milli <= free.cpu_milli && needs.memory_bytes <= free.memory_bytes
+    }
+}

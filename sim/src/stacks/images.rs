@@ -1,0 +1,136 @@
+//! Compares the managers' decisions with the images that the machines really have.
+
+use crate::workers::images::Images;
+use base::types::TaskId;
+use scenarios::{Failure, failure};
+use scheduler::filter::Requirements;
+use scheduler::model::{ClusterView, Service, Task};
+use service::Desired;
+use service::spec::{Mode, RestartCondition};
+use service::status::{Availability, Phase};
+use state::ClusterState;
+use std::collections::{BTreeMap, BTreeSet};
+use workloads::stacks::is_own;
+
+/// Checks that a rollout stops no task before a machine has the new image.
+///
+/// A plan can be older than the state that it changes. So this follows only the tasks of a service
+/// that was at rest before its update, and only while they have no other reason to stop.
+#[derive(Default)]
+pub(super) struct Stops {
+    /// With the version that is being rolled out.
+    guarded: BTreeMap<TaskId, u64>,
+    /// Tasks below this id have seen a change of a worker or a volume.
+    excused_below: TaskId,
+}
+
+impl Stops {
+    pub(super) fn check(
+        &mut self,
+        old: &ClusterState,
+        new: &ClusterState,
+        images: &Images,
+    ) -> Result<(), Failure> {
+        let (before, view) = (&old.fleet.view, &new.fleet.view);
+        let mut events = new.events.range((old.index + 1, 0)..);
+        let has_other_reason = events.any(|(_, event)| {
+            (event.kind.starts_with("node.") || event.kind.starts_with("volume."))
+                && !["node.restarted", "volume.placed"].contains(&event.kind.as_str())
+        });
+        let mut workers = view.workers.values();
+        if has_other_reason
+            || workers.any(|worker| worker.availability == Availability::Drain)
+            || view
+                .volumes
+                .values()
+                .any(|volume| volume.transfer.is_some())
+        {
+            self.excused_below = view.next_task;
+        }
+        for id in view.services.differences(&before.services) {
+            if let Some((was, service)) = before.services.get(id).zip(view.services.get(id))
+                && service.current.version == was.current.version + 1
+                && service.current.spec.image != was.current.spec.image
+                && is_at_rest(before, was)
+            {
+                let tasks = before.tasks.of_service(*id).filter(|task| task.is_live());
+                self.guarded
+                    .extend(tasks.map(|task| (task.id, service.current.version)));
+            }
+        }
+        for (id, version) in std::mem::take(&mut self.guarded) {
+            if let Some(task) = view.tasks.get(&id).filter(|_| id >= self.excused_below)
+                && let Some(service) = view.services.get(&task.service)
+                && let Some(image) = &service.current.spec.image
+                && service.current.version == version
+                && !can_replace(view, task, image, images)
+            {
+                if task.desired == Desired::Stop {
+                    return Err(failure!(
+                        Serving,
+                        "stopped_before_ready: task {id} must stop, but {image} is not pulled yet"
+                    ));
+                }
+                self.guarded.insert(id, version);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_at_rest(view: &ClusterView, service: &Service) -> bool {
+    let (spec, mut tasks) = (&service.current.spec, view.tasks.of_service(service.id));
+    is_own(&spec.name)
+        && spec.restart.condition == RestartCondition::Always
+        && matches!(service.rollout.phase, Phase::None | Phase::Completed)
+        && !service.rebalancing
+        && tasks.all(|task| task.state.is_end() || task.is_available())
+}
+
+fn can_replace(view: &ClusterView, task: &Task, image: &str, images: &Images) -> bool {
+    view.workers.values().any(|worker| {
+        (task.volumes.is_empty() || task.worker == Some(worker.id))
+            && images.has(&worker.name, image)
+    })
+}
+
+/// Whether each service could fail over and roll back without the registry: two eligible workers
+/// have each image, besides those that run it.
+pub(super) fn check_standbys(view: &ClusterView, images: &Images) -> Result<(), Failure> {
+    for service in view.services.values() {
+        let name = &service.current.spec.name;
+        if !is_own(name) || service.current.spec.mode == Mode::Global {
+            continue;
+        }
+        // The current version decides where an image of both is kept.
+        let previous = service.rollback_target();
+        let previous = previous.filter(|old| old.spec.image != service.current.spec.image);
+        for version in std::iter::once(&service.current).chain(previous) {
+            let tasks = view.tasks.of_service(service.id);
+            let tasks =
+                Vec::from_iter(tasks.filter(|task| task.version == version.template_version));
+            let has_run = tasks.iter().any(|task| task.running_since_ms.is_some());
+            let Some(image) = version.spec.image.as_ref().filter(|_| has_run) else {
+                continue;
+            };
+            let live = tasks.iter().filter(|task| task.is_live());
+            let hosts = BTreeSet::from_iter(live.filter_map(|task| task.worker));
+            let need = Requirements::new(service.id, &version.spec);
+            let others = view
+                .workers
+                .values()
+                .filter(|worker| !hosts.contains(&worker.id) && need.is_eligible(worker).is_ok());
+            let wanted = others.clone().count().min(2);
+            let found = others
+                .filter(|worker| images.has(&worker.name, image))
+                .count();
+            if found < wanted {
+                return Err(failure!(
+                    Converged,
+                    "no_standby_image: {found} of {wanted} other workers have {image} of {name}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
