@@ -295,6 +295,9 @@ pub struct Workload {
     /// predictions of `cluster what-if`. Needs workers and `streams`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub what_if: bool,
+    /// The cluster notifies a flaky webhook receiver, which must learn of all long outages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub webhooks: bool,
     /// In place of a cluster, one proxy gets generated tables and calls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxy_alone: bool,

@@ -153,6 +153,7 @@ const FILES: &[(&str, &str)] = files![
     "worker-quick-restarts",
     "worker-power-blip",
     "route-certificates",
+    "webhooks",
     "streams-saved-power-loss",
     "streams-removed-restarts",
     "machines",

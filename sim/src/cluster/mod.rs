@@ -26,6 +26,7 @@ use crate::keys::key_history::KeyHistory;
 use crate::oracle::fleet::FleetObserver;
 use crate::oracle::frames;
 use crate::oracle::idle::Resources;
+use crate::oracle::webhooks::Receiver;
 use crate::planted::{BugInjector, SharedExecutor};
 use crate::run::plan::Plan;
 use crate::trace::timeline::State;
@@ -82,6 +83,7 @@ pub struct Cluster {
     pub(crate) copies: Arc<Mutex<Vec<Cluster>>>,
     pub(crate) resources: Resources,
     pub(crate) bucket: crate::recovery::schedule::Bucket,
+    pub(crate) receiver: Receiver,
 }
 
 impl Cluster {
@@ -94,6 +96,7 @@ impl Cluster {
         let home =
             (plan.workers > 0).then(|| Arc::new(executor.create_node().name("tasks").build()));
         let cluster = Cluster {
+            receiver: Receiver::new(recorder.clone(), world.stream("webhooks")),
             world,
             nodes: Arc::default(),
             executor,
@@ -174,12 +177,18 @@ impl Cluster {
         let (to_config, acme) = (Arc::clone(&newest), crate::traffic::authority::of(self));
         let bucket = self.bucket.clone();
         let resources = self.resources.clone();
+        let receiver = plan
+            .scenario
+            .workload
+            .webhooks
+            .then(|| self.receiver.clone());
         let init = move || {
             let resources = resources.clone();
             let (world, recorder, place) = (world.clone(), recorder.clone(), place.clone());
             let (injector, observer) = (injector.clone(), observer.clone());
             let acme = acme.clone();
             let bucket = bucket.clone();
+            let receiver = receiver.clone();
             let (config, mut knobs, plan) = (
                 get_shared(&to_config).unwrap_or_else(|| config.clone()),
                 knobs.clone(),
@@ -206,6 +215,9 @@ impl Cluster {
                     resources.set_budget(&place, &running.budget);
                     acme.inspect(|acme| running.order_certificates(Arc::clone(acme)));
                     bucket.attach(running);
+                    if let Some(receiver) = receiver {
+                        running.notify_webhooks(Arc::new(receiver));
+                    }
                     if let Some(observer) = observer {
                         let states = running.handle.subscribe_cluster();
                         drop(madsim::task::spawn(observer.follow(place.clone(), states)));

@@ -22,3 +22,4 @@ pub mod polls;
 pub mod raft;
 pub mod refusals;
 pub mod untrusted;
+pub(crate) mod webhooks;

@@ -195,6 +195,11 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         Err(failure) => return recorder.fail(failure),
     };
     let stacks = GeneratedStacks::start(cluster, &done).await;
+    let webhooks = if plan.scenario.workload.webhooks {
+        Some(crate::oracle::webhooks::Webhooks::start(cluster).await)
+    } else {
+        None
+    };
     let start = recorder.now();
     let supervisor = madsim::task::spawn(supervise(cluster.clone()));
     let key_history = recorder.read(|recorded| recorded.clients.clone());
@@ -224,6 +229,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
         workloads.push(Box::new(crate::access::Authentication(cluster.clone())));
     }
     workloads.push(Box::new(health::Health::start(cluster, clients)));
+    if let Some(webhooks) = webhooks {
+        workloads.push(Box::new(webhooks));
+    }
     workloads.extend(copiers);
 
     let faults = Faults::new(
