@@ -196,6 +196,10 @@ impl Host for SimHost<'_> {
         Ok(())
     }
 
+    fn stop<'a>(&'a mut self, role: TokenRole, _: &'a Record) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { Err(Error::local(format!("a new machine stops its {role}"), "")) })
+    }
+
     fn check(&mut self) -> Result<(), Error> {
         let mut kinds = [NodeKind::Manager, NodeKind::Worker].into_iter();
         let exit = kinds.find_map(|kind| self.cluster.exit_reason(&kind.on(self.name)));

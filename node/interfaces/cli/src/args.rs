@@ -103,6 +103,11 @@ command gets a context with an API key. Run the command again to start the machi
 and third are also managers, which vote as soon as there are three. Run the command again, also
 without manager and invitation, to start the machine again.")]
     Join(Box<daemons::machine::Join>),
+    /// Remove this machine from its cluster
+    #[command(after_help = "\
+As `seaworthy node rm`, but needs no API key. Tasks and partition replicas move away first. Then
+Seaworthy stops on this machine, and does not start after a reboot.")]
+    Leave(daemons::machine::Leave),
     /// Run a development cluster on this machine
     #[command(
         after_help = "Examples:\n  seaworthy dev\n  seaworthy dev --workers 2\n  seaworthy dev --data-dir ./data --port-base 18000"

@@ -65,6 +65,8 @@ pub enum HostCommand {
     Init(Box<crate::daemons::machine::Machine>),
     /// Add this machine to a cluster, or start it again.
     Join(Box<crate::daemons::machine::Join>),
+    /// Remove this machine from its cluster.
+    Leave(crate::daemons::machine::Leave),
     /// Run a development cluster.
     Dev(crate::daemons::args::Dev),
     /// Replace a file that only the user can read. Creates its directory.

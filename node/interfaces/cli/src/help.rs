@@ -9,7 +9,7 @@ const GROUPS: [(&str, &str); 4] = [
         "Run applications",
         "apply stack service top events volume image secret",
     ),
-    ("Set up machines", "init join dev"),
+    ("Set up machines", "init join leave dev"),
     (
         "Operate the cluster",
         "node cluster backup webhook key context",

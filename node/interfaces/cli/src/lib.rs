@@ -170,6 +170,7 @@ async fn dispatch(cli: Cli, output: Output, context: &Context) -> Result<Exit, E
         Command::Server(settings) => return daemons::config::serve(&settings, context).await,
         Command::Init(options) => return context.host(HostCommand::Init(options)).await,
         Command::Join(options) => return context.host(HostCommand::Join(options)).await,
+        Command::Leave(options) => return context.host(HostCommand::Leave(options)).await,
         Command::Dev(options) => return context.host(HostCommand::Dev(options)).await,
         Command::Debug(Debug::Wal { dir }) => {
             return context.host(HostCommand::Wal { dir, output }).await;

@@ -152,7 +152,7 @@ pub(super) async fn create_machine_key(record: &Record, remote: &Remote) -> Resu
     Ok(remote.call(call).await?.0.key)
 }
 
-fn load(role: TokenRole, record: &Record) -> Result<Credentials, Error> {
+pub(super) fn load(role: TokenRole, record: &Record) -> Result<Credentials, Error> {
     let path = record.node_dir(role).join(credentials_file::NAME);
     let file = std::fs::read(&path).map_err(|error| record::file_error(&path, error))?;
     Credentials::from_pem(&file)

@@ -7,6 +7,7 @@
 //! Reading order: this file, the steps; [`record`], what the machine remembers; [`network`], its
 //! address; [`membership`], who becomes a manager and a voter; [`credentials`].
 //! [`preflight`] checks prerequisites; [`relocation`] and [`rejoin`] handle a new address or disk.
+//! Afterwards the [`Agent`] follows changes of roles, and keeps [`manager_config`] current.
 //!
 //! Processes, routes and the terminal belong to the [`Host`]: the binary, or the simulator.
 #![expect(
@@ -14,7 +15,9 @@
     reason = "these commands serve no requests, so they may block on their few small files"
 )]
 
+mod agent;
 mod credentials;
+mod manager_config;
 mod membership;
 mod network;
 mod preflight;
@@ -22,19 +25,24 @@ mod record;
 mod rejoin;
 mod relocation;
 
+pub use agent::Agent;
 pub use record::{Record, etcd_port, file_error, kafka_port, save_private, write};
 
-use access::{AuthMode, TokenRole};
+use access::{AuthMode, TokenRole, token_hash};
 use api_types::Call;
-use api_types::operations::{ShowAuth, ShowNode};
-use api_types::params::NODE;
+use api_types::machines::{AgentAction, MachineChange};
+use api_types::operations::{ShowAuth, ShowCluster, ShowNode};
+use api_types::params::{LINEARIZABLE, NODE};
+use base::error::Code;
+use base::feature_level;
 use cli::Error;
 use cli::daemons::machine::{Join, Machine, invite, parse_worker_flags};
 use cli::daemons::worker::WorkerOptions;
 use client::remote::Remote;
 use credentials::{Login, check_same_cluster};
-use identity::credentials_file;
 use identity::token::Invitation;
+use identity::{JoinToken, credentials_file};
+use record::Transition;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
 use std::net::IpAddr;
@@ -43,6 +51,7 @@ use std::time::Duration;
 /// The label of a worker on the machine of a manager.
 pub const MANAGER_LABEL: (&str, &str) = (service::constraint::ROLE_LABEL, "manager");
 
+const INVITE_HINT: &str = "run the command that `seaworthy cluster invite` prints on a manager";
 const INVITATION_TTL: Duration = Duration::from_secs(24 * 3_600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
@@ -69,6 +78,20 @@ pub trait Host: Send + Sync {
     }
     /// Starts a node with [`Record::manager_config`] or [`Record::worker_arguments`].
     fn start(&mut self, role: TokenRole, record: &Record) -> Result<(), Error>;
+    /// Stops a node, also for later boots, and waits until it has exited. A worker stops its tasks.
+    fn stop<'a>(
+        &'a mut self,
+        role: TokenRole,
+        record: &'a Record,
+    ) -> BoxFuture<'a, Result<(), Error>>;
+    /// Keeps `init` and `join` out of a data directory while the result lives.
+    fn lock(&self, _dir: &std::path::Path) -> Result<Box<dyn Send + Sync>, Error> {
+        Ok(Box::new(()))
+    }
+    /// Gives the machine's CLI context, if it exists, the endpoints and the CA of the record.
+    fn update_context<'a>(&'a self, _: &'a Record, _drops_key: bool) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
     /// Fails if a node that was started has exited.
     fn check(&mut self) -> Result<(), Error>;
     /// Saves a CLI context, and returns whether that worked. `key` is empty on a mere worker.
@@ -103,6 +126,9 @@ impl<'a> Setup<'a> {
                 let message = "--moved is for a machine that already belongs to a cluster";
                 return Err(Error::usage(message, "check --data-dir"));
             }
+            if let Some(record) = &mut earlier {
+                self.reconsider_roles(record, join).await?;
+            }
             match (earlier, join) {
                 (Some(record), _) if record.is_complete => self.resume(record, join).await,
                 (earlier, None) => self.init(earlier, options).await,
@@ -111,11 +137,48 @@ impl<'a> Setup<'a> {
         })
     }
 
+    /// A new invitation lets a machine that was removed or demoted join like a new one.
+    async fn reconsider_roles(
+        &mut self,
+        record: &mut Record,
+        join: Option<&Join>,
+    ) -> Result<(), Error> {
+        if record.transition == Some(Transition::Retiring) {
+            agent::retire_manager(self.host, record).await?;
+        }
+        let is_new = |given: &Invitation| token_hash(&given.worker.reveal()) != record.token_hash;
+        let Some((join, invitation)) = join.zip(self.invitation.clone().filter(is_new)) else {
+            if record.is_removed {
+                return Err(Error::usage(
+                    "this machine was removed from its cluster",
+                    INVITE_HINT,
+                ));
+            }
+            return Ok(());
+        };
+        if !record.is_complete && !record.is_removed {
+            return Ok(());
+        }
+        let login = Login::with_token(&invitation.worker);
+        let remote = self.connect(Vec::from_iter(join.manager.clone()), &login);
+        check_same_cluster(record, &invitation, &remote).await?;
+        let may_manage = invitation.manager.is_some() && !join.worker_only;
+        let joins_again = record.is_removed || {
+            let mut agent = Agent::new(self.env.clone(), self.tasks.clone(), &record.dir);
+            let is_removed = agent.catch_up(self.host, record).await?;
+            !record.is_manager && is_removed.is_some_and(|is_removed| is_removed || may_manage)
+        };
+        if joins_again {
+            (record.is_complete, record.is_removed) = (false, false);
+            record.is_manager = may_manage;
+        }
+        Ok(())
+    }
+
     async fn resume(&mut self, mut record: Record, join: Option<&Join>) -> Result<Record, Error> {
         let manager = join.and_then(|join| join.manager.clone());
         if let Some((manager, invitation)) = manager.zip(self.invitation.take()) {
             let remote = self.connect(vec![manager], &Login::with_token(&invitation.worker));
-            check_same_cluster(&record, &invitation, &remote).await?;
             credentials::check_still_member(&record, &invitation, &remote).await?;
             // A worker that was removed needs a new token.
             credentials::offer_worker_token(&mut record, &invitation.worker)?;
@@ -135,6 +198,10 @@ impl<'a> Setup<'a> {
 
     async fn init(&mut self, earlier: Option<Record>, options: &Machine) -> Result<Record, Error> {
         let mut record = match earlier {
+            Some(record) if !record.managers.is_empty() && !record.has_data(TokenRole::Manager) => {
+                let message = "this machine has lost its data, and its cluster has other managers";
+                return Err(Error::usage(message, INVITE_HINT));
+            }
             Some(record) => record,
             None => {
                 let address = options.address.or_else(|| self.host.own_address());
@@ -156,7 +223,7 @@ impl<'a> Setup<'a> {
             .await?;
         let token = || credentials::create_worker_token(&record, &remote);
         self.wait("a token", token).await?;
-        self.finish(&mut record, &remote).await?;
+        self.finish(&mut record, &remote, None).await?;
         let flags = if record.uses_systemd {
             " --systemd"
         } else {
@@ -170,8 +237,10 @@ impl<'a> Setup<'a> {
 
     async fn join(&mut self, earlier: Option<Record>, join: &Join) -> Result<Record, Error> {
         let (Some(manager), Some(invitation)) = (&join.manager, self.invitation.take()) else {
-            let hint = "run the command that `seaworthy cluster invite` prints on a manager";
-            return Err(Error::usage("this machine has not joined a cluster", hint));
+            return Err(Error::usage(
+                "this machine has not joined a cluster",
+                INVITE_HINT,
+            ));
         };
         let is_worker_only = earlier
             .as_ref()
@@ -213,6 +282,8 @@ impl<'a> Setup<'a> {
         }
         self.host
             .say(&format!("Joining from {} ...", record.address));
+        let removed = || check_not_removing(&record, &remote);
+        self.wait("the removal of its predecessor", removed).await?;
         if record.is_manager {
             let added = || membership::add_learner(&record, &remote);
             record.is_manager = self.wait("a place among the managers", added).await?;
@@ -221,17 +292,17 @@ impl<'a> Setup<'a> {
             && !record.is_manager
             && manager_token.is_some()
         {
-            let (name, dir) = (&absent.name, record.dir.display());
+            let name = &absent.name;
             self.host.say(&format!(
                 "warning: manager {name} has not started yet. If it never will, and this machine \
-                 should take its place, run `seaworthy cluster members remove {name}`, move {dir} \
-                 away, and join again"
+                 should take its place, run `seaworthy node rm {name}`"
             ));
         }
         record.authority = invitation.authority.to_string();
         record.save()?;
         if let Some(token) = manager_token.filter(|_| record.is_manager) {
             record::write(&record.token_file(TokenRole::Manager), &token.reveal())?;
+            manager_config::update(&record)?;
             self.host.start(TokenRole::Manager, &record)?;
             let admin = self.admin(&record).await?;
             remote = self.connect(vec![manager.clone()], &admin);
@@ -243,7 +314,9 @@ impl<'a> Setup<'a> {
             self.host.say(&status);
         }
         credentials::offer_worker_token(&mut record, &invitation.worker)?;
-        self.finish(&mut record, &remote).await?;
+        let is_candidate = !record.is_manager && !join.worker_only;
+        let candidacy = invitation.manager.as_ref().filter(|_| is_candidate);
+        self.finish(&mut record, &remote, candidacy).await?;
         Ok(record)
     }
 
@@ -253,8 +326,13 @@ impl<'a> Setup<'a> {
         self.wait("the manager's certificate", made).await
     }
 
-    /// Starts the worker, and sets up the command line.
-    async fn finish(&mut self, record: &mut Record, remote: &Remote) -> Result<(), Error> {
+    /// Starts the worker, and sets up the command line. `candidacy` is a manager token.
+    async fn finish(
+        &mut self,
+        record: &mut Record,
+        remote: &Remote,
+        candidacy: Option<&JoinToken>,
+    ) -> Result<(), Error> {
         self.host.start(TokenRole::Worker, record)?;
         let joined = || runs_containers(record, remote);
         if !self.wait("the worker", joined).await? {
@@ -269,6 +347,12 @@ impl<'a> Setup<'a> {
             let made = || credentials::create_machine_key(record, remote);
             key = self.wait("an API key", made).await?;
         }
+        let (env, tasks) = (self.env.clone(), self.tasks.clone());
+        let registered = || {
+            let agent = Agent::new(env.clone(), tasks.clone(), &record.dir);
+            register(agent, record, candidacy, remote)
+        };
+        let is_candidate = self.wait("the machine's registration", registered).await?;
         let has_context = self.host.save_context(record, key).await;
         credentials::erase_tokens(record)?;
         record.is_complete = true;
@@ -276,6 +360,11 @@ impl<'a> Setup<'a> {
         let (name, http) = (&record.name, record.http());
         if !record.is_manager {
             self.host.say(&format!("{name} is ready: it runs tasks."));
+            self.host.say(if is_candidate {
+                "It becomes a manager when one is removed with `seaworthy node rm`."
+            } else {
+                "It becomes a manager only with `seaworthy node promote`."
+            });
             self.host
                 .say("It stores no API key. Run commands on a manager, or set SEAWORTHY_API_KEY.");
             return Ok(());
@@ -354,6 +443,46 @@ fn refused(error: Error) -> Error {
         ),
         other => other,
     }
+}
+
+/// Returns whether the machine is a candidate. In an older cluster, the agent registers it later.
+async fn register(
+    mut agent: Agent,
+    record: &Record,
+    candidacy: Option<&JoinToken>,
+    remote: &Remote,
+) -> Result<bool, Error> {
+    let call = Call::<ShowCluster>::new().with(&LINEARIZABLE, true);
+    if remote.call(call).await?.0.feature_level < feature_level::V0_2 {
+        return Ok(false);
+    }
+    let action = candidacy.map(|token| AgentAction::Volunteer {
+        manager_token: token.reveal().to_string(),
+    });
+    let answer = match agent.sync(record, action).await.cloned() {
+        // The manager token alone may have been revoked.
+        Err(Error::Remote(error)) if error.code == Code::Forbidden && !error.retryable => {
+            agent.sync(record, None).await?.clone()
+        }
+        result => result?,
+    };
+    match answer.machine {
+        Some(machine) if !answer.is_worker_removed => Ok(machine.is_candidate),
+        _ => Err(Error::local("the worker has not joined again yet", "")),
+    }
+}
+
+/// A removal in progress would also remove a new manager of the same name.
+async fn check_not_removing(record: &Record, remote: &Remote) -> Result<(), Error> {
+    let call = Call::<ShowNode>::new().with(&NODE, record.name.as_str());
+    let machine = match remote.call(call).await {
+        Err(Error::Remote(error)) if error.code == Code::NotFound => None,
+        found => found?.0.node.machine,
+    };
+    if machine.is_some_and(|machine| machine.change == Some(MachineChange::Remove)) {
+        return Err(Error::local("see `seaworthy node ls` on a manager", ""));
+    }
+    Ok(())
 }
 
 /// Succeeds when a manager serves reads, and its cluster is closed to strangers.

@@ -1,6 +1,7 @@
 //! What a machine remembers of `init` or `join`, and the settings of its nodes that follow from it.
 
 use super::MANAGER_LABEL;
+use crate::manager_config::{self, line};
 use access::TokenRole;
 use api_types::cluster::MemberInfo;
 use base::config::MemberConfig;
@@ -19,7 +20,7 @@ const HOST_NAME_LEN_MAX: usize = 40;
 const NAME_LEN_MAX: usize = 63;
 
 /// The contents of `machine.json` in the data directory.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     #[serde(skip)]
     pub dir: PathBuf,
@@ -35,9 +36,12 @@ pub struct Record {
     #[serde(default)]
     pub(super) owns_name: bool,
     port_base: u16,
-    /// The managers before this machine joined; none if it has created the cluster.
+    /// The last known managers; none while the founder has always been the only one.
     pub(super) managers: Vec<MemberConfig>,
-    /// The cluster's certificate authority at that time.
+    /// Whether `init` has set it up.
+    #[serde(default)]
+    is_founder: bool,
+    /// The cluster's last known CA.
     pub authority: String,
     /// Hash of the last join token that the worker was given.
     #[serde(default)]
@@ -50,6 +54,19 @@ pub struct Record {
     pub uses_systemd: bool,
     /// Whether all steps are done.
     pub is_complete: bool,
+    /// Whether the cluster has removed it. Its nodes stay stopped until it joins again.
+    #[serde(default)]
+    pub is_removed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) transition: Option<Transition>,
+}
+
+/// What the agent has begun to do with the machine's manager.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Transition {
+    Starting,
+    Retiring,
 }
 
 impl Record {
@@ -83,6 +100,9 @@ impl Record {
             is_manager: true,
             uses_systemd: options.systemd,
             is_complete: false,
+            is_founder: managers.is_empty(),
+            is_removed: false,
+            transition: None,
         };
         for role in [TokenRole::Manager, TokenRole::Worker] {
             let dir = record.node_dir(role);
@@ -105,9 +125,9 @@ impl Record {
         self
     }
 
-    /// The record of an earlier run, with the flags that may change.
-    pub(super) fn load(options: &Machine, is_init: bool) -> Result<Option<Self>, Error> {
-        let dir = absolute(&options.data_dir)?;
+    /// The record in the data directory `dir`, if it has one.
+    pub fn read(dir: &Path) -> Result<Option<Self>, Error> {
+        let dir = absolute(dir)?;
         let path = dir.join(FILE);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -115,9 +135,20 @@ impl Record {
         };
         let read = serde_json::from_slice(&bytes).map_err(|error| file_error(&path, error))?;
         let mut record = Record { dir, ..read };
+        // Version 0.1 lacks the field.
+        record.is_founder |= record.managers.is_empty();
+        Ok(Some(record))
+    }
+
+    /// The record of an earlier run, with the flags that may change.
+    pub(super) fn load(options: &Machine, is_init: bool) -> Result<Option<Self>, Error> {
+        let Some(mut record) = Record::read(&options.data_dir)? else {
+            return Ok(None);
+        };
         record.check_unchanged(options, is_init)?;
         // A node without its data needs a new token, for example after a restore.
-        let has_joined_as_manager = record.is_manager && !is_init;
+        let has_joined_as_manager =
+            record.is_manager && !record.managers.is_empty() && record.transition.is_none();
         record.is_complete &= record.has_data(TokenRole::Worker)
             && (!has_joined_as_manager || record.has_data(TokenRole::Manager));
         record.uses_systemd |= options.systemd;
@@ -129,17 +160,18 @@ impl Record {
 
     fn check_unchanged(&self, options: &Machine, is_init: bool) -> Result<(), Error> {
         let (name, base) = (&self.name, self.port_base);
-        if is_init == self.managers.is_empty()
+        let fits_command = if is_init {
+            self.is_founder
+        } else {
+            !self.managers.is_empty()
+        };
+        if fits_command
             && options.name.as_ref().is_none_or(|given| given == name)
             && options.port_base.is_none_or(|given| given == base)
         {
             return Ok(());
         }
-        let verb = if self.managers.is_empty() {
-            "init"
-        } else {
-            "join"
-        };
+        let verb = if self.is_founder { "init" } else { "join" };
         let flags = format!("--name {name} --port-base {base}");
         Err(Error::usage(
             format!("this machine was set up with `{verb} {flags}`"),
@@ -152,6 +184,25 @@ impl Record {
 
     pub(super) fn save(&self) -> Result<(), Error> {
         write(&self.dir.join(FILE), &format!("{:#}\n", json!(self)))
+    }
+
+    /// Deletes the machine's settings, the record last.
+    pub(super) fn delete(&self) -> Result<(), Error> {
+        for name in [
+            "node.toml",
+            "worker.env",
+            "manager-token",
+            "worker-token",
+            FILE,
+        ] {
+            let path = self.dir.join(name);
+            if let Err(error) = fs::remove_file(&path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(file_error(&path, error));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn node_dir(&self, role: TokenRole) -> PathBuf {
@@ -201,7 +252,7 @@ impl Record {
             .collect()
     }
 
-    /// The path of the manager's configuration. It is written once: operators may edit it.
+    /// The path of the manager's configuration. Operators may edit all but its members.
     pub fn manager_config(&self) -> Result<PathBuf, Error> {
         let path = self.dir.join("node.toml");
         if !path.exists() {
@@ -211,8 +262,6 @@ impl Record {
     }
 
     fn manager_settings(&self) -> String {
-        // A string of JSON is also one of TOML.
-        let line = |key: &str, value: &str| format!("{key} = {}\n", json!(value));
         let mut text =
             "# The manager of this machine. All settings: `seaworthy config keys`\n".to_owned();
         text += &line("name", &self.name);
@@ -224,18 +273,7 @@ impl Record {
         text += &(line("http", &self.http()) + &line("peer", &self.peer()));
         text += &(line("kafka", &self.kafka()) + &line("etcd", &self.etcd()));
         text += "\n[cluster]\nauth = \"required\"\n";
-        if !self.managers.is_empty() {
-            text += "join = true\n";
-            text += &line(
-                "token_file",
-                &self.token_file(TokenRole::Manager).to_string_lossy(),
-            );
-        }
-        for MemberConfig { name, peer, http } in self.other_managers() {
-            text += "\n[[cluster.members]]\n";
-            text += &(line("name", name) + &line("peer", peer) + &line("http", http));
-        }
-        text
+        manager_config::updated(&text, self)
     }
 
     /// The flags of `worker start`. The first is its data directory.

@@ -155,7 +155,7 @@ async fn original_responds(env: &Env, record: &Record) -> bool {
 
 /// Changes a file of settings if it exists. With systemd it is a link to a file that the manager's
 /// user reads.
-fn edit(path: &Path, change: impl FnOnce(&str) -> String) -> Result<(), Error> {
+pub(crate) fn edit(path: &Path, change: impl FnOnce(&str) -> String) -> Result<(), Error> {
     let failed = |error: io::Error| file_error(path, error);
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -166,8 +166,15 @@ fn edit(path: &Path, change: impl FnOnce(&str) -> String) -> Result<(), Error> {
     }
     let target = fs::canonicalize(path).map_err(failed)?;
     let permissions = fs::metadata(&target).map_err(failed)?.permissions();
-    record::write(&target, &text)?;
-    fs::set_permissions(&target, permissions).map_err(failed)
+    // The manager must be able to read the file at any moment.
+    let staged = target.with_added_extension("staged");
+    record::write(&staged, &text)?;
+    fs::set_permissions(&staged, permissions).map_err(failed)?;
+    fs::rename(&staged, &target).map_err(failed)?;
+    target
+        .parent()
+        .map_or(Ok(()), base::files::sync_dir)
+        .map_err(failed)
 }
 
 /// Edits `node.toml` line by line, which keeps the operator's settings and comments.

@@ -283,6 +283,7 @@ async fn host(command: HostCommand) -> Result<cli::Exit, cli::Error> {
         } => witness::run(&data_dir, &listen, metrics_listen.as_deref()).await,
         HostCommand::Init(options) => machine::run(&options, None).await,
         HostCommand::Join(join) => machine::run(&join.machine, Some(&join)).await,
+        HostCommand::Leave(options) => machine::leave(&options).await,
         HostCommand::Dev(options) => dev::run(&options).await,
         HostCommand::Wal { dir, output } => wal::run(&dir, output).await,
         HostCommand::SavePrivate { path, text } => {

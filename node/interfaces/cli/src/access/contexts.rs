@@ -243,6 +243,30 @@ async fn export(request: &ApiKeyRequest, remote: &Remote) -> Result<CommandOutpu
     Ok(CommandOutput::new(json, text))
 }
 
+/// Updates the context of the machine `name`, if it exists, without selecting it.
+pub async fn update(
+    name: &str,
+    endpoints: Vec<String>,
+    authority: &str,
+    drops_key: bool,
+    context: &Context,
+) -> Result<(), Error> {
+    let mut contexts = load(context)?;
+    let Some(cluster) = contexts.clusters.get_mut(name) else {
+        return Ok(());
+    };
+    let before = cluster.clone();
+    cluster.endpoints = endpoints;
+    cluster.authority = Some(authority.to_owned());
+    if drops_key {
+        cluster.api_key = None;
+    }
+    if *cluster == before {
+        return Ok(());
+    }
+    save(&contexts, context).await
+}
+
 fn add_learned(cluster: &mut Cluster, context: &Context) {
     let Some(mut learned) = Cache::of(cluster, context).map(|cache| cache.load(context)) else {
         return;

@@ -5,7 +5,6 @@
 //! may be load balancers, stay as they are, and concurrent commands cannot lose an API key.
 
 use crate::access::contexts::{Cluster, variable};
-use crate::args::Global;
 use crate::{Context, Error};
 use api_types::Call;
 use api_types::cluster::Discovery;
@@ -87,16 +86,6 @@ pub(crate) async fn during<T>(command: impl Future<Output = T>, context: &Contex
         }
     }
     result
-}
-
-/// Keeps the context `name` up to date, if it exists, also while nobody runs a command.
-pub async fn follow_context(name: &str, context: &Context) -> ! {
-    let global = Global {
-        context: Some(name.to_owned()),
-        ..Global::default()
-    };
-    crate::connect::connect(&global, context).ok();
-    keep_refreshing(context).await
 }
 
 async fn keep_refreshing(context: &Context) -> ! {

@@ -3,7 +3,7 @@
 
 pub mod args;
 
-pub(crate) mod contexts;
+pub mod contexts;
 pub mod discovery;
 pub(crate) mod token;
 

@@ -63,6 +63,19 @@ pub struct Join {
     pub machine: Machine,
 }
 
+#[derive(Clone, Debug, Args)]
+pub struct Leave {
+    /// Do not wait for tasks to move, and leave volumes behind: their services stop
+    #[arg(long)]
+    pub force: bool,
+    /// Afterwards, delete all its data, including volumes; it can then join any cluster
+    #[arg(long)]
+    pub delete_volumes: bool,
+    /// Directory for all data
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/seaworthy")]
+    pub data_dir: PathBuf,
+}
+
 /// Creates an invitation, and returns the command that uses it. `flags` are added to the command.
 pub async fn invite(
     role: TokenRole,

@@ -8,12 +8,12 @@ mod systemd;
 
 use crate::os::{self, StopSignals};
 use access::TokenRole;
-use cli::access::discovery::follow_context;
-use cli::daemons::machine::{Join, Machine};
+use cli::access::contexts;
+use cli::daemons::machine::{Join, Leave, Machine};
 use cli::daemons::worker::WorkerOptions;
 use cli::{Context, Error, Exit, HostCommand};
 use identity::token::Invitation;
-use machine::{Host, Record, Setup, file_error};
+use machine::{Agent, Host, Record, Setup, file_error};
 use processes::Processes;
 use rt::net::BoxFuture;
 use rt::{Env, TaskGroup};
@@ -34,14 +34,8 @@ pub(crate) async fn run(options: &Machine, join: Option<&Join>) -> Result<Exit, 
     let invitation = join.and_then(|join| join.invitation.as_deref());
     let invitation = invitation.map(read_invitation).transpose()?;
     let (mut stop, mut quit) = (StopSignals::new()?, os::catch(SignalKind::quit())?);
-    let (env, tasks) = (os::env("machine")?, TaskGroup::default());
-    let processes = Processes::new(env.clock.clone(), &options.log);
-    let mut host = LocalHost {
-        env,
-        tasks,
-        processes,
-        invitation,
-    };
+    let mut host = LocalHost::new(&options.log)?;
+    host.invitation = invitation;
     let (ended, worker_signal) = tokio::select! {
         biased; // A requested stop is a clean one, even if something fails now.
         _ = stop.next() => (Ok(()), Signal::TERM),
@@ -56,15 +50,66 @@ pub(crate) async fn run(options: &Machine, join: Option<&Join>) -> Result<Exit, 
     ended.map(|()| Exit::Ok)
 }
 
+pub(crate) async fn leave(options: &Leave) -> Result<Exit, Error> {
+    let mut host = LocalHost::new("")?;
+    host.agent(&options.data_dir)
+        .leave(&mut host, options)
+        .await?;
+    Ok(Exit::Ok)
+}
+
+/// Starts the agent if `worker_dir` belongs to a machine under systemd. There it runs in the
+/// worker's process, which every machine has, and on its own thread, because `systemctl` blocks.
+pub(crate) fn start_agent(worker_dir: &Path) -> Result<(), Error> {
+    let dir = worker_dir
+        .parent()
+        .filter(|_| worker_dir.ends_with("worker"));
+    let record = dir.and_then(|dir| Record::read(dir).ok().flatten());
+    let Some(record) = record.filter(|record| record.uses_systemd) else {
+        return Ok(());
+    };
+    let failed = |error: io::Error| Error::local(format!("cannot start the agent: {error}"), "");
+    let run = move || -> Result<(), Error> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        runtime.map_err(failed)?.block_on(async {
+            let mut host = LocalHost::new("")?;
+            // Units have no HOME, and `--systemd` needs root.
+            host.default_home = Some("/root");
+            host.agent(&record.dir).run(&mut host).await;
+            Ok(())
+        })
+    };
+    let thread = std::thread::Builder::new().name("agent".to_owned());
+    let spawned = thread.spawn(move || run().inspect_err(|error| tracing::error!(%error)).ok());
+    spawned.map(drop).map_err(failed)
+}
+
 struct LocalHost {
     env: Env,
     tasks: TaskGroup,
     /// Empty with systemd.
     processes: Processes,
     invitation: Option<Invitation>,
+    /// Whether this process has locked the data directory for good.
+    holds_lock: bool,
+    default_home: Option<&'static str>,
 }
 
 impl LocalHost {
+    fn new(log: &str) -> Result<Self, Error> {
+        let env = os::env("machine")?;
+        Ok(LocalHost {
+            processes: Processes::new(env.clock.clone(), log),
+            env,
+            tasks: TaskGroup::default(),
+            invitation: None,
+            holds_lock: false,
+            default_home: None,
+        })
+    }
+
     async fn run(&mut self, options: &Machine, join: Option<&Join>) -> Result<(), Error> {
         if options.systemd {
             systemd::check()?;
@@ -87,17 +132,27 @@ impl LocalHost {
         crate::data_mount::remember_machine(&options.data_dir);
         self.say("\nCtrl-C stops Seaworthy on this machine, and Ctrl-\\ also its tasks.");
         self.say("The same command starts it again; with --systemd, in the background.");
-        let context = self.cli_context();
+        self.holds_lock = true;
+        let (agent, processes) = (self.agent(&record.dir), self.processes.clone());
         tokio::select! {
-            biased; // Neither ends.
-            never = self.processes.supervise() => never,
-            never = follow_context(&record.name, &context), if record.is_manager => never,
+            biased; // Only the agent ends.
+            () = agent.run(self) => Ok(()),
+            never = processes.supervise() => never,
         }
+    }
+
+    fn agent(&self, dir: &Path) -> Agent {
+        Agent::new(self.env.clone(), self.tasks.clone(), dir)
     }
 
     fn cli_context(&self) -> Context {
         let mut variables = crate::variables();
         variables.retain(|name, _| !name.starts_with("SEAWORTHY_"));
+        if let Some(home) = self.default_home {
+            variables
+                .entry("HOME".to_owned())
+                .or_insert_with(|| home.to_owned());
+        }
         let save = |command| match command {
             HostCommand::SavePrivate { path, text } => machine::write(Path::new(&path), &text.0),
             _ => unreachable!("contexts only save files"),
@@ -143,6 +198,38 @@ impl Host for LocalHost {
         } else {
             self.processes.start(role, record)
         }
+    }
+
+    fn stop<'a>(
+        &'a mut self,
+        role: TokenRole,
+        record: &'a Record,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if record.uses_systemd {
+                return systemd::stop(role);
+            }
+            let signal = match role {
+                TokenRole::Manager => Signal::TERM,
+                TokenRole::Worker => Signal::QUIT,
+            };
+            self.processes.stop_node(role, signal).await;
+            Ok(())
+        })
+    }
+
+    fn lock(&self, dir: &Path) -> Result<Box<dyn Send + Sync>, Error> {
+        Ok(Box::new((!self.holds_lock).then(|| lock(dir)).transpose()?))
+    }
+
+    fn update_context<'a>(&'a self, record: &'a Record, drops_key: bool) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (name, endpoints, context) = (&record.name, record.endpoints(), self.cli_context());
+            let updated = contexts::update(name, endpoints, &record.authority, drops_key, &context);
+            if let Err(error) = updated.await {
+                self.say(&error.to_string());
+            }
+        })
     }
 
     fn check(&mut self) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 //! worker and its tasks do not depend on the manager.
 
 use access::TokenRole;
+use base::sync::lock;
 use cli::Error;
 use machine::Record;
 use rt::Clock;
@@ -9,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The first argument of a child. The command of its node follows.
@@ -22,11 +24,12 @@ pub(crate) fn run_child(args: &[String]) -> Error {
     crate::restart::run_installed_program(args.iter().cloned(), "")
 }
 
+/// Clones share the nodes.
+#[derive(Clone)]
 pub(super) struct Processes {
     clock: Clock,
     log: String,
-    /// In the order of their starts.
-    nodes: Vec<Node>,
+    nodes: Arc<Mutex<Vec<Node>>>,
 }
 
 struct Node {
@@ -37,7 +40,7 @@ struct Node {
 
 impl Processes {
     pub(super) fn new(clock: Clock, log: &str) -> Self {
-        let (log, nodes) = (log.to_owned(), Vec::new());
+        let (log, nodes) = (log.to_owned(), Arc::default());
         Processes { clock, log, nodes }
     }
 
@@ -61,7 +64,7 @@ impl Processes {
                 .args(record.worker_arguments()),
         };
         let child = command.spawn().map_err(failed)?;
-        self.nodes.push(Node {
+        lock(&self.nodes).push(Node {
             role,
             command,
             child,
@@ -71,7 +74,7 @@ impl Processes {
 
     /// Fails if a node has ended.
     pub(super) fn check(&mut self) -> Result<(), Error> {
-        for Node { role, child, .. } in &mut self.nodes {
+        for Node { role, child, .. } in lock(&self.nodes).iter_mut() {
             if let Ok(Some(status)) = child.try_wait() {
                 let hint = "fix the cause, which is printed above; the same command continues";
                 return Err(Error::local(
@@ -84,14 +87,14 @@ impl Processes {
     }
 
     /// Starts nodes again that have ended, as systemd would.
-    pub(super) async fn supervise(&mut self) -> ! {
+    pub(super) async fn supervise(&self) -> ! {
         loop {
             self.clock.sleep(RESTART_PAUSE).await;
             for Node {
                 role,
                 command,
                 child,
-            } in &mut self.nodes
+            } in lock(&self.nodes).iter_mut()
             {
                 let Ok(Some(status)) = child.try_wait() else {
                     continue;
@@ -108,15 +111,15 @@ impl Processes {
     }
 
     /// Stops the worker first, so that it can still report to the manager.
-    pub(super) async fn stop(&mut self, worker_signal: Signal) {
-        while let Some(Node {
-            role, mut child, ..
-        }) = self.nodes.pop()
-        {
-            let signal = match role {
-                TokenRole::Manager => Signal::TERM,
-                TokenRole::Worker => worker_signal,
-            };
+    pub(super) async fn stop(&self, worker_signal: Signal) {
+        self.stop_node(TokenRole::Worker, worker_signal).await;
+        self.stop_node(TokenRole::Manager, Signal::TERM).await;
+    }
+
+    /// Stops a node, if it runs, and no longer restarts it.
+    pub(super) async fn stop_node(&self, role: TokenRole, signal: Signal) {
+        let stopped = Vec::from_iter(lock(&self.nodes).extract_if(.., |node| node.role == role));
+        for Node { mut child, .. } in stopped {
             if let Ok(None) = child.try_wait() {
                 kill_process(Pid::from_child(&child), signal).ok(); // It may have just ended.
             }

@@ -16,6 +16,8 @@ const USERS: &str = include_str!("../../../../systemd/seaworthy.sysusers");
 const PROGRAM: &str = "/usr/bin/seaworthy";
 const UNITS: &str = "/usr/lib/systemd/system";
 const USERS_FILE: &str = "/usr/lib/sysusers.d/seaworthy.conf";
+/// Makes `systemctl stop` end the tasks, too.
+const STOP_TASKS: &str = "/run/systemd/system/seaworthy-worker.service.d/leave.conf";
 const SETTINGS: &str = "/etc/seaworthy";
 
 /// Checks that units can be installed, before anything is changed.
@@ -41,6 +43,7 @@ pub(super) fn start(role: TokenRole, record: &Record) -> Result<(), Error> {
     };
     let unit = format!("seaworthy-{role}.service");
     install(&Path::new(UNITS).join(&unit), text)?;
+    fs::remove_file(STOP_TASKS).ok(); // Only a machine that has left has it.
     run("systemctl", &["daemon-reload"])?;
     run("systemctl", &["enable", &unit])?;
     // A node of an interrupted attempt has an old token.
@@ -76,6 +79,18 @@ pub(super) fn clear_leftovers(dir: &Path, now_ms: u64) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+pub(super) fn stop(role: TokenRole) -> Result<(), Error> {
+    let unit = format!("seaworthy-{role}.service");
+    if !Path::new(UNITS).join(&unit).exists() {
+        return Ok(());
+    }
+    if role == TokenRole::Worker {
+        install(Path::new(STOP_TASKS), "[Service]\nKillSignal=SIGQUIT\n")?;
+        run("systemctl", &["daemon-reload"])?;
+    }
+    run("systemctl", &["disable", "--now", &unit])
 }
 
 fn install_program() -> Result<(), Error> {
