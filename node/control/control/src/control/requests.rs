@@ -600,6 +600,12 @@ fn is_allowed_when_full(command: &Command) -> bool {
     use topics::Command::{BrokerUpdate, ReplicasDeleted, ShareHold, TopicRemove, TopicSet};
     if let Some(Op::Cluster(command)) = &command.op {
         let command = state::ClusterCommand::from_json(&command.json);
+        // Otherwise each new leader would report the full disk again.
+        if let Ok(state::ClusterCommand::Control(state::ControlCommand::AlertsRecord { .. })) =
+            &command
+        {
+            return true;
+        }
         if let Ok(state::ClusterCommand::Fleet(command)) = &command {
             return command.is_allowed_on_full_disk();
         }
