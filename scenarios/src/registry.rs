@@ -154,6 +154,7 @@ const FILES: &[(&str, &str)] = files![
     "worker-power-blip",
     "route-certificates",
     "webhooks",
+    "two-voters",
     "streams-saved-power-loss",
     "streams-removed-restarts",
     "machines",

@@ -48,6 +48,7 @@ pub fn compute(
         }
         "write_gap_ms" => next_write(seen.acknowledged, span?.0),
         "write_pause_ms" => Some(longest_pause(seen.acknowledged, span?)),
+        "write_median_ms" => median_latency(seen.acknowledged, span?),
         "write_resumed_ms" => next_write(seen.acknowledged, span?.1),
         "read_only_left_ms" => read_only_left(events, span?.1, seen.now),
         "voters_restored_ms" => voters_restored(events, span?.0),
@@ -83,6 +84,15 @@ fn longest_pause(acknowledged: &[(u64, u64)], (begin, end): (Duration, Duration)
     moments.sort_unstable();
     let pauses = moments.windows(2).map(|pair| pair[1] - pair[0]);
     pauses.max().unwrap_or(0) as f64 / 1e6
+}
+
+/// Of the acknowledged writes that were sent in a span, milliseconds.
+fn median_latency(acknowledged: &[(u64, u64)], (begin, end): (Duration, Duration)) -> Option<f64> {
+    let span = nanos(begin)..nanos(end);
+    let within = acknowledged.iter().filter(|(call, _)| span.contains(call));
+    let mut latencies: Vec<u64> = within.map(|(call, answered)| answered - call).collect();
+    latencies.sort_unstable();
+    Some(*latencies.get(latencies.len() / 2)? as f64 / 1e6)
 }
 
 /// Milliseconds from `end` until no node was read-only. If one stays read-only, the time until the
@@ -194,11 +204,12 @@ fn millis(span: Duration) -> f64 {
 
 /// Names of the measures that are available in every run. Those of tasks are in
 /// [`crate::service_measures::MEASURES`].
-pub const MEASURES: [&str; 18] = [
+pub const MEASURES: [&str; 19] = [
     "leaders_per_term",
     "new_leader_ms",
     "write_gap_ms",
     "write_pause_ms",
+    "write_median_ms",
     "write_resumed_ms",
     "read_only_left_ms",
     "voters_restored_ms",
