@@ -153,6 +153,23 @@ groups:
           summary: "Clients of {{ $labels.instance }} wait for its memory, or are refused"
           description: "Find clients that do not read their answers, or raise `limits.memory_bytes`."
           runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthymemoryshort
+      - alert: SeaworthyCorruption
+        expr: >-
+          max by (cluster, instance) (seaworthy_health_conditions{kind="corruption"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Manager {{ $labels.instance }} has found corrupt or missing data"
+          description: "Its log names the file. Check that disk, then run `seaworthy cluster verify`."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthycorruption
+      - alert: SeaworthyWebhookFails
+        expr: >-
+          max by (cluster, instance) (seaworthy_health_conditions{kind="webhook_fails"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Manager {{ $labels.instance }} cannot notify a webhook"
+          description: "`seaworthy cluster health` names the webhook and the error."
+          runbook_url: file:///usr/share/seaworthy/operate/handbook/alerts.md#seaworthywebhookfails
       # Every failure that has no rule of its own.
       - alert: SeaworthyDegraded
         expr: >-

@@ -620,3 +620,21 @@ tests:
         eval_time: 8m
         exp_samples:
           - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="corruption",severity="warning"}', values: '0+0x7 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="corruption",severity="warning"}', values: '0+0x8 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyCorruption",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'seaworthy_health_conditions{cluster="over",kind="webhook_fails",severity="warning"}', values: '0+0x5 1+0x9' }
+      - { series: 'seaworthy_health_conditions{cluster="new",kind="webhook_fails",severity="warning"}', values: '0+0x6 1+0x9' }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertname="SeaworthyWebhookFails",alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{cluster="over"}', value: 1 }
