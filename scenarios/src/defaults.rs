@@ -28,6 +28,7 @@ impl Default for Workload {
         let mix = mix.map(|(kind, weight)| (kind.to_owned(), weight));
         Workload {
             generated: Generated::default(),
+            machines: None,
             clients: Span {
                 low: 2.0,
                 high: 4.0,

@@ -10,6 +10,7 @@ mod auth;
 mod checker;
 mod defaults;
 mod error;
+mod machines;
 mod procedure;
 mod registry;
 mod sites;
@@ -21,6 +22,7 @@ mod traffic;
 pub use auth::Auth;
 pub use checker::{Checker, Failure};
 pub use error::Error;
+pub use machines::{MachineOperation, Machines};
 pub use procedure::Procedure;
 pub use registry::{all, find, with_handbook_page};
 pub use sites::{Incident, Sites};
@@ -259,6 +261,8 @@ pub struct Cluster {
 #[serde(default, deny_unknown_fields)]
 pub struct Workload {
     pub generated: Generated,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machines: Option<Machines>,
     /// Number of concurrent clients.
     pub clients: Span,
     /// Number of different keys.
@@ -478,7 +482,13 @@ impl Scenario {
     /// Checks the shares of seeds, and what the machines and workloads that they draw need.
     fn check_shares(&self) -> Result<(), String> {
         let (cluster, generated) = (&self.cluster, self.workload.generated);
+        let machines = self.workload.machines.as_ref();
         let shares = [
+            ("machines.share", machines.map_or(0.0, |it| it.share)),
+            (
+                "machines.interrupted",
+                machines.map_or(0.0, |it| it.interrupted),
+            ),
             ("cluster.machines", cluster.machines),
             ("cluster.random_knobs", cluster.random_knobs),
             ("generated.keys", generated.keys),
@@ -499,7 +509,13 @@ impl Scenario {
         let conflicts = [
             (
                 has_machines && generated.services > 0.0 && self.step.iter().any(removes),
-                "generated.services cannot lose a machine for good: remove the step remove_manager",
+                "remove_manager leaves a dead worker to generated.services: use workload.machines",
+            ),
+            (
+                machines.is_some_and(|it| {
+                    !has_machines || it.operations.is_empty() || it.count.low > it.count.high
+                }),
+                "workload.machines needs cluster.machines, operations, and a count [low, high]",
             ),
             (
                 generated.services > 0.0 && !has_machines && cluster.workers.high < 1.0,

@@ -158,6 +158,7 @@ const FILES: &[(&str, &str)] = files![
     "streams-saved-power-loss",
     "streams-removed-restarts",
     "machines",
+    "machine-operations",
     "short-keys",
     "short-managers",
     "short-members",
@@ -213,7 +214,7 @@ mod tests {
     const READS: &str = "check describe diagnose events explain health info inspect logs ls \
         partitions ps status verify wal";
     /// Commands that the simulator runs by itself: in procedures and sites, with auth, and in the
-    /// steps `transfer`, `add_manager`, `remove_manager` and `machine`.
+    /// steps `transfer`, `add_manager` and `remove_manager`, and in `workload.machines`.
     const BUILT_IN: [&str; 15] = [
         "backup ",
         "cluster invite",

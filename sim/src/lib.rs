@@ -9,6 +9,7 @@
 //! - `nemesis`: faults, and commands of operators.
 //! - `keys`, `streams`, `stacks`, `api`, `recovery`: the workloads. `workers` and `traffic` are the
 //!   tasks and proxies under them, and `access` has the credentials.
+//! - `machines`: the workload that adds, changes and replaces machines.
 //! - `procedure`: backups, restores, restarts and upgrades. `sites`: failovers between clusters.
 //! - `trace` records a run, and `oracle` checks the nodes against their disks and each other.
 //! - `planted`: bugs that the checkers must find. `rehearse`: a user's own cluster in an outage.
@@ -23,6 +24,7 @@ pub mod api;
 pub mod cluster;
 pub mod env;
 pub mod keys;
+mod machines;
 pub mod nemesis;
 pub mod oracle;
 pub mod planted;

@@ -166,7 +166,10 @@ pub(crate) async fn start(cluster: &Cluster) -> Result<(), Failure> {
         let created = create_first_key(cluster).await;
         created.map_err(|why| failure!("no first API key: {why}"))?;
     }
-    access.spawn(tokens::give_on_request(cluster.clone()));
+    // `join` and the agents must get their tokens without such help.
+    if !cluster.plan.changes_machines() {
+        access.spawn(tokens::give_on_request(cluster.clone()));
+    }
     if let Some(bug) = AccessBug::of(cluster) {
         access.spawn(bug.inject(cluster.clone()));
     }

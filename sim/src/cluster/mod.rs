@@ -3,9 +3,10 @@
 //!
 //! `setup` creates machines with `init` and `join`; `configs` is the manual set-up, with one
 //! process per machine. `processes` stops and starts them. `operator` runs the CLI, `join` changes
-//! the members, and `levels` their versions.
+//! the members, and `levels` their versions. `hosts` is the operating system of whole machines.
 
 pub mod configs;
+pub(crate) mod hosts;
 pub mod join;
 pub mod levels;
 pub mod operator;
@@ -53,6 +54,9 @@ pub struct Cluster {
     pub world: SimWorld,
     pub recorder: Recorder,
     nodes: Arc<Mutex<BTreeMap<ProcessName, NodeProcess>>>,
+    /// Processes that no supervisor starts. Their successors continue their histories.
+    disabled: Arc<Mutex<BTreeMap<ProcessName, NodeProcess>>>,
+    pub(crate) hosts: hosts::Hosts,
     executor: Handle,
     /// A bug planted in the nodes.
     injector: Option<BugInjector>,
@@ -99,6 +103,8 @@ impl Cluster {
             receiver: Receiver::new(recorder.clone(), world.stream("webhooks")),
             world,
             nodes: Arc::default(),
+            disabled: Arc::default(),
+            hosts: hosts::Hosts::default(),
             executor,
             injector,
             observer: (plan.workers > 0).then(|| FleetObserver::new(recorder.clone())),
@@ -132,7 +138,7 @@ impl Cluster {
     }
 
     /// Creates host and disk of a manager.
-    fn create_machine(&self, name: &str) {
+    pub(crate) fn create_machine(&self, name: &str) {
         self.world.network.add_host(name);
         let disk = simdisk::disk(name);
         disk.set_capacity(1 << 30);
@@ -243,7 +249,7 @@ impl Cluster {
             next_token: Arc::default(),
             next_config: newest,
         };
-        self.lock().insert(ProcessName::manager(name), slot);
+        self.enable(ProcessName::manager(name), slot);
     }
 
     /// Creates the machine of a worker and starts the worker on it. Its host must exist.
@@ -254,7 +260,10 @@ impl Cluster {
         };
         let rng = self.world.stream(&format!("tasks.{name}"));
         self.process_log.add_machine(name, config.machine.capacity);
-        let machine = Machine::new(name, home, self, rng);
+        let earlier = locked(&self.disabled)
+            .get(&ProcessName::worker(name))
+            .and_then(|slot| slot.machine.clone());
+        let machine = earlier.unwrap_or_else(|| Machine::new(name, home, self, rng));
         let boot = WorkerProcess {
             cluster: self.clone(),
             name: name.to_owned(),
@@ -288,7 +297,7 @@ impl Cluster {
             next_token: token,
             next_config: Arc::default(),
         };
-        self.lock().insert(ProcessName::worker(name), slot);
+        self.enable(ProcessName::worker(name), slot);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ProcessName, NodeProcess>> {

@@ -6,7 +6,7 @@
 //! inaccessible, the executor drops its tasks. 1 ms later the tasks are gone, and the process may
 //! restart. In between, their destructors can reach neither network nor disk.
 
-use super::{Cluster, get_shared, set_shared};
+use super::{Cluster, get_shared, locked, set_shared};
 use crate::env::net::Owner;
 use crate::planted::BugInjector;
 use crate::trace::Level;
@@ -143,6 +143,7 @@ impl Cluster {
         let (disk, network) = (simdisk::disk(host), &self.world.network);
         if how == Crash::PowerLoss {
             network.host_power_loss(host);
+            self.hosts.with(host, |state| state.power_losses += 1);
             let planted = self.injector.as_ref().and_then(BugInjector::crash_mode);
             disk.power_loss(planted.unwrap_or(mode));
         } else {
@@ -162,6 +163,74 @@ impl Cluster {
         for process in &ended {
             disk.release(process.kind.dir());
         }
+    }
+
+    /// Puts a process that has just started under the supervisor.
+    pub(super) fn enable(&self, process: ProcessName, mut slot: NodeProcess) {
+        if let Some(earlier) = locked(&self.disabled).remove(&process) {
+            slot.starts = [earlier.starts, slot.starts].concat();
+        }
+        let replaced = self.lock().insert(process, slot);
+        assert!(replaced.is_none(), "a process runs twice");
+    }
+
+    /// Stops a process, so that neither its supervisor nor the end of a fault starts it again.
+    pub(super) async fn disable(&self, process: &ProcessName) {
+        let name = &process.kind.on(&process.host);
+        let state = || self.with_process(name, |slot| (slot.task_node, slot.run_state));
+        let Some((meant, _)) = state() else {
+            return;
+        };
+        self.recorder.log(name, Level::Story, "is DISABLED");
+        self.stop_gracefully(process).await;
+        while let Some((_, run_state)) = state().filter(|(node, _)| *node == meant) {
+            if run_state == RunState::Off {
+                return self.mark_disabled(process);
+            }
+            self.end_process(name, Crash::Kill, CrashMode::KeepAll)
+                .await;
+        }
+    }
+
+    fn mark_disabled(&self, process: &ProcessName) {
+        let slot = self.lock().remove(process).expect("it was just selected");
+        locked(&self.disabled).insert(process.clone(), slot);
+        self.resources.forget(process);
+        if process.kind == NodeKind::Manager {
+            self.recorder.clear_id(&process.host);
+        }
+    }
+
+    /// Cuts the power of a whole machine. It stays off until `init` or `join` runs there.
+    pub(crate) async fn power_off(&self, host: &str, mode: CrashMode) {
+        // The end of another fault may start a process meanwhile.
+        while !self
+            .select(host, |slot| slot.run_state != RunState::Off)
+            .is_empty()
+        {
+            self.end_process(host, Crash::PowerLoss, mode).await;
+        }
+        for process in self.select(host, |_| true) {
+            self.mark_disabled(&process);
+        }
+        self.world.network.host_power_loss(host);
+        if !simdisk::disk(host).is_down() {
+            simdisk::disk(host).power_loss(mode);
+        }
+        let machine = locked(&self.disabled)
+            .get(&ProcessName::worker(host))
+            .and_then(|slot| slot.machine.clone());
+        if let Some(machine) = machine {
+            machine.power_lost();
+        }
+        madsim::time::sleep(Duration::from_millis(2)).await;
+    }
+
+    /// Gives a machine without power an empty disk.
+    pub(crate) fn replace_disk(&self, host: &str) {
+        self.recorder.log(host, Level::Story, "gets an EMPTY disk");
+        simdisk::disk(host).wipe();
+        locked(&self.disabled).remove(&ProcessName::worker(host));
     }
 
     /// Sends SIGTERM, and waits for [`GRACEFUL_STOP_MAX`] at most.
@@ -204,6 +273,9 @@ impl Cluster {
                 disk.power_on();
             }
             disk.release(process.kind.dir());
+            if self.plan.machines && process.kind == NodeKind::Manager {
+                super::hosts::reload_manager_config(self, &process.host);
+            }
             self.with_injector(|injector| injector.before_start(&process.host));
             self.world.network.host_up(&process.host);
             self.recorder
@@ -287,7 +359,7 @@ impl Cluster {
 
     /// Stops everything, so that nothing outlives the run.
     pub async fn stop_all(&self) {
-        for copy in std::mem::take(&mut *super::locked(&self.copies)) {
+        for copy in std::mem::take(&mut *locked(&self.copies)) {
             copy.kill_all();
             self.recorder.absorb(&copy.recorder);
         }

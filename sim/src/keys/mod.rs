@@ -2,8 +2,8 @@
 
 pub mod key_history;
 
-use crate::cluster::Cluster;
 use crate::cluster::operator::{HOST, NoJournal};
+use crate::cluster::{Cluster, NodeKind};
 use crate::recovery::Copy;
 use crate::run::ending::{Attempt, Ending, Workload};
 use crate::run::report::Report;
@@ -198,7 +198,9 @@ impl Workload for Keys {
                 return Err(failure!(Leases, "lease {id} does not expire"));
             }
             // A client needs seconds to notice that its manager has lost power.
-            let is_running = |(name, starts): &Process| cluster.start_count(name) == *starts;
+            let is_running = |(name, starts): &Process| {
+                *starts > 0 && Target::start_count(cluster, name) == *starts
+            };
             history
                 .watches
                 .iter()
@@ -279,7 +281,7 @@ impl Target for Cluster {
     }
 
     fn start_count(&self, manager: &str) -> u64 {
-        Cluster::start_count(self, manager)
+        Cluster::start_count(self, &NodeKind::Manager.on(manager))
     }
 }
 

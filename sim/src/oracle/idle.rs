@@ -40,6 +40,10 @@ impl Resources {
         spawner
     }
 
+    pub(crate) fn forget(&self, process: &ProcessName) {
+        locked(&self.0).remove(process);
+    }
+
     pub(crate) fn set_budget(&self, manager: &str, budget: &Budget) {
         if let Some(held) = locked(&self.0).get_mut(&ProcessName::manager(manager)) {
             held.budget = Some(budget.clone());

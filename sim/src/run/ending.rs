@@ -139,6 +139,14 @@ async fn settle(workloads: &mut [Box<dyn Workload>]) -> Result<(), Failure> {
 /// Repeats `attempt` until it succeeds, or for [`RECOVERY_MAX`]. The pauses grow with the time that
 /// has passed, so that a long wait is cheap and its measure is still right within 5 %.
 pub(crate) async fn eventually<T>(
+    attempt: impl AsyncFnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    within(RECOVERY_MAX, attempt).await
+}
+
+/// The same with another limit.
+pub(crate) async fn within<T>(
+    limit: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let time = madsim::time::TimeHandle::current();
@@ -152,7 +160,7 @@ pub(crate) async fn eventually<T>(
             sleep(((time.elapsed() - began) / 20).max(Duration::from_millis(50))).await;
         }
     };
-    let result = timeout(RECOVERY_MAX, repeating).await;
-    last.text += &format!(" (still after {RECOVERY_MAX:?})");
+    let result = timeout(limit, repeating).await;
+    last.text += &format!(" (still after {limit:?})");
     result.map_err(|_| last)
 }

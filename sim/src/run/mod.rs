@@ -212,6 +212,9 @@ async fn run_with_faults(plan: &Plan, cluster: &Cluster, report: &mut Report) {
             .map(|streams| streams.clients.recorder.clone()),
     };
     let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(Managers::start(cluster, &done))];
+    if plan.changes_machines() {
+        workloads.push(Box::new(crate::machines::Machines::start(cluster, &done)));
+    }
     if let Some(streams) = streams {
         workloads.push(Box::new(streams));
     }
@@ -318,9 +321,12 @@ fn with_clients(mut timeline: Timeline, history: &History) -> Timeline {
 }
 
 /// Nodes that clients know: the founders, and in a cluster that starts with fewer than three also
-/// those that join later.
+/// those that join later. If machines are replaced, the current managers.
 pub(crate) fn client_endpoint_names(cluster: &Cluster) -> Vec<String> {
     let plan = &cluster.plan;
+    if plan.changes_machines() {
+        return cluster.manager_names();
+    }
     let comes = |step: &&PlannedStep| matches!(step.step.action, Action::AddManager { .. });
     let more = if plan.nodes < 3 {
         plan.steps.iter().filter(comes).count()

@@ -7,7 +7,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use rt::Rngs;
-use scenarios::{Action, Scenario, Span};
+use scenarios::{Action, MachineOperation, Scenario, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,6 +66,9 @@ pub struct Plan {
     pub machines: bool,
     #[serde(default)]
     pub generated: Generated,
+    /// See [`scenarios::Machines`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub machine_operations: Vec<MachineOperation>,
     /// Profile of all nodes.
     pub profile: Profile,
     /// Knobs of all nodes.
@@ -192,6 +195,11 @@ impl Plan {
         plan
     }
 
+    /// Whether machines come and go during the run.
+    pub fn changes_machines(&self) -> bool {
+        self.machines && !self.machine_operations.is_empty()
+    }
+
     /// The plan as readable JSON.
     pub fn to_json(&self) -> Result<String, String> {
         serde_json::to_string_pretty(self).map_err(|error| error.to_string())
@@ -308,7 +316,24 @@ impl Plan {
         } else {
             (nodes, workers)
         };
-        let generated = Generated::draw(scenario.workload.generated, workers > 0, rng);
+        let mut generated = Generated::draw(scenario.workload.generated, workers > 0, rng);
+        let mut machine_operations = Vec::new();
+        if let Some(table) = &scenario.workload.machines
+            && machines
+            && draw_apart("plan.machine_operations", table.share)
+        {
+            for _ in 0..whole_number(&table.count, rng) {
+                let index = rng.random_range(0..table.operations.len());
+                machine_operations.push(table.operations[index]);
+            }
+            // The models of these assume a fixed set of machines.
+            (generated.api, generated.backups, generated.standby) = (None, false, false);
+            // Only one machine at a time may lose data, and `join` refuses a wrong clock.
+            steps.retain(|planned| {
+                !planned.is_destructive()
+                    && !matches!(planned.step.action, Action::ClockJump { .. })
+            });
+        }
         if let Some(scale) = generated.keys {
             // The checker must read a burst of changes before it is compacted.
             knobs.history_revisions = knobs.history_revisions.max([0, 60, 250][scale as usize]);
@@ -362,6 +387,7 @@ impl Plan {
             },
             // The copies would need the next version, too. Scenarios of sites upgrade a standby.
             two_versions: !is_for_page
+                && machine_operations.is_empty()
                 && !generated.standby
                 && !generated.backups
                 && draw_apart("plan.versions", TWO_VERSIONS),
@@ -370,6 +396,7 @@ impl Plan {
             client_config,
             watchers: scenario.workload.watchers,
             steps,
+            machine_operations,
             scenario: scenario.clone(),
             seed,
             branches: Vec::new(),

@@ -51,6 +51,7 @@ impl GeneratedStacks {
         let is_pause = |it: &PlannedStep| matches!(it.step.action, Action::Pause { .. });
         let observed = Arc::new(Mutex::new(Observed {
             has_pauses: plan.heals_majority || plan.steps.iter().any(is_pause),
+            has_lost_workers: plan.changes_machines(),
             ..Observed::default()
         }));
         follow_states(cluster, Arc::clone(&observed));
@@ -170,6 +171,7 @@ impl Workload for GeneratedStacks {
         Box::pin(async {
             let cluster = &self.operator.cluster;
             self.users.close();
+            self.operator.model().workers = cluster.worker_names();
             self.operator.repair().await?;
             workers::check_converged(cluster)?;
             self.operator

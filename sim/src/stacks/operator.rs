@@ -106,7 +106,8 @@ pub(super) struct Operator {
     pub(super) cluster: Cluster,
     model: RefCell<Stacks>,
     rng: RefCell<Salted>,
-    client: RefCell<Option<(Client, TaskGroup)>>,
+    /// With the managers for which it was created.
+    client: RefCell<Option<(Client, TaskGroup, Vec<String>)>>,
     /// Stacks whose last `apply` has not succeeded.
     pub(super) unapplied: RefCell<BTreeSet<&'static str>>,
     /// Whether the cluster may differ from a file that was applied with success: a write with an
@@ -447,28 +448,26 @@ impl Operator {
     }
 
     fn client(&self) -> Client {
-        let mut client = self.client.borrow_mut();
-        let (client, _) = client.get_or_insert_with(|| {
-            let (cluster, tasks) = (&self.cluster, TaskGroup::default());
-            let options = Options {
-                timeout: Duration::from_secs(3),
-                ..cluster.access.client_options()
-            };
-            let (env, managers) = (
-                cluster.world.env(HOST, NoJournal),
-                client_endpoint_names(cluster),
-            );
-            (
-                Client::with_options(&env, &tasks, endpoints(&managers), options),
-                tasks,
-            )
-        });
-        client.clone()
+        let (cluster, mut current) = (&self.cluster, self.client.borrow_mut());
+        let managers = client_endpoint_names(cluster);
+        let tasks = match &*current {
+            Some((client, _, known)) if *known == managers => return client.clone(),
+            Some((_, tasks, _)) => tasks.clone(),
+            None => TaskGroup::default(),
+        };
+        let options = Options {
+            timeout: Duration::from_secs(3),
+            ..cluster.access.client_options()
+        };
+        let env = cluster.world.env(HOST, NoJournal);
+        let client = Client::with_options(&env, &tasks, endpoints(&managers), options);
+        *current = Some((client.clone(), tasks, managers));
+        client
     }
 
     /// The next request takes the endpoints and the credentials that the cluster has then.
     pub(super) fn disconnect(&self) {
-        if let Some((_, tasks)) = self.client.take() {
+        if let Some((_, tasks, _)) = self.client.take() {
             drop(madsim::task::spawn(async move { tasks.stop().await }));
         }
     }

@@ -43,6 +43,8 @@ pub(super) fn check(
         if let Some((task, details)) = fleet.view.tasks.get(id).zip(fleet.task_details.get(id))
             && let Some(spec) = fleet.specs.get(&(task.service, task.version))
             && is_own(&spec.name)
+            // The removal of a worker ends its tasks without a report.
+            && task.worker.is_none_or(|worker| fleet.view.workers.contains_key(&worker))
             && let Some(why) = contradiction(task, details, spec, log, executor_fails)
         {
             return Err(failure!(

@@ -5,7 +5,7 @@ use crate::cluster::shell::{STORAGE, Shell};
 use crate::recovery::run_until;
 use crate::recovery::storage::MemoryStorage;
 use crate::workers::newest;
-use crate::workers::volume_data::{Location, VolumeData, places};
+use crate::workers::volume_data::{Location, VolumeData, is_orphan, places};
 use api_types::operations::*;
 use api_types::params::{ARCHIVE, DUMP, FROM_OFFSET, LAST_PART, VOLUME};
 use api_types::volumes::{ImportRequest, MoveRequest};
@@ -221,6 +221,12 @@ impl Operator {
                 && !self.uploaded.borrow().contains(&import.copy.0)
             {
                 self.cancel(&volume.name, import.copy.0).await?;
+            }
+        }
+        for name in view.volumes.keys().filter(|name| is_own(name)) {
+            if is_orphan(&state, name) {
+                self.data().model().removable.insert(name.clone());
+                self.call(volume::<RemoveVolume>(name)).await?;
             }
         }
         // While no service mounts two volumes together, one can move without the other.

@@ -36,8 +36,8 @@ pub(super) struct Users {
     count: u32,
     shapes: Swarm<Shape>,
     sizes: Swarm<usize>,
-    /// The workers to which they connect. With fewer, more connections are used again.
-    workers: Swarm<String>,
+    /// Indexes of the workers to which they connect. With fewer, more connections are used again.
+    workers: Swarm<usize>,
     /// Whether an upload is still to come that makes an archive longer than one part.
     has_huge_upload: Cell<bool>,
 }
@@ -45,7 +45,7 @@ pub(super) struct Users {
 impl Users {
     pub(super) fn new(operator: Rc<Operator>, scale: Scale) -> Self {
         let (cluster, rng) = (&operator.cluster, &mut operator.rng());
-        let workers = Vec::from_iter(cluster.worker_names().into_iter().map(|name| (name, 1)));
+        let workers = Vec::from_iter((0..cluster.worker_names().len()).map(|index| (index, 1)));
         Users {
             net: Net::new(cluster.world.network.driver(HOST)),
             pool: Pool::default(),
@@ -63,7 +63,9 @@ impl Users {
             while !done.load(Ordering::Relaxed) {
                 let rng = &mut self.operator.rng();
                 if let Some(order) = self.draw_visit(rng) {
-                    self.call(&self.workers.pick(rng), order).await.ok();
+                    let workers = self.operator.cluster.worker_names();
+                    let index = self.workers.pick(rng) % workers.len();
+                    self.call(&workers[index], order).await.ok();
                 }
                 madsim::time::sleep(Duration::from_millis(rng.random_range(0..300))).await;
             }

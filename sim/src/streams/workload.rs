@@ -18,6 +18,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use workloads::check;
 use workloads::streams::auditor::Auditor;
+use workloads::streams::client::{Bootstrap, Locator};
 use workloads::streams::copy::{self, Copied, Promise};
 use workloads::streams::fetch::Fetcher;
 use workloads::streams::finish::{self, FinalPartition};
@@ -49,7 +50,11 @@ pub(super) struct Snapshot {
 
 impl Streams {
     pub(crate) fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
-        let locator = super::locator(cluster, crate::run::client_endpoint_names(cluster));
+        let shared = cluster.clone();
+        let locator: Locator = Arc::new(move || Bootstrap {
+            hosts: crate::run::client_endpoint_names(&shared),
+            options: shared.access.client_options(),
+        });
         let mut clients = StreamClients::start(cluster, locator, done);
         Streams {
             observer: clients.observe(done),

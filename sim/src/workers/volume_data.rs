@@ -44,10 +44,23 @@ impl Location {
 
 /// Where the cluster keeps each volume that has files.
 pub(crate) fn places(state: &ClusterState) -> BTreeMap<String, Location> {
+    let mut places = places_with_orphans(state);
+    places.retain(|name, _| !is_orphan(state, name));
+    places
+}
+
+/// Whether the worker of a volume was removed.
+pub(crate) fn is_orphan(state: &ClusterState, name: &str) -> bool {
+    let view = &state.fleet.view;
+    let worker = view.volumes.get(name).and_then(|volume| volume.worker);
+    worker.is_some_and(|id| !view.workers.contains_key(&id))
+}
+
+fn places_with_orphans(state: &ClusterState) -> BTreeMap<String, Location> {
     let view = &state.fleet.view;
     let own = view.volumes.values().filter(|volume| is_own(&volume.name));
     let places = own.filter_map(|volume| {
-        let host = view.workers.get(&volume.worker?)?.name.clone();
+        let host = view.worker_name(volume.worker?);
         let dir = format!("{}.{}", volume.name, volume.copy?);
         Some((volume.name.clone(), Location { host, dir }))
     });
@@ -116,7 +129,15 @@ impl VolumeData {
                 self.model().begin_import(&volume.name, dir);
             }
         }
-        let (mut old, new) = (places(old), places(new));
+        for (name, Location { host, .. }) in places(old) {
+            if is_orphan(new, &name) {
+                self.recorder
+                    .sometimes("a volume was lost with its machine");
+                self.report(self.model().orphan(&name, &host));
+            }
+        }
+        // An orphan keeps its writes in the model, so it cannot start empty somewhere else.
+        let (mut old, new) = (places_with_orphans(old), places_with_orphans(new));
         for (name, place) in &new {
             let before = old.remove(name);
             if before.as_ref() == Some(place) {

@@ -5,7 +5,7 @@ use super::known_processes;
 use super::lease_tap::LeaseTap;
 use super::machine::Machine;
 use crate::access::join_token;
-use crate::cluster::{Cluster, ProcessName, get_shared, set_shared};
+use crate::cluster::{Cluster, ProcessName, get_shared, hosts, set_shared};
 use crate::env::io_thread::SimIoThreads;
 use crate::env::net::Owner;
 use crate::planted::SharedExecutor;
@@ -206,6 +206,10 @@ impl WorkerProcess {
         let executor: SharedExecutor = Arc::new(self.machine.start_worker(env.clock.clone()));
         let (env, executor) = self.cluster.worker_env(&self.name, env, executor);
         let mut config = self.config.clone();
+        if self.cluster.plan.machines {
+            config.token = hosts::read(&self.name, "worker-token".as_ref());
+            hosts::spawn_agent(&self.cluster, &self.name);
+        }
         config.token = get_shared(&self.next_token).or(config.token);
         let mut knobs = self.knobs.clone();
         if TrafficBug::of(&self.cluster.plan) == Some(TrafficBug::NoDrain) {

@@ -127,6 +127,9 @@ impl Workload for Services {
         if cluster.plan.heals_majority {
             happened.faults.push((ending.calm, recorder.now()));
         }
+        if cluster.plan.changes_machines() {
+            happened.faults.push((ending.start, recorder.now()));
+        }
         checks::check_tasks(
             &super::evidence(cluster, period),
             &happened,

@@ -183,6 +183,14 @@ pub fn scenario_of(
             always: mix.keys().cloned().collect(),
             mix,
             watchers: plan.watchers,
+            machines: (plan.scenario.workload.machines.as_ref())
+                .filter(|_| plan.changes_machines())
+                .map(|table| scenarios::Machines {
+                    share: 1.0,
+                    operations: plan.machine_operations.clone(),
+                    count: Span::one(plan.machine_operations.len() as f64),
+                    interrupted: table.interrupted,
+                }),
             generated: scenarios::Generated {
                 keys: plan.generated.keys.is_some().into(),
                 streams: plan.generated.streams.is_some().into(),

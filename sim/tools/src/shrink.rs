@@ -114,6 +114,9 @@ fn smaller_cluster(plan: &Plan, offer: Offer<'_>) {
     for workers in smaller_counts(plan.workers) {
         offer(&|candidate| candidate.workers = workers);
     }
+    for place in (0..plan.machine_operations.len()).rev() {
+        offer(&|candidate| drop(candidate.machine_operations.drain(place..=place)));
+    }
     for place in (0..plan.scenario.service.len()).rev() {
         offer(&|candidate| drop(candidate.scenario.service.remove(place)));
     }

@@ -36,7 +36,7 @@ pub fn is_own(name: &str) -> bool {
 pub struct Stacks {
     features: Swarm<Feature>,
     replicas_max: u32,
-    workers: Vec<String>,
+    pub workers: Vec<String>,
     /// The services of the files, by full name.
     pub wanted: BTreeMap<String, Definition>,
     /// Every definition so far, indexed by [`Definition::revision`].

@@ -20,6 +20,8 @@ pub struct Volumes {
     moved: BTreeSet<String>,
     /// Volumes that the operator has tried to remove.
     pub removable: BTreeSet<String>,
+    /// Machines that have died, or lost their disks.
+    pub lost_hosts: BTreeSet<String>,
     /// By volume: the writes in the backup from which the operator last tried to restore it.
     pub restored: BTreeMap<String, Vec<Write>>,
 }
@@ -55,6 +57,17 @@ impl Volumes {
             }
         }
         Ok(())
+    }
+
+    /// The cluster has removed `host`, which had the volume `name`.
+    pub fn orphan(&self, name: &str, host: &str) -> Result<(), Failure> {
+        if self.lost_hosts.contains(host) {
+            return Ok(());
+        }
+        Err(failure!(
+            VolumeData,
+            "volume_data_lost: {host} was removed with {name}"
+        ))
     }
 
     /// A task has written to `dir`.

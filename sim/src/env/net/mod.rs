@@ -116,6 +116,15 @@ impl Network {
         })
     }
 
+    /// Takes an address away from its host. Packets to it are dropped from now on.
+    pub fn remove_address(&self, address: IpAddr) {
+        self.shared.with(|core| {
+            let nobody = core.add_host("nobody");
+            core.host_power_loss(nobody);
+            core.addresses.insert(address.to_string(), nobody);
+        });
+    }
+
     /// The name of the host in `address`, which is a name or an IP address, with or without a port.
     pub fn host_of(&self, address: &str) -> Option<String> {
         let host = address.split(':').next()?;

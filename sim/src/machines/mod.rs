@@ -1,0 +1,63 @@
+//! The generated workload for whole machines: they join, change roles and addresses, leave, die
+//! and are replaced, through the production CLI and the crate `machine`.
+//!
+//! `operator` does one operation at a time. After each, the cluster must match the `model` without
+//! further help. The other workloads check that no key, record or file was lost on the way.
+
+mod model;
+mod operator;
+
+use crate::cluster::Cluster;
+use crate::run::ending::{Attempt, Ending, Workload};
+use crate::run::report::Report;
+use futures::future::LocalBoxFuture;
+use madsim::task::{JoinHandle, spawn_local};
+use model::Model;
+use operator::Operator;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+pub(crate) struct Machines {
+    cluster: Cluster,
+    running: JoinHandle<Option<Model>>,
+    /// None until all operations have succeeded.
+    model: Option<Model>,
+}
+
+impl Machines {
+    pub(crate) fn start(cluster: &Cluster, done: &Arc<AtomicBool>) -> Self {
+        // A proxy closes its connections when its machine is removed.
+        cluster.traffic.allow_breaks(cluster.recorder.now());
+        Machines {
+            cluster: cluster.clone(),
+            running: spawn_local(Operator::new(cluster, done).run()),
+            model: None,
+        }
+    }
+}
+
+impl Workload for Machines {
+    fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async { self.model = (&mut self.running).await.ok().flatten() })
+    }
+
+    fn settle(&mut self) -> Attempt<'_> {
+        Box::pin(async {
+            let model = self.model.as_ref();
+            model.map_or(Ok(()), |model| model.check_restored(&self.cluster, true))
+        })
+    }
+
+    fn snapshot(&mut self) -> Attempt<'_> {
+        Box::pin(async {
+            match &self.model {
+                Some(model) => model.check_responses(&self.cluster).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn judge(self: Box<Self>, _: &Ending<'_>, _: &mut Report) {
+        self.running.abort();
+    }
+}
