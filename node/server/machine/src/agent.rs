@@ -433,7 +433,7 @@ pub(crate) async fn retire_manager(host: &mut dyn Host, record: &mut Record) -> 
 }
 
 /// Locks the data directory, unless a command has changed the record since it was read.
-fn lock(host: &dyn Host, record: &Record) -> Result<Box<dyn Send + Sync>, Error> {
+pub(crate) fn lock(host: &dyn Host, record: &Record) -> Result<Box<dyn Send + Sync>, Error> {
     let lock = host.lock(&record.dir)?;
     if Record::read(&record.dir)?.as_ref() != Some(record) {
         return Err(Error::local("another command has changed this machine", ""));

@@ -120,8 +120,7 @@ impl<'a> Setup<'a> {
             let mut earlier = Record::load(options, join.is_none())?;
             if let Some(record) = &mut earlier {
                 parse_worker_flags(&record.worker_arguments())?;
-                self.relocate(record, options.address, &options.moved)
-                    .await?;
+                self.relocate(record, Some(options)).await?;
             } else if !options.moved.is_empty() {
                 let message = "--moved is for a machine that already belongs to a cluster";
                 return Err(Error::usage(message, "check --data-dir"));
@@ -156,6 +155,12 @@ impl<'a> Setup<'a> {
             }
             return Ok(());
         };
+        // A unit may have refilled a lost directory, but only a node that has joined is certified.
+        let has_joined = |role| credentials::load(role, record).is_ok();
+        let needs_manager = record.is_manager && record.transition.is_none();
+        let is_whole =
+            has_joined(TokenRole::Worker) && (!needs_manager || has_joined(TokenRole::Manager));
+        record.is_complete &= is_whole;
         if !record.is_complete && !record.is_removed {
             return Ok(());
         }

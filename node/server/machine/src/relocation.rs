@@ -4,10 +4,11 @@
 //! manager announces its address to its peers, the leader records it, and certificates, brokers and
 //! the worker's registration follow.
 
-use crate::Setup;
 use crate::network::{self, CONNECT_TIMEOUT};
 use crate::record::{self, Record, file_error};
+use crate::{Setup, agent};
 use cli::Error;
+use cli::daemons::machine::Machine;
 use rt::Env;
 use rt::net::BoxFuture;
 use serde_json::Value;
@@ -25,23 +26,33 @@ impl Setup<'_> {
         &'a self,
         record: &'a mut Record,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.relocate(record, None, &[]))
+        Box::pin(self.relocate(record, None))
     }
 
-    /// `given` and `moved` are `--address` and `--moved`.
+    /// `options` are those of `init` or `join`, which have locked the data directory.
     pub(super) async fn relocate(
         &self,
         record: &mut Record,
-        given: Option<IpAddr>,
-        moved: &[(String, IpAddr)],
+        options: Option<&Machine>,
     ) -> Result<(), Error> {
-        let (old, old_managers) = (record.address, record.managers.clone());
-        move_managers(record, moved)?;
+        let (old, before) = (record.address, record.clone());
+        let given = options.and_then(|options| options.address);
+        let moved = options
+            .map(|options| options.moved.as_slice())
+            .unwrap_or_default();
+        // Only for the change itself: a unit that retries must not keep the operator's command out.
+        let lock = || match options {
+            Some(_) => Ok(None),
+            None => agent::lock(&*self.host, &before).map(Some),
+        };
         let is_lost = network::has_lost_address(&self.env, record).await;
         if is_lost && original_responds(&self.env, record).await {
             // Otherwise the copy would take over during the next reboot of the original.
-            (record.follows_routes, record.managers) = (false, old_managers);
-            record.save()?;
+            if record.follows_routes {
+                let _lock = lock()?;
+                record.follows_routes = false;
+                record.save()?;
+            }
             return Err(Error::usage(
                 format!(
                     "{} still runs at {old}: this machine has a copy of its disk",
@@ -53,6 +64,7 @@ impl Setup<'_> {
                 ),
             ));
         }
+        move_managers(record, moved)?;
         record.address = match given.or(address_of(&record.name, moved)) {
             Some(address) => address,
             None if is_lost => self.routed_address(record).await?,
@@ -63,17 +75,21 @@ impl Setup<'_> {
             return Err(network::unknown_address());
         }
         if new != old || is_lost {
-            let findings = network::unusable_ports(&self.env, record).await;
-            if let Some(finding) = findings.first() {
-                return Err(Error::local(finding.as_str(), "nothing was changed"));
+            if network::has_lost_address(&self.env, record).await {
+                let message = format!("this machine does not have the address {new}");
+                return Err(Error::usage(
+                    message,
+                    "choose one of `ip address` with --address",
+                ));
             }
             record.follows_routes &= given.is_none();
             record.owns_name = true;
             self.host
                 .say(&format!("{} moves from {old} to {new}.", record.name));
-        } else if record.managers == old_managers {
+        } else if record.managers == before.managers {
             return Ok(());
         }
+        let _lock = lock()?;
         record.has_moved = true;
         for flag in &mut record.worker_flags {
             *flag = replace_ip(flag, old, new);
@@ -85,6 +101,7 @@ impl Setup<'_> {
         edit(&record.dir.join("worker.env"), |text| {
             with_endpoints(&replace_ip(text, old, new), &record.endpoints())
         })?;
+        self.host.update_context(record, false).await;
         record.save()
     }
 

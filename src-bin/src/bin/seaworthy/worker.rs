@@ -47,6 +47,7 @@ pub(crate) async fn run(run: WorkerOptions) -> Result<Exit, Error> {
     // awaits only the tasks that it takes over.
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
     let files_at_start = getrlimit(Resource::Nofile);
+    crate::machine::follow_address(&run.config.data_dir, &run.config.listen).await?;
     crate::machine::start_agent(&run.config.data_dir)?;
     let (worker, crashes) = start(run.config, &means).await?;
     crashes.arm();

@@ -61,11 +61,7 @@ pub(crate) async fn leave(options: &Leave) -> Result<Exit, Error> {
 /// Starts the agent if `worker_dir` belongs to a machine under systemd. There it runs in the
 /// worker's process, which every machine has, and on its own thread, because `systemctl` blocks.
 pub(crate) fn start_agent(worker_dir: &Path) -> Result<(), Error> {
-    let dir = worker_dir
-        .parent()
-        .filter(|_| worker_dir.ends_with("worker"));
-    let record = dir.and_then(|dir| Record::read(dir).ok().flatten());
-    let Some(record) = record.filter(|record| record.uses_systemd) else {
+    let Some(record) = record_of_unit(worker_dir) else {
         return Ok(());
     };
     let failed = |error: io::Error| Error::local(format!("cannot start the agent: {error}"), "");
@@ -84,6 +80,41 @@ pub(crate) fn start_agent(worker_dir: &Path) -> Result<(), Error> {
     let thread = std::thread::Builder::new().name("agent".to_owned());
     let spawned = thread.spawn(move || run().inspect_err(|error| tracing::error!(%error)).ok());
     spawned.map(drop).map_err(failed)
+}
+
+/// Under systemd, no `init` or `join` runs at boot, so the worker notices a new address. It then
+/// fails, and both units restart with the new settings.
+pub(crate) async fn follow_address(worker_dir: &Path, listen: &str) -> Result<(), Error> {
+    let Some(mut record) = record_of_unit(worker_dir) else {
+        return Ok(());
+    };
+    let is_recorded = record
+        .worker_arguments()
+        .contains(&format!("--listen={listen}"));
+    let mut host = LocalHost::new("")?;
+    host.default_home = Some("/root");
+    let setup = Setup {
+        env: host.env.clone(),
+        tasks: host.tasks.clone(),
+        invitation: None,
+        host: &mut host,
+    };
+    let result = setup.follow_address(&mut record).await;
+    match result {
+        Ok(()) if record.has_moved => {
+            Err(Error::local("the worker restarts at its new address", ""))
+        }
+        // An operator may have edited the settings by hand.
+        Err(error) if is_recorded => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn record_of_unit(worker_dir: &Path) -> Option<Record> {
+    let dir = worker_dir
+        .parent()
+        .filter(|_| worker_dir.ends_with("worker"))?;
+    Record::read(dir).ok()?.filter(|record| record.uses_systemd)
 }
 
 struct LocalHost {
