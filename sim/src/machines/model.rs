@@ -9,6 +9,7 @@ use api_types::Call;
 use api_types::nodes::{NodeInfo, NodeRole};
 use api_types::operations::ListNodes;
 use base::config::TokenText;
+use base::error::Code;
 use base::types::{NodeId, Role};
 use client::{Client, Options};
 use rt::TaskGroup;
@@ -90,7 +91,7 @@ impl Model {
             let client = Client::with_options(&env, &tasks, managers, options);
             let result = client.call(Call::<ListNodes>::new()).await.map(drop);
             tasks.stop().await;
-            if !matches!(&result, Err(error) if error.code.http_status() == 401) {
+            if !matches!(&result, Err(error) if error.code == Code::Forbidden) {
                 return Err(failure!("key_not_revoked: that of {name} gets {result:?}"));
             }
             let probe = "the API key of a former manager was refused";

@@ -91,7 +91,15 @@ impl StreamClients {
     pub(super) fn is_lost(&self, place: &TopicPartition) -> Result<bool, Failure> {
         let ((group, partition), members) = (self.group_of(place)?, self.members());
         let is_member = |id: NodeId| members.contains_key(&id);
-        Ok(has_lost_quorum(&self.cluster, group, &partition, is_member))
+        let is_lost = has_lost_quorum(&self.cluster, group, &partition, is_member);
+        // Health and `topic rebuild` go by the listed voters.
+        if is_lost && partition.survives(|id| !is_member(id)) {
+            return Err(failure!(
+                Partitions,
+                "{place} lists a quorum that it has lost"
+            ));
+        }
+        Ok(is_lost)
     }
 
     /// Does what a manager asks for that has lost the log of its partitions: empties its directory.
