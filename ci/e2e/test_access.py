@@ -69,11 +69,7 @@ def test_a_removed_manager_loses_its_role_until_it_joins_again(cluster):
     m1.cli("cluster members remove m3")
     assert "seaworthy.role" not in m1.cli("node inspect m3")
     m3.power_off()
-    join = invitation(m1)
-    code, output = m3.try_cli(f"{join} --data-dir {m3.data}")
-    assert code and f"move only {m3.data}/manager" in output, output
-    expect("", f"rm -r {m3.data}/manager")
-    m3.boot(join)
+    m3.boot(invitation(m1))
     m3.cli("node inspect m3", "seaworthy.role", seconds=30)
 
 

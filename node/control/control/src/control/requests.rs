@@ -609,6 +609,12 @@ fn is_allowed_when_full(command: &Command) -> bool {
         if let Ok(state::ClusterCommand::Fleet(command)) = &command {
             return command.is_allowed_on_full_disk();
         }
+        // Like the removal of a worker, that of a machine lets its tasks fail over.
+        if let Ok(state::ClusterCommand::Control(state::ControlCommand::MachineUpdate { .. })) =
+            &command
+        {
+            return true;
+        }
         return matches!(
             command,
             Ok(state::ClusterCommand::Topics(

@@ -8,6 +8,8 @@
 mod decision;
 mod machines;
 #[cfg(test)]
+mod machines_tests;
+#[cfg(test)]
 mod tests;
 
 use crate::leading_term;

@@ -1,0 +1,78 @@
+"""Machines are replaced, promoted, demoted and removed as a whole."""
+
+import re
+
+from harness import expect, until
+from harness.machines import Machine
+
+
+def invitation(machine, flags=""):
+    return re.search(r"seaworthy (join \S+ \S+)", machine.cli(f"cluster invite {flags}", seconds=60))[1]
+
+
+def add_machine(cluster, join):
+    machine = Machine(cluster.machines[-1].number + 1)
+    cluster.machines.append(machine)
+    machine.boot(join)
+    return machine
+
+
+def voters(machine):
+    machine.cli("node ls", seconds=60)
+    members = machine.json("cluster members")["members"]
+    return sorted(member["name"] for member in members if member["role"] != "learner")
+
+
+def test_all_original_machines_are_replaced(cluster):
+    m1, m2, m3 = cluster
+    m1.cli("kv put a kept")
+    m1.cli("topic create orders")
+    expect("", f"echo first | {m1.command} topic produce orders", seconds=30)
+
+    m2.power_off()
+    m1.cli("node ls | grep m2", "unreachable", seconds=30)
+    expect("quorum would be lost", f"! {m1.command} node rm m3")
+    m4 = add_machine(cluster, invitation(m1))
+    m1.cli("node ls | grep m4", "eligible")
+    m1.cli("node rm m2", "managers: m1, m3, m4")
+    m2.boot()
+    until("m2 learns of its removal", lambda: not m2.is_running(), 90)
+
+    m5 = add_machine(cluster, invitation(m4))
+    m1.cli(f"leave --data-dir {m1.data}", "has left the cluster")
+    until("m1 stops", lambda: not m1.is_running())
+    expect("was removed", f"! {m1.command} init --data-dir {m1.data}")
+
+    m3.power_off()
+    m4.cli("node rm m3 --force", seconds=60)
+    m6 = add_machine(cluster, invitation(m4))
+    m4.cli("context ls", m6.address, seconds=30)
+    for machine in m4, m5, m6:
+        machine.power_off()
+    for machine in m4, m5, m6:
+        machine.boot()
+    assert voters(m5) == ["m4", "m5", "m6"]
+    m5.cli("kv get a", "kept")
+    m6.cli("topic consume orders --from-beginning", "first", seconds=60)
+
+
+def test_a_worker_is_promoted_only_on_request(cluster):
+    m1, m2, _ = cluster
+    m4 = add_machine(cluster, invitation(m1, "--role worker"))
+    m2.cli("volume import files --empty --node m1")
+    expect("has volumes", f"! {m2.command} node rm m1")
+    m2.cli("node demote m1", "managers: m2, m3\n")
+    until("m1 deletes its manager", lambda: not any((m1.data / "manager").iterdir()), 60)
+    m1.power_off()
+    m1.boot()
+    assert "seaworthy.role" not in m2.cli("node inspect m1")
+
+    m2.cli("node promote m4", "managers: m2, m3, m4")
+    m4.cli("node inspect m4", "seaworthy.role=manager", seconds=30)
+    assert not any((m1.data / "manager").iterdir())
+
+    m4.cli("node promote m1 --detach")
+    m1.power_off()
+    m1.boot()
+    until("m1 votes again", lambda: voters(m4) == ["m1", "m2", "m3", "m4"], 90)
+    m1.cli("volume inspect files", "m1", seconds=30)
