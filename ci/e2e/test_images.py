@@ -91,3 +91,15 @@ def test_a_mirror_stands_in_for_its_registry(cluster):
     push(Layer().add("version", "mirrored"))
     deploy(cluster, "registry.invalid/app:1")
     assert inside(cluster, "cat version") == "mirrored"
+
+
+def test_a_worker_gets_an_image_from_another_one_without_the_registry(new_cluster, monkeypatch):
+    cluster = new_cluster()
+    cluster.cli("node label m1 app=yes")
+    push(data("lib", 9), Layer().add("version", "1"))
+    placement = "{placement: {constraints: [node.labels.app == yes]}, mode: global}"
+    cluster.apply(f"name: t\nservices:\n  app: {{image: 'app:1', deploy: {placement}}}\n")
+    monkeypatch.setattr(registry, "blobs", {})
+    cluster.cli("node label m2 app=yes")
+    cluster.cli("service ls", prints="2/2", seconds=60)
+    assert "fetched an image from another worker" in cluster["m2"].log()

@@ -106,6 +106,7 @@ pub fn preparations(fleet: &Fleet, worker: WorkerId) -> Preparations {
             }
         }
     }
+    found.image_sources = crate::image_sources::of_worker(fleet, worker);
     found
 }
 

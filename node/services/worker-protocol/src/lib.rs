@@ -10,6 +10,7 @@
 //! Plain data: no scheduler, no state, no network.
 
 pub mod assignment;
+pub mod image_source;
 pub mod preparation;
 pub mod report;
 pub mod volume;

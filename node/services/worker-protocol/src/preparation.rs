@@ -1,6 +1,7 @@
 //! What a worker gets ready for tasks that it does not have yet.
 
 use crate::assignment::{Assignment, Pull};
+use crate::image_source::ImageSource;
 use base::types::ServiceId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,8 @@ pub struct Preparations {
     /// Images to which the worker's services can return, each with the name of its registry secret.
     /// The worker keeps them, but does not pull them.
     pub retained_images: BTreeSet<(String, Option<String>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_sources: Vec<ImageSource>,
 }
 
 #[derive(

@@ -9,6 +9,7 @@ use crate::core::types::RunningAttempt;
 use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
 use crate::image_cache::ImageUse;
+use crate::image_peers::{BlobPart, ImagePeers};
 use crate::network::Networking;
 use crate::process::permanent_error;
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
@@ -24,6 +25,7 @@ use service::spec::Health;
 use std::sync::Arc;
 use std::time::Duration;
 use worker_protocol::assignment::Assignment;
+use worker_protocol::image_source::BlobRequest;
 use worker_protocol::report::Exit;
 
 /// The error says why the check has failed, in one line. It is empty if that is not known.
@@ -65,6 +67,14 @@ pub trait Executor: Send + Sync {
 
     /// Replaces the set of images to keep. No image is collected before the first call.
     fn retain_images(&self, _images: Vec<ImageUse>) {}
+
+    /// Lets pulls fall back to other workers. Called once, before the first pull.
+    fn use_image_peers(&self, _peers: ImagePeers) {}
+
+    /// Reads a part of a stored image for another worker, whose ticket the caller has checked.
+    fn read_blob(&self, _request: BlobRequest) -> BoxFuture<'static, Result<BlobPart, Error>> {
+        Box::pin(async { Err(Error::new(Code::NotFound, "this worker stores no images")) })
+    }
 
     /// The stored images. The caller adds the name of the node.
     fn images(&self) -> BoxFuture<'static, Result<NodeImages, Error>> {

@@ -79,6 +79,7 @@
 //! `manager_client`, the connections to managers; `traffic`, the tasks behind published ports, for
 //! the proxy (crate `proxy`); [`network`], the interface to the network of containers;
 //! [`http_server`], its status and the routes for managers; `transfer`, archives of volumes;
+//! [`image_cache`], which images stay; [`image_peers`], images from other workers;
 //! [`tree`], the traversal of files that tasks control;
 //! `snapshot`, archives of one point in time.
 //!
@@ -113,6 +114,7 @@ pub mod executor;
 pub mod files;
 pub mod http_server;
 pub mod image_cache;
+pub mod image_peers;
 mod manager_client;
 pub mod network;
 pub mod process;

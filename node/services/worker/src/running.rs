@@ -243,6 +243,15 @@ fn begin(
         silence_max: HEARTBEATS_MISSED * knobs.worker_heartbeat,
         down,
     };
+    let image_peers = crate::image_peers::ImagePeers {
+        clock: env.clock.clone(),
+        net: env.net.clone(),
+        tasks: tasks.clone(),
+        security: opening.security.clone(),
+        is_allowed: asker.is_allowed,
+        sources: Arc::default(),
+    };
+    executor.use_image_peers(image_peers.clone());
     tasks.spawn(asker.run());
     let peers = Responder {
         catalog: known.clone(),
@@ -342,6 +351,7 @@ fn begin(
         token: config.token,
         managers: Mutex::new(opening.managers),
         pulls,
+        image_peers,
         preparations,
         security: opening.security.clone(),
         catalog,

@@ -40,6 +40,8 @@ impl ContainerExecutor {
         let (collector, now) = (self.store.collector.clone(), self.clock.now());
         let is_due = now >= lock(&self.disk_watch).next_collection;
         if is_due {
+            // An abandoned transfer must not keep the file of a deleted layer open.
+            lock(&self.store.cursors).clear();
             lock(&self.disk_watch).next_collection = now.plus(COLLECT_INTERVAL);
         }
         let io_thread = self.store.io_threads.open("image-tidy");

@@ -165,6 +165,15 @@ pub(super) struct Descriptor {
 }
 
 impl Descriptor {
+    /// The same layer without compression.
+    pub(super) fn uncompressed(&self, diff_id: &Digest, size: u64) -> Descriptor {
+        Descriptor {
+            digest: diff_id.to_string(),
+            size,
+            ..self.clone()
+        }
+    }
+
     pub(super) fn digest(&self) -> Result<Digest, ExecutorError> {
         Digest::parse(&self.digest)
     }

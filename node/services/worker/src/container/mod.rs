@@ -18,7 +18,7 @@
 //!
 //! Map: `image`, manifests and configurations (pure); `tree`, path lookup that stays inside a
 //! directory; `layers`, archives to directories; `stack`, their merged view; `store`, the cache,
-//! with `pull`, `download`, `tar_split`, `collector`, `disk_pressure` and
+//! with `pull`, `serve`, `download`, `tar_split`, `collector`, `disk_pressure` and
 //! `files`; `locks`, limits on parallel pulls; `bundle`, the runtime's configuration (pure); `key`,
 //! names of containers; `start` and `health`, starts and health checks of containers; `exec`,
 //! programs of operators; `overlay`, root file systems without a copy; `mounts`; `seccomp`, the
@@ -64,6 +64,7 @@ mod network;
 mod overlay;
 mod pull;
 mod seccomp;
+mod serve;
 pub mod shim;
 mod stack;
 mod start;
@@ -83,6 +84,7 @@ use crate::files::logs::{LogPage, LogQuery};
 use crate::files::secret_files::SecretFile;
 use crate::files::volumes;
 use crate::image_cache::{ImageUse, Need};
+use crate::image_peers::{BlobPart, ImagePeers};
 use crate::network::{Attachment, Networking};
 use crate::process::{PATH, ProcessExecutor, on_io_thread, permanent_error, temporary_error};
 use crate::task::types::{ExecutorError, ProcessHandle, Signal};
@@ -107,6 +109,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{RECORD_FILE, Store, TaskImage};
 use worker_protocol::assignment::Assignment;
+use worker_protocol::image_source::BlobRequest;
 use worker_protocol::report::Exit;
 
 /// The exit code of a container after SIGKILL.
@@ -180,6 +183,9 @@ impl ContainerExecutor {
             collector: collector::Collector::new(process.dir.clone(), env.clock.clone()),
             pins: Default::default(),
             need: Need::Current,
+            peers: Arc::default(),
+            holder: None,
+            cursors: Arc::default(),
         };
         ContainerExecutor {
             dir: process.dir.clone(),
@@ -292,44 +298,6 @@ impl ContainerExecutor {
                 });
                 false
             }
-        }
-    }
-
-    /// Pulls the image and creates the task's files.
-    async fn prepare_container(
-        &self,
-        assignment: &Arc<Assignment>,
-        image: &str,
-    ) -> Result<(), ExecutorError> {
-        self.process.make_volumes(assignment).await?;
-        let (task_dir, state_dir) = (self.process.task_dir(assignment.task), self.state_dir());
-        let bundle = self.bundle(assignment.task);
-        let (there, collector) = (bundle.clone(), self.store.collector.clone());
-        let is_there = on_io_thread(&self.io_thread, move || {
-            crate::process::make_dirs(&[task_dir.clone(), state_dir])?;
-            // Other users of the machine must not reach the setuid programs of a container.
-            files::make_private(&task_dir)?;
-            let claimed = collector.paused(|| overlay::claim_layers(&there));
-            if !claimed.map_err(|error| disk_error("update", &there, &error))? {
-                tracing::warn!(bundle = ?there, "the image of a task was deleted: pulling it again");
-                crate::process::remove_dir(&there);
-            }
-            Ok(there.exists())
-        });
-        if is_there.await? {
-            Ok(())
-        } else {
-            let mut options = store::BundleOptions::of(&self.dir, assignment)?;
-            let gone = self.preparing.begin(assignment.task);
-            options.is_overlay = self.has_overlays().await;
-            let store = self.store.for_pull(Need::Current);
-            let provided = store.create_bundle(image, bundle, options, &gone).await;
-            self.preparing.end(assignment.task);
-            if gone.is_cancelled() {
-                // The copy may have finished after the task's other data was removed.
-                self.process.remove_data(assignment.task).await;
-            }
-            provided
         }
     }
 
@@ -561,6 +529,14 @@ impl Executor for ContainerExecutor {
 
     fn retain_images(&self, images: Vec<ImageUse>) {
         self.store.collector.retain(images);
+    }
+
+    fn use_image_peers(&self, peers: ImagePeers) {
+        *lock(&self.store.peers) = Some(peers);
+    }
+
+    fn read_blob(&self, request: BlobRequest) -> BoxFuture<'static, Result<BlobPart, Error>> {
+        Box::pin(serve::read_blob(self.store.clone(), request))
     }
 
     fn images(&self) -> BoxFuture<'static, Result<NodeImages, Error>> {

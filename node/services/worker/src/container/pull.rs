@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "runs on an I/O thread")]
 
 use super::files::{disk_error, make_dir, make_private, sync_tree};
-use super::image::{Config, Descriptor, Digest, Document, Source};
+use super::image::{Config, Descriptor, Digest, Document, Source, is_in_registry, is_tag};
 use super::layers::{self, Budget, Tap};
 use super::locks::wait_for_turn;
 use super::mounts::check_no_link;
@@ -11,17 +11,19 @@ use super::stack::Stack;
 use super::store::{
     CachedImage, LayerRecord, Store, build_in, entry_name, unpacking, write_record,
 };
-use super::store::{LAYER_FILE, LAYERS, MANIFESTS, RECORD_FILE, ROOTFS};
+use super::store::{LAYER_FILE, LAYERS, MANIFESTS, RECORD_FILE, ROOTFS, SILENCE_KNOWN};
 use super::tar_split::Recorder;
-use super::{on_io_thread, permanent_error};
+use super::{on_io_thread, permanent_error, temporary_error};
 use crate::image_cache::Need;
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
+use base::sync::lock;
 use bytes::Bytes;
 use rt::IoThread;
 use secrets::Plaintext;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 /// Pulls an image that no task needs yet.
@@ -49,7 +51,53 @@ pub(super) async fn pull(
     on_io_thread(&store.io_thread, move || make_private(&dir)).await?;
     let need = store.collector.need_of(&image).unwrap_or(Need::Current);
     let store = store.for_pull(need);
-    store.unpacked(&image, &source).await.map(drop)
+    unpacked(&store, &image, &source).await.map(drop)
+}
+
+/// Returns the layers of an image, the top one first, and its record. Pulls it if necessary: from
+/// its registry, or if that fails or is silent, from another worker.
+pub(super) async fn unpacked(
+    store: &Store,
+    image: &str,
+    source: &Source,
+) -> Result<(Vec<PathBuf>, CachedImage), ExecutorError> {
+    let peers = lock(&store.peers)
+        .clone()
+        .filter(|_| is_in_registry(image) && !is_tag(image));
+    let holders = peers.map(|peers| peers.holders(image, store.secret.as_deref()));
+    let mut resolving = Box::pin(store.manifest(image, source));
+    let failure = match store.clock.timeout(SILENCE_KNOWN, &mut resolving).await {
+        Ok(Ok(resolved)) => match store.unpacked(image, source, resolved).await {
+            Ok(found) => return Ok(found),
+            Err(error) => Some(error),
+        },
+        Ok(Err(error)) => Some(error),
+        Err(_) => None,
+    };
+    for holder in holders.unwrap_or_default() {
+        let address = holder.source.address.clone();
+        let store = Store {
+            images: Arc::new(holder.clone()),
+            holder: Some(holder),
+            ..store.clone()
+        };
+        let fetched = match store.manifest(image, source).await {
+            Ok(resolved) => store.unpacked(image, source, resolved).await,
+            Err(error) => Err(error),
+        };
+        let Err(error) = &fetched else {
+            tracing::info!(image, %address, "fetched an image from another worker");
+            return fetched;
+        };
+        tracing::info!(image, %address, reason = ?error.message, "a worker cannot supply an image");
+    }
+    match failure {
+        Some(error) => Err(error),
+        None => {
+            let resolved = resolving.await?;
+            store.unpacked(image, source, resolved).await
+        }
+    }
 }
 
 /// Stores the missing layers of the manifest `bytes`, and then its record.
@@ -113,8 +161,8 @@ pub(super) async fn store_image(
             if record.layers.is_empty() {
                 make_dir(&tmp.join(ROOTFS))?;
             }
-            for (name, bytes) in [("manifest.json", &bytes), ("config.json", &config_bytes)] {
-                fs::write(tmp.join(name), bytes)
+            for bytes in [&bytes, &config_bytes] {
+                fs::write(tmp.join(Digest::of(bytes).hex()), bytes)
                     .map_err(|error| disk_error("write", tmp, &error))?;
             }
             write_record(&tmp.join(RECORD_FILE), &record)
@@ -177,9 +225,14 @@ impl NewLayer {
         if let Some(record) = on_io_thread(io_thread, look).await? {
             return Ok(record);
         }
+        let mut descriptor = descriptor.clone();
+        if let (Some(holder), Some(diff_id)) = (&self.store.holder, &self.diff_id) {
+            let size = holder.size(&diff_id.to_string()).await;
+            descriptor = descriptor.uncompressed(diff_id, size.map_err(temporary_error)?);
+        }
         let blob = self
             .store
-            .blob(&self.image, source, descriptor, io_thread)
+            .blob(&self.image, source, &descriptor, io_thread)
             .await?;
         on_io_thread(io_thread, move || {
             // The job goes on if the pull is cancelled, and the next pull waits for it.
@@ -205,12 +258,14 @@ impl NewLayer {
         let stack = Stack::open(&root, &self.lowers)?;
         let make_room = |bytes: u64| store.collector.make_room(store.need, bytes);
         let tap = Tap {
-            recorder: RefCell::new(Recorder::create(&tmp.join("tar-split.gz"))?),
+            recorder: RefCell::new(Recorder::create(tmp)?),
             make_room: &make_room,
         };
         layers::unpack_into(archive, &stack, store.is_root, &mut budget, Some(&tap))?;
-        let diff_id = tap.recorder.into_inner().finish()?;
+        let (diff_id, archive_bytes) = tap.recorder.into_inner().finish()?;
         let record = LayerRecord {
+            diff_id: Some(diff_id.clone()),
+            archive_bytes,
             usage: crate::tree::usage(tmp),
             file_bytes: self.budget.bytes - budget.bytes,
             needs_copy: stack.needs_copy.get(),

@@ -1,9 +1,12 @@
 //! Starts containers, and explains why one did not start.
 
+use super::files::{self, disk_error};
 use super::key::{Key, handle};
-use super::{ContainerExecutor, on_io_thread, overlay, shim, temporary_error};
+use super::{ContainerExecutor, on_io_thread, overlay, shim, store, temporary_error};
+use crate::executor::Executor;
 use crate::files::log_writer::LogLimits;
 use crate::files::secret_files::SecretFile;
+use crate::image_cache::Need;
 use crate::network::Attachment;
 use crate::task::types::{ExecutorError, ProcessHandle};
 use base::sync::lock;
@@ -20,6 +23,44 @@ const BEGIN_LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::f
 const OUTPUT_BYTES_MAX: usize = 500;
 
 impl ContainerExecutor {
+    /// Pulls the image and creates the task's files.
+    pub(super) async fn prepare_container(
+        &self,
+        assignment: &Arc<Assignment>,
+        image: &str,
+    ) -> Result<(), ExecutorError> {
+        self.process.make_volumes(assignment).await?;
+        let (task_dir, state_dir) = (self.process.task_dir(assignment.task), self.state_dir());
+        let bundle = self.bundle(assignment.task);
+        let (there, collector) = (bundle.clone(), self.store.collector.clone());
+        let is_there = on_io_thread(&self.io_thread, move || {
+            crate::process::make_dirs(&[task_dir.clone(), state_dir])?;
+            // Other users of the machine must not reach the setuid programs of a container.
+            files::make_private(&task_dir)?;
+            let claimed = collector.paused(|| overlay::claim_layers(&there));
+            if !claimed.map_err(|error| disk_error("update", &there, &error))? {
+                tracing::warn!(bundle = ?there, "the image of a task was deleted: pulling it again");
+                crate::process::remove_dir(&there);
+            }
+            Ok(there.exists())
+        });
+        if is_there.await? {
+            Ok(())
+        } else {
+            let mut options = store::BundleOptions::of(&self.dir, assignment)?;
+            let gone = self.preparing.begin(assignment.task);
+            options.is_overlay = self.has_overlays().await;
+            let store = self.store.for_pull(Need::Current);
+            let provided = store.create_bundle(image, bundle, options, &gone).await;
+            self.preparing.end(assignment.task);
+            if gone.is_cancelled() {
+                // The copy may have finished after the task's other data was removed.
+                self.process.remove_data(assignment.task).await;
+            }
+            provided
+        }
+    }
+
     /// The command that runs the container of an attempt in the foreground.
     fn run(&self, assignment: &Assignment, key: Key) -> Command {
         let (dir, bundle) = (self.process.task_dir(key.task), self.bundle(key.task));

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! images/refs/HEX       the last known manifest of a reference, HEX of the reference
-//! images/manifests/HEX  image.json, manifest.json and config.json of the manifest HEX
+//! images/manifests/HEX  image.json of the manifest HEX, and its OCI documents by their digests
 //! images/layers/HEX     rootfs, layer.json and tar-split.gz; HEX of the layer and its parents
 //! images/blobs          downloads, until they are unpacked
 //! images/unpacked/HEX   rootfs and image.json of an image that version 0.1 has unpacked whole
@@ -37,6 +37,7 @@ use super::overlay;
 use super::stack::Stack;
 use super::{on_io_thread, permanent_error, temporary_error};
 use crate::image_cache::Need;
+use crate::image_peers::{Holder, ImagePeers};
 use crate::process::remove_dir;
 use crate::task::types::ExecutorError;
 use crate::tree::Usage;
@@ -49,13 +50,14 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for the response of a registry.
 const SILENCE: Duration = Duration::from_secs(60);
-/// Timeout for resolving a tag whose last manifest is known.
-const SILENCE_KNOWN: Duration = Duration::from_secs(3);
+/// Timeout for a manifest if the last known one, or another worker, can stand in.
+pub(super) const SILENCE_KNOWN: Duration = Duration::from_secs(3);
 /// Prefix of incomplete entries.
 pub(super) const TMP: &str = "tmp-";
 /// Maximum size of an image's `/etc/passwd` or `/etc/group`, bytes.
@@ -100,7 +102,14 @@ pub(super) struct Store {
     /// The entries and the urgency of one pull; see [`Store::for_pull`].
     pub(super) pins: Pins,
     pub(super) need: Need,
+    pub(super) peers: Arc<Mutex<Option<ImagePeers>>>,
+    /// Set if `images` is another worker.
+    pub(super) holder: Option<Holder>,
+    pub(super) cursors: super::serve::Cursors,
 }
+
+/// The manifest for this platform, and the index that led to it if that was just fetched.
+pub(super) type Resolved = (Bytes, Option<Bytes>);
 
 /// What a task needs from the files of its image, before its first container can change them.
 pub(super) struct BundleOptions {
@@ -174,6 +183,9 @@ impl CachedImage {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct LayerRecord {
     pub(super) usage: Usage,
+    /// The digest and size of its uncompressed archive.
+    pub(super) diff_id: Option<Digest>,
+    pub(super) archive_bytes: u64,
     /// What it counts towards the maximum size of an image.
     pub(super) file_bytes: u64,
     /// See [`Stack::needs_copy`].
@@ -255,7 +267,7 @@ impl Store {
             Source::Layout(..) | Source::Registry(_) => tokio::select! {
                 biased; // If the task is removed, a finished pull is of no use either.
                 () = gone.cancelled() => return Err(temporary_error("the task was removed")),
-                unpacked = self.unpacked(image, &source) => unpacked?,
+                unpacked = super::pull::unpacked(self, image, &source) => unpacked?,
             },
         };
         // The files of an operator may change, which a lower layer must not.
@@ -275,14 +287,14 @@ impl Store {
         .await
     }
 
-    /// Returns the layers of an image, the top one first, and its record. Pulls it if necessary.
+    /// Like [`super::pull::unpacked`], for a known manifest, and only from `images`.
     pub(super) async fn unpacked(
         &self,
         image: &str,
         source: &Source,
+        (bytes, index): Resolved,
     ) -> Result<(Vec<PathBuf>, CachedImage), ExecutorError> {
         let file = self.entry(REFS, &Digest::of(image.as_bytes()));
-        let bytes = self.manifest(image, source).await?;
         let digest = Digest::of(&bytes);
         let _own = self.locks.lock_path(&self.entry(MANIFESTS, &digest)).await;
         let mut found = self.cached(&digest).await?;
@@ -293,8 +305,12 @@ impl Store {
         let found =
             found.ok_or_else(|| temporary_error(format!("cannot read the stored {image}")))?;
         // Only now: until the new image of a tag is complete, the old one is the fallback.
-        let tmp = self.tmp(&file);
+        let (tmp, dir) = (self.tmp(&file), self.entry(MANIFESTS, &digest));
         let remember = move || {
+            if let Some(index) = index {
+                // Only other workers need it, and they verify it.
+                drop(fs::write(dir.join(Digest::of(&index).hex()), index));
+            }
             if fs::read(&file).is_ok_and(|known| known[..] == bytes[..]) {
                 return Ok(());
             }
@@ -318,7 +334,11 @@ impl Store {
     }
 
     /// The manifest for this platform, with a verified digest if the reference has one.
-    async fn manifest(&self, image: &str, source: &Source) -> Result<Bytes, ExecutorError> {
+    pub(super) async fn manifest(
+        &self,
+        image: &str,
+        source: &Source,
+    ) -> Result<Resolved, ExecutorError> {
         let (bytes, name) = match source {
             Source::Layout(dir, name) => {
                 let file = dir.join("index.json");
@@ -334,19 +354,19 @@ impl Store {
         let mut name = name;
         for _ in 0..2 {
             match Document::parse(&bytes, image, &self.platform, name)? {
-                Document::Manifest(_) => return Ok(bytes),
+                Document::Manifest(_) => return Ok((bytes, None)),
                 Document::Choice(descriptor) => {
                     bytes = self.document(image, source, &descriptor).await?
                 }
             }
             name = None;
         }
-        Ok(bytes)
+        Ok((bytes, None))
     }
 
     /// The manifest for this platform from a registry, or the last known one if the registry does
     /// not respond.
-    async fn pulled(&self, reference: &str) -> Result<Bytes, ExecutorError> {
+    async fn pulled(&self, reference: &str) -> Result<Resolved, ExecutorError> {
         let file = self.entry(REFS, &Digest::of(reference.as_bytes()));
         let pinned = image::pinned(reference).transpose()?;
         let last = on_io_thread(&self.io_thread, move || {
@@ -358,7 +378,7 @@ impl Store {
             matches!(parsed, Ok(Document::Manifest(_)))
         });
         if let (Some(last), true) = (&last, pinned.is_some()) {
-            return Ok(last.clone());
+            return Ok((last.clone(), None));
         }
         let silence = match last {
             Some(_) => SILENCE_KNOWN,
@@ -366,8 +386,8 @@ impl Store {
         };
         let asked = self.fetch_manifest(reference, pinned.as_ref());
         let asked = self.clock.timeout(silence, asked).await;
-        let bytes = match asked.unwrap_or_else(|_| Err(silent(reference, silence))) {
-            Ok(bytes) => bytes,
+        match asked.unwrap_or_else(|_| Err(silent(reference, silence))) {
+            Ok(resolved) => Ok(resolved),
             Err(refusal) => match last.filter(|_| !refusal.is_permanent) {
                 Some(last) => {
                     tracing::warn!(
@@ -375,12 +395,11 @@ impl Store {
                         reason = refusal.message,
                         "the registry is not available: using the last known manifest"
                     );
-                    return Ok(last);
+                    Ok((last, None))
                 }
-                None => return Err(refusal),
+                None => Err(refusal),
             },
-        };
-        Ok(bytes)
+        }
     }
 
     /// Requests the manifest for this platform from a registry.
@@ -388,7 +407,7 @@ impl Store {
         &self,
         reference: &str,
         pinned: Option<&Digest>,
-    ) -> Result<Bytes, ExecutorError> {
+    ) -> Result<Resolved, ExecutorError> {
         let what = format!("the manifest of {reference}");
         let bytes = self
             .in_time(self.images.manifest(reference), reference)
@@ -397,14 +416,14 @@ impl Store {
             promised.expect(&Digest::of(&bytes), &what)?;
         }
         match Document::parse(&bytes, reference, &self.platform, None)? {
-            Document::Manifest(_) => Ok(bytes),
+            Document::Manifest(_) => Ok((bytes, None)),
             Document::Choice(descriptor) => {
                 let digest = descriptor.digest()?;
                 let sibling = image::with_digest(reference, &digest);
                 let asked = self.images.manifest(&sibling);
-                let bytes = self.in_time(asked, &sibling).await?;
-                digest.expect(&Digest::of(&bytes), &what)?;
-                Ok(bytes)
+                let manifest = self.in_time(asked, &sibling).await?;
+                digest.expect(&Digest::of(&manifest), &what)?;
+                Ok((manifest, Some(bytes)))
             }
         }
     }

@@ -6,6 +6,7 @@
 //! (`Seaworthy-Log-Next`).
 
 mod exec_routes;
+mod image_route;
 mod metrics;
 pub(crate) mod restart_request;
 pub mod status;
@@ -183,6 +184,10 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         let served = prune_images(server, peer, request.headers()).await;
         return served.unwrap_or_else(|error| refused(&error));
     }
+    if request.method() == Method::POST && path == worker_protocol::image_source::PATH {
+        let served = image_route::serve(server, peer, request).await;
+        return served.unwrap_or_else(|error| refused(&error));
+    }
     if request.method() != Method::GET {
         let error = Error::new(
             Code::InvalidArgument,
@@ -194,7 +199,7 @@ async fn answer(server: &Server, peer: Option<&Peer>, request: Request<Incoming>
         answer.headers_mut().insert(ALLOW, allowed);
         return answer;
     }
-    // The only path for other workers.
+    // Other workers may read this, too.
     if path == SERVING_PATH {
         let served = server
             .peers

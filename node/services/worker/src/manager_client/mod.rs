@@ -146,6 +146,7 @@ pub(crate) struct ManagerClient {
     pub(crate) token: Option<String>,
     pub(crate) managers: Mutex<Managers>,
     pub(crate) security: Security,
+    pub(crate) image_peers: crate::image_peers::ImagePeers,
     /// The tasks behind published ports.
     pub(crate) catalog: watch::Sender<Catalog>,
     /// When managers last responded to a heartbeat.
@@ -504,6 +505,7 @@ impl ManagerClient {
             });
             if let Some(given) = changed {
                 assignments_version = given.assignments_version;
+                lock(&self.image_peers.sources).clone_from(&answer.preparations.image_sources);
                 self.preparations.send_if_modified(|wanted| {
                     wanted.assign(registered.worker, &given.tasks, answer.preparations)
                 });

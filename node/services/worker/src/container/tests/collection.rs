@@ -93,19 +93,30 @@ async fn a_layer_cannot_take_the_diff_id_of_another() {
 }
 
 #[tokio::test]
-async fn a_stored_layer_reproduces_its_archive() {
+async fn a_layer_is_served_as_its_archive_and_only_with_its_own_image() {
+    use worker_protocol::image_source::{ImageTicket, PART_BYTES_MAX};
     let worker = TestWorker::new();
-    let (name, text) = ("long/".repeat(30) + "file", "text".repeat(50_000));
+    let (name, text) = ("long/".repeat(30) + "file", "text".repeat(1 << 20));
     let layers = [archive(&[(&*name, &*text), ("empty", ""), (".wh.a", "")])];
-    worker.registry.put_layers("h/app:1", &layers, &[]);
-    worker.prepare("h/app:1").await.unwrap();
-    let dir = worker.entries("layers").remove(0);
-    let record = dir.join("tar-split.gz");
-    assert_eq!(
-        tar_split::reassemble(&record, &dir.join("rootfs")),
-        layers[0]
-    );
+    worker.registry.put_layers("h/big:1", &layers, &[]);
+    worker.prepare("h/big:1").await.unwrap();
+    let record = worker.entries("layers")[0].join("tar-split.gz");
     assert!(fs::metadata(record).unwrap().len() < 1_000);
+    worker.pull_version("1").await.unwrap();
+    let read = |image: &str, offset: u64| {
+        worker.executor.read_blob(BlobRequest {
+            ticket: ImageTicket::new(Default::default(), image, None, base::types::Incarnation(1)),
+            digest: Digest::of(&layers[0]).to_string(),
+            offset,
+        })
+    };
+    let (first, rest) = layers[0].split_at(PART_BYTES_MAX as usize);
+    // The repeated request finds no cursor.
+    for (offset, expected) in [(0, first), (PART_BYTES_MAX, rest), (PART_BYTES_MAX, rest)] {
+        let part = read("h/big:1", offset).await.unwrap();
+        assert!(part.bytes == expected && part.size == layers[0].len() as u64);
+    }
+    assert!(read("h/app:1", 0).await.is_err());
 }
 
 #[tokio::test]
