@@ -53,7 +53,7 @@ def test_all_original_machines_are_replaced(cluster):
         machine.boot()
     assert voters(m5) == ["m4", "m5", "m6"]
     m5.cli("kv get a", "kept")
-    m6.cli("topic consume orders --from-beginning", "first", seconds=60)
+    m6.cli("topic consume orders", "first", seconds=60)
 
 
 def test_a_worker_is_promoted_only_on_request(cluster):

@@ -190,9 +190,12 @@ impl Roles<'_> {
         let broker = streams.brokers.get(&id);
         let stays = broker.is_some_and(|broker| !broker.is_leaving);
         let remove = Action::Change(MemberChange::Remove { id });
+        // A replica only moves while its partition has a quorum.
+        let mut held = streams.with_replica(id);
+        let can_move = responds && (stays || held.any(|partition| partition.survives(is_silent)));
         match Replicas::of(streams.with_replica(id), id, stays, is_silent) {
             None => Ok(remove),
-            Some(Replicas::Needed | Replicas::Stalled) if !responds => {
+            Some(Replicas::Needed | Replicas::Stalled) if !can_move => {
                 let reason = "managers without which partitions have no quorum; start them, or \
                               repeat the command with --lose-records";
                 if machine.loses_records {

@@ -43,6 +43,9 @@ impl ClusterState {
 
     /// What the removal of a drained worker waits for.
     pub fn removal_obstacle(&self, worker: &Worker) -> Option<String> {
+        if let Some(volume) = self.volume_on(worker) {
+            return Some(format!("`volume move {volume}`"));
+        }
         let tasks = self.fleet.view.tasks.of_worker(worker.id);
         let mut tasks = tasks.filter(|task| !task.state.is_end());
         if worker.status == Status::Down {
@@ -51,11 +54,7 @@ impl ClusterState {
             let is_exclusive = tasks.any(|task| task.is_single_writer() || task.needs_lease);
             return is_exclusive.then(|| reason.to_owned());
         }
-        if tasks.next().is_some() {
-            return Some("its tasks to move".to_owned());
-        }
-        let volume = self.volume_on(worker)?;
-        Some(format!("`volume move {volume}`"))
+        tasks.next().map(|_| "its tasks to move".to_owned())
     }
 
     pub(super) fn update_machine(
@@ -230,16 +229,19 @@ impl ClusterState {
     /// A live worker is drained. Any other is removed at once, so that its tasks are replaced.
     fn begin_removal(&mut self, name: &str, force: bool, at: EntryContext) -> Result<(), Refused> {
         if let Some(worker) = self.fleet.worker(name) {
+            // A machine that is down may only be rebooting.
+            if !force && let Some(volume) = self.volume_on(worker) {
+                let message = format!(
+                    "machine {name} has volumes, such as {volume}: first run `volume move` or \
+                     `volume rm`; if it is dead for good, use `node rm --force {name}`, and \
+                     restore them from a backup"
+                );
+                return refuse(Refusal::Conflict, message);
+            }
             let id = worker.id;
             let command = if force || worker.status == Status::Down {
                 let name = name.to_owned();
                 fleet::Command::WorkerRemove { name, force }
-            } else if let Some(volume) = self.volume_on(worker) {
-                let message = format!(
-                    "machine {name} has volumes, such as {volume}: first run `volume move` or \
-                     `volume rm`; with --force their files stay on it, and their services stop"
-                );
-                return refuse(Refusal::Conflict, message);
             } else {
                 fleet::Command::WorkerSet {
                     name: name.to_owned(),
@@ -268,6 +270,10 @@ impl ClusterState {
                 self.machine_mut(name).is_automatic = true;
             }
             (MachineStep::RemoveWorker, Some(MachineChange::Remove)) => {
+                let worker = self.fleet.worker(name);
+                if let Some(obstacle) = worker.and_then(|worker| self.removal_obstacle(worker)) {
+                    return refuse(Refusal::Conflict, format!("waiting for {obstacle}"));
+                }
                 let name = name.to_owned();
                 let remove = fleet::Command::WorkerRemove { name, force: false };
                 self.fleet.apply(&remove, &mut self.access, at)?;
