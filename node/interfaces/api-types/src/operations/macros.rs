@@ -17,6 +17,16 @@ macro_rules! first {
     };
 }
 
+/// Lets each macro in the brackets append its rows, because `operations!` needs all at once.
+macro_rules! collect_rows {
+    ([] $($rows:tt)*) => {
+        operations! { $($rows)* }
+    };
+    ([$next:ident $($later:ident)*] $($rows:tt)*) => {
+        $next! { [$($later)*] $($rows)* }
+    };
+}
+
 macro_rules! operations {
     ($(
         $(#[doc = $summary:literal])+

@@ -1,0 +1,268 @@
+//! Operations on services and what they use.
+
+#[rustfmt::skip]
+macro_rules! services_rows { ($($earlier:tt)*) => { collect_rows! { $($earlier)*
+    // Services and tasks.
+
+    /// Creates a service.
+    CreateService: POST "/v1/services" (Json<Spec>) -> Created<ServiceWritten>,
+        Write, Operate(Service) + Spec, [ETAG], [Conflict];
+    /// Lists services with their status, by id.
+    ListServices: GET "/v1/services" -> Json<ServicesAnswer>,
+        Read, Read(Service), [LIMIT, CONTINUE, NAME_PREFIX, WITH_LABEL], [];
+    /// Watches services. Streams server-sent events: `put` with a service and its status, `delete`,
+    /// `progress` and `error`.
+    WatchServices: GET "/v1/watch/services" -> Events,
+        Stream, Read(Service),
+        [AFTER_INDEX, LAST_EVENT_ID, NAME_PREFIX, WITH_LABEL, CONSISTENCY, MAX_AGE_MS],
+        [Compacted, NotLeader, Timeout, TooStale];
+    /// Dry run: shows which tasks a new or changed service would start and stop on each node.
+    PlanService: POST "/v1/plan" (Json<Spec>) -> Json<PlanAnswer>,
+        Read, Read(Service), [], [TooLarge, Conflict];
+    /// Dry run: fails as the first of these writes would that the cluster refuses.
+    CheckChanges: POST "/v1/check" (Json<ChangesRequest>) -> Json<ReadHeader>,
+        Read, Operate(Service) + SpecsOfChanges, [], [NotFound, TooLarge, Conflict, ReadOnly];
+    /// Returns a service with its specification and status.
+    ShowService: GET "/v1/services/{name}" -> Json<ServiceAnswer>,
+        Read, Read(Service), [SERVICE, ETAG], [NotFound];
+    /// Creates a service, or updates its specification. Starts a rollout if its tasks must be
+    /// replaced.
+    PutService: PUT "/v1/services/{name}" (Json<Spec>) -> Stored<ServiceWritten>,
+        Write, Operate(Service) + Spec, [SERVICE, IF_MATCH, IF_NONE_MATCH, ETAG],
+        [Conflict, PreconditionFailed];
+    /// Removes a service and stops its tasks.
+    RemoveService: DELETE "/v1/services/{name}" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, IF_MATCH], [NotFound, PreconditionFailed];
+    /// Sets the number of replicas of a replicated service.
+    ScaleService: POST "/v1/services/{name}/scale" (Json<ScaleRequest>) -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Pauses a running rollout.
+    PauseService: POST "/v1/services/{name}/pause" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Continues a paused rollout.
+    ContinueService: POST "/v1/services/{name}/continue" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Rolls a service back to its previous specification, or to an earlier one. It keeps its
+    /// replicas, and limits for calls that were set without a rollout.
+    RollBackService: POST "/v1/services/{name}/rollback" -> Json<ServiceWritten>,
+        Write, Operate(Service) + PreviousSpec, [SERVICE, TO_VERSION, ETAG],
+        [NotFound, Conflict, PreconditionFailed];
+    /// Moves replicas one at a time, within the service's update limits, until they are spread
+    /// evenly.
+    RebalanceService: POST "/v1/services/{name}/rebalance" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Replaces all tasks of a service step by step, as a rollout does. Runs a job again.
+    RestartService: POST "/v1/services/{name}/restart" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict, PreconditionFailed];
+    /// Explains why tasks of a service are pending, moved or failed.
+    ExplainService: GET "/v1/services/{name}/explain" -> Json<ExplainAnswer>,
+        Read, Read(Service), [SERVICE], [NotFound];
+    /// Returns the connections to a service by worker and task, and its calls by service.
+    ShowServiceTraffic: GET "/v1/services/{name}/traffic" -> Json<TrafficAnswer>,
+        Read, Read(Service), [SERVICE], [NotFound];
+    /// Makes the open breakers of a service half-open, and ends its ejections, on all workers.
+    ResetServiceBreakers: POST "/v1/services/{name}/traffic/reset" -> Json<WriteHeader>,
+        Write, Operate(Service), [SERVICE], [NotFound, Conflict];
+    /// Makes the open breakers of all services half-open, and ends their ejections.
+    ResetBreakers: POST "/v1/traffic/reset" -> Json<WriteHeader>, Write, Operate, [], [];
+    /// Returns which service calls which, as the proxies of all workers have counted it.
+    ShowTraffic: GET "/v1/traffic" -> Json<CallsAnswer>,
+        Read, Read, [], [];
+    /// Sets the share of a service's calls that the proxies let in.
+    AdmitCalls: PUT "/v1/services/{name}/admitted" (Json<AdmitRequest>) -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Raises that share to 100 percent in checked steps.
+    ResumeCalls: POST "/v1/services/{name}/admitted/ramp" -> Json<ServiceWritten>,
+        Write, Operate(Service), [SERVICE, ETAG], [NotFound, Conflict];
+    /// Returns the degradation level and the feature switches.
+    ShowSwitches: GET "/v1/switches" -> Json<SwitchesAnswer>,
+        Read, Read, [], [];
+    /// Watches them. Streams server-sent events: `put` with all of them, `progress` and `error`.
+    WatchSwitches: GET "/v1/watch/switches" -> Events,
+        Stream, Read, [CONSISTENCY, MAX_AGE_MS], [NotLeader, Timeout, TooStale];
+    /// Sets the degradation level: proxies refuse calls to services of lower classes.
+    SetDegradation: PUT "/v1/switches/degradation" (Json<DegradationRequest>) -> Json<WriteHeader>,
+        Write, Admin, [], [Conflict];
+    /// Switches a feature or a category on or off.
+    SetFeature: PUT "/v1/switches/features" (Json<FeatureRequest>) -> Json<WriteHeader>,
+        Write, Operate, [], [Conflict];
+    /// Lists the tasks of a service, including recently ended ones.
+    ListServiceTasks: GET "/v1/services/{name}/tasks" -> Json<TasksAnswer>,
+        Read, Read(Service), [SERVICE, LIMIT, CONTINUE, ON_NODE, IN_STATE], [NotFound];
+    /// Lists tasks, including recently ended ones.
+    ListTasks: GET "/v1/tasks" -> Json<TasksAnswer>,
+        Read, Read(Service), [LIMIT, CONTINUE, OF_SERVICE, ON_NODE, IN_STATE], [NotFound];
+    /// Watches tasks. Streams server-sent events: `put` with a task, `delete`, `progress` and
+    /// `error`.
+    WatchTasks: GET "/v1/watch/tasks" -> Events,
+        Stream, Read(Service),
+        [AFTER_INDEX, LAST_EVENT_ID, OF_SERVICE, ON_NODE, CONSISTENCY, MAX_AGE_MS],
+        [NotFound, Compacted, NotLeader, Timeout, TooStale];
+    /// Returns a task.
+    ShowTask: GET "/v1/tasks/{id}" -> Json<TaskAnswer>,
+        Read, Read(Service), [TASK], [NotFound];
+    /// Returns a part of a task's output, read from its worker.
+    ShowTaskLogs: GET "/v1/tasks/{id}/logs" -> Json<LogsAnswer>,
+        Read, Read(Service), [TASK, STREAM, TAIL, SINCE_OFFSET, SINCE_MS_AGO, TIMESTAMPS], [NotFound, Unreachable];
+    /// Starts a program in a running task. It is killed if nobody asks for its output for 30 s.
+    StartExec: POST "/v1/tasks/{id}/exec" (Json<ExecRequest>) -> Json<ExecStarted>,
+        Write, Operate(Service) + Exec, [TASK], [NotFound, Conflict, Unreachable];
+    /// Passes input to such a program. Repeating the request is harmless.
+    WriteExecInput: POST "/v1/tasks/{id}/exec/{exec}" (Json<ExecInput>) -> Json<ExecInputWritten>,
+        Read, Operate(Service) + Exec, [TASK, EXEC], [NotFound, Conflict, Unreachable];
+    /// Returns the next output of such a program, and finally its exit code.
+    ShowExec: GET "/v1/tasks/{id}/exec/{exec}" -> Json<ExecOutput>,
+        Read, Operate(Service) + Exec, [TASK, EXEC, STDOUT_OFFSET, STDERR_OFFSET],
+        [NotFound, Conflict, Unreachable];
+    /// Returns the processor time and memory of tasks, read from their workers.
+    ShowUsage: GET "/v1/usage" -> Json<UsageAnswer>,
+        Read, Read(Service), [OF_SERVICE, ON_NODE], [NotFound];
+
+    // Nodes, volumes, secrets, tokens and events.
+
+    /// Lists nodes: managers, then workers.
+    ListNodes: GET "/v1/nodes" -> Json<NodesAnswer>,
+        Read, Read, [LIMIT, CONTINUE, OF_ROLE, NAME_PREFIX, WITH_LABEL], [];
+    /// Returns a node and its tasks: the worker with this name, or else the manager.
+    ShowNode: GET "/v1/nodes/{name}" -> Json<NodeAnswer>,
+        Read, Read, [NODE], [NotFound];
+    /// Lists the tasks that a worker has, as the worker reports them itself. After a restore the
+    /// cluster may not know them.
+    ListWorkerTasks: GET "/v1/nodes/{name}/worker-tasks" -> Json<WorkerTasksAnswer>,
+        Read, Read, [NODE], [NotFound, Conflict, Unreachable];
+    /// Removes a worker that is down or has no tasks.
+    RemoveNode: DELETE "/v1/nodes/{name}" -> Json<WriteHeader>,
+        Write, Admin + ForcedRemoval, [NODE, FORCE], [NotFound, Conflict];
+    /// Moves all tasks away from a worker and assigns it no new ones.
+    DrainNode: POST "/v1/nodes/{name}/drain" -> Json<WriteHeader>,
+        Write, Admin, [NODE], [NotFound, Conflict];
+    /// Lets a drained worker receive tasks again.
+    ActivateNode: POST "/v1/nodes/{name}/activate" -> Json<WriteHeader>,
+        Write, Admin, [NODE], [NotFound, Conflict];
+    /// Restarts a worker with the program that is installed on its machine. Its tasks keep running,
+    /// except those with a lease.
+    RestartWorker: POST "/v1/nodes/{name}/restart" -> Json<RestartAnswer>,
+        Write, Admin, [NODE], [NotFound, Conflict, Unreachable];
+    /// Sets and removes labels of a worker. Labels that are not in the request stay unchanged.
+    LabelNode: PUT "/v1/nodes/{name}/labels" (Json<LabelsRequest>) -> Json<WriteHeader>,
+        Write, Admin, [NODE], [NotFound, Conflict];
+    /// Starts to make a machine a manager. Its nodes show the progress.
+    PromoteMachine: POST "/v1/machines/{name}/promote" -> Json<WriteHeader>,
+        Write, Admin + AllRights, [NODE], [NotFound, Conflict];
+    /// Starts to remove the manager of a machine. Its worker stays.
+    DemoteMachine: POST "/v1/machines/{name}/demote" -> Json<WriteHeader>,
+        Write, Admin + Tokens, [NODE, LOSE_RECORDS], [NotFound, Conflict];
+    /// Starts to remove a machine: its worker, and its manager, which needs the right `tokens`.
+    RemoveMachine: DELETE "/v1/machines/{name}" -> Json<WriteHeader>,
+        Write, Admin + ForcedRemoval, [NODE, FORCE, LOSE_RECORDS], [NotFound, Conflict];
+    /// Returns the images that workers have stored, read from the workers.
+    ShowImages: GET "/v1/images" -> Json<ImagesAnswer>,
+        Read, Read, [ON_NODE], [NotFound, Conflict];
+    /// Deletes the images that no task, rollback or failover needs. Repeating it is harmless.
+    PruneImages: POST "/v1/images/prune" -> Json<PruneAnswer>,
+        Read, Admin, [ON_NODE], [NotFound, Conflict];
+    /// Creates a volume on a given node, or on the node of its first task.
+    CreateVolume: POST "/v1/volumes" (Json<VolumeRequest>) -> Created<WriteHeader>,
+        Write, Operate(Volume), [], [NotFound, Conflict];
+    /// Lists volumes, by name.
+    ListVolumes: GET "/v1/volumes" -> Json<VolumesAnswer>,
+        Read, Read(Volume), [LIMIT, CONTINUE, NAME_PREFIX, ON_NODE], [];
+    /// Returns a volume, its node, and the services and tasks that use it.
+    ShowVolume: GET "/v1/volumes/{name}" -> Json<VolumeAnswer>,
+        Read, Read(Volume), [VOLUME], [NotFound];
+    /// Begins to move a volume, and those joined with it. Their tasks stop meanwhile.
+    MoveVolume: POST "/v1/volumes/{name}/move" (Json<MoveRequest>) -> Json<MoveStarted>,
+        Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Begins a crash-consistent export of a volume as a tar archive.
+    StartExport: POST "/v1/volumes/{name}/exports" -> Json<ArchiveStarted>,
+        Read, Operate(Volume), [VOLUME, WITH_EXPORT, MAX_PAUSE_MS, DUMP],
+        [NotFound, Conflict, Unreachable];
+    /// Returns the next part of that archive, or the last one again.
+    ReadExport: GET "/v1/volumes/{name}/exports/{id}" -> Json<ArchivePart>,
+        Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET], [NotFound, Conflict, Unreachable];
+    /// Begins to replace the files of a volume by those of a tar archive, or to create it.
+    StartImport: POST "/v1/volumes/{name}/imports" (Json<ImportRequest>) -> Json<ArchiveStarted>,
+        Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Sends the next part of that archive, at most 1 MiB. Repeating the request is harmless.
+    WriteImport: PUT "/v1/volumes/{name}/imports/{id}" (Raw) -> Json<ArchiveWritten>,
+        Read, Operate(Volume), [VOLUME, ARCHIVE, FROM_OFFSET, LAST_PART],
+        [TooLarge, NotFound, Conflict, Unreachable];
+    /// Gives a move or an import up. The volume stays as it was.
+    CancelTransfer: POST "/v1/volumes/{name}/transfers/{id}/cancel" -> Json<WriteHeader>,
+        Write, Operate(Volume), [VOLUME, ARCHIVE], [NotFound, Conflict];
+    /// Removes an unused volume. Its node deletes the files as soon as it is ready.
+    RemoveVolume: DELETE "/v1/volumes/{name}" -> Json<WriteHeader>,
+        Write, Operate(Volume), [VOLUME], [NotFound, Conflict];
+    /// Creates a secret. Its value is encrypted and never returned.
+    CreateSecret: POST "/v1/secrets" (Json<SecretRequest>) -> Created<SecretWritten>,
+        Write, Operate(Secret), [], [Conflict];
+    /// Lists secrets by name, without their values.
+    ListSecrets: GET "/v1/secrets" -> Json<SecretsAnswer>,
+        Read, Read(Secret), [LIMIT, CONTINUE, NAME_PREFIX], [];
+    /// Returns a secret's version, length and users, but never its value.
+    ShowSecret: GET "/v1/secrets/{name}" -> Json<SecretAnswer>,
+        Read, Read(Secret), [SECRET], [NotFound];
+    /// Sets a new value for a secret. Only tasks assigned afterwards receive it.
+    UpdateSecret: PUT "/v1/secrets/{name}" (Json<SecretValue>) -> Json<SecretWritten>,
+        Write, Operate(Secret), [SECRET], [NotFound, Conflict];
+    /// Tells whether a secret has this value.
+    CompareSecret: POST "/v1/secrets/{name}/compare" (Json<SecretValue>) -> Json<SecretCompared>,
+        Read, Operate(Secret) + SecretValue, [SECRET], [NotFound];
+    /// Removes a secret that no service uses.
+    RemoveSecret: DELETE "/v1/secrets/{name}" -> Json<WriteHeader>,
+        Write, Operate(Secret), [SECRET], [NotFound, Conflict];
+    /// Creates a join token for workers or managers. Only this response contains the token itself.
+    CreateToken: POST "/v1/tokens" (Optional<TokenRequest>) -> Created<TokenCreated>,
+        Write, Admin + TokenOfBody, [], [Conflict];
+    /// Lists tokens by id, without the tokens themselves.
+    ListTokens: GET "/v1/tokens" -> Json<TokensAnswer>,
+        Read, Admin, [LIMIT, CONTINUE], [];
+    /// Revokes a token. Nodes that joined with it stay in the cluster.
+    RevokeToken: DELETE "/v1/tokens/{id}" -> Json<WriteHeader>,
+        Write, Admin + Tokens, [TOKEN], [NotFound];
+    /// Returns whether requests need rights.
+    ShowAuth: GET "/v1/auth" -> Json<AuthAnswer>,
+        Read, Read, [], [];
+    /// Sets whether requests need rights. Requests without them are logged if the mode is `warn`,
+    /// and refused if it is `required`.
+    SetAuth: PUT "/v1/auth" (Json<AuthRequest>) -> Json<WriteHeader>,
+        Write, Admin + AllRights, [], [Conflict];
+    /// Replaces the key that encrypts secrets, and the certificate authority. Nothing stops
+    /// meanwhile. Nodes get new certificates within minutes.
+    RotateKeys: POST "/v1/auth/rotate" (Optional<KeysRequest>) -> Json<WriteHeader>,
+        Write, Admin + AllRights, [], [Conflict];
+    /// Returns a short-lived JSON Web Token with the rights of the caller's API key. Every API key
+    /// may do this.
+    IssueSignedToken: POST "/v1/auth/token" (Optional<SignedTokenRequest>) -> Json<SignedTokenIssued>,
+        Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
+    /// Returns a client certificate with the rights of the caller's API key. Every API key may do
+    /// this.
+    IssueCertificate: POST "/v1/auth/certificate" (Json<CertificateRequest>) -> Json<CertificateIssued>,
+        Node, Read, [], [Conflict, Timeout, TooStale, ReadOnly, ShuttingDown, Poisoned];
+    /// Creates an API key. Only this response contains the key itself.
+    CreateApiKey: POST "/v1/api-keys" (Json<ApiKeyRequest>) -> Created<ApiKeyCreated>,
+        Write, Admin + Tokens, [], [Conflict];
+    /// Lists API keys by id, without the keys themselves.
+    ListApiKeys: GET "/v1/api-keys" -> Json<ApiKeysAnswer>,
+        Read, Admin, [LIMIT, CONTINUE], [];
+    /// Gives an API key a new secret. Only this response contains the key itself.
+    RotateApiKey: POST "/v1/api-keys/{id}/rotate" (Optional<RotateRequest>) -> Json<ApiKeyCreated>,
+        Write, Admin + Tokens, [API_KEY], [NotFound, Conflict];
+    /// Revokes an API key.
+    RevokeApiKey: DELETE "/v1/api-keys/{id}" -> Json<WriteHeader>,
+        Write, Admin + Tokens, [API_KEY], [NotFound, Conflict];
+    /// Lists the newest events, or the next ones after a log entry, oldest first.
+    ListEvents: GET "/v1/events" -> Json<EventsAnswer>,
+        Read, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, EVENTS_LIMIT], [NotFound];
+    /// Streams events as server-sent events, each named by its kind. Also sends `gap`, `progress`
+    /// and `error` events.
+    FollowEvents: GET "/v1/events/follow" -> Events,
+        Stream, Read(Service), [AFTER_EVENT, OF_SERVICE, ON_NODE, OF_TASK, LAST_EVENT_ID],
+        [NotFound];
+    /// Lists the newest entries of the audit log, or the next ones after a log entry, oldest first.
+    ListAudit: GET "/v1/audit" -> Json<EventsAnswer>,
+        Read, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, EVENTS_LIMIT], [];
+    /// Streams the audit log, as `/v1/events/follow` streams events.
+    FollowAudit: GET "/v1/audit/follow" -> Events,
+        Stream, Admin, [AFTER_EVENT, OF_SERVICE, ON_NODE, LAST_EVENT_ID], [];
+} } }
