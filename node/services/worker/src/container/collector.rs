@@ -155,16 +155,27 @@ impl Collector {
         }
         let scanning = lock(&self.shared.scanning);
         let scan = self.scan()?;
-        let victims = scan.cache.collect(&self.disk()?, trigger);
+        let mut victims = scan.cache.collect(&self.disk()?, trigger);
         let mut renamed = Vec::new();
-        for entry in scan.garbage.iter().chain(&victims) {
-            let to = self.temporary(entry);
-            match fs::rename(entry, &to) {
-                Ok(()) => renamed.push(to),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
+        // On a full disk even a rename may fail, which must not keep the others from freeing space.
+        let mut set_aside = |entry: &PathBuf| {
+            let to = if is_temporary(entry) {
+                entry.clone()
+            } else {
+                let to = self.temporary(entry);
+                if let Err(error) = fs::rename(entry, &to) {
+                    tracing::warn!(?entry, %error, "cannot delete a part of an image");
+                    return false;
+                }
+                to
+            };
+            renamed.push(to);
+            true
+        };
+        for entry in &scan.garbage {
+            set_aside(entry);
         }
+        victims.retain(set_aside);
         drop(scanning);
         let images = victims
             .iter()

@@ -184,6 +184,7 @@ impl ContainerExecutor {
             pins: Default::default(),
             need: Need::Current,
             peers: Arc::default(),
+            lacks_room: Arc::default(),
             holder: None,
             cursors: Arc::default(),
         };

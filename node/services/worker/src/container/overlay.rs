@@ -1,8 +1,10 @@
 //! Root file systems as overlay mounts: tasks share the layers of images, and store only changes.
 //!
 //! ```text
-//! bundle/lower    a symbolic link to the image's top layer in the cache, which keeps it there
-//! bundle/l1, ...  the same for the layers below; short, because mount options are limited
+//! bundle/l0, ...  symbolic links to the layers in the cache, the top one first, which keep them
+//!                 there; the names are short because mount options are limited
+//! bundle/lower    version 0.1's link to a whole image; it now dangles, so that 0.1 creates the
+//!                 bundle again after a downgrade
 //! bundle/exited   exists while no container runs: the links then keep nothing
 //! bundle/upper    what the task's containers have changed
 //! bundle/work     for the kernel
@@ -54,7 +56,8 @@ const MOUNT: &str = r#"(cd "$0" && top=. && if [ -e limited.img ]; then
     for file in hosts hostname resolv.conf; do
         [ ! -e $file ] || { cp -p $file etc && mount -n --bind etc/$file $file; } || exit
     done
-fi && lowers=lower && n=1 && while [ -L l$n ]; do lowers=$lowers:l$n; n=$((n + 1)); done &&
+fi && lowers=l0 && n=1 && { [ -L l0 ] || lowers=lower; } &&
+while [ -L l$n ]; do lowers=$lowers:l$n; n=$((n + 1)); done &&
 export LIBMOUNT_FORCE_MOUNT2=always && exec mount -n -t overlay overlay \
     -o lowerdir=$lowers,upperdir=$top/upper,workdir=$top/work,index=off rootfs
 ) 2>"$0/runtime.log" && exec "$@""#;
@@ -164,16 +167,17 @@ pub(super) fn create(bundle: &Path, layers: &[PathBuf]) -> io::Result<()> {
     let (upper, root) = (bundle.join(UPPER), fs::metadata(&layers[0])?);
     chown(&upper, Some(root.uid()), Some(root.gid()))?;
     fs::set_permissions(&upper, root.permissions())?;
-    for (layer, link) in layers.iter().zip(links(bundle)) {
-        symlink(layer, link)?;
+    for (number, layer) in layers.iter().enumerate() {
+        symlink(layer, bundle.join(format!("l{number}")))?;
     }
-    Ok(())
+    symlink("none", bundle.join(LOWER))
 }
 
 /// All names that the links to a bundle's layers can have.
 fn links(bundle: &Path) -> impl Iterator<Item = PathBuf> {
     let below = (1..LOWERS_MAX).map(move |number| bundle.join(format!("l{number}")));
-    std::iter::once(bundle.join(LOWER)).chain(below)
+    let is_old = fs::symlink_metadata(bundle.join("l0")).is_err_and(|error| is_missing(&error));
+    std::iter::once(bundle.join(if is_old { LOWER } else { "l0" })).chain(below)
 }
 
 pub(super) fn is_overlay(bundle: &Path) -> bool {

@@ -24,6 +24,7 @@ use secrets::Plaintext;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 /// Pulls an image that no task needs yet.
@@ -68,8 +69,10 @@ pub(super) async fn unpacked(
     let mut resolving = Box::pin(store.manifest(image, source));
     let failure = match store.clock.timeout(SILENCE_KNOWN, &mut resolving).await {
         Ok(Ok(resolved)) => match store.unpacked(image, source, resolved).await {
-            Ok(found) => return Ok(found),
-            Err(error) => Some(error),
+            Err(error) if !error.is_permanent && !store.lacks_room.load(Ordering::Relaxed) => {
+                Some(error)
+            }
+            result => return result,
         },
         Ok(Err(error)) => Some(error),
         Err(_) => None,
@@ -256,7 +259,7 @@ impl NewLayer {
         let (store, root, mut budget) = (&self.store, tmp.join(ROOTFS), self.budget);
         fs::create_dir(&root)?;
         let stack = Stack::open(&root, &self.lowers)?;
-        let make_room = |bytes: u64| store.collector.make_room(store.need, bytes);
+        let make_room = |bytes: u64| store.make_room(bytes);
         let tap = Tap {
             recorder: RefCell::new(Recorder::create(tmp)?),
             make_room: &make_room,

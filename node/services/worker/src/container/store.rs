@@ -50,6 +50,7 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -102,6 +103,8 @@ pub(super) struct Store {
     /// The entries and the urgency of one pull; see [`Store::for_pull`].
     pub(super) pins: Pins,
     pub(super) need: Need,
+    /// Whether that pull has run out of disk space, where no other source would help.
+    pub(super) lacks_room: Arc<AtomicBool>,
     pub(super) peers: Arc<Mutex<Option<ImagePeers>>>,
     /// Set if `images` is another worker.
     pub(super) holder: Option<Holder>,
@@ -227,8 +230,14 @@ impl Store {
         Store {
             pins: self.collector.pins(),
             need,
+            lacks_room: Arc::default(),
             ..self.clone()
         }
+    }
+
+    pub(super) fn make_room(&self, bytes: u64) -> io::Result<()> {
+        let made = self.collector.make_room(self.need, bytes);
+        made.inspect_err(|_| self.lacks_room.store(true, Ordering::Relaxed))
     }
 
     /// Pulls with `credentials`, the value of the secret `name`, instead of those of the worker.
@@ -500,7 +509,7 @@ impl Store {
         let room = |bytes: u64| {
             let (store, verb) = (self.clone(), format!("pull {reference} into"));
             move || {
-                let made = store.collector.make_room(store.need, bytes);
+                let made = store.make_room(bytes);
                 made.map_err(|error| disk_error(&verb, &store.dir, &error))
             }
         };

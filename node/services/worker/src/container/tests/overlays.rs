@@ -45,7 +45,7 @@ async fn the_cache_keeps_an_image_while_a_task_has_an_overlay_on_it() {
     let worker = TestWorker::with_overlays(Some(true));
     worker.prepare("h/web:1").await.unwrap();
     worker.prune(&[]);
-    assert!(worker.path("tasks/9/bundle/lower/script").exists());
+    assert!(worker.path("tasks/9/bundle/l0/script").exists());
     overlay::release_layers(&worker.path("tasks/9/bundle"));
     worker.prune(&[]);
     assert!(worker.entries("layers").is_empty());
@@ -73,7 +73,7 @@ async fn an_image_that_somebody_has_deleted_is_unpacked_again() {
     worker.prepare("h/web:1").await.unwrap();
     fs::remove_dir_all(worker.path("images")).unwrap();
     worker.prepare_as(9, "h/web:1").await.unwrap();
-    assert!(worker.path("tasks/9/bundle/lower/script").exists());
+    assert!(worker.path("tasks/9/bundle/l0/script").exists());
 }
 
 #[tokio::test]
