@@ -81,6 +81,7 @@ impl ClusterState {
         self.access.restart(first, data_key);
         self.fleet.forget_transfers();
         self.remove_site(at);
+        self.remove_heartbeats(at);
         self.forget_machine_changes(at);
         self.forget_backups(at);
         if *self.repair != Default::default() {

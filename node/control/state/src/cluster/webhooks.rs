@@ -54,6 +54,18 @@ impl ClusterState {
         Ok(CommandResult::Nothing)
     }
 
+    /// For a restored cluster. If it runs beside the original, its heartbeats would hide the death
+    /// of that one. If it replaces the original, the monitor reports that they are missing.
+    pub(super) fn remove_heartbeats(&mut self, at: EntryContext) {
+        let webhooks = self.webhooks.clone();
+        for (name, webhook) in &webhooks {
+            if webhook.settings.format == WebhookFormat::Heartbeat {
+                let removed = self.remove_webhook(name, at);
+                debug_assert!(removed.is_ok());
+            }
+        }
+    }
+
     pub(super) fn record_alerts(&mut self, name: &str, alerts: &[Alert]) -> CommandResult {
         if let Some(webhook) = self.webhooks.get_mut(name)
             && webhook.settings.format != WebhookFormat::Heartbeat

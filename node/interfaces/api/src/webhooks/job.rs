@@ -9,6 +9,7 @@ use crate::cluster::managers;
 use api_types::conditions::ConditionKind;
 use base::sync::lock;
 use base::types::{Consistency, Role};
+use cluster_types::webhooks::url_secret;
 use futures::future::join_all;
 use handle::Condition;
 use rt::{IoThread, IoThreads};
@@ -92,7 +93,11 @@ impl Job {
                 self.notifier.sent(notification, result);
             }
         }
-        lock(&api.webhooks).problem = self.notifier.problem();
+        let mut problem = self.notifier.problem();
+        if problem.is_none() && seen.duty == Duty::Leader {
+            problem = lost_url(&api, &cluster).await;
+        }
+        lock(&api.webhooks).problem = problem;
         if !notifications.is_empty() {
             self.record().await;
         }
@@ -164,6 +169,19 @@ async fn observe(api: &Api) -> Observation {
         }
     }
     seen
+}
+
+/// A restore without the recovery key loses the URLs. That must show before the first outage.
+async fn lost_url(api: &Api, cluster: &ClusterState) -> Option<String> {
+    let names = Vec::from_iter(cluster.webhooks.keys().cloned());
+    for name in names {
+        if let Ok(None) = api.handle.open_secret(cluster, &url_secret(&name)).await {
+            return Some(format!(
+                "the URL of webhook {name} cannot be decrypted: set it again"
+            ));
+        }
+    }
+    None
 }
 
 /// Sends the notifications of one webhook in order, until one fails.

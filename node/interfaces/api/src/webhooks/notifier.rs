@@ -107,6 +107,8 @@ impl Notifier {
         seen: &Observation,
     ) -> Vec<Notification> {
         self.tick += 1;
+        self.recent
+            .retain(|_, sighting| self.tick - sighting.last_tick <= RESOLVE_TICKS);
         self.unrecorded
             .retain(|name, _| webhooks.contains_key(name));
         self.attempts.retain(|name, attempts| {
@@ -116,8 +118,14 @@ impl Notifier {
         });
         if self.duty != seen.duty {
             self.duty = seen.duty;
-            self.recent.clear();
             self.attempts.clear();
+            // Counts go on, or a flapping quorum would never fire. But a new leader has not yet
+            // seen that anything was absent.
+            if seen.duty == Duty::Leader {
+                for sighting in self.recent.values_mut() {
+                    sighting.last_tick = self.tick - 1;
+                }
+            }
         }
         if seen.duty == Duty::Idle {
             return Vec::new();
@@ -140,8 +148,6 @@ impl Notifier {
                 }));
             }
         }
-        self.recent
-            .retain(|_, sighting| self.tick - sighting.last_tick < RESOLVE_TICKS);
         notifications
     }
 

@@ -163,6 +163,18 @@ fn survivor_reports_lost_quorum_and_the_next_leader_resolves_it() {
 }
 
 #[test]
+fn flapping_quorum_is_reported() {
+    let mut world = World::new(WebhookFormat::Slack);
+    for _ in 0..FAILURE_TICKS {
+        world.duty = Duty::Survivor;
+        world.run(1, &[Kind::NoLeader.of("m1", "")]);
+        world.duty = Duty::Idle;
+        world.run(1, &[]);
+    }
+    assert_eq!(world.requests.len(), 1);
+}
+
+#[test]
 fn one_of_the_connected_survivors_reports() {
     let reporters = |first: &[Kind]| {
         let managers = [("m1", first), ("m2", &[Kind::NoLeader][..])].map(|(name, kinds)| {
