@@ -40,7 +40,8 @@ fn parse_rule(text: &str) -> Rule {
         }
     }
     let action = match target.filter(|_| !has_condition) {
-        None | Some("ACCEPT" | "RETURN") => None,
+        None | Some("ACCEPT") => None,
+        Some("RETURN") => Some(Action::Return),
         Some("DROP" | "REJECT") => Some(Action::Deny),
         Some("LOG" | "NFLOG") => Some(Action::Log),
         Some(chain) => Some(Action::Jump(chain.to_owned())),
@@ -98,7 +99,8 @@ mod tests {
 
     #[test]
     fn a_chain_that_accepts_by_default_is_not_changed() {
-        let listed = format!("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n{METADATA}");
+        let unreached = "-A FORWARD -j own\n-A own -j RETURN\n-A own -j DROP";
+        let listed = format!("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n{METADATA}{unreached}");
         assert_eq!(changes(&listed, Wanted::WithHostPorts), "");
         assert!(!parse(&listed).filters_input());
     }

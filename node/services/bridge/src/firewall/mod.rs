@@ -44,7 +44,8 @@ impl Firewalls {
     pub(crate) async fn open(host: &Host, subnet: Subnet) -> Self {
         let mut all = Self::read(host, subnet).await;
         let filters_input = all.tables.iter().any(|(_, table)| table.filters_input());
-        let wanted = if filters_input {
+        // A firewall that cannot be read may filter, too.
+        let wanted = if filters_input || !all.errors.is_empty() {
             Wanted::Outbound
         } else {
             Wanted::WithHostPorts

@@ -92,6 +92,7 @@ fn parse_action(statements: &Value) -> Option<Action> {
         match kind.as_str() {
             "counter" | "limit" | "log" => {}
             "drop" | "reject" => return Some(Action::Deny),
+            "return" => return Some(Action::Return),
             "jump" | "goto" => return Some(Action::Jump(string(&value["target"]).to_owned())),
             _ => return None,
         }

@@ -50,6 +50,7 @@ pub(super) struct Rule {
 pub(super) enum Action {
     Deny,
     Log,
+    Return,
     Jump(String),
 }
 
@@ -194,13 +195,11 @@ impl Table {
         match &rule.action {
             Some(Action::Deny) => true,
             Some(Action::Jump(name)) => {
-                visited.insert(name)
-                    && self
-                        .rules(name)
-                        .iter()
-                        .any(|rule| self.denies(rule, visited))
+                let rules = self.rules(name).iter();
+                let mut reached = rules.take_while(|rule| rule.action != Some(Action::Return));
+                visited.insert(name) && reached.any(|rule| self.denies(rule, visited))
             }
-            Some(Action::Log) | None => false,
+            Some(Action::Log | Action::Return) | None => false,
         }
     }
 
