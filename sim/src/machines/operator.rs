@@ -189,6 +189,11 @@ impl Operator {
         names
     }
 
+    fn is_manager(&self, name: &str) -> bool {
+        let managers = self.cluster.manager_names();
+        managers.iter().any(|manager| manager == name)
+    }
+
     fn may_manage(&self, name: &str) -> bool {
         self.cluster.hosts.with(name, |host| !host.is_worker_only)
     }
@@ -318,6 +323,8 @@ impl Operator {
     }
 
     async fn lose_disk(&mut self, name: &str) -> Result<(), Failure> {
+        // Any other machine must be removed before its name can have another address.
+        let is_manager = self.is_manager(name);
         self.revoke_key(name);
         self.destroy(name).await;
         // Until then, checkers compare the worker's last reports with the old disk.
@@ -330,7 +337,7 @@ impl Operator {
         })
         .await?;
         self.cluster.replace_disk(name);
-        if self.rng.random_bool(0.3) {
+        if is_manager && self.rng.random_bool(0.3) {
             self.cluster.change_address(name);
         }
         self.join(name, self.may_manage(name)).await
@@ -345,12 +352,7 @@ impl Operator {
 
     /// Takes a machine out of the model.
     fn forget(&mut self, name: &str) {
-        if self
-            .cluster
-            .manager_names()
-            .iter()
-            .any(|other| other == name)
-        {
+        if self.is_manager(name) {
             self.model.manager_count = MANAGERS;
         }
         self.model.machines.remove(name);
