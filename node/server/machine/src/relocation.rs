@@ -94,9 +94,13 @@ impl Setup<'_> {
         for flag in &mut record.worker_flags {
             *flag = replace_ip(flag, old, new);
         }
+        // The last manager lists itself as a member, and then advertises that entry.
+        let mut moved = moved.to_vec();
+        moved.insert(0, (record.name.clone(), new));
+        move_managers(record, &moved)?;
         // The record is saved last, so that the next start repeats an interrupted change.
         edit(&record.dir.join("node.toml"), |text| {
-            moved_config(text, old, new, moved)
+            moved_config(text, old, new, &moved)
         })?;
         edit(&record.dir.join("worker.env"), |text| {
             with_endpoints(&replace_ip(text, old, new), &record.endpoints())
