@@ -144,6 +144,12 @@ fn check_replacement(
             "if its disk is lost, remove it with `seaworthy node rm --force`, or run `seaworthy backup adopt --yes` and wait until it is marked down",
         ));
     }
+    if cluster.machines.change(name) == Some(cluster_types::machine::MachineChange::Remove) {
+        return Err(later(
+            format!("machine {name} is being removed"),
+            "see `seaworthy node ls`",
+        ));
+    }
     if worker.status == Status::Ready {
         return Err(later(
             format!("a worker named {name} is already running with another data directory"),

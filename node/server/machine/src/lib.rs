@@ -271,9 +271,10 @@ impl<'a> Setup<'a> {
                 let is_given = join.machine.name.is_some();
                 self.choose_name(&mut record, is_given, &members, &remote)
                     .await?;
-                record.is_manager &= membership::has_room(&record, &members);
+                // With a manager's ports, even if the cluster will only promote it later.
                 self.check_prerequisites(&record, &join.machine, Some(&remote))
                     .await?;
+                record.is_manager &= membership::has_room(&record, &members);
                 record
             }
         };
@@ -361,6 +362,7 @@ impl<'a> Setup<'a> {
         let has_context = self.host.save_context(record, key).await;
         credentials::erase_tokens(record)?;
         record.is_complete = true;
+        record.owns_name = false;
         record.save()?;
         let (name, http) = (&record.name, record.http());
         if !record.is_manager {

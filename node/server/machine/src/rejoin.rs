@@ -53,11 +53,9 @@ impl Setup<'_> {
                 ));
                 return Ok(());
             }
-            // The replacement of a learner would get a vote, which its cluster may not want. A
-            // worker that is no machine would pass on its tasks and secrets.
-            if worker.as_ref().is_some_and(|node| node.machine.is_none())
-                || manager.is_some_and(|member| member.role == Role::Learner)
-            {
+            // From another address, only an invitation for managers is trusted to evict a machine,
+            // and only a voter: the replacement of a learner would get an unwanted vote.
+            if manager.is_none_or(|member| member.role == Role::Learner) {
                 return Err(name_taken(&name, address));
             }
             if !is_given {

@@ -83,7 +83,7 @@ impl Setup<'_> {
                 ));
             }
             record.follows_routes &= given.is_none();
-            record.owns_name = true;
+            record.owns_name |= !record.is_complete && !record.is_removed;
             self.host
                 .say(&format!("{} moves from {old} to {new}.", record.name));
         } else if record.managers == before.managers {

@@ -100,9 +100,8 @@ pub(crate) fn check_role_label(
     call: &mut RegisterCall,
     caller: &str,
     managers: &[String],
-    cluster: &ClusterState,
+    fleet: &Fleet,
 ) -> Result<(), Error> {
-    let fleet = &cluster.fleet;
     let (machine, identity) = (&mut call.machine, call.worker_state.identity);
     // If that is not the caller's host, `confirm_address` checks that the worker responds there.
     let shares_host = |manager: &String| host(manager) == host(&machine.address);
@@ -113,12 +112,12 @@ pub(crate) fn check_role_label(
     let is_manager = |role: &String| role == "manager";
     let known = fleet.view.workers.get(&identity.worker);
     if let Some(known) = known.or_else(|| fleet.worker(&machine.name)) {
-        // A replacement inherits labels, tasks and secrets, except that of a whole machine.
+        // A replacement inherits labels, tasks and secrets.
         let details = fleet.worker_details.get(&known.id);
         let is_other_machine = details.is_some_and(|details| {
             details.incarnation != identity.incarnation && details.address != machine.address
         });
-        if is_other_machine && cluster.machine(&known.name).is_none() {
+        if is_other_machine {
             let message = format!("the cluster has a worker {name} at another address");
             return Err(invalid(message).hint("use another name, or first run `seaworthy node rm`"));
         }
@@ -195,15 +194,15 @@ mod tests {
         call.machine
             .labels
             .insert(ROLE_LABEL.to_owned(), "manager".to_owned());
-        let keeps_label = |address: &str, cluster: &ClusterState| {
+        let keeps_label = |address: &str, fleet: &Fleet| {
             let mut call = call.clone();
             call.machine.address = address.to_owned();
-            check_role_label(&mut call, address, &["10.0.0.1:8001".to_owned()], cluster).ok()?;
+            check_role_label(&mut call, address, &["10.0.0.1:8001".to_owned()], fleet).ok()?;
             Some(call.machine.labels.contains_key(ROLE_LABEL))
         };
-        let mut cluster = ClusterState::default();
-        assert_eq!(keeps_label("10.0.0.1:8201", &cluster), Some(true));
-        assert_eq!(keeps_label("10.0.0.9:8201", &cluster), Some(false));
+        let mut fleet = ClusterState::default().fleet;
+        assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
+        assert_eq!(keeps_label("10.0.0.9:8201", &fleet), Some(false));
 
         // Nor can a machine take the place of a known worker, whatever its labels.
         let id = call.worker_state.identity.worker;
@@ -211,13 +210,12 @@ mod tests {
             id,
             ..Default::default()
         };
-        cluster.fleet.view.workers.insert(id, replaced);
-        cluster
-            .fleet
+        fleet.view.workers.insert(id, replaced);
+        fleet
             .worker_details
             .insert(id, fleet::WorkerDetails::default());
-        assert_eq!(keeps_label("10.0.0.1:8201", &cluster), Some(true));
-        assert_eq!(keeps_label("10.0.0.9:8201", &cluster), None);
+        assert_eq!(keeps_label("10.0.0.1:8201", &fleet), Some(true));
+        assert_eq!(keeps_label("10.0.0.9:8201", &fleet), None);
     }
 
     #[test]

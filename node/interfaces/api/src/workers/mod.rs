@@ -48,7 +48,7 @@ pub(crate) async fn register(
     let (caller, cluster) = (call.connected.connection.address(), handle.cluster());
     let is_unproven = check_address(&body, caller, &managers, &cluster.fleet)?;
     check_replacement(&body, caller, &handle.status(), &cluster)?;
-    check_role_label(&mut body, caller, &managers, &cluster)?;
+    check_role_label(&mut body, caller, &managers, &cluster.fleet)?;
     // Otherwise anybody can run anything on the workers.
     if is_unproven && handle.auth_mode() == AuthMode::Required {
         confirm_address(&call.api, &body.machine).await?;
