@@ -20,7 +20,7 @@ use workloads::stacks::is_own;
 pub(super) struct Stops {
     /// With the version that is being rolled out.
     guarded: BTreeMap<TaskId, u64>,
-    /// Tasks below this id have seen a change of a worker or a volume.
+    /// Tasks below this id have seen a rebalance, or a change of a worker or a volume.
     excused_below: TaskId,
 }
 
@@ -34,7 +34,9 @@ impl Stops {
         let (before, view) = (&old.fleet.view, &new.fleet.view);
         let mut events = new.events.range((old.index + 1, 0)..);
         let has_other_reason = events.any(|(_, event)| {
-            (event.kind.starts_with("node.") || event.kind.starts_with("volume."))
+            ["node.", "volume.", "service.rebalancing"]
+                .iter()
+                .any(|kind| event.kind.starts_with(kind))
                 && !["node.restarted", "volume.placed"].contains(&event.kind.as_str())
         });
         let mut workers = view.workers.values();

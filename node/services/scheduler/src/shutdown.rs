@@ -20,6 +20,7 @@ pub fn tasks_left(view: &ClusterView, worker: WorkerId) -> usize {
         let Some(service) = service.filter(|service| is_movable(view, service, task)) else {
             continue;
         };
+        // Any slot counts: one that is stuck uses up the budget of the service.
         let mut preparations = service.preparations.iter();
         let newest = preparations.rfind(|known| known.key.slot.is_some());
         let has_failed = newest.is_some_and(|known| known.readiness.error().is_some());

@@ -65,7 +65,7 @@ impl Fleet {
             worker.epoch = Epoch(worker.epoch.max(worker_state.epoch).0.saturating_add(1));
         }
         let epoch = worker.epoch;
-        let has_booted = epoch != old_epoch && worker.shutdown_ms.take().is_some();
+        let has_booted = worker_state.process_restarted && worker.shutdown_ms.take().is_some();
         take_machine(worker, &registration.machine);
         worker.status = Status::Ready;
         let mut new_key = false;

@@ -60,11 +60,17 @@ impl Wanted {
         given: Preparations,
     ) -> bool {
         let mut images = BTreeSet::new();
-        for task in tasks.iter().filter(|task| task.desired == Desired::Run) {
+        for task in tasks {
+            let need = match task.desired {
+                Desired::Run => Need::Current,
+                // Managers of version 0.1 do not name the rollback image.
+                _ if given.retained_images.is_empty() => Need::Rollback,
+                _ => continue,
+            };
             images.extend(task.spec.image.clone().map(|image| ImageUse {
                 image,
                 secret: task.spec.container.registry_secret.clone(),
-                need: Need::Current,
+                need,
             }));
         }
         for (image, secret) in given.retained_images {
