@@ -48,7 +48,7 @@ pub struct SyncAnswer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<MachineStatus>,
     pub is_worker_removed: bool,
-    /// The managers. Empty for a machine that was removed completely.
+    /// The managers. A removed worker only learns of those with its name.
     pub members: Vec<MemberInfo>,
     /// Fingerprint of the CA. Absent while some managers may still use the previous one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

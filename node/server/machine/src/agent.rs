@@ -12,7 +12,6 @@ use crate::record::{self, Record, Transition, file_error};
 use crate::{Host, manager_config, network};
 use access::{TokenRole, token_hash};
 use api_types::Call;
-use api_types::cluster::MemberInfo;
 use api_types::machines::{AgentAction, MachineChange, ManagerAdmission, SyncAnswer, SyncRequest};
 use api_types::operations::SyncMachine;
 use cli::Error;
@@ -314,7 +313,7 @@ impl Agent {
         let (members, mut updated) = (&self.last.members, record.clone());
         // A founder that has always been alone has nobody to join.
         let is_alone = members.iter().all(|member| member.name == record.name);
-        if !(members.is_empty() || is_alone && record.managers.is_empty()) {
+        if !(self.last.is_worker_removed || is_alone && record.managers.is_empty()) {
             updated = updated.with_managers(members.clone());
         }
         if let Some(authority) = &self.last.authority {
@@ -368,18 +367,16 @@ impl Agent {
         self.last.machine.as_ref()?.change
     }
 
-    /// The address identifies a manager that has not joined yet, and the id one that has moved.
+    /// The id identifies a manager that has moved, and the address one that has not joined yet.
+    /// But the name and the address of a removed machine may be those of its successor.
     fn is_member(&self, record: &Record) -> bool {
-        let is_own =
-            |member: &MemberInfo| member.name == record.name && member.peer == record.peer();
-        let members = &self.last.members;
-        members.iter().any(is_own)
-            || credentials::load(TokenRole::Manager, record).is_ok_and(|own| {
-                let subject = &own.identity().subject;
-                members
-                    .iter()
-                    .any(|member| *subject == Subject::Manager(member.id))
-            })
+        let own = credentials::load(TokenRole::Manager, record).ok();
+        let subject = own.as_ref().map(|own| &own.identity().subject);
+        let trusts_address = subject.is_none() || !self.last.is_worker_removed;
+        self.last.members.iter().any(|member| {
+            subject == Some(&Subject::Manager(member.id))
+                || trusts_address && member.name == record.name && member.peer == record.peer()
+        })
     }
 
     /// A cluster can only order the deletion of its own data.

@@ -20,9 +20,21 @@ pub(crate) fn updated(text: &str, record: &Record) -> String {
         // `join = true` needs a member, also on the last manager.
         members.extend(&record.managers);
     }
+    let members = distinct(&members);
     let path = record.token_file(TokenRole::Manager);
     let token_file = path.exists().then(|| path.display().to_string());
     with_members(text, &members, token_file.as_deref())
+}
+
+/// While a disk is replaced or an address is reused, two members share a name or an address. A
+/// manager would refuse to start with both in its file, so the newer one counts.
+fn distinct<'a>(members: &[&'a MemberConfig]) -> Vec<&'a MemberConfig> {
+    let mut kept: Vec<&'a MemberConfig> = Vec::new();
+    for &new in members {
+        kept.retain(|old| old.name != new.name && old.peer != new.peer && old.http != new.http);
+        kept.push(new);
+    }
+    kept
 }
 
 /// A string of JSON is also one of TOML.
@@ -77,6 +89,7 @@ mod tests {
             peer: format!("{name}:1"),
             http: format!("{name}:2"),
         };
+        assert_eq!(distinct(&[&member("b"), &member("b")]).len(), 1);
         let founder = "name = \"a\"\n[cluster] # mine\nauth = \"required\"\n";
         assert_eq!(with_members(founder, &[], None), founder);
         let edited = with_members(founder, &[&member("b")], None) + "[log]\nfilter = \"info\"\n";

@@ -179,7 +179,8 @@ impl Roles<'_> {
         }
         let keyring = &self.cluster.access.keyring;
         let has_key = |member: &Member| keyring.share(member.id).is_some();
-        if has_key(member) && !self.staying().any(has_key) {
+        let mut heirs = self.staying().filter(|other| other.contact.responds());
+        if has_key(member) && !heirs.any(has_key) {
             return Err("another manager to receive the data key".to_owned());
         }
         let is_silent = |node: NodeId| {

@@ -56,18 +56,24 @@ pub(crate) async fn sync(call: ApiRequest, body: SyncRequest) -> Result<SyncAnsw
     }
     let cluster = &target.cluster;
     let is_worker_removed = cluster.fleet.view.removed.contains_key(&body.worker);
-    if is_worker_removed && target.member().is_none() {
+    let mut members = cluster_answer(&target.status).members;
+    let machine = machine_status(cluster, &target.name);
+    if is_worker_removed {
+        members.retain(|member| member.name == target.name);
         return Ok(SyncAnswer {
+            // Any other change is that of a successor with the same name.
+            machine: machine.filter(|machine| machine.change == Some(MachineChange::Remove)),
+            members,
             is_worker_removed,
-            ..SyncAnswer::default()
+            authority: None,
         });
     }
     let authority = cluster.access.usable_authority();
     let settled = authority.filter(|record| record.previous.is_none());
     Ok(SyncAnswer {
-        machine: machine_status(cluster, &target.name),
+        machine,
         is_worker_removed,
-        members: cluster_answer(&target.status).members,
+        members,
         authority: settled.map(|record| record.root.fingerprint().to_string()),
     })
 }
