@@ -37,6 +37,8 @@ pub struct Machine {
     pub is_automatic: bool,
     /// Whether its manager is removed even if partitions have no quorum without it.
     pub loses_records: bool,
+    /// Whether its drained worker is removed even if it has volumes.
+    pub abandons_volumes: bool,
     /// Set during a promotion, once the agent is ready to start a manager.
     pub admission: Option<ManagerAdmission>,
     pub waiting_for: Option<String>,
@@ -85,6 +87,7 @@ pub enum MachineUpdate {
     },
     Remove {
         force: bool,
+        abandons_volumes: bool,
         loses_records: bool,
         has_manager: bool,
         /// The number of managers to restore.

@@ -119,7 +119,7 @@ impl Agent {
             let (name, dir) = (&record.name, record.node_dir(TokenRole::Worker));
             if options.delete_volumes {
                 let _lock = host.lock(&self.dir)?;
-                delete_contents(&dir)?;
+                host.delete_worker_files(&dir)?;
                 record.delete()?;
                 host.say(&format!(
                     "{name} has left the cluster. Its data is deleted."
@@ -448,7 +448,7 @@ fn client_options() -> client::Options {
 }
 
 /// The directory and its subdirectories may be mount points, which are only emptied.
-fn delete_contents(dir: &Path) -> Result<(), Error> {
+pub(crate) fn delete_contents(dir: &Path) -> Result<(), Error> {
     let failed = |error: io::Error| file_error(dir, error);
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -88,6 +88,10 @@ pub trait Host: Send + Sync {
     fn lock(&self, _dir: &std::path::Path) -> Result<Box<dyn Send + Sync>, Error> {
         Ok(Box::new(()))
     }
+    /// Empties the directory of a stopped worker. A host with mounts must spare them.
+    fn delete_worker_files(&self, dir: &std::path::Path) -> Result<(), Error> {
+        agent::delete_contents(dir)
+    }
     /// Gives the machine's CLI context, if it exists, the endpoints and the CA of the record.
     fn update_context<'a>(&'a self, _: &'a Record, _drops_key: bool) -> BoxFuture<'a, ()> {
         Box::pin(async {})

@@ -84,6 +84,7 @@ impl TestCluster {
     fn remove(&mut self, id: u64) {
         let remove = MachineUpdate::Remove {
             force: false,
+            abandons_volumes: false,
             loses_records: false,
             has_manager: true,
             managers: 3,

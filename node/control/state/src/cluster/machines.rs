@@ -31,7 +31,7 @@ impl ClusterState {
     pub fn is_machine_ready(&self, name: &str) -> bool {
         self.machine(name)
             .and_then(|machine| self.fleet.view.workers.get(&machine.worker))
-            .is_some_and(|worker| worker.status == Status::Ready)
+            .is_some_and(|worker| worker.status == Status::Ready && worker.shutdown_ms.is_none())
     }
 
     /// The machines that the leader may promote now.
@@ -43,7 +43,10 @@ impl ClusterState {
 
     /// What the removal of a drained worker waits for.
     pub fn removal_obstacle(&self, worker: &Worker) -> Option<String> {
-        if let Some(volume) = self.volume_on(worker) {
+        let machine = self.machines.all.get(&worker.name);
+        if !machine.is_some_and(|machine| machine.abandons_volumes)
+            && let Some(volume) = self.volume_on(worker)
+        {
             return Some(format!("`volume move {volume}`"));
         }
         let tasks = self.fleet.view.tasks.of_worker(worker.id);
@@ -91,13 +94,15 @@ impl ClusterState {
             }
             MachineUpdate::Remove {
                 force,
+                abandons_volumes,
                 loses_records,
                 has_manager,
                 managers,
             } => {
                 // The leader may be adding its manager right now.
                 let was_changing = self.machines.change(name).is_some();
-                self.begin_removal(name, *force, at)?;
+                self.begin_removal(name, *force, *abandons_volumes, at)?;
+                self.machine_mut(name).abandons_volumes = *abandons_volumes;
                 self.machine_mut(name).loses_records = *loses_records;
                 self.want_managers(*managers);
                 if !has_manager && !was_changing {
@@ -227,14 +232,19 @@ impl ClusterState {
     }
 
     /// A live worker is drained. Any other is removed at once, so that its tasks are replaced.
-    fn begin_removal(&mut self, name: &str, force: bool, at: EntryContext) -> Result<(), Refused> {
+    fn begin_removal(
+        &mut self,
+        name: &str,
+        force: bool,
+        abandons_volumes: bool,
+        at: EntryContext,
+    ) -> Result<(), Refused> {
         if let Some(worker) = self.fleet.worker(name) {
             // A machine that is down may only be rebooting.
-            if !force && let Some(volume) = self.volume_on(worker) {
+            if !abandons_volumes && let Some(volume) = self.volume_on(worker) {
                 let message = format!(
                     "machine {name} has volumes, such as {volume}: first run `volume move` or \
-                     `volume rm`; if it is dead for good, use `node rm --force {name}`, and \
-                     restore them from a backup"
+                     `volume rm`; with --force, their services stop until you restore them"
                 );
                 return refuse(Refusal::Conflict, message);
             }
@@ -337,6 +347,7 @@ impl ClusterState {
         machine.waiting_for = None;
         machine.is_automatic = false;
         machine.loses_records = false;
+        machine.abandons_volumes = false;
     }
 
     fn want_managers(&mut self, count: usize) {

@@ -10,6 +10,7 @@ use crate::workers::address::host;
 use access::token_hash;
 use api_types::header::WriteHeader;
 use api_types::machines::{AgentAction, MachineStatus, SyncAnswer, SyncRequest};
+use api_types::operations::Id;
 use api_types::params::{FORCE, LOSE_RECORDS, NODE};
 use base::error::{Code, Error};
 use base::feature_level;
@@ -198,7 +199,9 @@ impl<'a> Target<'a> {
         let voters = self.status.members.iter().filter(|member| is_voter(member));
         let voters = voters.filter(|member| !self.is_leaving(member)).count();
         Ok(MachineUpdate::Remove {
-            force,
+            // A machine cannot declare itself dead: its tasks would run twice.
+            force: force && self.call.route.id == Id::RemoveMachine,
+            abandons_volumes: force,
             loses_records,
             has_manager: self.member().is_some(),
             // With an even number, the operator has promoted the replacement first.

@@ -65,7 +65,7 @@ pub struct Join {
 
 #[derive(Clone, Debug, Args)]
 pub struct Leave {
-    /// Do not wait for tasks to move, and leave volumes behind: their services stop
+    /// Leave also with volumes: their services stop
     #[arg(long)]
     pub force: bool,
     /// Afterwards, delete all its data, including volumes; it can then join any cluster

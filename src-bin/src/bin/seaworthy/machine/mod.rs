@@ -253,6 +253,18 @@ impl Host for LocalHost {
         Ok(Box::new((!self.holds_lock).then(|| lock(dir)).transpose()?))
     }
 
+    fn delete_worker_files(&self, dir: &Path) -> Result<(), Error> {
+        let failed = |error: io::Error| file_error(dir, error);
+        for entry in fs::read_dir(dir).map_err(failed)? {
+            let path = entry.map_err(failed)?.path();
+            if let Some(mount) = worker::tree::remove(&path).map_err(failed)? {
+                let message = format!("a file system is mounted at {}", mount.display());
+                return Err(Error::local(message, "unmount it, and repeat the command"));
+            }
+        }
+        Ok(())
+    }
+
     fn update_context<'a>(&'a self, record: &'a Record, drops_key: bool) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let (name, endpoints, context) = (&record.name, record.endpoints(), self.cli_context());
