@@ -31,6 +31,7 @@ use telemetry::Metrics;
 
 /// How often a manager with a schedule looks at it.
 const INTERVAL: Duration = Duration::from_secs(1);
+const END_TRIES: u32 = 5;
 
 /// Opens a location with the given variables. It must not create a missing directory: that may be
 /// on a file system that is not mounted.
@@ -132,10 +133,15 @@ async fn end(handle: &Handle, run: Index, report: BackupReport) -> Result<(), Er
         report,
         now_ms: handle.clock().wall_ms(),
     };
-    handle
-        .command(&ControlCommand::from(change), None)
-        .await
-        .map(drop)
+    let command = ControlCommand::from(change);
+    // Otherwise a complete backup would count as interrupted.
+    for _ in 1..END_TRIES {
+        if handle.command(&command, None).await.is_ok() {
+            return Ok(());
+        }
+        handle.clock().sleep(INTERVAL).await;
+    }
+    handle.command(&command, None).await.map(drop)
 }
 
 fn leading_term(handle: &Handle) -> Option<Term> {

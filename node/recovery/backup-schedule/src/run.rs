@@ -2,9 +2,7 @@
 
 use crate::job::{Job, Jobs, redact};
 use crate::{Setup, storage};
-use cluster_types::backup_schedule::{
-    BackupReport, BackupSchedule, CREDENTIALS_SECRET, is_directory,
-};
+use cluster_types::backup_schedule::{BackupReport, BackupSchedule, CREDENTIALS_SECRET};
 use handle::Handle;
 use operator::backups::topics::TopicChoice;
 use operator::backups::volumes::VolumeChoice;
@@ -71,15 +69,14 @@ async fn create(
     };
     create_temp_dir(&job).await?;
     let remote = job.connect().await?;
-    let options = options(schedule, job.handle.status().name);
+    let mut options = options(schedule, job.handle.status().name);
+    // A machine that has joined since would otherwise fail only when this one is lost.
+    let not_shared = storage::check_shared(&job, &location).await.err();
+    // The retries of a failed run must not displace older backups.
+    options.keep = options.keep.filter(|_| not_shared.is_none());
     let created = Box::pin(backups::create(&remote, &repository, &options)).await;
     let mut report = backups::report(&created);
-    // A machine that has joined since would otherwise fail only when this one is lost.
-    if report.error.is_none() && is_directory(&location) {
-        report.error = storage::check_shared(&job, &location, &report.name)
-            .await
-            .err();
-    }
+    report.error = report.error.or(not_shared);
     Ok(report)
 }
 

@@ -59,12 +59,15 @@ pub(crate) async fn open_checked(
     Ok(storage)
 }
 
-/// Fails if a manager that responds cannot read the new `backup` in a directory.
-pub(crate) async fn check_shared(job: &Job, location: &str, backup: &str) -> Result<(), String> {
+/// Fails if a manager that responds cannot read the marker in a directory.
+pub(crate) async fn check_shared(job: &Job, location: &str) -> Result<(), String> {
+    if !is_directory(location) {
+        return Ok(());
+    }
     let request = StorageCheckRequest {
         storage: location.to_owned(),
         variables: BTreeMap::new(),
-        object: backup.to_owned(),
+        object: marker(job),
     };
     let asked = ask_others(job, &request, false).await;
     asked.map_err(|why| format!("it was stored, but {location} is not shared: {why}"))

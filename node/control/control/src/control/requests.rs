@@ -600,9 +600,10 @@ fn is_allowed_when_full(command: &Command) -> bool {
     use topics::Command::{BrokerUpdate, ReplicasDeleted, ShareHold, TopicRemove, TopicSet};
     if let Some(Op::Cluster(command)) = &command.op {
         let command = state::ClusterCommand::from_json(&command.json);
-        // Otherwise each new leader would report the full disk again.
-        if let Ok(state::ClusterCommand::Control(state::ControlCommand::AlertsRecord { .. })) =
-            &command
+        // Otherwise each new leader would report the full disk again, and no backup its failure.
+        if let Ok(state::ClusterCommand::Control(
+            state::ControlCommand::AlertsRecord { .. } | state::ControlCommand::Backup { .. },
+        )) = &command
         {
             return true;
         }

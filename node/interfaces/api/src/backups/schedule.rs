@@ -117,7 +117,7 @@ pub(crate) async fn lock(
     call: ApiRequest,
     request: BackupLockRequest,
 ) -> Result<BackupLockAnswer, Error> {
-    // Before an upgrade and with a full disk, no scheduled backup starts, and manual ones must work.
+    // Manual backups must work before an upgrade and with a full log. No scheduled one runs then.
     if check_level(&call).is_err() {
         return Ok(BackupLockAnswer { accepted: true });
     }

@@ -200,6 +200,7 @@ fn is_own_file(name: &str) -> bool {
         "recovery.new",
         ALERTS_FILE,
         "alerts.new",
+        "backup-temp",
     ];
     let keys = [secrets::keyfile::NAME, identity::credentials_file::NAME];
     parts.contains(&name)
