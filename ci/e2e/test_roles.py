@@ -45,7 +45,12 @@ def test_all_original_machines_are_replaced(cluster):
 
     m3.power_off()
     m4.cli("node rm m3 --force", seconds=60)
+    until("two brokers are left", lambda: len(m4.json("broker ls")["brokers"]) == 2, 30)
+    m4.cli("topic create meanwhile")
     m6 = add_machine(cluster, invitation(m4))
+    # One each of both topics and of the committed offsets.
+    replicas = lambda: [broker["replicas"] for broker in m4.json("broker ls")["brokers"]]
+    until("all partitions have three replicas", lambda: replicas() == [3, 3, 3], 60)
     m4.cli("context ls", m6.address, seconds=30)
     for machine in m4, m5, m6:
         machine.power_off()
