@@ -92,8 +92,8 @@ pub(super) fn prepare_binds(dir: &Path, assignment: &Assignment) -> Result<(), E
         check_no_link(&format!("mount {source}"), path)?;
         if bind.shared || bind.is_local_data() {
             let records = dir.join(volumes::RECORDS);
-            mount_guard::verify(path, &records)
-                .and_then(|()| mount_guard::remember(path, &records))
+            mount_guard::verify(path, &records, mount_guard::OWN_MOUNTS)
+                .and_then(|()| mount_guard::remember(path, &records, mount_guard::OWN_MOUNTS))
                 .map_err(|error| temporary_error(error.to_string()))?;
         }
         let mut mounts = assignment.spec.volumes.iter();

@@ -14,11 +14,14 @@ use crate::disk;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Fails if `path` belongs on a file system that is not mounted. `records` is a directory.
-pub fn verify(path: &Path, records: &Path) -> io::Result<()> {
+/// The mount table of this process.
+pub const OWN_MOUNTS: &str = "/proc/self/mounts";
+
+/// Fails if `path` belongs on a file system that the mount `table` lacks. `records` is a directory.
+pub fn verify(path: &Path, records: &Path, table: &str) -> io::Result<()> {
     // First, because it triggers an automount.
     let is_empty = !path.is_file() && !has_files(path).unwrap_or(false);
-    let (mounted, record) = (mount_points("/proc/self/mounts"), records.join(name(path)));
+    let (mounted, record) = (mount_points(table), records.join(name(path)));
     let is_missing = |point: &Path| !mounted.is_empty() && !mounted.contains(&resolve(point));
     let refuse = |point: &Path, otherwise: String| {
         Err(io::Error::other(format!(
@@ -45,9 +48,9 @@ pub fn verify(path: &Path, records: &Path) -> io::Result<()> {
 }
 
 /// Records the mount point of `path`, unless that is the root. Call [`verify`] first.
-pub fn remember(path: &Path, records: &Path) -> io::Result<()> {
+pub fn remember(path: &Path, records: &Path, table: &str) -> io::Result<()> {
     let (real, name) = (resolve(path), name(path));
-    let mounted = mount_points("/proc/self/mounts").into_iter();
+    let mounted = mount_points(table).into_iter();
     let Some(point) = mounted.filter(|point| real.starts_with(point)).max() else {
         return Ok(());
     };
@@ -96,15 +99,15 @@ mod tests {
     fn a_path_is_refused_while_its_mount_point_is_a_plain_directory() {
         let dir = tempfile::tempdir().unwrap();
         let (path, records) = (Path::new("/proc/self/fd"), dir.path());
-        remember(path, records).unwrap();
-        verify(path, records).unwrap();
+        remember(path, records, OWN_MOUNTS).unwrap();
+        verify(path, records, OWN_MOUNTS).unwrap();
         let record = records.join(name(path));
         assert_eq!(fs::read_to_string(&record).unwrap(), "/proc");
         fs::write(&record, "/proc/self").unwrap();
-        let error = verify(path, records).unwrap_err().to_string();
+        let error = verify(path, records, OWN_MOUNTS).unwrap_err().to_string();
         assert!(error.contains("not mounted at /proc/self"), "{error}");
         fs::remove_file(record).unwrap();
-        verify(path, records).unwrap();
+        verify(path, records, OWN_MOUNTS).unwrap();
     }
 
     #[test]
